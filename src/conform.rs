@@ -5,7 +5,7 @@ use crate::output::Output;
 use clap::{Args, ValueEnum};
 use drover_client::{Endpoint, InviteLink, RelayUrl, Tls};
 use drover_vectors::{Error, Form, Invite, Options, PATIENCE, Target, conform};
-use drover_wire::invite::canonical_code;
+use drover_wire::weald::invite::canonical_code;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};

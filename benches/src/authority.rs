@@ -4,11 +4,11 @@
 use crate::error::Error;
 use crate::peer::{Peer, encoded, public_key};
 use crate::workspace::{new_key, random};
-use drover_wire::access::AccessSet;
-use drover_wire::frame::Frame;
 use drover_wire::id::{EntryHash, GroupId, Hash, PublicKey, Salt, Signature, Token};
-use drover_wire::invite::{Record, canonical_code, grouped_code};
-use drover_wire::invite_admin;
+use drover_wire::weald::access::AccessSet;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::invite::{Record, canonical_code, grouped_code};
+use drover_wire::weald::invite_admin;
 use ed25519_dalek::SigningKey;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

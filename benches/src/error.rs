@@ -1,7 +1,7 @@
 //! What can go wrong, said so that one knows what to change.
 
 use crate::args::Scenario;
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 use std::io;
 use std::path::PathBuf;
 

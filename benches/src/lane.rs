@@ -4,9 +4,9 @@
 //! expensive, so hashes are computed in advance; a SEND is then a copy of the (already masked) template and two patches.
 
 use crate::wsframe;
-use drover_wire::envelope::{ENVELOPE_VERSION, Envelope};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::envelope::{ENVELOPE_VERSION, Envelope};
+use drover_wire::weald::frame::Frame;
 use std::collections::VecDeque;
 
 /// Bytes of a ciphertext that tell it from the others of its lane; shorter ones cannot be told apart.

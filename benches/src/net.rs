@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// Bytes asked for by one read: enough to drain a socket, little enough to stay in the cache.
 const READ_BYTES: usize = 256 << 10;
 /// The largest part of a frame that can be left over from the read before.
-const CARRY_BYTES_MAX: usize = drover_wire::frame::FRAME_BYTES_MAX + 16;
+const CARRY_BYTES_MAX: usize = drover_wire::weald::frame::FRAME_BYTES_MAX + 16;
 /// Sockets reported by one wait.
 const EVENTS_MAX: usize = 1024;
 

@@ -3,8 +3,8 @@
 use crate::error::{Doing, Error};
 use crate::link::{Link, Target};
 use crate::wsframe::{self, Inbound};
-use drover_wire::frame::{Frame, List32Buf, PROTOCOL_VERSION};
 use drover_wire::id::{GroupId, PublicKey};
+use drover_wire::weald::frame::{Frame, List32Buf, PROTOCOL_VERSION};
 use ed25519_dalek::SigningKey;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -183,7 +183,7 @@ pub(crate) fn connect_frame(groups: &[GroupId]) -> Vec<u8> {
 pub(crate) fn auth_frame(device: &SigningKey, challenge: &[u8]) -> Vec<u8> {
     encoded(&Frame::Auth {
         device_key: public_key(device),
-        signature: drover_wire::access::sign(device, challenge),
+        signature: drover_wire::weald::access::sign(device, challenge),
     })
 }
 

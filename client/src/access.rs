@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use drover_wire::access::{AccessSet, AccessState, LIST_MAX, Quorum, quorum_message, verify};
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
 use drover_wire::id::{EntryHash, GroupId, Hash, PublicKey, Salt};
+use drover_wire::weald::access::{AccessSet, AccessState, LIST_MAX, Quorum, quorum_message, verify};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
 
 use crate::clock::now_ms;
 use crate::connection::{Exchange, encode};

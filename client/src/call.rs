@@ -2,8 +2,8 @@
 //! [`crate::Event::Call`] on whatever connection it is subscribed with. Needs protocol version 3; joining asks for 4.
 
 use bytes::Bytes;
-use drover_wire::frame::Frame;
 use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::frame::Frame;
 
 use crate::connection::{Connection, refusal};
 use crate::error::{Error, Refusal};

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use drover_wire::cbor::Reader;
-use drover_wire::error::Code;
-use drover_wire::frame::{FRAME_BYTES_MAX, Frame, List32Buf, PROTOCOL_VERSION, Wake};
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame, List32Buf, PROTOCOL_VERSION, Wake};
 use futures_util::{SinkExt, StreamExt};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -410,8 +410,8 @@ impl Connection {
                     _ => self.keep(incoming)?,
                 }
             };
-            let ranges =
-                drover_wire::recon::decode(&answer).map_err(|_| Error::Protocol("undecodable RECON"))?;
+            let ranges = drover_wire::weald::recon::decode(&answer)
+                .map_err(|_| Error::Protocol("undecodable RECON"))?;
             let mut next = reconciler.answered(&store.items(group), ranges);
             if let Next::Offer(hashes) = next {
                 for hash in hashes {

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use bytes::Bytes;
-use drover_wire::envelope::{CT_BYTES_MAX, Envelope};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
+use drover_wire::weald::frame::Frame;
 
 use crate::error::Error;
 

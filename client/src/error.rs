@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use drover_wire::error::{Class, Code};
 use drover_wire::id::Hash;
+use drover_wire::weald::error::{Class, Code};
 use tokio_tungstenite::tungstenite;
 
 /// An ERROR frame as received (spec/weald/04-errors-and-limits.md §1).

@@ -3,10 +3,10 @@
 use argon2::{Algorithm, Argon2, Params, Version};
 use bytes::Bytes;
 use drover_wire::cbor::{Reader, Writer};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature, Token};
-use drover_wire::invite::{Record, canonical_code, grouped_code};
-use drover_wire::invite_admin::{Request, Response};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::invite::{Record, canonical_code, grouped_code};
+use drover_wire::weald::invite_admin::{Request, Response};
 
 use crate::clock::now_ms;
 use crate::connection::{Exchange, Incoming, encode};

@@ -4,11 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use drover_wire::access::verify;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, Nonce, PublicKey, Token};
-use drover_wire::invite::{Record, canonical_code};
-use drover_wire::join::{Request, Response};
+use drover_wire::weald::access::verify;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::invite::{Record, canonical_code};
+use drover_wire::weald::join::{Request, Response};
 
 use crate::connection::{Exchange, Incoming, encode};
 use crate::error::Error;

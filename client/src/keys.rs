@@ -2,10 +2,10 @@
 //! recovery (07 A, B). All of it is opaque to the relay.
 
 use bytes::Bytes;
-use drover_wire::error::Code;
-use drover_wire::frame::{BytesListBuf, FRAME_BYTES_MAX, Frame, Keys};
 use drover_wire::id::PublicKey;
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{BytesListBuf, FRAME_BYTES_MAX, Frame, Keys};
+use drover_wire::weald::wrap::Wrap;
 
 use crate::connection::{Exchange, encode};
 use crate::error::Error;

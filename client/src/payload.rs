@@ -40,10 +40,10 @@ mod fields;
 mod kind;
 
 use bytes::Bytes;
-use drover_wire::access::verify;
 use drover_wire::cbor::{self, Reader, Writer};
-use drover_wire::envelope::CT_BYTES_MAX;
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature};
+use drover_wire::weald::access::verify;
+use drover_wire::weald::envelope::CT_BYTES_MAX;
 
 pub use body::{
     AuthorHead, Body, ChainReset, DmWelcome, GroupHeads, HeadAttest, MediaRetain, RecoveryWrap, RosterEntry,

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use drover_wire::id::Hash;
-use drover_wire::recon::{self, Item, Mode, OPEN_END, Range};
+use drover_wire::weald::recon::{self, Item, Mode, OPEN_END, Range};
 
 use crate::limits::RECON_ROUNDS_MAX;
 

@@ -2,11 +2,11 @@
 //! which policy the rest may go, and the instruction to delete what lies behind a checkpoint. The records, how they are
 //! signed and judged, are in [`crate::wire::retention`] and [`mod@crate::wire::drop`].
 
-use drover_wire::blob::{Position, Request, Response};
-use drover_wire::drop::{self, Answer};
-use drover_wire::frame::{FRAME_BYTES_MAX, Frame};
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::retention::{Control, Destruction, Manifest, Policy, Resolution};
+use drover_wire::weald::blob::{Position, Request, Response};
+use drover_wire::weald::drop::{self, Answer};
+use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
+use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy, Resolution};
 
 use crate::connection::{Exchange, Incoming, encode};
 use crate::error::Error;

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use drover_wire::error::Code;
-use drover_wire::frame::{Frame, Wake};
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, Wake};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
 use crate::connection::{Incoming, encode, refusal};
@@ -344,8 +344,8 @@ impl Session {
             Frame::Recon { group, payload } => {
                 self.settle(|due| matches!(due, Due::Recon(id) if *id == group), now)?
                     .ok_or(Error::Protocol("RECON not asked for"))?;
-                let ranges =
-                    drover_wire::recon::decode(payload).map_err(|_| Error::Protocol("undecodable RECON"))?;
+                let ranges = drover_wire::weald::recon::decode(payload)
+                    .map_err(|_| Error::Protocol("undecodable RECON"))?;
                 if let Some(group) = self.groups.get_mut(&group)
                     && let Some(payload) = group.recon_answer(ranges, &*self.store)
                 {

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::recon::{self, Item};
+use drover_wire::weald::recon::{self, Item};
 
 use crate::envelope::SealedEnvelope;
 

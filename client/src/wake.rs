@@ -4,7 +4,7 @@
 use std::fmt;
 use std::ops::BitOr;
 
-use drover_wire::frame::{Frame, Wake};
+use drover_wire::weald::frame::{Frame, Wake};
 
 use crate::connection::{Exchange, Incoming, encode};
 use crate::error::Error;

@@ -6,7 +6,7 @@ use crate::records::{self, Genesis, Invite, InviteState};
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, DirectoryKey, DirectoryKind};
 use drover_wire::id::{Hash, PublicKey, Signature, Token};
-use drover_wire::invite::{Record, canonical_code, grouped_code};
+use drover_wire::weald::invite::{Record, canonical_code, grouped_code};
 use ed25519_dalek::SigningKey;
 use std::sync::Arc;
 

@@ -2,9 +2,9 @@
 //! judged against one state, applied by the realm once the commit is durable.
 
 use crate::limits::ROTATION_PAUSE_MS;
-use drover_wire::access::{self, AccessSet, Quorum, quorum_message};
-use drover_wire::error::{Code, Detail, Refusal};
 use drover_wire::id::{EntryHash, Hash, PublicKey, Salt};
+use drover_wire::weald::access::{self, AccessSet, Quorum, quorum_message};
+use drover_wire::weald::error::{Code, Detail, Refusal};
 use hashbrown::{HashMap, HashSet};
 
 /// A device that a recovery key brought in and nobody has confirmed yet (05 §8).

@@ -6,7 +6,7 @@ use crate::outbox::Outbound;
 use bytes::Bytes;
 use drover_storage::log::IndexEntry;
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::recon::{Item, item, item_seq};
+use drover_wire::weald::recon::{Item, item, item_seq};
 use hashbrown::{HashMap, HashTable};
 use std::collections::VecDeque;
 

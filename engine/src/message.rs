@@ -3,11 +3,11 @@
 use crate::outbox::{Outbound, cost};
 use crate::session::Owed;
 use bytes::Bytes;
-use drover_wire::envelope::Envelope;
-use drover_wire::error::Refusal;
-use drover_wire::frame::{Frame, Keys, Wake, encode_refusal, push_head};
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::map::{self, MapFrame};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::Refusal;
+use drover_wire::weald::frame::{Frame, Keys, Wake, encode_refusal, push_head};
+use drover_wire::weald::map::{self, MapFrame};
 use drover_wire::ws;
 use std::collections::VecDeque;
 

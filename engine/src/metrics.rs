@@ -33,7 +33,7 @@ impl Counter {
 pub struct Metrics {
     /// Frames received, by tag (index 0: undecodable).
     pub frames_in: [Counter; 26],
-    /// Errors sent, by position in [`drover_wire::error::Code::ALL`].
+    /// Errors sent, by position in [`drover_wire::weald::error::Code::ALL`].
     pub errors_sent: [Counter; 25],
     /// Sessions in state Ready.
     pub ready: Counter,

@@ -9,9 +9,9 @@ use crate::limits::{REFUSED_MANIFESTS_KEPT, RIVAL_CONTROLS_MAX};
 use crate::records;
 use drover_storage::StoreError;
 use drover_storage::control::Write;
-use drover_wire::error::{Code, Detail, Refusal};
 use drover_wire::id::{GroupId, Hash, PublicKey};
-use drover_wire::retention::{Control, Manifest, ManifestFault, Policy};
+use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::retention::{Control, Manifest, ManifestFault, Policy};
 use minicbor::{Decode, Encode};
 
 /// Why a group takes no new envelopes (09 §6). The first reason wins; the wire never carries it.

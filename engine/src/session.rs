@@ -8,10 +8,10 @@ use bytes::Bytes;
 use drover_media::Sender;
 use drover_storage::RealmId;
 use drover_storage::log::{Record, StreamKind};
-use drover_wire::frame::{Frame, Keys, Wake};
 use drover_wire::id::{EntryHash, GroupId, Hash, PublicKey};
-use drover_wire::map::{ListAnswering, Span};
-use drover_wire::recon::{self, Answering, Item, item_seq};
+use drover_wire::weald::frame::{Frame, Keys, Wake};
+use drover_wire::weald::map::{ListAnswering, Span};
+use drover_wire::weald::recon::{self, Answering, Item, item_seq};
 use std::collections::VecDeque;
 
 /// The states of 02 §3.

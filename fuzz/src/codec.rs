@@ -6,8 +6,8 @@
 
 use std::fmt::Debug;
 
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::DecodeError;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::DecodeError;
 
 use crate::allocation;
 use crate::reference::{Fault, Shape, Verdict, judge};

@@ -6,8 +6,8 @@ use crate::frame::MediaFrame;
 use crate::limits::{
     BYTE_WINDOW_MS, BYTES_PER_WINDOW, COMPLAINT_MS, FRAMES_PER_STREAM, STREAM_WINDOW_MS, STREAMS_MAX,
 };
-use drover_wire::error::{Code, Refusal};
 use drover_wire::id::CallId;
+use drover_wire::weald::error::{Code, Refusal};
 
 /// Whether a window of `length_ms` that began at `start_ms` is still open.
 const fn is_open(start_ms: u64, length_ms: u64, wall_ms: u64) -> bool {

@@ -3,8 +3,8 @@
 
 use crate::limits::{JOIN_RETRY_S, PARTICIPANTS_MAX};
 use crate::table::{CallTable, Life, Standing};
-use drover_wire::error::{Code, Refusal};
 use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::error::{Code, Refusal};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use std::sync::Arc;

@@ -68,7 +68,7 @@ fn skip_uint(bytes: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use drover_wire::frame::Frame;
+    use drover_wire::weald::frame::Frame;
     use proptest::prelude::*;
 
     fn encoded(call_id: [u8; 16], stream: [u8; 4], seq: u64, ct: &[u8]) -> Vec<u8> {

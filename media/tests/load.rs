@@ -10,8 +10,8 @@ use drover_media::limits::{
     STREAMS_MAX,
 };
 use drover_media::{CallTable, Calls, Lane, MediaFrame, Participant, Sender};
-use drover_wire::frame::Frame;
 use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::frame::Frame;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 

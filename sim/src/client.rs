@@ -39,8 +39,8 @@ pub use session::{Held, SOURCES, Session, State};
 use crate::plan::Fault;
 use crate::world::Outside;
 use bytes::Bytes;
-use drover_wire::error::Code;
 use drover_wire::id::{GroupId, Hash, PublicKey, Token};
+use drover_wire::weald::error::Code;
 
 /// A request of a kind, to tell its answer by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use drover_engine::bootstrap::{Minted, RANDOM_BYTES, mint_from};
 use drover_engine::effects::CodeCheck;
 use drover_storage::RealmId;
 use drover_wire::id::Token;
-use drover_wire::invite::canonical_code;
+use drover_wire::weald::invite::canonical_code;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 

@@ -37,10 +37,10 @@ use crate::store::{Image, SimStore};
 use crate::world::Line;
 use drover_engine::outbox::{COST_MAX, MESSAGES_MAX, Outbox};
 use drover_storage::log::{StreamId, StreamKind};
-use drover_wire::drop::Request as DropRequest;
-use drover_wire::envelope::Envelope;
 use drover_wire::id::{GroupId, Hash, PublicKey};
-use drover_wire::join;
+use drover_wire::weald::drop::Request as DropRequest;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use super::ready::Readiness;
 use crate::running::{Counters, Running};
 use drover_engine::metrics::{Counter, Metrics as EngineMetrics};
 use drover_transport::{CLOSE_REASON_LABELS, Snapshot};
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 use std::fmt::Write as _;
 use std::time::UNIX_EPOCH;
 

@@ -13,7 +13,7 @@ use crate::lane::Lane;
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
 use crate::peer::{self, encoded};
-use drover_wire::frame::Frame;
+use drover_wire::weald::frame::Frame;
 use std::time::{Duration, Instant};
 
 /// Subscribers of the reference setting.
@@ -306,8 +306,8 @@ fn uint_bytes(initial: u8) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use drover_wire::envelope::Envelope;
     use drover_wire::id::{GroupId, Hash};
+    use drover_wire::weald::envelope::Envelope;
 
     #[test]
     fn pushes_are_read_as_the_codec_writes_them() {

@@ -170,8 +170,8 @@ mod tests {
     use super::super::writer::send_ack;
     use super::*;
     use crate::peer;
-    use drover_wire::frame::Frame;
     use drover_wire::id::Hash;
+    use drover_wire::weald::frame::Frame;
 
     #[test]
     fn acknowledgements_are_read_as_the_codec_writes_them() {

@@ -17,10 +17,10 @@ use crate::net::{Load, Net};
 use crate::peer::{Peer, encoded};
 use crate::workspace::random;
 use crate::wsframe;
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
 use drover_wire::id::Token;
-use drover_wire::join::{Request, Response};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::join::{Request, Response};
 use std::time::{Duration, Instant};
 
 /// Connections that race, of the reference setting.

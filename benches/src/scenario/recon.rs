@@ -9,10 +9,10 @@ use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::measure::{Row, Run, Window};
 use crate::peer::{Peer, encoded};
-use drover_wire::envelope::Envelope;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::recon::{self, Item, Range};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::recon::{self, Item, Range};
 use std::time::{Duration, Instant};
 
 /// Ciphertext of the reference setting, bytes.

@@ -13,8 +13,8 @@ use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
 use crate::peer::{self, Peer, encoded};
 use crate::wsframe;
-use drover_wire::frame::Frame;
 use drover_wire::id::GroupId;
+use drover_wire::weald::frame::Frame;
 use std::time::{Duration, Instant};
 
 /// Ciphertext of the reference setting, bytes.

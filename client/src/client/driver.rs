@@ -6,7 +6,7 @@ use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use drover_wire::frame::Frame;
+use drover_wire::weald::frame::Frame;
 use futures_util::{Sink, SinkExt, StreamExt};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_tungstenite::tungstenite::{self, Message};

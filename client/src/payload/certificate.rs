@@ -1,8 +1,8 @@
 //! Delegation: a device lets an agent's key author in its name. The relay never sees one.
 
-use drover_wire::access::{LIST_MAX, verify};
 use drover_wire::cbor::{Reader, Writer};
 use drover_wire::id::{PublicKey, Signature};
+use drover_wire::weald::access::{LIST_MAX, verify};
 
 use super::fields::{Fields, list_of_some, whole};
 use super::{Malformed, Rejected};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::recon::Range;
+use drover_wire::weald::recon::Range;
 use tokio::sync::oneshot;
 
 use crate::backoff::Backoff;

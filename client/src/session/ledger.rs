@@ -150,7 +150,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use drover_wire::error::Code;
+    use drover_wire::weald::error::Code;
 
     fn refusal(code: Code) -> Refusal {
         Refusal {

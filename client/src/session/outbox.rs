@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use bytes::Bytes;
-use drover_wire::error::{Class, Code};
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::error::{Class, Code};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::backoff::Backoff;

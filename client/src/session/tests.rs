@@ -7,7 +7,7 @@ mod model;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drover_wire::error::Refusal as WireRefusal;
+use drover_wire::weald::error::Refusal as WireRefusal;
 
 use super::*;
 use crate::events::Subscription;

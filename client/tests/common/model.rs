@@ -4,12 +4,12 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use drover_wire::access::{AccessSet, AccessState};
-use drover_wire::envelope::Envelope;
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::{Frame, Wake, encode_refusal};
 use drover_wire::id::{GroupId, Hash, Salt};
-use drover_wire::recon;
+use drover_wire::weald::access::{AccessSet, AccessState};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::{Frame, Wake, encode_refusal};
+use drover_wire::weald::recon;
 
 /// Envelopes one answer or replay pushes at most.
 pub const BATCH: usize = 255;
@@ -301,7 +301,7 @@ impl Model {
                 let prev = self.head.as_ref().map_or(Hash([0; 32]), AccessSet::digest);
                 if set.version != next || set.prev_hash != prev {
                     let refusal = Refusal::plain(Code::WriterNotInAccessSet)
-                        .with(drover_wire::error::Detail::Hash(prev.0));
+                        .with(drover_wire::weald::error::Detail::Hash(prev.0));
                     return vec![(peer, error(refusal))];
                 }
                 let digest = set.digest();

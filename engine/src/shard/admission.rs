@@ -10,11 +10,11 @@ use crate::realm::Admission;
 use crate::session::{Judging, State, Waiting};
 use drover_storage::control::{DirectoryKey, DirectoryKind};
 use drover_storage::{RealmId, StoreError};
-use drover_wire::access::verify;
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::{Frame, List32, PROTOCOL_VERSION};
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Signature};
-use drover_wire::map::{AuthState, MapFrame, WriteMode};
+use drover_wire::weald::access::verify;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::{Frame, List32, PROTOCOL_VERSION};
+use drover_wire::weald::map::{AuthState, MapFrame, WriteMode};
 
 impl Shard {
     pub(super) fn connect<E: Effects>(

@@ -8,7 +8,7 @@ use crate::message;
 use crate::outbox::Outbound;
 use crate::session::{Owed, State, Waiting};
 use bytes::Bytes;
-use drover_wire::error::{Code, Refusal};
+use drover_wire::weald::error::{Code, Refusal};
 use std::collections::VecDeque;
 
 impl Shard {
@@ -68,7 +68,7 @@ impl Shard {
 
     /// `retry/*` carries 1 to 5 seconds, spread so that clients don't all come back at once (04 decision 6).
     pub(super) fn jittered(&mut self, refusal: Refusal) -> Refusal {
-        if refusal.code.class() != drover_wire::error::Class::Retry || refusal.retry_after_s != 0 {
+        if refusal.code.class() != drover_wire::weald::error::Class::Retry || refusal.retry_after_s != 0 {
             return refusal;
         }
         self.jitter = self.jitter.wrapping_add(1);

@@ -11,8 +11,8 @@ use crate::wake::Category;
 use bytes::Bytes;
 use drover_media::limits::{BODY_BYTES_MAX, CT_BYTES_MAX};
 use drover_media::{MediaFrame, Participant};
-use drover_wire::error::{Code, Refusal};
 use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::error::{Code, Refusal};
 
 /// The first protocol version that is sent CALL and MEDIA (10 §2).
 const CALL_VERSION: u16 = 3;

@@ -8,8 +8,8 @@ use crate::message;
 use crate::session::{Allowed, Waiting, allowed};
 use bytes::Bytes;
 use drover_media::MediaFrame;
-use drover_wire::error::Code;
-use drover_wire::frame::{DecodeError, Frame};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{DecodeError, Frame};
 
 impl Shard {
     /// Handles frames again that waited for something.
@@ -45,7 +45,7 @@ impl Shard {
     }
 
     pub(super) fn dispatch<E: Effects>(&mut self, conn: ConnId, message: Bytes, fx: &mut E) {
-        if drover_wire::map::is_map(&message) {
+        if drover_wire::weald::map::is_map(&message) {
             return self.dispatch_map(conn, message, fx);
         }
         let frame = match Frame::decode(&message) {

@@ -16,11 +16,11 @@ use crate::session::Owed;
 use crate::wake::Category;
 use bytes::Bytes;
 use drover_storage::log::StreamKind;
-use drover_wire::envelope::{CT_BYTES_MAX, Envelope};
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::map::MapFrame;
+use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::map::MapFrame;
 
 /// A handshake that waits for its commit.
 pub(super) struct NewHandshake {

@@ -18,9 +18,9 @@ use crate::session::{Owed, Waiting};
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, Outcome, Write};
 use drover_storage::{RealmId, StoreError};
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::{BytesListBuf, Frame, Keys};
 use drover_wire::id::{Hash, PublicKey};
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 use hashbrown::HashSet;
 
 /// Packages taken off a shelf, until the frame that carries them is queued.

@@ -3,8 +3,8 @@
 
 use super::Shard;
 use crate::event::ConnId;
-use drover_wire::blob::Request;
-use drover_wire::error::{Code, Refusal};
+use drover_wire::weald::blob::Request;
+use drover_wire::weald::error::{Code, Refusal};
 
 impl Shard {
     /// The group is judged where one is named; the rest waits for an object store.

@@ -9,8 +9,8 @@ use crate::limits::LIVE_BYTES_MAX;
 use crate::message;
 use crate::outbox::Outbound;
 use bytes::Bytes;
-use drover_wire::error::{Code, Refusal};
 use drover_wire::id::GroupId;
+use drover_wire::weald::error::{Code, Refusal};
 
 /// The first protocol version that is sent LIVE.
 const LIVE_VERSION: u16 = 2;

@@ -8,11 +8,11 @@ use crate::session::{Allowed, Owed, State, Waiting, allowed};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{Record, StreamId, StreamKind};
-use drover_wire::envelope::Envelope;
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::{Frame, List32Buf};
 use drover_wire::id::GroupId;
-use drover_wire::map::MapFrame;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::{Frame, List32Buf};
+use drover_wire::weald::map::MapFrame;
 use std::collections::VecDeque;
 
 impl Shard {
@@ -25,7 +25,7 @@ impl Shard {
             && session.state == State::Fresh
         {
             // A CONNECT that is refused is answered in its form as well.
-            session.map = drover_wire::map::is_connect(&message);
+            session.map = drover_wire::weald::map::is_connect(&message);
         }
         let frame = match MapFrame::decode(&message) {
             Ok(frame) => frame,

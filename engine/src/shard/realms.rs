@@ -8,7 +8,7 @@ use crate::event::ConnId;
 use crate::group::Group;
 use crate::realm::Realm;
 use drover_storage::{RealmId, StoreError};
-use drover_wire::error::{Code, Refusal};
+use drover_wire::weald::error::{Code, Refusal};
 
 impl Shard {
     pub(super) fn realm_mut(&mut self, slot: u32) -> Option<&mut Realm> {

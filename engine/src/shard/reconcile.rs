@@ -13,10 +13,10 @@ use crate::session::{Answer, Making, Recon, Round, Waiting};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{Record, StreamId, StreamKind};
-use drover_wire::error::{Code, Refusal};
 use drover_wire::id::GroupId;
-use drover_wire::map::{ListAnswering, MapFrame, Span};
-use drover_wire::recon::{self, Answering, Item, item_seq};
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::map::{ListAnswering, MapFrame, Span};
+use drover_wire::weald::recon::{self, Answering, Item, item_seq};
 
 impl Shard {
     pub(super) fn recon<E: Effects>(

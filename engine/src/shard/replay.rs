@@ -14,10 +14,10 @@ use crate::session::{Phase, Replay, Waiting};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{Record, StreamId, StreamKind};
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::Frame;
 use drover_wire::id::GroupId;
-use drover_wire::recon::item_seq;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::recon::item_seq;
 use std::collections::VecDeque;
 
 /// Handshakes read at once.

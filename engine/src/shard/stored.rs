@@ -9,8 +9,8 @@ use crate::session::{Session, Waiting};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{StreamId, StreamKind};
-use drover_wire::error::Code;
 use drover_wire::id::GroupId;
+use drover_wire::weald::error::Code;
 
 /// What a ticket stands for.
 pub(super) enum Pending {

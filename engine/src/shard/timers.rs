@@ -7,7 +7,7 @@ use crate::group::Loaded;
 use crate::limits::{PROBE_MS, PROVISIONAL_CHECK_MS, STALL_MS};
 use crate::realm::Admission;
 use crate::session::State;
-use drover_wire::error::{Code, Refusal};
+use drover_wire::weald::error::{Code, Refusal};
 use std::cmp::Reverse;
 
 impl Shard {

@@ -16,9 +16,9 @@ use crate::wake::{Category, Wake, WakeHandle};
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::{self, Frame};
 use drover_wire::id::EntryHash;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::{self, Frame};
 
 /// A principal's registrations of the last hour.
 pub(super) type Registered = Sliding<WAKE_REGISTRATIONS, WAKE_WINDOW_MS>;

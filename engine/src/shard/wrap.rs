@@ -12,10 +12,10 @@ use crate::session::Waiting;
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
 use drover_storage::{RealmId, StoreError};
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, WrapTag};
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::wrap::Wrap;
 
 /// A wrap in line, or on its way to the store.
 #[derive(Debug)]

@@ -4,9 +4,9 @@ use crate::world::*;
 use bytes::Bytes;
 use drover_engine::effects::{CloseHow, CloseReason};
 use drover_storage::control::{ControlBatch, Write};
-use drover_wire::access::{AccessSet, LIST_MAX, Quorum, quorum_message, sign};
-use drover_wire::error::Code;
 use drover_wire::id::{EntryHash, Hash, PublicKey};
+use drover_wire::weald::access::{AccessSet, LIST_MAX, Quorum, quorum_message, sign};
+use drover_wire::weald::error::Code;
 
 /// Writes a grant as a redeemed invite would have: until then, and dead for that reason if any.
 pub fn give_grant(w: &mut World, ws: &Workspace, device: &Device, expires_ms: u64, voided: Option<u8>) {

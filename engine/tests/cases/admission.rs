@@ -5,9 +5,9 @@ use crate::world::*;
 use drover_engine::Directory;
 use drover_engine::effects::{CloseHow, CloseReason};
 use drover_storage::RealmId;
-use drover_wire::access::sign;
-use drover_wire::error::Code;
 use drover_wire::id::Hash;
+use drover_wire::weald::access::sign;
+use drover_wire::weald::error::Code;
 
 /// A workspace name that lives on this shard of two.
 pub fn name_on(shard: usize, salt: usize) -> String {
@@ -364,7 +364,7 @@ fn access_sets_off_admit_any_key_to_nothing() {
     for message in [
         send(group(1), b"x"),
         sub(group(1), 0),
-        recon(group(1), &drover_wire::recon::opening(&[])),
+        recon(group(1), &drover_wire::weald::recon::opening(&[])),
         handshake(group(1), b"x"),
         live(group(1), b"x"),
     ] {

@@ -7,9 +7,9 @@ use drover_engine::effects::{CloseHow, CloseReason};
 use drover_engine::wake::Category;
 use drover_engine::{Config, Directory};
 use drover_storage::RealmId;
-use drover_wire::error::Code;
-use drover_wire::frame::{Frame, Wake};
 use drover_wire::id::CallId;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, Wake};
 
 const OFFER: u8 = 1;
 const ANSWER: u8 = 2;

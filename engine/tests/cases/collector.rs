@@ -8,13 +8,13 @@ use drover_engine::shard::ShardMessage;
 use drover_engine::{Config, Directory, code};
 use drover_storage::RealmId;
 use drover_storage::control::{ControlBatch, ControlStore, DirectoryKind, Write};
-use drover_wire::error::Code;
-use drover_wire::frame::{BytesListBuf, Frame, Keys, Wake};
 use drover_wire::id::{Hash, PublicKey, Signature, Token, WrapTag};
-use drover_wire::invite::Record;
-use drover_wire::invite_admin;
-use drover_wire::join;
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, Wake};
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::invite_admin;
+use drover_wire::weald::join;
+use drover_wire::weald::wrap::Wrap;
 use std::sync::{Arc, Mutex};
 
 const MINUTE_MS: u64 = 60_000;
@@ -113,7 +113,7 @@ fn invite_frame(body: Vec<u8>) -> Bytes {
 #[track_caller]
 fn invite(w: &mut World, ws: &Workspace, c: C, n: u8, uses: u8, life_ms: u64, bundle_bytes: usize) -> Minted {
     let token = Token([n; 16]);
-    let symbols = drover_wire::invite::canonical_code(CODE).unwrap();
+    let symbols = drover_wire::weald::invite::canonical_code(CODE).unwrap();
     let record = Record {
         token,
         workspace: group(1).0,

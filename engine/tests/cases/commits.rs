@@ -2,8 +2,8 @@
 
 use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason};
-use drover_wire::error::Code;
-use drover_wire::recon::{Mode, Range, opening};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::recon::{Mode, Range, opening};
 
 fn founded() -> (World, Workspace, C) {
     let mut w = World::new();

@@ -4,8 +4,8 @@
 
 use crate::world::*;
 use drover_storage::RealmId;
-use drover_wire::access::AccessSet;
 use drover_wire::id::{EntryHash, GroupId, Hash, Token};
+use drover_wire::weald::access::AccessSet;
 use minicbor::Decoder;
 use minicbor::data::Type;
 use std::collections::{BTreeMap, BTreeSet};
@@ -716,7 +716,7 @@ fn wraps() {
         },
         done: |case| {
             let got = admin_tells(case, vec![wrap(group(1), 3, 1, b"x")]);
-            got.last() == Some(&limited(drover_wire::error::Code::WrapNotNewer, 0, 3))
+            got.last() == Some(&limited(drover_wire::weald::error::Code::WrapNotNewer, 0, 3))
         },
     });
 }

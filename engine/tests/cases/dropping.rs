@@ -4,11 +4,11 @@ use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason, StoreRequest};
 use drover_engine::event::StoreAnswer;
 use drover_storage::log::{StreamId, StreamKind};
-use drover_wire::drop::{Answer, Request, Verdict};
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, Signature};
-use drover_wire::recon;
+use drover_wire::weald::drop::{Answer, Request, Verdict};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::recon;
 
 /// More than two parts of a deletion, and then some.
 const MANY: usize = 5_000;

@@ -3,12 +3,12 @@
 use crate::world::*;
 use bytes::Bytes;
 use drover_engine::effects::{CloseHow, CloseReason};
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Token};
-use drover_wire::invite::Record;
-use drover_wire::invite_admin::{Request, Response, State};
-use drover_wire::join;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::invite_admin::{Request, Response, State};
+use drover_wire::weald::join;
 
 const ROOT: u64 = 1;
 

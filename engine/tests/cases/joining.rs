@@ -3,9 +3,9 @@
 use crate::world::*;
 use drover_engine::bootstrap::Handoff;
 use drover_engine::inspect::TransparencyLog;
-use drover_wire::error::Code;
-use drover_wire::invite::Record;
-use drover_wire::join::{Request, Response};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::join::{Request, Response};
 
 const GENERIC: &[u8] = &[
     0x82, 0x0f, 0x84, 0x45, b'q', b'u', b'o', b't', b'a', 0x4f, b's', b'e', b'a', b't', b's', b'_', b'e',
@@ -143,13 +143,13 @@ fn every_no_is_the_same() {
     ];
     for (n, (name, body)) in refusals.iter().enumerate() {
         let c = w.open_on(0, &format!("source {n}"));
-        let message = frame(&drover_wire::frame::Frame::Join { body });
+        let message = frame(&drover_wire::weald::frame::Frame::Join { body });
         w.say(c, message);
         assert_eq!(w.take_all(c), [GENERIC], "{name}");
         assert!(w.is_open(c));
     }
     let c = w.open();
-    w.say(c, frame(&drover_wire::frame::Frame::Join { body: &good }));
+    w.say(c, frame(&drover_wire::weald::frame::Frame::Join { body: &good }));
     assert!(matches!(w.got(c)[..], [Got::Join(_)]), "the invite is not burnt");
     // A live nonce under another device, and no seat for another nonce.
     let other = Device::new(2);
@@ -426,7 +426,7 @@ fn bootstrap_invite_is_made_once() {
         panic!()
     };
     let record = Record::decode(record).unwrap();
-    assert!(drover_wire::access::verify(
+    assert!(drover_wire::weald::access::verify(
         &record.issuer,
         &record.signing_input(),
         &record.sig
@@ -562,7 +562,7 @@ fn join_budget_is_twenty() {
         let message = if n % 2 == 0 {
             record.clone()
         } else {
-            frame(&drover_wire::frame::Frame::Join { body: &[0xff] })
+            frame(&drover_wire::weald::frame::Frame::Join { body: &[0xff] })
         };
         assert_ne!(w.ask1(c, message).code(), Some(Code::RateLimited));
     }

@@ -2,8 +2,8 @@
 
 use crate::world::*;
 use drover_engine::effects::CloseReason;
-use drover_wire::error::Code;
-use drover_wire::frame::{BytesListBuf, Frame, Keys};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 use std::collections::BTreeSet;
 
 const LIFE_MS: u64 = 90 * DAY_MS;

@@ -2,12 +2,12 @@
 
 use crate::world::*;
 use bytes::Bytes;
-use drover_wire::envelope::Envelope;
-use drover_wire::error::Code;
-use drover_wire::frame::List32Buf;
 use drover_wire::id::{CallId, GroupId, Hash};
-use drover_wire::map::{MapFrame, Span, WriteMode, is_map};
-use drover_wire::recon::{self, Item};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::List32Buf;
+use drover_wire::weald::map::{MapFrame, Span, WriteMode, is_map};
+use drover_wire::weald::recon::{self, Item};
 
 const BOTH: [Form; 2] = [Form::Array, Form::Map];
 
@@ -112,7 +112,7 @@ impl World {
         );
         let proof = MapFrame::Proof {
             device_key: device.public(),
-            signature: drover_wire::access::sign(&device.key, key),
+            signature: drover_wire::weald::access::sign(&device.key, key),
         };
         self.say(c, map(&proof));
         let messages = self.take_all(c);
@@ -648,7 +648,9 @@ fn a_founder_in_the_map_form() {
     let Got::Access(body) = only(w.asked(c, access(&[]))) else {
         panic!()
     };
-    let salt = drover_wire::access::AccessState::decode(&body).unwrap().salt;
+    let salt = drover_wire::weald::access::AccessState::decode(&body)
+        .unwrap()
+        .salt;
     let set = Draft::genesis(&salt, &[&founder], &[&Device::new(2)], &[]).by(&founder);
     assert_eq!(
         w.asked(c, access(&set.encode())),

@@ -3,8 +3,8 @@
 
 use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason};
-use drover_wire::access::{Quorum, quorum_message, sign};
-use drover_wire::error::Code;
+use drover_wire::weald::access::{Quorum, quorum_message, sign};
+use drover_wire::weald::error::Code;
 
 /// W05.3: a founder whose groups nobody knows: reserve, AUTH, query, publish; then it reconnects, and SEND works. A
 /// stranger gets nowhere before and after.
@@ -242,7 +242,7 @@ fn a_quorum_is_the_prior_set_s() {
     let set = ws.next().with(|s| s.quorum = quorum(&[&q1])).by(&ws.founder);
     w.accept(admin, &mut ws, set);
     let (salt, device) = (ws.salt, Device::new(21));
-    let confirm = |set: &mut drover_wire::access::AccessSet, key: &Device| {
+    let confirm = |set: &mut drover_wire::weald::access::AccessSet, key: &Device| {
         let message = quorum_message(&set.digest(), &device.entry(&salt));
         set.quorum.as_mut().unwrap().sigs = vec![(key.public(), sign(&key.key, &message.0))];
     };

@@ -2,11 +2,11 @@
 
 use crate::cases::access::give_grant;
 use crate::world::*;
-use drover_wire::blob::{Position, Request, Response};
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, Signature};
-use drover_wire::retention::{Control, Manifest, Policy, SOLE_AUTHORIZER_DELAY_S};
+use drover_wire::weald::blob::{Position, Request, Response};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::retention::{Control, Manifest, Policy, SOLE_AUTHORIZER_DELAY_S};
 
 /// A founder and member 5 in two groups, a second workspace with group 9, and the founder's connection.
 fn founded() -> (World, Workspace, C) {

@@ -4,9 +4,9 @@ use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;
 use drover_engine::effects::{CloseHow, CloseReason};
-use drover_wire::envelope::{CT_BYTES_MAX, Envelope};
-use drover_wire::error::Code;
 use drover_wire::id::Hash;
+use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
+use drover_wire::weald::error::Code;
 
 const MIB: usize = 1 << 20;
 
@@ -503,7 +503,7 @@ fn read_only_serves_readers() {
     w.stored(c, group(1), b"x");
     w.restart_with(|c| c.read_only = true);
     let c = w.login(&ws.founder, &[group(1)]);
-    use drover_wire::frame::{BytesListBuf, Frame, Keys};
+    use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
     let packages: BytesListBuf = [b"kp"].into_iter().collect();
     for message in [
         send(group(1), b"y"),
@@ -519,7 +519,7 @@ fn read_only_serves_readers() {
         assert_eq!(w.ask1(c, message), refused(Code::ServiceReadOnly));
     }
     assert_eq!(w.subscribe(c, group(1), 0).len(), 2);
-    let got = w.ask(c, recon(group(1), &drover_wire::recon::opening(&[])));
+    let got = w.ask(c, recon(group(1), &drover_wire::weald::recon::opening(&[])));
     assert!(matches!(got[..], [Got::Push(_), Got::Recon(..)]));
     assert_eq!(w.ask(c, live(group(1), b"beat")), []);
     assert_ne!(
@@ -547,12 +547,12 @@ fn store_outage_leaves_the_socket() {
         send(group(1), b"x"),
         send(group(2), b"cold"),
         sub(group(2), 0),
-        recon(group(2), &drover_wire::recon::opening(&[])),
+        recon(group(2), &drover_wire::weald::recon::opening(&[])),
         handshake(group(1), b"x"),
     ] {
         assert_retry(&w.ask1(c, message), Code::Backpressure);
     }
-    let got = w.ask(c, recon(group(1), &drover_wire::recon::opening(&[])));
+    let got = w.ask(c, recon(group(1), &drover_wire::weald::recon::opening(&[])));
     assert_retry(&only(got), Code::Backpressure);
     w.store.up();
     assert_eq!(w.stored(c, group(1), b"x"), 2);

@@ -2,9 +2,9 @@
 
 use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason};
-use drover_wire::error::Code;
-use drover_wire::frame::{Frame, Wake};
-use drover_wire::recon;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, Wake};
+use drover_wire::weald::recon;
 
 fn founded() -> (World, Workspace, C) {
     let mut w = World::new();

@@ -4,10 +4,10 @@ use crate::world::*;
 use bytes::Bytes;
 use drover_engine::effects::{CloseHow, CloseReason};
 use drover_storage::control::{ControlBatch, Write};
-use drover_wire::error::Code;
-use drover_wire::frame::{BytesListBuf, Frame, Keys, List32Buf, Wake};
 use drover_wire::id::{CallId, Hash};
-use drover_wire::join;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, List32Buf, Wake};
+use drover_wire::weald::join;
 
 /// A connection in state Bootstrapping: its device holds the seat, but no live grant.
 pub fn bootstrapping(w: &mut World, minted: &Minted, device: &Device) -> C {
@@ -92,7 +92,7 @@ fn frames() -> Vec<(&'static str, Bytes, [bool; 4])> {
             }),
             never,
         ),
-        ("RECON", recon(g, &drover_wire::recon::opening(&[])), ready),
+        ("RECON", recon(g, &drover_wire::weald::recon::opening(&[])), ready),
         ("PUSH", frame(&Frame::Push { envelope: &push }), never),
         ("SEND", send(g, b"state table"), ready),
         (

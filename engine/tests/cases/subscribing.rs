@@ -2,9 +2,9 @@
 
 use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason};
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
-use drover_wire::recon::{self, IDS_MAX, Mode, OPEN_END, Range, opening};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::recon::{self, IDS_MAX, Mode, OPEN_END, Range, opening};
 
 fn founded() -> (World, Workspace, C) {
     let mut w = World::new();

@@ -9,9 +9,9 @@ use drover_engine::wake::{Category, WakeHandle};
 use drover_engine::{Config, Directory};
 use drover_storage::RealmId;
 use drover_storage::control::{ControlStore, DirectoryKind};
-use drover_wire::error::Code;
-use drover_wire::frame::{Frame, Wake};
 use drover_wire::id::GroupId;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, Wake};
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 

@@ -2,8 +2,8 @@
 
 use crate::world::*;
 use drover_engine::effects::CloseReason;
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
 
 /// A workspace with the groups 1 and 2, and a member's connection.
 fn founded() -> (World, Workspace, C) {

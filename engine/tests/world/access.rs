@@ -1,7 +1,7 @@
 //! What tests of access sets begin with.
 
 use super::{C, Device, Draft, Got, Workspace, World, group, refused_with};
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 
 /// What an access set that may not be is told (05 §14).
 pub const DENIED: Code = Code::WriterNotInAccessSet;

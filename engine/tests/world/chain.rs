@@ -2,11 +2,11 @@
 
 use super::{C, Device, Got, World, frame};
 use bytes::Bytes;
-use drover_wire::blob::{Position, Request, Response};
-use drover_wire::drop;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, Signature};
-use drover_wire::retention::{Control, Destruction, Manifest, Policy, Resolution};
+use drover_wire::weald::blob::{Position, Request, Response};
+use drover_wire::weald::drop;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy, Resolution};
 
 const UNSIGNED: Signature = Signature([0; 64]);
 
@@ -230,7 +230,7 @@ impl World {
         assert_eq!(
             got,
             super::refused_with(
-                drover_wire::error::Code::GroupFrozen,
+                drover_wire::weald::error::Code::GroupFrozen,
                 0,
                 &chain.control.digest().0
             )

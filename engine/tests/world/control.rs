@@ -2,13 +2,13 @@
 
 use super::{C, Device, EPOCH_MS, Got, Minted, Workspace, World, frame, join};
 use bytes::Bytes;
-use drover_wire::error::Code;
-use drover_wire::frame::{BytesListBuf, Frame, Keys};
 use drover_wire::id::{GroupId, Hash, Signature, Token, WrapTag};
-use drover_wire::invite::{Record, canonical_code};
-use drover_wire::invite_admin::{Request, Response, Summary};
-use drover_wire::join;
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
+use drover_wire::weald::invite::{Record, canonical_code};
+use drover_wire::weald::invite_admin::{Request, Response, Summary};
+use drover_wire::weald::join;
+use drover_wire::weald::wrap::Wrap;
 use std::sync::OnceLock;
 
 /// The one answer to every JOIN that means no, byte for byte (06 §1).

@@ -6,13 +6,13 @@ use drover_engine::bootstrap::{self, Handoff};
 use drover_engine::inspect::{RealmReport, TransparencyLog};
 use drover_engine::shard::{MintOutcome, Operator, ShardMessage};
 use drover_storage::RealmId;
-use drover_wire::access::{AccessSet, AccessState, sign};
-use drover_wire::envelope::Envelope;
-use drover_wire::error::Code;
-use drover_wire::frame::{Frame, Keys, List32Buf, Wake};
 use drover_wire::id::{CallId, EntryHash, GroupId, Hash, PublicKey, Salt, Signature, Token};
-use drover_wire::join;
-use drover_wire::recon::{self, Item, Range};
+use drover_wire::weald::access::{AccessSet, AccessState, sign};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, Keys, List32Buf, Wake};
+use drover_wire::weald::join;
+use drover_wire::weald::recon::{self, Item, Range};
 use ed25519_dalek::SigningKey;
 use std::sync::{Arc, Mutex};
 
@@ -79,7 +79,7 @@ pub enum Got {
     Join(Vec<u8>),
     /// The payload.
     Blob(Vec<u8>),
-    Drop(drover_wire::drop::Answer),
+    Drop(drover_wire::weald::drop::Answer),
     Live(GroupId, u64, Vec<u8>),
     /// The call, the kind and the body of a CALL.
     Call(CallId, u8, Vec<u8>),
@@ -155,7 +155,7 @@ impl Got {
             Frame::Join { body } => Got::Join(body.to_vec()),
             Frame::Blob { payload } => Got::Blob(payload.to_vec()),
             Frame::Drop { payload } => {
-                Got::Drop(drover_wire::drop::Answer::decode(payload).expect("an answer"))
+                Got::Drop(drover_wire::weald::drop::Answer::decode(payload).expect("an answer"))
             }
             Frame::Live { group, epoch, ct } => Got::Live(group, epoch, ct.to_vec()),
             Frame::Call {

@@ -206,7 +206,7 @@ pub fn wrap() -> Shape {
         require(ct > 0, MALFORMED)?;
         require(
             ct <= 262_144,
-            Fault::Code(drover_wire::error::Code::EnvelopeTooLarge, false),
+            Fault::Code(drover_wire::weald::error::Code::EnvelopeTooLarge, false),
         )
     })
 }

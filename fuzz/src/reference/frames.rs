@@ -1,7 +1,7 @@
 //! The frames of the array form (01 §2, §3) and the envelope (01 §4).
 
 use ciborium::Value;
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 
 use super::generate::uint as number;
 use super::{
@@ -179,7 +179,7 @@ fn wake() -> Shape {
         Box::new(Shape::Text),
         |url| {
             let url = url.as_text().unwrap_or_default();
-            require(drover_wire::frame::is_register_url(url), PUSH_MALFORMED)
+            require(drover_wire::weald::frame::is_register_url(url), PUSH_MALFORMED)
         },
         |rng| {
             let urls = [

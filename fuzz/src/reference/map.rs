@@ -1,7 +1,7 @@
 //! The frames of the map form (01 §8, docs/map-form.md).
 
 use ciborium::Value;
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 
 use super::frames::{is_registered, offer, registered};
 use super::generate::uint as number;

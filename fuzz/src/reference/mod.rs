@@ -17,7 +17,7 @@ pub mod map;
 pub mod payload;
 
 use ciborium::Value;
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 use std::ops::RangeInclusive;
 
 use crate::random::Rng;

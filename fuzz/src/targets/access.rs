@@ -1,7 +1,7 @@
 //! Access sets and the answer to a query (05 §3, §5).
 
-use drover_wire::access::{AccessSet, AccessState};
-use drover_wire::error::Code;
+use drover_wire::weald::access::{AccessSet, AccessState};
+use drover_wire::weald::error::Code;
 
 use crate::codec::{Codec, Refused};
 use crate::random::Rng;

@@ -1,9 +1,9 @@
 //! BLOB payloads (08 §1 to §3), the records of a retention chain alone (08 §11, §12), and WRAP (07 B).
 
-use drover_wire::blob::{Request, Response};
-use drover_wire::error::Code;
-use drover_wire::retention::{Control, Destruction, Manifest, Policy, Resolution};
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::blob::{Request, Response};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy, Resolution};
+use drover_wire::weald::wrap::Wrap;
 
 use super::access::malformed;
 use crate::codec::{Codec, IntoRefused};

@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use drover_client::bare::{Answer, Bare};
 use drover_client::{Error, Incoming, MemoryStore, Reconciled, SealedEnvelope, SendAck, Subscription};
-use drover_wire::error::Code;
-use drover_wire::frame::{FRAME_BYTES_MAX, Frame, Wake};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame, Wake};
 use drover_wire::id::{CallId, GroupId, Hash};
-use drover_wire::recon::{self, Mode, Range, item};
+use drover_wire::weald::recon::{self, Mode, Range, item};
 
 use crate::allocation;
 use crate::mutate::mutate;

@@ -1,7 +1,7 @@
 //! DROP payloads (09 §2).
 
-use drover_wire::drop::{Answer, Request};
-use drover_wire::error::Code;
+use drover_wire::weald::drop::{Answer, Request};
+use drover_wire::weald::error::Code;
 
 use super::access::malformed;
 use crate::codec::Codec;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use drover_client::SealedEnvelope;
 use drover_wire::cbor::Reader;
-use drover_wire::envelope::Envelope;
-use drover_wire::error::Code;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::Code;
 use drover_wire::id::Hash;
 
 use crate::codec::Codec;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use drover_client::limits::RECON_ROUNDS_MAX;
 use drover_client::recon::{Next, Reconciler};
 use drover_wire::id::Hash;
-use drover_wire::recon::{self, Item, Mode, OPEN_END, Range, item};
+use drover_wire::weald::recon::{self, Item, Mode, OPEN_END, Range, item};
 
 use crate::allocation;
 use crate::mutate::mutate;

@@ -1,7 +1,7 @@
 //! Frames of the array form (01 §2, §3).
 
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
 
 use crate::codec::Codec;
 use crate::random::Rng;

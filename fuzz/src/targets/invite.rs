@@ -1,8 +1,8 @@
 //! INVITE bodies (06 §11) and invite records (06 §2).
 
-use drover_wire::error::Code;
-use drover_wire::invite::Record;
-use drover_wire::invite_admin::{Request, Response};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::invite_admin::{Request, Response};
 
 use crate::codec::Codec;
 use crate::random::Rng;

@@ -1,7 +1,7 @@
 //! JOIN bodies (06 §4), one-time codes, and links.
 
-use drover_wire::invite::{CODE_SYMBOLS, canonical_code};
-use drover_wire::join::{Request, Response};
+use drover_wire::weald::invite::{CODE_SYMBOLS, canonical_code};
+use drover_wire::weald::join::{Request, Response};
 
 use crate::codec::Codec;
 use crate::random::Rng;

@@ -1,7 +1,7 @@
 //! Frames of the map form (01 §8).
 
-use drover_wire::error::Code;
-use drover_wire::map::MapFrame;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::map::MapFrame;
 
 use crate::codec::Codec;
 use crate::random::Rng;

@@ -14,7 +14,7 @@ use crate::reference::{Fault, Read, Shape, Verdict, generate, judge, read};
 
 /// Nobody is told why.
 impl IntoRefused for Malformed {
-    fn into_refused(self) -> Option<(drover_wire::error::Code, bool)> {
+    fn into_refused(self) -> Option<(drover_wire::weald::error::Code, bool)> {
         None
     }
 }

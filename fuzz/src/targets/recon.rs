@@ -1,9 +1,9 @@
 //! RECON payloads (03 §2), and both roles on whatever a peer says.
 
-use drover_wire::error::Code;
-use drover_wire::frame::FRAME_BYTES_MAX;
-use drover_wire::map::{ListAnswering, Span, answer_list};
-use drover_wire::recon::{
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::FRAME_BYTES_MAX;
+use drover_wire::weald::map::{ListAnswering, Span, answer_list};
+use drover_wire::weald::recon::{
     self, Answering, IDLIST_ITEMS, Item, Mode, RANGES_MAX, Range, answer, client_step, decode, fingerprint, item,
     item_id,
 };

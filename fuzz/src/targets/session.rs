@@ -16,15 +16,15 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use drover_engine::Config;
-use drover_wire::blob::Request as Blob;
-use drover_wire::envelope::Envelope;
-use drover_wire::error::Code;
-use drover_wire::frame::{Frame, Keys, Wake};
+use drover_wire::weald::blob::Request as Blob;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, Keys, Wake};
 use drover_wire::id::{CallId, GroupId, Hash};
-use drover_wire::invite_admin::Request as Invite;
-use drover_wire::join::Request as Join;
-use drover_wire::map::{MapFrame, is_map};
-use drover_wire::recon;
+use drover_wire::weald::invite_admin::Request as Invite;
+use drover_wire::weald::join::Request as Join;
+use drover_wire::weald::map::{MapFrame, is_map};
+use drover_wire::weald::recon;
 
 use crate::allocation;
 use crate::memory::{Memory, State};
@@ -223,7 +223,7 @@ impl<'a> Play<'a> {
                 self.pushed(&envelope);
             }
             Ok(Frame::Drop { payload }) => {
-                if let Ok(drover_wire::drop::Answer::Ran { .. }) = drover_wire::drop::Answer::decode(payload) {
+                if let Ok(drover_wire::weald::drop::Answer::Ran { .. }) = drover_wire::weald::drop::Answer::decode(payload) {
                     // What was deleted may be sent again, under another number.
                     self.numbers.clear();
                 }
@@ -479,7 +479,7 @@ impl<'a> Play<'a> {
 
     fn map(&mut self) -> Bytes {
         let group = self.group();
-        let groups = [self.group(), group].into_iter().collect::<drover_wire::frame::List32Buf>();
+        let groups = [self.group(), group].into_iter().collect::<drover_wire::weald::frame::List32Buf>();
         let frame = match self.script.below(4) {
             0 => MapFrame::Sub {
                 groups: groups.as_list(),
@@ -493,7 +493,7 @@ impl<'a> Play<'a> {
             },
             2 => MapFrame::ReconList {
                 group,
-                spans: vec![drover_wire::map::Span {
+                spans: vec![drover_wire::weald::map::Span {
                     lower: self.script.u8().into(),
                     upper: u64::MAX,
                     fingerprint: Hash([self.script.u8(); 32]),

@@ -1,8 +1,8 @@
 //! Text that people and peers write: one-time codes, addresses of a ringer, relay URLs, invite links.
 
 use drover_client::{InviteLink, RelayUrl};
-use drover_wire::frame::{REGISTER_URL_BYTES_MAX, is_register_url};
-use drover_wire::invite::{CODE_SYMBOLS, canonical_code};
+use drover_wire::weald::frame::{REGISTER_URL_BYTES_MAX, is_register_url};
+use drover_wire::weald::invite::{CODE_SYMBOLS, canonical_code};
 use tungstenite::http::Uri;
 
 use crate::allocation;

@@ -6,11 +6,11 @@ use super::{Ask, Kind, Notice, Session};
 use crate::codes;
 use crate::world::Outside;
 use drover_client::Workspace;
-use drover_wire::access::AccessSet;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature, Token};
-use drover_wire::invite::Record;
-use drover_wire::invite_admin::Request;
+use drover_wire::weald::access::AccessSet;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::invite_admin::Request;
 use ed25519_dalek::SigningKey;
 
 /// An invite's life, ms.

@@ -6,8 +6,8 @@
 use super::{Kind, Session};
 use crate::model::stream;
 use crate::world::{Line, Outside};
-use drover_wire::frame::Frame;
 use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::frame::Frame;
 
 /// Calls that anybody may think of.
 const IDS: u8 = 4;

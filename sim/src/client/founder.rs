@@ -4,11 +4,11 @@ use super::{Ask, Kind, Notice, Session, State};
 use crate::world::Outside;
 use bytes::Bytes;
 use drover_client::{Identity, SetDraft};
-use drover_wire::access::{AccessSet, AccessState};
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
 use drover_wire::id::PublicKey;
-use drover_wire::join;
+use drover_wire::weald::access::{AccessSet, AccessState};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::join;
 use ed25519_dalek::SigningKey;
 
 /// See the module.

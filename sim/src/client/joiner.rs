@@ -3,9 +3,9 @@
 use super::{Ask, Kind, Notice, Session, State};
 use crate::codes;
 use crate::world::Outside;
-use drover_wire::frame::Frame;
 use drover_wire::id::Token;
-use drover_wire::join;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::join;
 
 /// See the module.
 pub struct Joiner {

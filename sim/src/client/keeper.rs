@@ -3,11 +3,11 @@
 
 use super::{Ask, Kind, Notice, Session};
 use crate::world::Outside;
-use drover_wire::blob;
-use drover_wire::drop::{Answer, Request};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, Signature};
-use drover_wire::retention::{Control, Policy};
+use drover_wire::weald::blob;
+use drover_wire::weald::drop::{Answer, Request};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::retention::{Control, Policy};
 use ed25519_dalek::SigningKey;
 use std::collections::{BTreeMap, BTreeSet};
 

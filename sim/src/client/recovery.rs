@@ -5,8 +5,8 @@ use super::founder::{dated, state_of};
 use super::{Ask, Kind, Notice, Session};
 use crate::world::Outside;
 use drover_client::Workspace;
-use drover_wire::frame::Frame;
 use drover_wire::id::PublicKey;
+use drover_wire::weald::frame::Frame;
 
 /// See the module.
 pub struct Recovery {

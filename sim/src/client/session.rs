@@ -13,12 +13,12 @@ use crate::world::{Line, Outside};
 use bytes::Bytes;
 use drover_client::recon::Reconciler;
 use drover_client::{Identity, SealedEnvelope};
-use drover_wire::envelope::Envelope;
-use drover_wire::error::Code;
-use drover_wire::frame::{Frame, List32Buf, Wake};
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::map::{MapFrame, Span};
-use drover_wire::recon::{self, OPEN_END};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, List32Buf, Wake};
+use drover_wire::weald::map::{MapFrame, Span};
+use drover_wire::weald::recon::{self, OPEN_END};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// What the source addresses of all clients begin with.

@@ -2,8 +2,8 @@
 
 use super::{Ask, Kind, Notice, Session};
 use crate::world::Outside;
-use drover_wire::frame::{Frame, Wake};
 use drover_wire::id::Hash;
+use drover_wire::weald::frame::{Frame, Wake};
 
 /// See the module.
 #[derive(Default)]

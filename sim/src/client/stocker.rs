@@ -2,7 +2,7 @@
 
 use super::{Ask, Kind, Notice, Session};
 use crate::world::Outside;
-use drover_wire::frame::{BytesListBuf, Frame, Keys};
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 
 /// Fetches at most, to see at the end that nothing is lost.
 const LAST_FETCHES: u32 = 25;

@@ -3,9 +3,9 @@
 
 use super::{Ask, Kind, Notice, Session};
 use crate::world::Outside;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, WrapTag};
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::wrap::Wrap;
 
 /// Tags of a group.
 const TAGS: u8 = 2;

@@ -4,8 +4,8 @@ use super::{Saboteur, run_of};
 use crate::dice::Dice;
 use crate::world::{Line, messages};
 use drover_engine::outbox::Outbound;
-use drover_wire::frame::Frame;
 use drover_wire::id::Hash;
+use drover_wire::weald::frame::Frame;
 use std::collections::BTreeSet;
 
 /// Far from any number that is given.

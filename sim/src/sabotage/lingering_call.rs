@@ -5,8 +5,8 @@ use crate::dice::Dice;
 use crate::world::{Line, messages};
 use bytes::Bytes;
 use drover_engine::outbox::Outbound;
-use drover_wire::frame::Frame;
 use drover_wire::id::CallId;
+use drover_wire::weald::frame::Frame;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]

@@ -4,7 +4,7 @@ use super::Saboteur;
 use crate::dice::Dice;
 use crate::world::{Line, messages};
 use drover_engine::outbox::Outbound;
-use drover_wire::frame::Frame;
+use drover_wire::weald::frame::Frame;
 use std::collections::BTreeSet;
 
 #[derive(Default)]

@@ -4,7 +4,7 @@ use super::{Saboteur, run_of};
 use crate::dice::Dice;
 use crate::world::{Line, messages};
 use drover_engine::outbox::Outbound;
-use drover_wire::frame::Frame;
+use drover_wire::weald::frame::Frame;
 
 #[derive(Default)]
 pub(super) struct Miscounted;

@@ -3,8 +3,8 @@
 use super::Saboteur;
 use crate::log::hex;
 use crate::world::Line;
-use drover_wire::frame::Frame;
-use drover_wire::join::Request;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::join::Request;
 
 #[derive(Default)]
 pub(super) struct Talkative;

@@ -10,12 +10,12 @@ use drover_engine::Now;
 use drover_engine::event::{StoreAnswer, Ticket};
 use drover_storage::StoreError;
 use drover_storage::control::Outcome;
-use drover_wire::access::AccessState;
-use drover_wire::envelope::Envelope;
-use drover_wire::frame::{Frame, Keys, Wake};
 use drover_wire::id::{GroupId, Hash, PublicKey};
-use drover_wire::map::{self, MapFrame};
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::access::AccessState;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::frame::{Frame, Keys, Wake};
+use drover_wire::weald::map::{self, MapFrame};
+use drover_wire::weald::wrap::Wrap;
 
 impl Outside {
     /// The engine is about to be handed this message.
@@ -43,7 +43,7 @@ impl Outside {
                 self.model.taken(workspace, &device, handshakes(group), id);
             }
             Ok(Frame::Drop { payload }) => {
-                if let Ok(request) = drover_wire::drop::Request::decode(payload) {
+                if let Ok(request) = drover_wire::weald::drop::Request::decode(payload) {
                     self.model.drops(line, request);
                 }
             }

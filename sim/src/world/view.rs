@@ -14,7 +14,7 @@ use drover_engine::event::Ticket;
 use drover_engine::outbox::{Outbound, Room};
 use drover_engine::shard::{Session, ShardMessage};
 use drover_engine::wake::Wake;
-use drover_wire::frame::Frame;
+use drover_wire::weald::frame::Frame;
 
 /// How long what is queued for a closed connection may take to leave (transport: 5 s).
 const FLUSH_US: u64 = 5_000_000;

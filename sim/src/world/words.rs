@@ -1,9 +1,9 @@
 //! What a frame is, in a few words for traces, and by its tag.
 
-use drover_wire::envelope::Envelope;
-use drover_wire::frame::Frame;
 use drover_wire::id::Hash;
-use drover_wire::map::{self, MapFrame};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::map::{self, MapFrame};
 
 /// The tag of a frame in the array form.
 ///

@@ -4,8 +4,8 @@ use crate::{bytes, item_bytes, items, section, verifies};
 use drover_vectors::frames::Schema;
 use drover_vectors::values::code_hash;
 use drover_wire::id::Hash;
-use drover_wire::invite::Record;
-use drover_wire::recon::{self, Item};
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::recon::{self, Item};
 use serde_json::Value as Json;
 
 #[test]

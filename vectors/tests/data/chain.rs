@@ -3,7 +3,7 @@
 use crate::{bytes, item_bytes, items, section, verifies};
 use drover_vectors::cbor::Item;
 use drover_vectors::frames::Schema;
-use drover_wire::access::AccessSet;
+use drover_wire::weald::access::AccessSet;
 
 #[test]
 fn sets_encode_hash_link_and_verify_by_second_implementations() {

@@ -5,8 +5,8 @@ use drover_vectors::cbor::Item;
 use drover_vectors::frames::{Form, Schema};
 use drover_vectors::run::Run;
 use drover_vectors::values::Scope;
-use drover_wire::frame::Frame;
-use drover_wire::map::{MapFrame, is_map};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::map::{MapFrame, is_map};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 
 use crate::section;
 use drover_vectors::script;
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[test]

@@ -1,8 +1,8 @@
 //! Access sets: 05 §3, §4, §16.
 
-use drover_wire::access::{AccessSet, AccessState, LIST_MAX, Quorum, quorum_message, sign, verify};
-use drover_wire::error::Code;
 use drover_wire::id::{EntryHash, Hash, PublicKey, Salt, Signature};
+use drover_wire::weald::access::{AccessSet, AccessState, LIST_MAX, Quorum, quorum_message, sign, verify};
+use drover_wire::weald::error::Code;
 use ed25519_dalek::SigningKey;
 
 use crate::support::{Row, S, array, bytes, ours, rows, shared};
@@ -82,7 +82,7 @@ fn every_set_encodes_decodes_and_hashes_as_listed() {
 
 #[test]
 fn the_genesis_example_has_its_sizes_and_frames() {
-    use drover_wire::frame::Frame;
+    use drover_wire::weald::frame::Frame;
     let body = genesis().encode();
     assert_eq!((body.len(), genesis().signing_input().len()), (320, 254));
     let publish = crate::support::encoded(&Frame::Access { body: &body });

@@ -4,12 +4,12 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use drover_wire::access::AccessSet;
-use drover_wire::envelope::Envelope;
-use drover_wire::frame::{Frame, List32Buf};
-use drover_wire::invite::Record;
-use drover_wire::map::MapFrame;
-use drover_wire::retention::Policy;
+use drover_wire::weald::access::AccessSet;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::frame::{Frame, List32Buf};
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::map::MapFrame;
+use drover_wire::weald::retention::Policy;
 use drover_wire::{blob, drop, invite_admin, join, recon};
 
 use crate::support::{AB, ZERO, bytes, encoded};

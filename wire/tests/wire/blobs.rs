@@ -1,8 +1,8 @@
 //! BLOB payloads: 08 §1 to §3, §15.
 
-use drover_wire::blob::{Position, Request, Response};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::blob::{Position, Request, Response};
+use drover_wire::weald::frame::Frame;
 
 use crate::retention::{controls, destructions, manifests, policy, resolution};
 use crate::support::{Row, S, bytes, encoded, ours, rows, shared_rows};

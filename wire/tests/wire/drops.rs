@@ -1,9 +1,9 @@
 //! The DROP payloads: 09 §2, §12.
 
 use drover_wire::cbor::Writer;
-use drover_wire::drop::{Answer, Request, Verdict};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature};
+use drover_wire::weald::drop::{Answer, Request, Verdict};
+use drover_wire::weald::frame::Frame;
 use ed25519_dalek::SigningKey;
 
 use crate::support::{Row, S, bytes, encoded, ours, rows};

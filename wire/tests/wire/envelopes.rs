@@ -1,8 +1,8 @@
 //! The envelope and its content address: 01 §4.
 
-use drover_wire::envelope::{CT_BYTES_MAX, Envelope};
-use drover_wire::frame::{FRAME_BYTES_MAX, Frame};
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
+use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
 
 use crate::support::{AB, G, Row, S, ZERO, array, bytes, encoded, ours, rows, shared_rows};
 

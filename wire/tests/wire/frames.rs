@@ -1,13 +1,13 @@
 //! The 25 frames and what their decoding is refused with: 01 §2, §3, §6, §7.
 
-use drover_wire::access::AccessSet;
-use drover_wire::envelope::Envelope;
-use drover_wire::error::{Code, Detail, Refusal};
-use drover_wire::frame::{
+use drover_wire::id::{CallId, GroupId, Hash, PublicKey};
+use drover_wire::weald::access::AccessSet;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::frame::{
     BytesList, BytesListBuf, FRAME_BYTES_MAX, Frame, Keys, List32, List32Buf, Wake, encode_refusal, push_head,
 };
-use drover_wire::id::{CallId, GroupId, Hash, PublicKey};
-use drover_wire::invite::Record;
+use drover_wire::weald::invite::Record;
 use drover_wire::{access, join, recon};
 
 use crate::support::{AB, G, Row, S, array, bytes, encoded, ours, rows, shared_rows};

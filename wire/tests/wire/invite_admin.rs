@@ -1,10 +1,10 @@
 //! INVITE bodies and the judging of records: 06 §2, §11, §15.
 
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, PublicKey, Signature, Token};
-use drover_wire::invite::{BUNDLE_BYTES_MAX, CAPS_MAX, Fault, Record, SCOPES_MAX, USES_MAX};
-use drover_wire::invite_admin::{Request, Response, State, Summary};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::invite::{BUNDLE_BYTES_MAX, CAPS_MAX, Fault, Record, SCOPES_MAX, USES_MAX};
+use drover_wire::weald::invite_admin::{Request, Response, State, Summary};
 use ed25519_dalek::SigningKey;
 
 use crate::support::{G, Row, S, bytes, encoded, ours, rows};

@@ -1,9 +1,11 @@
 //! Invite records, one-time codes and JOIN bodies: 06 §2 to §4, §15.
 
-use drover_wire::access::verify;
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature, Token};
-use drover_wire::invite::{BUNDLE_BYTES_MAX, CAPS_MAX, Record, SCOPES_MAX, canonical_code, grouped_code};
-use drover_wire::join::{Bundle, Request, Response};
+use drover_wire::weald::access::verify;
+use drover_wire::weald::invite::{
+    BUNDLE_BYTES_MAX, CAPS_MAX, Record, SCOPES_MAX, canonical_code, grouped_code,
+};
+use drover_wire::weald::join::{Bundle, Request, Response};
 use ed25519_dalek::SigningKey;
 
 use crate::support::{G, Row, S, array, bytes, ours, rows, shared_rows};

@@ -1,9 +1,9 @@
 //! The cases of the shared manifest that bytes alone decide, read as 04 ("Reading vectors/manifest.json") says.
 
-use drover_wire::envelope::{CT_BYTES_MAX, Envelope};
-use drover_wire::error::Code;
-use drover_wire::frame::{BytesListBuf, Frame, Keys, Wake};
 use drover_wire::id::{CallId, GroupId, PublicKey};
+use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, Wake};
 
 use crate::support::{AB, G, Row, ZERO, array, bytes, encoded, shared_rows};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use drover_wire::id::Hash;
-use drover_wire::map::{ListAnswer, ListAnswering, Span};
-use drover_wire::recon::{
+use drover_wire::weald::map::{ListAnswer, ListAnswering, Span};
+use drover_wire::weald::recon::{
     IDLIST_ITEMS, Item, OPEN_END, RANGES_MAX, SPLIT_FACTOR, fingerprint, item, item_seq,
 };
 
@@ -18,7 +18,7 @@ fn items(seqs: impl IntoIterator<Item = u64>) -> Vec<Item> {
 
 /// The answer at once, with all that is owed.
 fn answer_list(relay: &[Item], asked: &[Span]) -> ListAnswer {
-    drover_wire::map::answer_list(relay, asked.to_vec(), usize::MAX)
+    drover_wire::weald::map::answer_list(relay, asked.to_vec(), usize::MAX)
 }
 
 /// The items of a client in a range.

@@ -1,10 +1,10 @@
 //! What is refused in the map form, and with which code: 01 §8, decisions 5 to 7, decisions.md 39.
 
-use drover_wire::error::Code;
-use drover_wire::frame::FRAME_BYTES_MAX;
 use drover_wire::id::Hash;
-use drover_wire::map::{MapFrame, Span, WriteMode};
-use drover_wire::recon::RANGES_MAX;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::FRAME_BYTES_MAX;
+use drover_wire::weald::map::{MapFrame, Span, WriteMode};
+use drover_wire::weald::recon::RANGES_MAX;
 
 use crate::maps::{SMALL_HASH, SMALL_HEAD, refused, spelt};
 use crate::support::{AB, G, Row, S, bytes, shared_rows};

@@ -1,11 +1,11 @@
 //! The map form: 01 §8, decisions.md 39, docs/map-form.md.
 
-use drover_wire::envelope::{CT_BYTES_MAX, Envelope};
-use drover_wire::error::{Code, Detail, Refusal};
-use drover_wire::frame::{FRAME_BYTES_MAX, Frame, List32Buf};
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature};
-use drover_wire::map::{AuthState, MapFrame, Span, WriteMode, encode_refusal, is_map, push_head};
-use drover_wire::recon::OPEN_END;
+use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
+use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame, List32Buf};
+use drover_wire::weald::map::{AuthState, MapFrame, Span, WriteMode, encode_refusal, is_map, push_head};
+use drover_wire::weald::recon::OPEN_END;
 use ed25519_dalek::SigningKey;
 
 use crate::support::{AB, G, Row, S, array, bytes, encoded, ours, rows};

@@ -2,17 +2,17 @@
 
 mod bodies;
 
-use drover_wire::access::{AccessSet, AccessState, Quorum};
 use drover_wire::cbor::{Reader, Writer};
-use drover_wire::envelope::Envelope;
-use drover_wire::error::Code;
-use drover_wire::frame::{BytesListBuf, Frame, Keys, List32Buf, Wake};
 use drover_wire::id::{CallId, EntryHash, GroupId, Hash, PublicKey, Salt, Signature, Token};
-use drover_wire::invite::Record;
-use drover_wire::join::{Bundle, Request, Response};
-use drover_wire::map::MapFrame;
-use drover_wire::retention::Manifest;
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::access::{AccessSet, AccessState, Quorum};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, List32Buf, Wake};
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::join::{Bundle, Request, Response};
+use drover_wire::weald::map::MapFrame;
+use drover_wire::weald::retention::Manifest;
+use drover_wire::weald::wrap::Wrap;
 use drover_wire::{blob, drop, invite_admin, recon};
 use proptest::prelude::*;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use drover_wire::error::Code;
-use drover_wire::frame::FRAME_BYTES_MAX;
 use drover_wire::id::Hash;
-use drover_wire::recon::{
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::FRAME_BYTES_MAX;
+use drover_wire::weald::recon::{
     self, Answer, Answering, Item, Mode, OPEN_END, RANGES_MAX, Range, client_step, decode, encode,
     fingerprint, item, item_id, item_seq, opening,
 };

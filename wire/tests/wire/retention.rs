@@ -1,8 +1,8 @@
 //! The records of the retention chain: 08 §11, §12.
 
-use drover_wire::error::{Code, Detail, Refusal};
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature};
-use drover_wire::retention::{
+use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::retention::{
     Control, Destruction, Manifest, ManifestFault, Policy, Refused, Resolution, SOLE_AUTHORIZER_DELAY_S,
 };
 use ed25519_dalek::SigningKey;

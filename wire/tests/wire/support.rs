@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use drover_wire::error::Code;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
 use serde_json::Value;
 
 pub(crate) const AB: GroupId = GroupId([0xab; 32]);

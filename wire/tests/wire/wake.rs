@@ -1,7 +1,7 @@
 //! WAKE, whose decode failures have codes of their own: 01 §7, 12 §2.
 
-use drover_wire::error::Code;
-use drover_wire::frame::{Frame, Wake, is_register_url};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, Wake, is_register_url};
 
 use crate::support::{G, Row, S, array, bytes, encoded, name_of, ours, rows, shared_rows};
 

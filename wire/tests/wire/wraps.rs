@@ -1,9 +1,9 @@
 //! The WRAP body and the examples of 07.
 
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, WrapTag};
-use drover_wire::wrap::{CT_BYTES_MAX, Wrap};
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::wrap::{CT_BYTES_MAX, Wrap};
 
 use crate::support::{Row, S, bytes, encoded, ours};
 

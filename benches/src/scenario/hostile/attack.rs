@@ -6,11 +6,11 @@ use crate::peer::{encoded, public_key};
 use crate::workspace::{new_key, parse_token};
 use crate::wsframe;
 use clap::ValueEnum;
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::join::Request;
-use drover_wire::map::{MapFrame, Span};
-use drover_wire::recon::{self, Mode, Range};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::join::Request;
+use drover_wire::weald::map::{MapFrame, Span};
+use drover_wire::weald::recon::{self, Mode, Range};
 use ed25519_dalek::SigningKey;
 use std::sync::Arc;
 

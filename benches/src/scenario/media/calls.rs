@@ -9,7 +9,7 @@ use crate::net::{Load, Net};
 use crate::peer;
 use crate::scenario::TICK;
 use crate::wsframe;
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 
 /// See the module.
 pub(super) struct Calls {
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
     use crate::args::tests::parse;
     use crate::peer::encoded;
-    use drover_wire::frame::Frame;
+    use drover_wire::weald::frame::Frame;
 
     /// A generator that catches up is told so by the relay; its measurement goes on. Other refusals end it.
     #[test]

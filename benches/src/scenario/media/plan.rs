@@ -5,8 +5,8 @@ use crate::error::Error;
 use crate::peer::encoded;
 use crate::report::Settings;
 use crate::wsframe;
-use drover_wire::frame::Frame;
 use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::frame::Frame;
 use std::ops::Range;
 
 /// The reference setting.

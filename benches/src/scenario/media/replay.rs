@@ -4,8 +4,8 @@ use crate::error::Error;
 use crate::peer::{self, encoded};
 use crate::scenario::fanout::push_seq;
 use crate::wsframe;
-use drover_wire::frame::Frame;
 use drover_wire::id::GroupId;
+use drover_wire::weald::frame::Frame;
 
 /// The log: some large envelopes, so that the SUBs of a minute are enough, read over and over.
 pub(super) const SIZE_BYTES: usize = 28_000;

@@ -11,8 +11,8 @@ use crate::net::Net;
 use crate::peer::{Peer, encoded};
 use crate::process::Process;
 use crate::scenario::{Bench, RAMP, TICK};
-use drover_wire::frame::{Frame, Wake};
 use drover_wire::id::GroupId;
+use drover_wire::weald::frame::{Frame, Wake};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

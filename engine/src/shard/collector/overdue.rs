@@ -10,8 +10,8 @@ use crate::event::StoreAnswer;
 use crate::shard::{Pending, Shard};
 use drover_storage::log::{IndexEntry, Record, StreamId, StreamKind};
 use drover_storage::{RealmId, StoreError};
-use drover_wire::envelope::Envelope;
 use drover_wire::id::GroupId;
+use drover_wire::weald::envelope::Envelope;
 
 const DAY_MS: u64 = 86_400_000;
 

@@ -8,10 +8,10 @@ use crate::shard::gather::Then;
 use bytes::Bytes;
 use drover_storage::control::ControlBatch;
 use drover_storage::{RealmId, StoreError};
-use drover_wire::error::Code;
 use drover_wire::id::{GroupId, Token};
-use drover_wire::invite::Record;
-use drover_wire::join::{Bundle, Response};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::join::{Bundle, Response};
 
 /// A JOIN bundles request whose ciphertexts are being read.
 #[derive(Debug)]

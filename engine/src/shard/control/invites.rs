@@ -13,11 +13,11 @@ use crate::shard::gather::Then;
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::Frame;
 use drover_wire::id::{EntryHash, GroupId, Nonce, PublicKey, Token};
-use drover_wire::invite::{BUNDLE_BYTES_MAX, Record};
-use drover_wire::invite_admin::{Request, Response, State, Summary};
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::invite::{BUNDLE_BYTES_MAX, Record};
+use drover_wire::weald::invite_admin::{Request, Response, State, Summary};
 
 /// An invite being created.
 #[derive(Debug)]

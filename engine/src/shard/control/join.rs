@@ -13,10 +13,10 @@ use crate::records::{self, Attempt, Grant, Invite, InviteState, Seat};
 use crate::shard::Pending;
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, Write};
-use drover_wire::error::{Code, Refusal};
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
-use drover_wire::invite::canonical_code;
-use drover_wire::join::{self, Response};
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::invite::canonical_code;
+use drover_wire::weald::join::{self, Response};
 
 /// A reservation on its way through charge, hash and seat.
 #[derive(Clone, Debug)]

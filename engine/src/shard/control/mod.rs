@@ -26,10 +26,10 @@ use crate::session::Waiting;
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, Outcome};
 use drover_storage::{RealmId, StoreError};
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::Frame;
 use drover_wire::id::GroupId;
-use drover_wire::join as wire_join;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::join as wire_join;
 
 /// The connection a control operation answers to, wherever it lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,10 +14,10 @@ use crate::wake::WakeHandle;
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, Write};
-use drover_wire::access::{AccessSet, AccessState};
 use drover_wire::cbor::Writer;
-use drover_wire::error::{Code, Refusal};
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, Token};
+use drover_wire::weald::access::{AccessSet, AccessState};
+use drover_wire::weald::error::{Code, Refusal};
 
 /// A publication in line.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use crate::realm::Realm;
 use crate::records::{self, Grant, Invite, InviteState, Seat};
 use drover_storage::control::{ControlBatch, Write};
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
-use drover_wire::join::Response;
+use drover_wire::weald::join::Response;
 
 /// Who claims to hold which seat.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use crate::wake::Category;
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{Append, AppendBatch, StreamId, StreamKind};
-use drover_wire::error::Code;
+use drover_wire::weald::error::Code;
 
 impl Shard {
     /// Hands the open batch to the store unless one is under way.

@@ -9,9 +9,9 @@ use crate::shard::Shard;
 use crate::shard::gather::Then;
 use bytes::Bytes;
 use drover_storage::StoreError;
-use drover_wire::blob::Response;
-use drover_wire::error::Code;
-use drover_wire::retention::{Control, Resolution};
+use drover_wire::weald::blob::Response;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::retention::{Control, Resolution};
 
 /// A control that was read; one that is not there is damage, for its epoch is settled.
 fn stored(value: Option<&Option<Bytes>>) -> Result<Control, StoreError> {

@@ -5,9 +5,9 @@ use crate::effects::Effects;
 use crate::records;
 use crate::shard::Shard;
 use bytes::Bytes;
-use drover_wire::blob::{Position, Response};
-use drover_wire::error::Code;
-use drover_wire::retention::{FIRST_SEQUENCE, Manifest};
+use drover_wire::weald::blob::{Position, Response};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::retention::{FIRST_SEQUENCE, Manifest};
 
 impl Shard {
     /// The objects a manifest names have no reservations here, so there is nothing to claim: a manifest may name what

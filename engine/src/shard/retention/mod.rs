@@ -20,11 +20,11 @@ use crate::session::Waiting;
 use bytes::Bytes;
 use drover_storage::control::{Check, ControlBatch, Write};
 use drover_storage::{RealmId, StoreError};
-use drover_wire::blob::{Request, Response};
-use drover_wire::error::{Code, Refusal};
-use drover_wire::frame::Frame;
 use drover_wire::id::{GroupId, Hash, PublicKey};
-use drover_wire::retention::{Control, Destruction, Manifest, Policy, Resolution};
+use drover_wire::weald::blob::{Request, Response};
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::frame::Frame;
+use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy, Resolution};
 
 /// What is asked of a group's chain.
 #[derive(Debug)]

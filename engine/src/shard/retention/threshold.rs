@@ -4,10 +4,10 @@ use super::{Change, Retaining};
 use crate::effects::Effects;
 use crate::retention::{Destruction as Stored, destruction_name};
 use crate::shard::Shard;
-use drover_wire::blob::Response;
-use drover_wire::error::{Code, Refusal};
 use drover_wire::id::PublicKey;
-use drover_wire::retention::{Destruction, Policy};
+use drover_wire::weald::blob::Response;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::retention::{Destruction, Policy};
 
 impl Shard {
     pub(super) fn start_policy<E: Effects>(

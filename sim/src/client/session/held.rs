@@ -4,8 +4,8 @@ use crate::model::Subscription;
 use crate::world::Outside;
 use drover_client::recon::Reconciler;
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::map::Span;
-use drover_wire::recon::{self, Item, fingerprint, item_seq};
+use drover_wire::weald::map::Span;
+use drover_wire::weald::recon::{self, Item, fingerprint, item_seq};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How it reconciles.

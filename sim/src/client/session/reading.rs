@@ -6,12 +6,12 @@ use crate::model::{Subscription, envelopes, handshakes};
 use crate::world::Outside;
 use bytes::Bytes;
 use drover_client::recon::Next;
-use drover_wire::envelope::Envelope;
-use drover_wire::error::{Class, Code};
-use drover_wire::frame::{Frame, Wake};
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::map::{self, MapFrame, Span};
-use drover_wire::recon;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::{Class, Code};
+use drover_wire::weald::frame::{Frame, Wake};
+use drover_wire::weald::map::{self, MapFrame, Span};
+use drover_wire::weald::recon;
 
 impl Session {
     /// One message.

@@ -1,8 +1,8 @@
 //! One CALL: whether it is taken (10 §3, §4), who is in the call from then on, and who is told.
 
 use super::{Call, Calls, Counts, Handling, VERSION, refused_as};
-use drover_wire::error::Code;
 use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::error::Code;
 use std::collections::BTreeMap;
 
 /// Seats of a call (10 §3).

@@ -1,10 +1,10 @@
 //! One of every body of the control plane, and of every frame in map form.
 
-use drover_wire::error::Code;
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature, Token, WrapTag};
-use drover_wire::map::{AuthState, MapFrame, Span, WriteMode};
-use drover_wire::retention::{Control, Destruction, Manifest, Policy, Resolution};
-use drover_wire::wrap::Wrap;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::map::{AuthState, MapFrame, Span, WriteMode};
+use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy, Resolution};
+use drover_wire::weald::wrap::Wrap;
 use drover_wire::{blob, drop, invite_admin};
 
 use super::{Parts, URLS};

@@ -4,10 +4,10 @@
 use ed25519_dalek::SigningKey;
 
 use super::write_nullable;
-use crate::access::{list, sign, signatures, verify, write_signatures};
 use crate::cbor::{self, Reader, Writer};
-use crate::error::{Code, Detail, Refusal};
 use crate::id::{GroupId, Hash, PublicKey, Signature};
+use crate::weald::access::{list, sign, signatures, verify, write_signatures};
+use crate::weald::error::{Code, Detail, Refusal};
 
 /// What a record that a sole authorizer signed has to wait at least, in seconds: 7 days (08 §4).
 pub const SOLE_AUTHORIZER_DELAY_S: u64 = 604_800;

@@ -3,8 +3,8 @@
 use super::{BytesList, FRAME_BYTES_MAX, REGISTER_URL_BYTES_MAX, WAKE_BYTES_MAX};
 use super::{DecodeError, Frame, Keys, List32, PROTOCOL_VERSION, Wake};
 use crate::cbor::{Error, Reader};
-use crate::error::{Code, Detail, Refusal};
 use crate::id::{CallId, GroupId, Hash, PublicKey, Signature};
+use crate::weald::error::{Code, Detail, Refusal};
 
 impl<'a> Frame<'a> {
     /// Decodes one whole message, in the order of checks of 01 §1.3 and §2. Nothing is copied but fixed-width fields.

@@ -4,9 +4,9 @@
 //! free is for the caller to find out, in the order of 06 §11.
 
 use super::{BUNDLE_BYTES_MAX, CAPS_MAX, Record, SCOPES_MAX, USES_MAX};
-use crate::access::verify;
-use crate::error::Code;
 use crate::id::GroupId;
+use crate::weald::access::verify;
+use crate::weald::error::Code;
 
 /// Capabilities without a parameter, in no order (06 §2).
 const CAPABILITIES: [&[u8]; 10] = [

@@ -1,8 +1,8 @@
 //! INVITE bodies (06 §11): what authorizers ask about invites, and the answers.
 
 use crate::cbor::{Reader, Writer};
-use crate::error::Code;
 use crate::id::Token;
+use crate::weald::error::Code;
 
 /// A decoded request. Widths of tokens and groups are as received, since a wrong one only fails to match: a revocation
 /// is answered alike for any token.
@@ -11,7 +11,7 @@ use crate::id::Token;
 pub enum Request<'a> {
     /// Whether this device may administer invites.
     Authority,
-    /// Store this [record](crate::invite::Record), byte for byte.
+    /// Store this [record](crate::weald::invite::Record), byte for byte.
     Create { record: &'a [u8] },
     /// The workspace's invites.
     List,

@@ -1,7 +1,7 @@
 //! The relay's answer to a list of fingerprints, made a piece at a time as that to a payload is (`recon/answer.rs`).
 
 use super::Span;
-use crate::recon::{
+use crate::weald::recon::{
     IDLIST_ITEMS, Item, OPEN_END, RANGE_ITEMS, RANGES_MAX, SPLIT_FACTOR, Sight, begin_fingerprint, buckets,
     end_fingerprint, first_from, first_from_here, item_seq,
 };
@@ -71,7 +71,7 @@ impl ListAnswering {
         }
     }
 
-    /// As [`Answering::step`](crate::recon::Answering::step).
+    /// As [`Answering::step`](crate::weald::recon::Answering::step).
     pub fn step(&mut self, items: &[Item], items_max: usize) -> bool {
         let items = &items[..first_from(items, self.end)];
         let under_way = self.incoming.get(self.place);

@@ -15,10 +15,10 @@ use ed25519_dalek::SigningKey;
 pub use threshold::{Destruction, Policy, Refused, SOLE_AUTHORIZER_DELAY_S, authorize};
 pub(crate) use threshold::{read_version, write_version};
 
-use crate::access::{list, sign, verify};
 use crate::cbor::{self, Reader, Writer};
-use crate::error::Code;
 use crate::id::{GroupId, Hash, PublicKey, Signature};
+use crate::weald::access::{list, sign, verify};
+use crate::weald::error::Code;
 
 /// The sequence of a group's first manifest (08 §4).
 pub const FIRST_SEQUENCE: u64 = 1;
@@ -49,7 +49,7 @@ pub struct Manifest {
     pub sequence: u64,
     /// Digest of the manifest before; of any width here.
     pub prev: Option<Vec<u8>>,
-    /// At most [`LIST_MAX`](crate::access::LIST_MAX), in the signer's order.
+    /// At most [`LIST_MAX`](crate::weald::access::LIST_MAX), in the signer's order.
     pub blobs: Vec<Hash>,
     /// By the control's verifier.
     pub sig: Signature,

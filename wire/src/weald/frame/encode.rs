@@ -2,7 +2,7 @@
 
 use super::{Frame, Keys, Wake};
 use crate::cbor::Writer;
-use crate::error::Refusal;
+use crate::weald::error::Refusal;
 
 impl Frame<'_> {
     /// Appends the frame's only encoding to `out`. The caller keeps it under

@@ -25,10 +25,10 @@ pub use spans::Span;
 use fields::{Fields, Refused};
 
 use crate::cbor::{self, Reader, Writer};
-use crate::envelope::Envelope;
-use crate::error::{Code, Refusal};
-use crate::frame::{DecodeError, FRAME_BYTES_MAX, Frame, List32, offer};
 use crate::id::{GroupId, Hash, PublicKey, Signature};
+use crate::weald::envelope::Envelope;
+use crate::weald::error::{Code, Refusal};
+use crate::weald::frame::{DecodeError, FRAME_BYTES_MAX, Frame, List32, offer};
 
 /// Tags of the map form. Others the grammar has, 7 BLOB and 9 ACCESS, travel as arrays.
 mod tag {
@@ -88,7 +88,7 @@ pub enum MapFrame<'a> {
     Recon {
         /// The group.
         group: GroupId,
-        /// See [`recon`](crate::recon).
+        /// See [`recon`](crate::weald::recon).
         payload: &'a [u8],
     },
     /// RECON with a list of fingerprints.

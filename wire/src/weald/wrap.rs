@@ -1,8 +1,8 @@
 //! The WRAP body (07 B): a group secret sealed for recovery, which the relay keeps and never reads back.
 
 use crate::cbor::{self, Reader, Writer};
-use crate::error::{Code, Refusal};
 use crate::id::{GroupId, WrapTag};
+use crate::weald::error::{Code, Refusal};
 
 /// The largest ciphertext of a wrap (07 B1).
 pub const CT_BYTES_MAX: usize = 262_144;

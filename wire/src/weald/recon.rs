@@ -10,8 +10,8 @@ pub use answer::{Answer, Answering, answer};
 pub(crate) use sight::{RANGE_ITEMS, Sight, first_from_here};
 
 use crate::cbor::{Reader, Writer};
-use crate::error::Code;
 use crate::id::Hash;
+use crate::weald::error::Code;
 use blake3::Hasher;
 
 /// `u64be(seq) ‖ id`; byte order is item order.

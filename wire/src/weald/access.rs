@@ -3,8 +3,8 @@
 use ed25519_dalek::{Signer, SigningKey, Verifier, VerifyingKey};
 
 use crate::cbor::{self, Reader, Writer};
-use crate::error::Code;
 use crate::id::{EntryHash, Hash, PublicKey, Salt, Signature};
+use crate::weald::error::Code;
 
 /// The longest list in a set.
 pub const LIST_MAX: usize = 4096;

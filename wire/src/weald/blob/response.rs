@@ -1,10 +1,10 @@
 //! What the relay answers BLOB requests with (08 §3).
 
-use crate::access::{LIST_MAX, list};
 use crate::cbor::{self, Reader, Writer};
-use crate::error::Code;
 use crate::id::Hash;
-use crate::retention::write_nullable;
+use crate::weald::access::{LIST_MAX, list};
+use crate::weald::error::Code;
+use crate::weald::retention::write_nullable;
 
 /// Bytes of the smallest entry of a listing.
 const ENTRY_BYTES_MIN: usize = 3;

@@ -1,9 +1,9 @@
 //! An envelope as a map of eight keys, inline in its frame (01 §8.1).
 
 use crate::cbor::{Reader, Writer};
-use crate::envelope::Envelope;
-use crate::error::Code;
 use crate::id::{GroupId, Hash};
+use crate::weald::envelope::Envelope;
+use crate::weald::error::Code;
 
 use super::fields::{Fields, Refused};
 use super::tag;

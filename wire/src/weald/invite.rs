@@ -6,10 +6,10 @@ pub use judge::Fault;
 
 use ed25519_dalek::SigningKey;
 
-use crate::access::sign;
 use crate::cbor::{Reader, Writer};
-use crate::error::Code;
 use crate::id::{GroupId, Hash, PublicKey, Signature, Token};
+use crate::weald::access::sign;
+use crate::weald::error::Code;
 
 /// Symbols in a code.
 pub const CODE_SYMBOLS: usize = 12;

@@ -4,11 +4,11 @@ use std::fmt;
 
 use ed25519_dalek::SigningKey;
 
-use crate::access::{list, sign, verify};
 use crate::cbor::{self, Reader, Writer};
-use crate::error::Code;
 use crate::id::{GroupId, Hash, PublicKey, Signature};
-use crate::retention::{read_version, write_nullable, write_version};
+use crate::weald::access::{list, sign, verify};
+use crate::weald::error::Code;
+use crate::weald::retention::{read_version, write_nullable, write_version};
 
 /// Fields of an instruction; all but the last are signed.
 const FIELDS: usize = 7;

@@ -3,9 +3,9 @@
 use minicbor::encode::Write;
 
 use crate::cbor::{HeadBuf, Reader, Writer, head_len};
-use crate::error::Code;
-use crate::frame::DecodeError;
 use crate::id::{GroupId, Hash};
+use crate::weald::error::Code;
+use crate::weald::frame::DecodeError;
 
 /// The largest ciphertext: 1 MiB (01 §7).
 pub const CT_BYTES_MAX: usize = 1_048_576;

@@ -7,11 +7,11 @@ mod response;
 
 pub use response::{Position, Response};
 
-use crate::access::LIST_MAX;
 use crate::cbor::{Reader, Writer};
-use crate::error::Code;
 use crate::id::{GroupId, Hash};
-use crate::retention::{Control, Destruction, Manifest, Policy, Resolution};
+use crate::weald::access::LIST_MAX;
+use crate::weald::error::Code;
+use crate::weald::retention::{Control, Destruction, Manifest, Policy, Resolution};
 
 /// Part of a multipart upload: its number, one-based, and the store's tag for it, which nobody reads.
 pub type Part<'a> = (u32, &'a [u8]);

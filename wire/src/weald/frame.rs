@@ -13,8 +13,8 @@ pub use encode::{encode_refusal, push_head};
 pub use list::{BytesList, BytesListBuf, List32, List32Buf};
 
 use crate::cbor;
-use crate::error::{Code, Refusal};
 use crate::id::{CallId, GroupId, Hash, PublicKey, Signature};
+use crate::weald::error::{Code, Refusal};
 
 /// The largest frame, either way: 1 MiB + 4096 (01 §7).
 pub const FRAME_BYTES_MAX: usize = 1_052_672;

@@ -1,8 +1,8 @@
 //! A map read through once, its values found by key.
 
 use crate::cbor::{self, Reader};
-use crate::error::Code;
-use crate::frame::DecodeError;
+use crate::weald::error::Code;
+use crate::weald::frame::DecodeError;
 
 /// A refusal in the map form, where a wrong length has another code than in the array form (01 decision 6).
 pub(super) struct Refused(pub(super) DecodeError);

@@ -2,9 +2,9 @@
 //! id. Ranges that agree are left out of an answer; what lies in no range is not spoken of.
 
 use crate::cbor::{Reader, Writer};
-use crate::error::Code;
 use crate::id::Hash;
-use crate::recon::RANGES_MAX;
+use crate::weald::error::Code;
+use crate::weald::recon::RANGES_MAX;
 
 use super::fields::{Fields, Refused};
 
@@ -16,7 +16,7 @@ const SPAN_BYTES_MIN: usize = 1 + 2 + 2 + 1 + 34;
 pub struct Span {
     /// Inclusive lower bound over seq values.
     pub lower: u64,
-    /// Exclusive upper bound, above the lower; [`OPEN_END`](crate::recon::OPEN_END) for no bound.
+    /// Exclusive upper bound, above the lower; [`OPEN_END`](crate::weald::recon::OPEN_END) for no bound.
     pub upper: u64,
     /// As in the array form (03 §3).
     pub fingerprint: Hash,

@@ -1,8 +1,8 @@
 //! AUTH: one shape for the challenge, the proof and the acknowledgement (01 §8.2).
 
 use crate::cbor::{Reader, Writer};
-use crate::error::Code;
 use crate::id::{PublicKey, Signature};
+use crate::weald::error::Code;
 
 use super::MapFrame;
 use super::fields::{Fields, Refused};

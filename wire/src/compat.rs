@@ -1,0 +1,6 @@
+//! The paths of release 0.1. They are not `doc(hidden)`, which semver tools count as a removal.
+
+#[doc(no_inline)]
+pub use crate::weald::{
+    access, blob, drop, envelope, error, frame, invite, invite_admin, join, map, recon, retention, wrap,
+};
