@@ -5,6 +5,7 @@
 //! | [`cbor`] | the deterministic CBOR subset of spec/weald/01-wire.md §1 |
 //! | [`id`] | the fixed-width names everything else is built from |
 //! | [`ws`] | WebSocket heads of whole data messages (RFC 6455) |
+//! | [`quic`] | varints, hello, stream headers and close codes of the QUIC mapping |
 //! | [`weald`] | the Weald protocol |
 
 #![forbid(unsafe_code)]
@@ -12,6 +13,7 @@
 pub mod cbor;
 mod compat;
 pub mod id;
+pub mod quic;
 pub mod weald;
 pub mod ws;
 
