@@ -16,30 +16,14 @@
 //! | [`metrics`] | what a shard counts |
 //! | [`wake`] | handles, and whom an event wakes |
 
-pub mod bootstrap;
-mod budget;
-mod chain;
-pub mod code;
-pub mod collector;
-pub mod config;
-pub mod directory;
-pub mod effects;
-pub mod event;
-mod group;
-pub mod inspect;
-mod limits;
-mod message;
-pub mod metrics;
-pub mod outbox;
-mod realm;
-mod records;
-mod retention;
-mod session;
-pub mod shard;
-pub mod wake;
+pub mod core;
+pub mod weald;
 
+pub use crate::core::{effects, event, outbox};
 pub use config::Config;
 pub use directory::Directory;
 pub use effects::Effects;
 pub use event::{ConnId, Event, Flow, Inbound, Now, Peer};
 pub use shard::Shard;
+pub use weald as shard;
+pub use weald::{bootstrap, code, collector, config, directory, inspect, metrics, wake};

@@ -1,0 +1,6 @@
+//! What every protocol needs.
+
+pub(crate) mod budget;
+pub mod effects;
+pub mod event;
+pub mod outbox;

@@ -1,0 +1,51 @@
+//! Doing again what DROPs did, in a store that was saved from a damaged one: a commit that deleted may be among what was
+//! lost, and what was deleted once stays deleted (09 §4). The anchors and checkpoints say what that was.
+
+use super::drops::{Doomed, anchors_of, anchors_partition};
+use crate::core::effects::Stores;
+use crate::weald::limits::DELETES_PER_COMMIT;
+use drover_storage::control::DirectoryKind;
+use drover_storage::log::{AppendBatch, Delete, StreamId, StreamKind};
+use drover_storage::{StoreError, wait};
+use drover_wire::id::GroupId;
+
+/// Deletes what lies below the checkpoints of earlier DROPs and is no anchor. Answers how many envelopes that were. The
+/// store must be used by nobody else.
+///
+/// # Errors
+/// What reading or writing met. What was deleted by then is deleted, and the same call does the rest.
+pub fn delete_again(stores: &Stores) -> Result<u64, StoreError> {
+    let mut deleted = 0;
+    for entry in stores.control.directory(DirectoryKind::Group)? {
+        let Some(group) = GroupId::from_slice(&entry.key.name) else {
+            continue;
+        };
+        let realm = entry.realm;
+        let stored = wait(|done| stores.control.load(anchors_partition(&realm, &group), done))?;
+        let (anchors, barrier) = anchors_of(&stored)?;
+        let Some(barrier) = barrier else { continue };
+        let stream = StreamId {
+            kind: StreamKind::Envelopes,
+            group,
+        };
+        let entries = wait(|done| stores.log.index(stream, done))?;
+        let kept = entries.iter().filter(|entry| anchors.contains(&entry.id));
+        let kept: Vec<u64> = kept.map(|entry| entry.seq).collect();
+        let doomed = Doomed::below(barrier, entries, &kept);
+        for part in doomed.entries().chunks(DELETES_PER_COMMIT) {
+            let bytes: u64 = part.iter().map(|entry| u64::from(entry.budget_bytes)).sum();
+            let used = wait(|done| stores.log.usage(realm.clone(), done))?;
+            let batch = AppendBatch {
+                deletes: vec![Delete {
+                    stream,
+                    entries: part.to_vec(),
+                }],
+                usage: vec![(realm.clone(), used.saturating_sub(bytes))],
+                ..AppendBatch::default()
+            };
+            wait(|done| stores.log.append(batch, done))?;
+            deleted += part.len() as u64;
+        }
+    }
+    Ok(deleted)
+}
