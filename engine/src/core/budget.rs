@@ -2,7 +2,7 @@
 
 /// A fixed 60 s window opened by its first charge; a clock that moved back opens a new one.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Window {
+pub struct Window {
     start_ms: u64,
     used: u32,
 }
@@ -11,7 +11,7 @@ impl Window {
     const LENGTH_MS: u64 = 60_000;
 
     /// Charges one frame if fewer than `limit` were charged in this window. A refusal charges nothing.
-    pub(crate) fn charge(&mut self, wall_ms: u64, limit: u32) -> bool {
+    pub fn charge(&mut self, wall_ms: u64, limit: u32) -> bool {
         if self.used == 0 || wall_ms < self.start_ms || wall_ms - self.start_ms >= Self::LENGTH_MS {
             *self = Self {
                 start_ms: wall_ms,
@@ -28,16 +28,16 @@ impl Window {
 
 /// Keeps a log line that others can provoke at will to one in 60 s, and counts what it held back.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seldom {
+pub struct LogThrottle {
     written_ms: Option<u64>,
     suppressed: u64,
 }
 
-impl Seldom {
+impl LogThrottle {
     const PAUSE_MS: u64 = 60_000;
 
     /// Whether to write the line now: then with the number of those held back since the last.
-    pub(crate) fn due(&mut self, mono_ms: u64) -> Option<u64> {
+    pub fn due(&mut self, mono_ms: u64) -> Option<u64> {
         if self
             .written_ms
             .is_some_and(|at_ms| mono_ms < at_ms + Self::PAUSE_MS)
@@ -52,7 +52,7 @@ impl Seldom {
 
 /// At most `N` charges within any stretch of `LENGTH_MS`, by their moments.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sliding<const N: usize, const LENGTH_MS: u64> {
+pub struct Sliding<const N: usize, const LENGTH_MS: u64> {
     /// The latest ones, oldest first.
     charged_ms: [Option<u64>; N],
 }
@@ -67,7 +67,7 @@ impl<const N: usize, const LENGTH_MS: u64> Default for Sliding<N, LENGTH_MS> {
 
 impl<const N: usize, const LENGTH_MS: u64> Sliding<N, LENGTH_MS> {
     /// Charges one; a refusal charges nothing.
-    pub(crate) fn charge(&mut self, mono_ms: u64) -> bool {
+    pub fn charge(&mut self, mono_ms: u64) -> bool {
         if self.charged_ms[0].is_some_and(|at_ms| mono_ms < at_ms + LENGTH_MS) {
             return false;
         }
@@ -77,21 +77,21 @@ impl<const N: usize, const LENGTH_MS: u64> Sliding<N, LENGTH_MS> {
     }
 
     /// Whether no charge counts any more.
-    pub(crate) fn is_idle(&self, mono_ms: u64) -> bool {
+    pub fn is_idle(&self, mono_ms: u64) -> bool {
         self.charged_ms[N - 1].is_none_or(|at_ms| mono_ms >= at_ms + LENGTH_MS)
     }
 }
 
 /// A sum over an aligned clock minute, `floor(now / 60 000)`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Minute {
+pub struct Minute {
     minute: u64,
     used: u64,
 }
 
 impl Minute {
     /// Whether `amount` more fits under `limit` in this minute (inclusive).
-    pub(crate) fn fits(&self, wall_ms: u64, amount: u64, limit: u64) -> bool {
+    pub fn fits(&self, wall_ms: u64, amount: u64, limit: u64) -> bool {
         let used = if self.minute == wall_ms / 60_000 {
             self.used
         } else {
@@ -101,7 +101,7 @@ impl Minute {
     }
 
     /// Adds `amount`.
-    pub(crate) fn add(&mut self, wall_ms: u64, amount: u64) {
+    pub fn add(&mut self, wall_ms: u64, amount: u64) {
         let minute = wall_ms / 60_000;
         if self.minute != minute {
             *self = Self { minute, used: 0 };
@@ -110,7 +110,7 @@ impl Minute {
     }
 
     /// Takes back what [`Minute::add`] added in the same minute.
-    pub(crate) fn refund(&mut self, wall_ms: u64, amount: u64) {
+    pub fn refund(&mut self, wall_ms: u64, amount: u64) {
         if self.minute == wall_ms / 60_000 {
             self.used = self.used.saturating_sub(amount);
         }
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_line_is_written_once_a_minute_with_the_count_of_the_others() {
-        let mut line = Seldom::default();
+        let mut line = LogThrottle::default();
         assert_eq!(line.due(0), Some(0), "the first is never held back");
         assert_eq!(line.due(0), None);
         assert_eq!(line.due(59_999), None);

@@ -1,9 +1,9 @@
 //! What goes out of a shard. The transport implements this over real sockets and stores, the simulator over its own.
 
+use super::{Mail, Migration};
 use crate::core::event::{ConnId, StoreAnswer, Ticket};
 use crate::core::outbox::{Outbound, Room};
-use crate::weald::wake::Wake;
-use crate::weald::{Session, ShardMessage};
+use crate::core::wake::Wake;
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::control::{ControlBatch, ControlStore, DirectoryKey};
@@ -153,10 +153,26 @@ pub trait Effects {
     fn authenticated(&mut self, conn: ConnId);
 
     /// Moves the connection to another shard with its socket, TLS and framing state. Its id on this shard is dead.
-    fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Session>);
+    fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>);
 
     /// Posts a message to another shard (or to this one, to be handled in a later turn).
-    fn post(&mut self, shard: usize, message: ShardMessage);
+    fn post(&mut self, shard: usize, message: Mail);
+
+    /// As [`Effects::close`], with a close code that the protocol defines.
+    fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _code: u16) {
+        self.close(conn, how, reason);
+    }
+
+    /// Asks for one [`crate::Rules::written`] once everything queued so far has been handed to the kernel.
+    fn watch_written(&mut self, _conn: ConnId) {}
+
+    /// Sets the size limit of the connection's next inbound messages.
+    fn message_limit(&mut self, _conn: ConnId, _bytes_max: usize) {}
+
+    /// Hands a request to a store. It is answered through [`crate::Shard::stored`], never within the call.
+    fn request(&mut self, ticket: Ticket, request: super::Request) {
+        self.store(ticket, request);
+    }
 
     /// Hands a request to a store.
     fn store(&mut self, ticket: Ticket, request: StoreRequest);

@@ -1,6 +1,6 @@
 //! What comes into a shard.
 
-use crate::weald::{Session, ShardMessage};
+use super::{Mail, Migration};
 use bytes::{Buf, Bytes};
 use drover_storage::RealmId;
 use drover_storage::StoreError;
@@ -32,6 +32,31 @@ pub struct Peer {
     /// The source address as text: the transport peer, or the element of the forwarded chain (02 §1). Never logged
     /// or stored.
     pub source: Box<str>,
+}
+
+/// What a front end knows of a new connection.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Opening {
+    /// Who it is.
+    pub peer: Peer,
+    /// The path and query of the WebSocket upgrade; empty on other front ends.
+    pub target: Box<str>,
+    /// The peer's public key, if the front end's handshake proved one.
+    pub identity: Option<[u8; 32]>,
+    /// How long ago the socket was accepted, if the front end measures it.
+    pub age_ms: u64,
+}
+
+impl From<Peer> for Opening {
+    fn from(peer: Peer) -> Self {
+        Self {
+            peer,
+            target: Box::default(),
+            identity: None,
+            age_ms: 0,
+        }
+    }
 }
 
 /// One whole inbound message. A transport that can puts the head of an outbound WebSocket message in front of it, where
@@ -132,7 +157,7 @@ pub enum Event {
         /// Its id on this shard.
         conn: ConnId,
         /// What the other shard knew of it.
-        session: Box<Session>,
+        session: Box<Migration>,
     },
     /// A pong arrived: activity, nothing else (02 §1). A ping is told by [`crate::Shard::pinged`].
     Activity {
@@ -175,7 +200,7 @@ pub enum Event {
         matches: bool,
     },
     /// Another shard or the operator's surface asks or answers.
-    Posted(ShardMessage),
+    Posted(Mail),
     /// Time has passed: [`crate::Shard::next_wake_ms`] is reached.
     Tick,
     /// There is time for a piece of an answer ([`crate::Shard::is_answering`]).

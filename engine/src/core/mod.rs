@@ -1,6 +1,46 @@
-//! What every protocol needs.
+//! What every protocol needs, as plain data structures. Nothing here names a protocol.
+//!
+//! | Item | Purpose |
+//! | --- | --- |
+//! | [`Rules`] | the trait that a protocol implements |
+//! | [`event`], [`effects`], [`store`] | what comes into a shard, what goes out, and what it asks of a store |
+//! | [`Mail`], [`Migration`] | a message or a session on its way to another shard |
+//! | [`Connections`], [`outbox`] | sessions by connection, and a connection's outbound queue |
+//! | [`Replies`] | answers held in request order until their commit is durable |
+//! | [`Commits`] | group commit: one batch in flight while the next one fills |
+//! | [`Tickets`] | outstanding requests |
+//! | [`Timers`] | deadlines |
+//! | [`Realms`], [`shard_of`] | the realms in memory, and which shard owns a realm |
+//! | `index` | the sequence numbers and ids of a stream |
+//! | [`budget`] | rate limits for admission |
+//! | [`wake`], [`Counter`] | push notifications; a metric |
 
-pub(crate) mod budget;
+pub mod budget;
+mod commits;
+mod connections;
+mod counter;
 pub mod effects;
 pub mod event;
+pub(crate) mod index;
+mod mail;
 pub mod outbox;
+mod realms;
+mod replies;
+mod rules;
+pub mod store;
+mod tickets;
+mod timers;
+pub mod wake;
+
+pub use commits::Commits;
+pub use connections::Connections;
+pub use counter::Counter;
+pub use effects::{CloseHow, CloseReason, Effects};
+pub use event::{ConnId, Flow, Inbound, Now, Opening, Peer, Ticket};
+pub use mail::{Mail, Migration, Protocol};
+pub use realms::{RealmSlot, RealmState, Realms, shard_of};
+pub use replies::Replies;
+pub use rules::{Rules, RulesFactory};
+pub use store::{Answer, Request};
+pub use tickets::Tickets;
+pub use timers::Timers;

@@ -1,50 +1,24 @@
 //! What goes back to a connection: frames in their order, refusals, and the end of a session (01 §7, 02 §8).
 
-use super::{Shard, flow_of};
+use super::{Weald, flow_of};
+use crate::core::Replies;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
-use crate::core::event::{ConnId, Flow, Now};
+use crate::core::event::{ConnId, Flow};
 use crate::core::outbox::Outbound;
 use crate::weald::limits::STALL_MS;
 use crate::weald::message;
-use crate::weald::session::{Owed, State, Waiting};
-use bytes::Bytes;
+use crate::weald::session::{Queued, State, Waiting};
 use drover_wire::weald::error::{Code, Refusal};
-use std::collections::VecDeque;
 
-impl Shard {
+impl Weald {
     /// Queues an answer behind those that are owed before it.
-    pub(super) fn reply<E: Effects>(&mut self, conn: ConnId, out: Outbound, fx: &mut E) {
+    pub(super) fn reply(&mut self, conn: ConnId, out: Outbound, fx: &mut dyn Effects) {
         let Some(session) = self.session(conn) else { return };
-        if session.owed.is_empty() && fx.send(conn, out.clone()) {
+        if session.replies.is_empty() && fx.send(conn, out.clone()) {
             return;
         }
-        session.owed.push_back(Owed::Ready(out));
-        self.flush_owed(conn, fx);
-    }
-
-    /// A ping, which `pong` answers. It leaves at once if there is room, ahead of what waits for a commit. Else it waits
-    /// like any answer: a peer that doesn't read is read no more, and has ten seconds for each step it makes (02 §2).
-    pub fn pinged<E: Effects>(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut E) -> Flow {
-        self.now = now;
-        let out = Outbound {
-            bytes: pong,
-            messages: 1,
-            cost: 0,
-        };
-        let Some(session) = self
-            .session(conn)
-            .filter(|session| session.state != State::Closed)
-        else {
-            return Flow::Pause;
-        };
-        session.active_ms = now.mono_ms;
-        session.probe_ms = None;
-        let is_sent =
-            fx.send(conn, out.clone()) || (fx.room(conn).messages > 0 && fx.send(conn, out.clone()));
-        if !is_sent {
-            self.reply(conn, out, fx);
-        }
-        self.flow(conn)
+        session.replies.push(Queued::Ready(out));
+        self.flush_replies(conn, fx);
     }
 
     /// Whether the connection is read on, as the transport is told now.
@@ -57,7 +31,7 @@ impl Shard {
         flow
     }
 
-    pub(super) fn refuse<E: Effects>(&mut self, conn: ConnId, refusal: impl Into<Refusal>, fx: &mut E) {
+    pub(super) fn refuse(&mut self, conn: ConnId, refusal: impl Into<Refusal>, fx: &mut dyn Effects) {
         let refusal = self.jittered(refusal.into());
         self.count_error(refusal.code);
         let Some(session) = self.session(conn) else { return };
@@ -83,13 +57,7 @@ impl Shard {
     }
 
     /// An ERROR, then the end of the socket once it has left (02 §14).
-    pub(super) fn fail<E: Effects>(
-        &mut self,
-        conn: ConnId,
-        refusal: Refusal,
-        reason: CloseReason,
-        fx: &mut E,
-    ) {
+    pub(super) fn fail(&mut self, conn: ConnId, refusal: Refusal, reason: CloseReason, fx: &mut dyn Effects) {
         let closed = self.session(conn).is_none_or(|s| s.state == State::Closed);
         if closed {
             return;
@@ -100,7 +68,7 @@ impl Shard {
     }
 
     /// The peer has gone and may still listen: whatever it asked for is answered, be it not durable yet (02 §2, §3).
-    pub(super) fn left<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    pub(super) fn on_left(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let is_over = self.session(conn).is_none_or(|s| s.state == State::Closed);
         if !is_over {
             self.detach(conn);
@@ -109,23 +77,23 @@ impl Shard {
     }
 
     /// What a connection was owed and never got: only key packages are kept for somebody else.
-    pub(super) fn undelivered<E: Effects>(&mut self, owed: VecDeque<Owed>, fx: &mut E) {
-        for owed in owed {
-            if let Owed::Bundles { taken, .. } = owed {
+    pub(super) fn undelivered(&mut self, mut replies: Replies<Queued>, fx: &mut dyn Effects) {
+        while let Some(owed) = replies.pop() {
+            if let Queued::Bundles { taken, .. } = owed {
                 self.put_back(*taken, fx);
             }
         }
     }
 
-    pub(super) fn close_when_flushed<E: Effects>(
+    pub(super) fn close_when_flushed(
         &mut self,
         conn: ConnId,
         how: CloseHow,
         reason: CloseReason,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Some(session) = self.session(conn) {
-            if session.owed.is_empty() {
+            if session.replies.is_empty() {
                 session.closing = None;
                 fx.close(conn, how, reason);
             } else {
@@ -135,34 +103,33 @@ impl Shard {
     }
 
     /// Lets every answer leave whose turn it is and that has room.
-    pub(super) fn flush_owed<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    pub(super) fn flush_replies(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let done = self.ingest.done();
         let now = self.now.mono_ms;
         let Some(session) = self.session(conn) else { return };
         let (mut full, mut progress) = (false, false);
         let (mut delivered, mut released) = (Vec::new(), Vec::new());
-        while let Some(front) = session.owed.front() {
+        loop {
+            let Some(front) = session.replies.due(done).next() else {
+                break;
+            };
             match front {
-                Owed::Ack { batch, .. } if *batch <= done => {
+                Queued::Ack { .. } => {
                     let room = fx.room(conn);
                     let room = room.messages.min(room.cost / crate::core::outbox::MESSAGE_COST);
-                    full = room == 0 || !fx.send(conn, message::acks(&mut session.owed, done, room));
+                    full = room == 0 || !fx.send(conn, message::acks(&mut session.replies, done, room));
                 }
-                Owed::After { batch, .. } | Owed::Ack { batch, .. } if *batch > done => break,
-                Owed::Ready(out)
-                | Owed::After { out, .. }
-                | Owed::Bundles { out, .. }
-                | Owed::Live { out, .. } => {
+
+                Queued::Ready(out) | Queued::Bundles { out, .. } | Queued::Live { out, .. } => {
                     full = !fx.send(conn, out.clone());
                     if !full {
-                        match session.owed.pop_front() {
-                            Some(Owed::Bundles { taken, .. }) => delivered.push(*taken),
-                            Some(Owed::Live { group, .. }) => released.push(group),
+                        match session.replies.pop() {
+                            Some(Queued::Bundles { taken, .. }) => delivered.push(*taken),
+                            Some(Queued::Live { group, .. }) => released.push(group),
                             _ => {}
                         }
                     }
                 }
-                Owed::Ack { .. } => break,
             }
             if full {
                 break;
@@ -193,10 +160,8 @@ impl Shard {
         if progress || !matches!(session.waiting, Waiting::Replay(_)) {
             session.stalled_ms = None;
         }
-        if session.owed.is_empty() {
-            if session.owed.capacity() > 64 {
-                session.owed = VecDeque::new();
-            }
+        if session.replies.is_empty() {
+            session.replies.shrink();
             if let Some((how, reason)) = session.closing.take() {
                 fx.close(conn, how, reason);
                 return;
@@ -210,7 +175,7 @@ impl Shard {
     }
 
     /// Tells the transport to read on if nothing holds the connection back any more.
-    pub(super) fn update_flow<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    pub(super) fn update_flow(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         if let Some(session) = self.session(conn)
             && session.paused
             && flow_of(session) == Flow::Continue
@@ -221,7 +186,7 @@ impl Shard {
     }
 
     /// A frame's own work is done: its answer leaves, the connection goes on.
-    pub(super) fn answered<E: Effects>(&mut self, conn: ConnId, out: Outbound, fx: &mut E) {
+    pub(super) fn answered(&mut self, conn: ConnId, out: Outbound, fx: &mut dyn Effects) {
         if let Some(session) = self.session(conn) {
             session.waiting = Waiting::No;
             self.reply(conn, out, fx);
@@ -232,7 +197,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn answered_refusal<E: Effects>(&mut self, conn: ConnId, refusal: Refusal, fx: &mut E) {
+    pub(super) fn answered_refusal(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
         let refusal = self.jittered(refusal);
         self.count_error(refusal.code);
         let map = self.session(conn).is_some_and(|s| s.map);
@@ -240,8 +205,8 @@ impl Shard {
     }
 
     /// The outbox has room again.
-    pub(super) fn room<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
-        self.flush_owed(conn, fx);
+    pub(super) fn on_room(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        self.flush_replies(conn, fx);
         let replaying = self
             .session(conn)
             .is_some_and(|s| matches!(s.waiting, Waiting::Replay(_)));

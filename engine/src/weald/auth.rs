@@ -1,9 +1,11 @@
 //! CONNECT and AUTH: the challenge, the double admission read, and the one move to the realm's shard (02 §4, §5).
 
-use super::{Pending, Posted, Shard, ShardMessage, Verdict, Waiter};
+use super::PROTOCOL;
+use super::{Mail, Pending, Posted, Verdict, Waiter, Weald};
+use crate::core::Migration;
 use crate::core::effects::{CloseReason, Effects, StoreRequest};
 use crate::core::event::ConnId;
-use crate::weald::directory::Directory;
+use crate::core::shard_of;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, GROUPS_PER_WORKSPACE, PROVISIONAL_CHECK_MS};
 use crate::weald::message;
 use crate::weald::realm::Admission;
@@ -16,14 +18,14 @@ use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::{Frame, List32, PROTOCOL_VERSION};
 use drover_wire::weald::map::{AuthState, MapFrame, WriteMode};
 
-impl Shard {
-    pub(super) fn connect<E: Effects>(
+impl Weald {
+    pub(super) fn connect(
         &mut self,
         conn: ConnId,
         version: u16,
         groups: List32<'_>,
         map: bool,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if groups.len() > GROUPS_PER_CONNECTION {
             let refusal = Refusal::number(Code::RateLimited, GROUPS_PER_CONNECTION as u64);
@@ -107,12 +109,12 @@ impl Shard {
         *hasher.finalize().as_bytes()
     }
 
-    pub(super) fn auth<E: Effects>(
+    pub(super) fn auth(
         &mut self,
         conn: ConnId,
         device: PublicKey,
         signature: &Signature,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(session) = self.session(conn) else { return };
         let challenge = session.challenge.take();
@@ -149,18 +151,18 @@ impl Shard {
         self.ask_next(conn, fx);
     }
 
-    fn refuse_auth<E: Effects>(&mut self, conn: ConnId, code: Code, fx: &mut E) {
+    fn refuse_auth(&mut self, conn: ConnId, code: Code, fx: &mut dyn Effects) {
         self.fail(conn, code.into(), CloseReason::Protocol, fx);
     }
 
     /// Asks the next candidate, wherever its shard is.
-    fn ask_next<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    fn ask_next(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let Some(judging) = self.session(conn).and_then(|s| s.judging.as_mut()) else {
             return;
         };
         let device = judging.device;
         if let Some(realm) = judging.candidates.pop_front() {
-            let shard = Directory::shard_of(&realm, self.config.shards);
+            let shard = shard_of(&realm, self.config.shards);
             if shard == self.index {
                 self.when_loaded(
                     &realm,
@@ -174,7 +176,7 @@ impl Shard {
             } else {
                 fx.post(
                     shard,
-                    ShardMessage(Posted::Ask {
+                    Mail::from(Posted::Ask {
                         from: self.index,
                         conn,
                         realm,
@@ -194,7 +196,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn verdict<E: Effects>(&mut self, conn: ConnId, realm: RealmId, verdict: Verdict, fx: &mut E) {
+    pub(super) fn verdict(&mut self, conn: ConnId, realm: RealmId, verdict: Verdict, fx: &mut dyn Effects) {
         let Some(judging) = self.session(conn).and_then(|s| s.judging.as_mut()) else {
             return;
         };
@@ -213,21 +215,21 @@ impl Shard {
     }
 
     /// The first read is done: the connection goes to the realm, where the second one is made.
-    fn choose<E: Effects>(&mut self, conn: ConnId, realm: RealmId, entry: EntryHash, fx: &mut E) {
-        let shard = Directory::shard_of(&realm, self.config.shards);
+    fn choose(&mut self, conn: ConnId, realm: RealmId, entry: EntryHash, fx: &mut dyn Effects) {
+        let shard = shard_of(&realm, self.config.shards);
         if let Some(judging) = self.session(conn).and_then(|s| s.judging.as_mut()) {
             judging.chosen = Some((realm, entry));
         }
         if shard == self.index {
             self.finish_auth(conn, fx);
-        } else if let Some(session) = self.take_session(conn) {
-            fx.migrate(conn, shard, session);
+        } else if let Some(session) = self.sessions.remove(conn) {
+            fx.migrate(conn, shard, Migration::new(PROTOCOL, session));
         }
     }
 
     /// The second read, with everything that follows it, in one step of the realm's own shard: whichever side of it a
     /// removal commits on, either the read refuses or the registry closes the socket (02 §5).
-    pub(super) fn finish_auth<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    pub(super) fn finish_auth(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let Some(judging) = self.session(conn).and_then(|s| s.judging.as_ref()) else {
             return;
         };
@@ -248,7 +250,7 @@ impl Shard {
             let unknown = self.unknown_groups(conn, slot);
             if !unknown.is_empty() {
                 let keys = unknown.iter().map(group_key).collect();
-                let ticket = self.ticket(Pending::Claim {
+                let ticket = self.pending.issue(Pending::Claim {
                     conn,
                     groups: unknown,
                 });
@@ -281,7 +283,7 @@ impl Shard {
 
     /// Of these groups the ones without an owner, once each, within the workspace's ceiling.
     pub(super) fn unclaimed(&mut self, groups: &[GroupId], slot: u32) -> Vec<GroupId> {
-        let id = self.realms[slot as usize].id.clone();
+        let id = self.realms[slot].id.clone();
         let mut unknown: Vec<GroupId> = Vec::new();
         for group in groups {
             if self.directory.group(group).is_none() && !unknown.contains(group) {
@@ -307,12 +309,12 @@ impl Shard {
         unknown
     }
 
-    pub(super) fn groups_claimed<E: Effects>(
+    pub(super) fn groups_claimed(
         &mut self,
         conn: ConnId,
         groups: &[GroupId],
         owners: Result<Vec<RealmId>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         match owners {
             Ok(owners) => {
@@ -328,7 +330,7 @@ impl Shard {
         }
     }
 
-    fn become_ready<E: Effects>(&mut self, conn: ConnId, state: State, fx: &mut E) {
+    fn become_ready(&mut self, conn: ConnId, state: State, fx: &mut dyn Effects) {
         let now = self.now.mono_ms;
         let wall_ms = self.now.wall_ms;
         let Some(session) = self.session(conn) else { return };

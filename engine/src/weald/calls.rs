@@ -1,7 +1,7 @@
 //! CALL and MEDIA (10): who is in a call, who is told of it, and the path of its audio. Both are forwarded as they came
 //! and forgotten; nothing of a call is ever stored.
 
-use super::Shard;
+use super::Weald;
 use super::live::send_sheddable;
 use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Inbound};
@@ -30,20 +30,20 @@ pub(super) struct Call {
     pub(super) body_bytes: usize,
 }
 
-impl Shard {
-    pub(super) fn call<E: Effects>(&mut self, conn: ConnId, call: &Call, message: &Bytes, fx: &mut E) {
+impl Weald {
+    pub(super) fn call(&mut self, conn: ConnId, call: &Call, message: &Bytes, fx: &mut dyn Effects) {
         if let Err(refusal) = self.forward_call(conn, call, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
     /// 10 §4, in its order.
-    fn forward_call<E: Effects>(
+    fn forward_call(
         &mut self,
         conn: ConnId,
         call: &Call,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         let Some(calls_max) = self.config.max_concurrent_calls else {
             return Err(Code::ProtocolUnsupported.into());
@@ -86,7 +86,7 @@ impl Shard {
     }
 
     /// The frame goes to everybody else who listens to the group, in a call or not.
-    fn ring<E: Effects>(&mut self, conn: ConnId, group: u32, call: &Call, message: &Bytes, fx: &mut E) {
+    fn ring(&mut self, conn: ConnId, group: u32, call: &Call, message: &Bytes, fx: &mut dyn Effects) {
         let place = &mut self.groups[group as usize];
         let mut out = None;
         let mut shed = 0;
@@ -102,13 +102,7 @@ impl Shard {
     }
 
     /// 10 §5, in its order. `message` is what was received, forwarded by reference.
-    pub(super) fn media<E: Effects>(
-        &mut self,
-        conn: ConnId,
-        frame: &MediaFrame,
-        message: Inbound,
-        fx: &mut E,
-    ) {
+    pub(super) fn media(&mut self, conn: ConnId, frame: &MediaFrame, message: Inbound, fx: &mut dyn Effects) {
         if self.config.max_concurrent_calls.is_none() {
             return self.refuse(conn, Code::ProtocolUnsupported, fx);
         }

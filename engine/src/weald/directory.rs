@@ -1,6 +1,7 @@
 //! Which realm owns a name: read-mostly maps shared by all shards, filled from the control store at start and kept
 //! current by the realms that claim. No hot path reads them after admission (architecture.md §2).
 
+use crate::core::shard_of;
 use crate::weald::bootstrap::FIRST_WORKSPACE;
 use crate::weald::records::{self, Handoff};
 use drover_media::CallTable;
@@ -85,13 +86,6 @@ impl Directory {
             }
         }
         Ok(())
-    }
-
-    /// The shard that owns this realm.
-    pub fn shard_of(realm: &RealmId, shards: usize) -> usize {
-        let hash = blake3::hash(realm.0.as_bytes());
-        let word = u64::from_le_bytes(hash.as_bytes()[..8].try_into().unwrap_or_default());
-        (word % shards.max(1) as u64) as usize
     }
 
     /// Every workspace of this relay.
@@ -198,7 +192,7 @@ impl Directory {
             let of_shard = m
                 .groups
                 .iter()
-                .filter(|(_, realm)| Self::shard_of(realm, shards) == shard);
+                .filter(|(_, realm)| shard_of(realm, shards) == shard);
             of_shard.map(|(group, realm)| (realm.clone(), *group)).collect()
         });
         groups.sort_unstable();

@@ -1,7 +1,7 @@
 //! From a message to the flow that handles it: decoded, judged by the state × frame table (02 §3.1), passed on. A frame
 //! that has to wait is parked whole and handled again.
 
-use super::{Shard, calls};
+use super::{Weald, calls};
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::weald::message;
@@ -11,9 +11,9 @@ use drover_media::MediaFrame;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{DecodeError, Frame};
 
-impl Shard {
+impl Weald {
     /// Handles frames again that waited for something.
-    pub(super) fn settle<E: Effects>(&mut self, fx: &mut E) {
+    pub(super) fn settle(&mut self, fx: &mut dyn Effects) {
         while let Some(conn) = self.retry.pop() {
             let Some(session) = self.session(conn) else {
                 continue;
@@ -35,7 +35,7 @@ impl Shard {
     }
 
     /// No frame, in either form.
-    pub(super) fn undecodable<E: Effects>(&mut self, conn: ConnId, error: DecodeError, fx: &mut E) {
+    pub(super) fn undecodable(&mut self, conn: ConnId, error: DecodeError, fx: &mut dyn Effects) {
         self.metrics.frames_in[0].add(1);
         if error.closes {
             self.fail(conn, error.refusal, CloseReason::Protocol, fx);
@@ -44,7 +44,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn dispatch<E: Effects>(&mut self, conn: ConnId, message: Bytes, fx: &mut E) {
+    pub(super) fn dispatch(&mut self, conn: ConnId, message: Bytes, fx: &mut dyn Effects) {
         if drover_wire::weald::map::is_map(&message) {
             return self.dispatch_map(conn, message, fx);
         }
@@ -128,7 +128,7 @@ impl Shard {
     /// A frame that must see everything its connection sent before waits for the answers owed so far. Returns
     /// whether it has to.
     pub(super) fn waits_its_turn(&mut self, conn: ConnId, message: &Bytes) -> bool {
-        let waits = self.session(conn).is_some_and(|s| !s.owed.is_empty());
+        let waits = self.session(conn).is_some_and(|s| !s.replies.is_empty());
         if waits {
             self.park(conn, message);
         }

@@ -8,10 +8,11 @@
 //!
 //! Anchors are stored before anything is deleted, for good, in a partition of their own for each group.
 
-use super::{Pending, Shard};
+use super::{Pending, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::{ConnId, StoreAnswer, Ticket};
-use crate::weald::group::{Index, Loaded};
+use crate::core::index::Index;
+use crate::weald::group::Loaded;
 use crate::weald::limits::{DELETES_PER_COMMIT, DROP_PER_MINUTE};
 use crate::weald::message;
 use crate::weald::realm::Realm;
@@ -260,25 +261,19 @@ pub(super) fn anchors_of(stored: &[(Vec<u8>, Bytes)]) -> Result<(HashSet<Hash>, 
     Ok((anchors, barrier))
 }
 
-impl Shard {
-    pub(super) fn drop_below<E: Effects>(
-        &mut self,
-        conn: ConnId,
-        payload: &[u8],
-        message: &Bytes,
-        fx: &mut E,
-    ) {
+impl Weald {
+    pub(super) fn drop_below(&mut self, conn: ConnId, payload: &[u8], message: &Bytes, fx: &mut dyn Effects) {
         if let Err(refusal) = self.begin_drop(conn, payload, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
-    fn begin_drop<E: Effects>(
+    fn begin_drop(
         &mut self,
         conn: ConnId,
         payload: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if self.config.read_only {
             return Err(Code::ServiceReadOnly.into());
@@ -305,7 +300,7 @@ impl Shard {
         let now_s = self.now_s();
         let place = &self.groups[group as usize];
         let (super::RealmState::Ready(realm), Loaded::Warm(index)) =
-            (&self.realms[place.realm as usize].state, &place.envelopes)
+            (&self.realms[place.realm].state, &place.envelopes)
         else {
             return Err(Code::Backpressure.into());
         };
@@ -321,7 +316,7 @@ impl Shard {
         if let Some(session) = self.session(conn) {
             session.waiting = Waiting::Working;
         }
-        let ticket = self.ticket(Pending::Drop { group });
+        let ticket = self.pending.issue(Pending::Drop { group });
         let run = Run {
             conn,
             named: named(&request),
@@ -342,12 +337,12 @@ impl Shard {
     }
 
     /// The store has answered one stage of a run.
-    pub(super) fn drop_stored<E: Effects>(
+    pub(super) fn drop_stored(
         &mut self,
         ticket: Ticket,
         group: u32,
         answer: StoreAnswer,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(mut run) = self.drops.runs.remove(&group) else {
             return;
@@ -380,13 +375,13 @@ impl Shard {
         }
     }
 
-    fn anchors_read<E: Effects>(
+    fn anchors_read(
         &mut self,
         group: u32,
         mut run: Run,
         mut anchors: HashSet<Hash>,
         known: Option<Checkpoint>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let mut writes: Vec<Write> = Vec::new();
         for hash in &run.named {
@@ -423,14 +418,14 @@ impl Shard {
     }
 
     /// Stores what stays for good before anything goes.
-    fn keep<E: Effects>(&mut self, group: u32, run: Run, doomed: Doomed, writes: Vec<Write>, fx: &mut E) {
+    fn keep(&mut self, group: u32, run: Run, doomed: Doomed, writes: Vec<Write>, fx: &mut dyn Effects) {
         if writes.is_empty() {
             return self.begin_deleting(group, run, doomed, fx);
         }
         self.commit_anchors(group, run, Stage::Keeping(doomed), writes, fx);
     }
 
-    fn begin_deleting<E: Effects>(&mut self, group: u32, mut run: Run, doomed: Doomed, fx: &mut E) {
+    fn begin_deleting(&mut self, group: u32, mut run: Run, doomed: Doomed, fx: &mut dyn Effects) {
         if doomed.entries.is_empty() {
             let answer = Answer::Ran {
                 deleted: 0,
@@ -494,7 +489,7 @@ impl Shard {
     }
 
     /// A part is gone for good.
-    pub(super) fn part_deleted<E: Effects>(&mut self, part: &Part, fx: &mut E) {
+    pub(super) fn part_deleted(&mut self, part: &Part, fx: &mut dyn Effects) {
         let Some(Run {
             stage: Stage::Deleting(doomed),
             ..
@@ -548,7 +543,7 @@ impl Shard {
     }
 
     /// A part is not gone, so the run ends here: what went before it stays gone, and the instruction can be repeated.
-    pub(super) fn part_failed<E: Effects>(&mut self, group: u32, fx: &mut E) {
+    pub(super) fn part_failed(&mut self, group: u32, fx: &mut dyn Effects) {
         self.drops.queue.retain(|queued| *queued != group);
         if let Some(run) = self.drops.runs.remove(&group) {
             if let Stage::Deleting(doomed) = &run.stage {
@@ -559,7 +554,7 @@ impl Shard {
     }
 
     /// The process ends: a run ends with the part it has under way, or at once.
-    pub(super) fn abandon_drops<E: Effects>(&mut self, fx: &mut E) {
+    pub(super) fn abandon_drops(&mut self, fx: &mut dyn Effects) {
         for group in std::mem::take(&mut self.drops.queue) {
             let is_under_way = |run: &Run| matches!(&run.stage, Stage::Deleting(d) if d.gone < d.taken);
             if !self.drops.runs.get(&group).is_some_and(is_under_way) {
@@ -575,16 +570,16 @@ impl Shard {
         }
     }
 
-    fn commit_anchors<E: Effects>(
+    fn commit_anchors(
         &mut self,
         group: u32,
         run: Run,
         stage: Stage,
         writes: Vec<Write>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let place = &self.groups[group as usize];
-        let realm = &self.realms[place.realm as usize].id;
+        let realm = &self.realms[place.realm].id;
         let partition = anchors_partition(realm, &place.id);
         let batch = ControlBatch {
             writes,
@@ -593,22 +588,22 @@ impl Shard {
         self.await_store(group, run, stage, StoreRequest::Commit(partition, batch), fx);
     }
 
-    fn await_store<E: Effects>(
+    fn await_store(
         &mut self,
         group: u32,
         mut run: Run,
         stage: Stage,
         request: StoreRequest,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
-        let ticket = self.ticket(Pending::Drop { group });
+        let ticket = self.pending.issue(Pending::Drop { group });
         (run.stage, run.ticket) = (stage, ticket);
         self.drops.runs.insert(group, run);
         fx.store(ticket, request);
     }
 
     /// Answers, and lets the group's next DROP have its turn.
-    fn end_run<E: Effects>(&mut self, group: u32, run: Run, result: Result<Answer, Refusal>, fx: &mut E) {
+    fn end_run(&mut self, group: u32, run: Run, result: Result<Answer, Refusal>, fx: &mut dyn Effects) {
         debug_assert!(!self.drops.runs.contains_key(&group), "it was taken out");
         self.retry.extend(run.waiting);
         match result {

@@ -1,7 +1,7 @@
 //! What was committed reaches the subscribers: one slice of bytes for all of them, a downgrade for those whose queue
 //! is full (02 §7, §9).
 
-use super::Shard;
+use super::Weald;
 use super::ingest::NewHandshake;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
@@ -9,26 +9,26 @@ use crate::core::outbox::{COST_MAX, MESSAGES_MAX, Outbound};
 use crate::weald::group::{SealedRun, Subscriber};
 use crate::weald::limits::STALL_MS;
 use crate::weald::message;
-use crate::weald::session::{Owed, Waiting};
+use crate::weald::session::{Queued, Waiting};
 use drover_wire::id::GroupId;
 
 /// HANDSHAKEs that one connection may have waiting, and their bytes: an outbox more.
 const HELD_MAX: (usize, usize) = (MESSAGES_MAX, COST_MAX);
 
 /// Tells a downgraded subscriber to reconcile, if it can be told now. Returns whether nothing is owed any more.
-pub(super) fn settle_debt<E: Effects>(subscriber: &mut Subscriber, group: GroupId, fx: &mut E) -> bool {
+pub(super) fn notify_downgrade(subscriber: &mut Subscriber, group: GroupId, fx: &mut dyn Effects) -> bool {
     if subscriber.held {
         return false;
     }
-    if subscriber.owed && fx.send(subscriber.conn, message::sub_ack(group, 0)) {
-        subscriber.owed = false;
+    if subscriber.needs_recon && fx.send(subscriber.conn, message::sub_ack(group, 0)) {
+        subscriber.needs_recon = false;
     }
-    !subscriber.owed
+    !subscriber.needs_recon
 }
 
-impl Shard {
+impl Weald {
     /// PUSHes one commit's envelopes of one group to everybody who listens, their writers excepted.
-    pub(super) fn deliver<E: Effects>(&mut self, run: &SealedRun, fx: &mut E) {
+    pub(super) fn deliver(&mut self, run: &SealedRun, fx: &mut dyn Effects) {
         let group = &mut self.groups[run.group as usize];
         let track = self.config.group_backlog_bytes.is_some();
         let (mut frames, mut downgrades) = (0, 0);
@@ -58,8 +58,8 @@ impl Shard {
                     group.backlog.sent(first.seq, last.seq, None);
                 }
                 if sent < end - at {
-                    if !subscriber.owed {
-                        subscriber.owed = true;
+                    if !subscriber.needs_recon {
+                        subscriber.needs_recon = true;
                         downgrades += 1;
                     }
                     break;
@@ -78,7 +78,7 @@ impl Shard {
 
     /// HANDSHAKE to everybody who listens, its publisher excepted. A subscriber that can't take it has to replay
     /// from zero, so its connection ends (02 decision 3).
-    pub(super) fn deliver_handshake<E: Effects>(&mut self, handshake: &NewHandshake, fx: &mut E) {
+    pub(super) fn deliver_handshake(&mut self, handshake: &NewHandshake, fx: &mut dyn Effects) {
         let group = &mut self.groups[handshake.group as usize];
         let id = group.id;
         let mut full: Vec<ConnId> = Vec::new();
@@ -87,7 +87,7 @@ impl Shard {
             if subscriber.replaying || subscriber.conn == handshake.publisher {
                 continue;
             }
-            if settle_debt(subscriber, id, fx) && offer(subscriber.conn, &handshake.out, fx) {
+            if notify_downgrade(subscriber, id, fx) && offer(subscriber.conn, &handshake.out, fx) {
                 frames += 1;
             } else {
                 full.push(subscriber.conn);
@@ -105,13 +105,13 @@ impl Shard {
     /// A queue that the relay has just filled itself, by a replay or an answer to RECON, says nothing of how its client
     /// reads. A HANDSHAKE that finds no room there waits with the client's answers, as long as those may (02 §2, 03 decision
     /// 7). Returns whether it does.
-    fn hold_live<E: Effects>(&mut self, conn: ConnId, handshake: &NewHandshake, fx: &mut E) -> bool {
+    fn hold_live(&mut self, conn: ConnId, handshake: &NewHandshake, fx: &mut dyn Effects) -> bool {
         let now_ms = self.now.mono_ms;
         let Some(session) = self.session(conn) else {
             return true;
         };
-        let held = session.owed.iter().filter_map(|owed| match owed {
-            Owed::Live { out, .. } => Some(out.bytes.len()),
+        let held = session.replies.iter().filter_map(|owed| match owed {
+            Queued::Live { out, .. } => Some(out.bytes.len()),
             _ => None,
         });
         let (count, bytes) = held.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
@@ -127,28 +127,28 @@ impl Shard {
         let id = group.id;
         let is_owed = group.subscriber(conn).is_some_and(|subscriber| {
             subscriber.held = true;
-            std::mem::take(&mut subscriber.owed)
+            std::mem::take(&mut subscriber.needs_recon)
         });
         if let Some(session) = self.session(conn) {
             // What it lacks already is told first, as before any frame of the group.
-            session
-                .owed
-                .extend(is_owed.then(|| Owed::Ready(message::sub_ack(id, 0))));
-            session.owed.push_back(Owed::Live {
+            if is_owed {
+                session.replies.push(Queued::Ready(message::sub_ack(id, 0)));
+            }
+            session.replies.push(Queued::Live {
                 out: handshake.out.clone(),
                 group: handshake.group,
             });
         }
         self.metrics.fanout_frames.add(1);
-        self.flush_owed(conn, fx);
+        self.flush_replies(conn, fx);
         true
     }
 
     /// HANDSHAKEs of these groups have left. Where none waits any more, the group's frames come live again.
     pub(super) fn release_live(&mut self, conn: ConnId, groups: &[u32]) {
         for &slot in groups {
-            let waits = |owed: &Owed| matches!(owed, Owed::Live { group, .. } if *group == slot);
-            let is_free = self.session(conn).is_some_and(|s| !s.owed.iter().any(waits));
+            let waits = |owed: &Queued| matches!(owed, Queued::Live { group, .. } if *group == slot);
+            let is_free = self.session(conn).is_some_and(|s| !s.replies.iter().any(waits));
             if let Some(subscriber) = self.groups[slot as usize].subscriber(conn).filter(|_| is_free) {
                 subscriber.held = false;
             }
@@ -157,21 +157,21 @@ impl Shard {
 }
 
 /// Sends after the transport had a chance to make room.
-fn offer<E: Effects>(conn: ConnId, out: &Outbound, fx: &mut E) -> bool {
+fn offer(conn: ConnId, out: &Outbound, fx: &mut dyn Effects) -> bool {
     let room = fx.room(conn);
     room.messages >= out.messages as usize && room.cost >= out.cost as usize && fx.send(conn, out.clone())
 }
 
 /// Queues the messages `from..to` as far as they fit; returns how many.
-fn push_stretch<E: Effects>(
+fn push_stretch(
     subscriber: &mut Subscriber,
     group: GroupId,
     run: &SealedRun,
     from: usize,
     to: usize,
-    fx: &mut E,
+    fx: &mut dyn Effects,
 ) -> usize {
-    if !settle_debt(subscriber, group, fx) {
+    if !notify_downgrade(subscriber, group, fx) {
         return 0;
     }
     if subscriber.map {

@@ -3,16 +3,16 @@
 
 mod commit;
 
-use super::Shard;
+use super::Weald;
 use super::drops::Part;
-use crate::core::budget::Seldom;
+use crate::core::Commits;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::{Outbound, cost};
 use crate::weald::group::{Group, Loaded, RunItem, SealedRun};
 use crate::weald::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_PER_MINUTE, UNCOMMITTED_BYTES_MAX};
 use crate::weald::message;
-use crate::weald::session::Owed;
+use crate::weald::session::Queued;
 use crate::weald::wake::Category;
 use bytes::Bytes;
 use drover_storage::log::StreamKind;
@@ -35,7 +35,7 @@ pub(super) struct NewHandshake {
 
 /// What one commit makes durable.
 #[derive(Default)]
-struct Batch {
+pub(super) struct Batch {
     /// Groups with a run, in the order they were touched.
     groups: Vec<u32>,
     runs: Vec<SealedRun>,
@@ -64,32 +64,21 @@ fn charge(usage: &mut Vec<(u32, u64)>, realm: u32, bytes: u64) {
     }
 }
 
-/// The shard's open batch and the one under way.
-#[derive(Default)]
-pub(super) struct Ingest {
-    open: Batch,
-    under_way: Option<Batch>,
-    /// Batches that ended, well or not: the open one is number `ended + 1`, or `+ 2` while one is under way.
-    ended: u64,
-    /// The log line about a batch that failed.
-    failures: Seldom,
-}
+/// The open batch and the one in flight.
+pub(super) type Ingest = Commits<Batch>;
 
 impl Ingest {
-    /// Every batch up to this one has ended.
-    pub(super) fn done(&self) -> u64 {
-        self.ended
-    }
-
     pub(super) fn is_idle(&self) -> bool {
-        self.open.is_empty() && self.under_way.is_none()
+        self.open.is_empty() && self.in_flight().is_none()
     }
 
     /// Takes everything of a realm that is given up out of both batches. What is under way may still become durable;
     /// nobody is left to be told, but absent devices are woken. Returns whether there was any such.
     pub(super) fn forget(&mut self, realm: u32, is_of_realm: impl Fn(u32) -> bool) -> bool {
-        let involved = (self.under_way.iter()).any(|batch| batch.usage.iter().any(|(r, _)| *r == realm));
-        if let Some(batch) = &mut self.under_way {
+        let involved = self
+            .in_flight()
+            .is_some_and(|batch| batch.usage.iter().any(|(r, _)| *r == realm));
+        if let Some(batch) = self.in_flight_mut() {
             if batch.runs.iter().any(|run| is_of_realm(run.group)) {
                 batch.given_up.push((realm, Category::Message));
             }
@@ -101,37 +90,34 @@ impl Ingest {
                 batch.given_up.push((realm, Category::Handshake));
             }
         }
-        for batch in std::iter::once(&mut self.open).chain(&mut self.under_way) {
+        let forget = |batch: &mut Batch| {
             batch.groups.retain(|group| !is_of_realm(*group));
             batch.runs.retain(|run| !is_of_realm(run.group));
             batch.handshakes.retain(|handshake| !is_of_realm(handshake.group));
             batch.usage.retain(|(r, _)| *r != realm);
             batch.parts.retain(|part| part.realm != realm);
-        }
+        };
+        forget(&mut self.open);
+        self.in_flight_mut().map(forget);
         involved
-    }
-
-    /// The number of the batch that is filling.
-    pub(super) fn open_number(&self) -> u64 {
-        self.ended + 1 + u64::from(self.under_way.is_some())
     }
 }
 
-impl Shard {
+impl Weald {
     /// SEND (02 §6), row by row.
-    pub(super) fn send<E: Effects>(&mut self, conn: ConnId, bytes: &[u8], message: &Bytes, fx: &mut E) {
+    pub(super) fn send(&mut self, conn: ConnId, bytes: &[u8], message: &Bytes, fx: &mut dyn Effects) {
         match self.accept(conn, bytes, message, fx) {
             Ok(()) => {}
             Err(refusal) => self.refuse(conn, refusal, fx),
         }
     }
 
-    fn accept<E: Effects>(
+    fn accept(
         &mut self,
         conn: ConnId,
         bytes: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if let Some(seen_before) = self.charge_send(conn, fx)? {
             let envelope = Envelope::decode(bytes).map_err(|e| e.refusal)?; // 4
@@ -142,10 +128,10 @@ impl Shard {
 
     /// Rows 2 and 3 of 02 §6, before the envelope is looked at. Answers whether the frame was charged when it was
     /// first seen; `None` if the connection is over.
-    pub(super) fn charge_send<E: Effects>(
+    pub(super) fn charge_send(
         &mut self,
         conn: ConnId,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<Option<bool>, Refusal> {
         if self.config.read_only {
             return Err(Code::ServiceReadOnly.into()); // 2
@@ -166,13 +152,13 @@ impl Shard {
     }
 
     /// The rest of the rows, for an envelope of either form.
-    pub(super) fn accept_envelope<E: Effects>(
+    pub(super) fn accept_envelope(
         &mut self,
         conn: ConnId,
         envelope: &Envelope<'_>,
         seen_before: bool,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         let wall_ms = self.now.wall_ms;
         let Some(session) = self.session(conn) else {
@@ -216,12 +202,12 @@ impl Shard {
             if map {
                 return self.acknowledge_again(conn, slot, seq, batch, message, fx);
             }
-            self.owe(
+            self.reply_after(
                 conn,
-                Owed::Ack {
+                batch,
+                Queued::Ack {
                     hash: envelope.hash,
                     seq,
-                    batch,
                 },
                 fx,
             );
@@ -266,15 +252,15 @@ impl Shard {
                 ..*envelope
             };
             let out = message::map_frame(&MapFrame::Push(accepted), accepted.encoded_len());
-            self.owe(conn, Owed::After { out, batch: open }, fx);
+            self.reply_after(conn, open, Queued::Ready(out), fx);
             return Ok(());
         }
-        self.owe(
+        self.reply_after(
             conn,
-            Owed::Ack {
+            open,
+            Queued::Ack {
                 hash: envelope.hash,
                 seq,
-                batch: open,
             },
             fx,
         );
@@ -363,7 +349,7 @@ impl Shard {
         };
         let run = &self.groups[slot as usize].run;
         find(&run.items, &run.buffer).or_else(|| {
-            let under_way = self.ingest.under_way.as_ref()?;
+            let under_way = self.ingest.in_flight()?;
             under_way
                 .runs
                 .iter()
@@ -373,31 +359,29 @@ impl Shard {
     }
 
     /// Owes an answer that waits for a batch.
-    pub(super) fn owe<E: Effects>(&mut self, conn: ConnId, owed: Owed, fx: &mut E) {
+    pub(super) fn reply_after(&mut self, conn: ConnId, batch: u64, reply: Queued, fx: &mut dyn Effects) {
         let (open, done) = (self.ingest.open_number(), self.ingest.done());
-        let (Owed::Ack { batch, .. } | Owed::After { batch, .. }) = owed else {
-            return;
-        };
+
         let Some(session) = self.session(conn) else { return };
-        session.owed.push_back(owed);
+        session.replies.push_after(batch, reply);
         if batch > done {
             if session.listed_in != open {
                 session.listed_in = open;
                 self.ingest.open.waiting.push(conn);
             }
-        } else if session.owed.len() == 1 {
-            self.flush_owed(conn, fx);
+        } else if session.replies.len() == 1 {
+            self.flush_replies(conn, fx);
         }
     }
 
     /// HANDSHAKE (02 §10, 07 C).
-    pub(super) fn handshake<E: Effects>(
+    pub(super) fn handshake(
         &mut self,
         conn: ConnId,
         group: GroupId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         match self.accept_handshake(conn, group, body, message, fx) {
             Ok(()) => {}
@@ -405,13 +389,13 @@ impl Shard {
         }
     }
 
-    fn accept_handshake<E: Effects>(
+    fn accept_handshake(
         &mut self,
         conn: ConnId,
         group: GroupId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if self.config.read_only {
             return Err(Code::ServiceReadOnly.into());
@@ -448,14 +432,7 @@ impl Shard {
         };
         if let Some((seq, durable)) = index.find(&id) {
             let batch = if durable { 0 } else { open };
-            self.owe(
-                conn,
-                Owed::After {
-                    out: delivery(seq),
-                    batch,
-                },
-                fx,
-            );
+            self.reply_after(conn, batch, Queued::Ready(delivery(seq)), fx);
             return Ok(());
         }
         if self.ingest.open.bytes >= UNCOMMITTED_BYTES_MAX {
@@ -490,7 +467,7 @@ impl Shard {
             out: out.clone(),
             publisher: conn,
         });
-        self.owe(conn, Owed::After { out, batch: open }, fx);
+        self.reply_after(conn, open, Queued::Ready(out), fx);
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! LIVE: forwarded and forgotten (11).
 
-use super::Shard;
-use super::fanout::settle_debt;
+use super::Weald;
+use super::fanout::notify_downgrade;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
@@ -16,13 +16,13 @@ use drover_wire::weald::error::{Code, Refusal};
 const LIVE_VERSION: u16 = 2;
 
 /// Queues a frame that may be shed (10 §6, 11 §4): an owed notice goes first, and the frame never causes one.
-pub(super) fn send_sheddable<E: Effects>(
+pub(super) fn send_sheddable(
     subscriber: &mut Subscriber,
     group: GroupId,
     out: &Outbound,
-    fx: &mut E,
+    fx: &mut dyn Effects,
 ) -> bool {
-    if !settle_debt(subscriber, group, fx) {
+    if !notify_downgrade(subscriber, group, fx) {
         return false;
     }
     // With a chance for the transport to make room.
@@ -30,27 +30,27 @@ pub(super) fn send_sheddable<E: Effects>(
         || (fx.room(subscriber.conn).messages > 0 && fx.send(subscriber.conn, out.clone()))
 }
 
-impl Shard {
-    pub(super) fn live<E: Effects>(
+impl Weald {
+    pub(super) fn live(
         &mut self,
         conn: ConnId,
         group: GroupId,
         ct: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Err(refusal) = self.forward_live(conn, group, ct, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
-    fn forward_live<E: Effects>(
+    fn forward_live(
         &mut self,
         conn: ConnId,
         group: GroupId,
         ct: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if !self.config.live {
             return Err(Code::ProtocolUnsupported.into());

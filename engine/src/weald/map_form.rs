@@ -1,10 +1,10 @@
 //! The map form of a session's frames (01 §8, docs/map-form.md): decoded by its own codec, decided by the same flows.
 
-use super::{Pending, Shard};
+use super::{Pending, Weald};
 use crate::core::effects::{CloseReason, Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::weald::message;
-use crate::weald::session::{Allowed, Owed, State, Waiting, allowed};
+use crate::weald::session::{Allowed, Queued, State, Waiting, allowed};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{Record, StreamId, StreamKind};
@@ -15,8 +15,8 @@ use drover_wire::weald::frame::{Frame, List32Buf};
 use drover_wire::weald::map::MapFrame;
 use std::collections::VecDeque;
 
-impl Shard {
-    pub(super) fn dispatch_map<E: Effects>(&mut self, conn: ConnId, message: Bytes, fx: &mut E) {
+impl Weald {
+    pub(super) fn dispatch_map(&mut self, conn: ConnId, message: Bytes, fx: &mut dyn Effects) {
         if !self.config.map_dialect {
             self.metrics.frames_in[0].add(1);
             return self.refuse(conn, Code::NoncanonicalCbor, fx);
@@ -87,12 +87,12 @@ impl Shard {
         }
     }
 
-    fn send_map<E: Effects>(
+    fn send_map(
         &mut self,
         conn: ConnId,
         envelope: &Envelope<'_>,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         match self.charge_send(conn, fx)? {
             Some(seen_before) => self.accept_envelope(conn, envelope, seen_before, message, fx),
@@ -101,7 +101,7 @@ impl Shard {
     }
 
     /// Begins the next of a map SUB's groups; a refused one does not hold up the others.
-    pub(super) fn next_sub<E: Effects>(&mut self, conn: ConnId, message: &Bytes, fx: &mut E) {
+    pub(super) fn next_sub(&mut self, conn: ConnId, message: &Bytes, fx: &mut dyn Effects) {
         while let Some(session) = self.session(conn)
             && matches!(session.waiting, Waiting::No)
             && let Some(next) = session.subs.pop_front()
@@ -125,19 +125,19 @@ impl Shard {
     }
 
     /// A duplicate in a map session: its acknowledgement is the envelope as it was first accepted.
-    pub(super) fn acknowledge_again<E: Effects>(
+    pub(super) fn acknowledge_again(
         &mut self,
         conn: ConnId,
         slot: u32,
         seq: u64,
         batch: u64,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if let Some(envelope) = self.uncommitted(slot, seq)
             && let Some(out) = message::map_push(&envelope)
         {
-            self.owe(conn, Owed::After { out, batch }, fx);
+            self.reply_after(conn, batch, Queued::Ready(out), fx);
             return Ok(());
         }
         if self.waits_its_turn(conn, message) {
@@ -150,7 +150,7 @@ impl Shard {
             kind: StreamKind::Envelopes,
             group: self.groups[slot as usize].id,
         };
-        let ticket = self.ticket(Pending::Again { conn });
+        let ticket = self.pending.issue(Pending::Again { conn });
         fx.store(
             ticket,
             StoreRequest::ReadSeqs {
@@ -162,11 +162,11 @@ impl Shard {
         Ok(())
     }
 
-    pub(super) fn again_read<E: Effects>(
+    pub(super) fn again_read(
         &mut self,
         conn: ConnId,
         result: Result<Vec<Record>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let read = result.ok().and_then(|mut records| records.pop());
         match read.and_then(|record| message::map_push(&record.bytes)) {

@@ -1,7 +1,8 @@
 //! Outbound messages: frames behind their WebSocket heads, with the cost 02 §9 gives them.
 
+use crate::core::Replies;
 use crate::core::outbox::{Outbound, cost};
-use crate::weald::session::Owed;
+use crate::weald::session::Queued;
 use bytes::Bytes;
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
@@ -9,7 +10,6 @@ use drover_wire::weald::error::Refusal;
 use drover_wire::weald::frame::{Frame, Keys, Wake, encode_refusal, push_head};
 use drover_wire::weald::map::{self, MapFrame};
 use drover_wire::ws;
-use std::collections::VecDeque;
 
 /// Room for the longest WebSocket head in front of a frame whose length is known only afterwards.
 const HEADROOM: usize = 10;
@@ -152,15 +152,15 @@ const fn bytes_head_len(bytes: usize) -> usize {
 }
 
 /// The SEND_ACKs at the front of the queue whose batch is done, at most `room`, as one run; they leave the queue.
-pub(crate) fn acks(owed: &mut VecDeque<Owed>, done: u64, room: usize) -> Outbound {
-    let count = owed
-        .iter()
+pub(crate) fn acks(replies: &mut Replies<Queued>, done: u64, room: usize) -> Outbound {
+    let count = replies
+        .due(done)
         .take(room)
-        .take_while(|o| matches!(o, Owed::Ack { batch, .. } if *batch <= done))
+        .take_while(|reply| matches!(reply, Queued::Ack { .. }))
         .count();
     let mut buffer = Vec::with_capacity(count * 48);
-    for answer in owed.drain(..count) {
-        if let Owed::Ack { hash, seq, .. } = answer {
+    for _ in 0..count {
+        if let Some(Queued::Ack { hash, seq }) = replies.pop() {
             push_ack(hash, seq, &mut buffer);
         }
     }

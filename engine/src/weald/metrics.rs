@@ -1,32 +1,8 @@
 //! What a shard counts. One writer (the shard), read by the metrics page; labels come from closed sets only.
 
 use crate::weald::collector::report::Collected;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A counter with one writer.
-#[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
-
-impl Counter {
-    /// Adds `n`. One writer, so a plain load and store is enough.
-    pub fn add(&self, n: u64) {
-        self.0
-            .store(self.0.load(Ordering::Relaxed).wrapping_add(n), Ordering::Relaxed);
-    }
-    /// Takes `n` away (gauges).
-    pub fn sub(&self, n: u64) {
-        self.0
-            .store(self.0.load(Ordering::Relaxed).wrapping_sub(n), Ordering::Relaxed);
-    }
-    /// Puts another value in its place (gauges).
-    pub fn set(&self, value: u64) {
-        self.0.store(value, Ordering::Relaxed);
-    }
-    /// The value.
-    pub fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
+pub use crate::core::Counter;
 
 /// What one shard's engine counts.
 #[derive(Debug, Default)]

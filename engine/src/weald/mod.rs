@@ -37,19 +37,22 @@ mod reconcile;
 mod records;
 mod replay;
 mod retention;
+mod rules;
 mod session;
 mod stored;
 mod timers;
 mod unsupported_blobs;
 pub mod wake;
 
-pub use crate::weald::session::Session;
 pub(crate) use control::keys::Taken;
 pub use control::operator::{MintOutcome, Operator, Reply};
-pub use reapply_drops::delete_again;
+pub use reapply_drops::reapply_drops;
 
+use crate::core::budget::LogThrottle;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
-use crate::core::event::{ConnId, Event, Flow, Inbound, Now, Ticket};
+use crate::core::event::{ConnId, Flow, Now};
+use crate::core::shard_of;
+use crate::core::{Connections, Mail, Protocol, RealmState, Realms, Rules, Tickets, Timers};
 use crate::weald::collector::report::Collected;
 use crate::weald::config::Config;
 use crate::weald::directory::Directory;
@@ -57,17 +60,17 @@ use crate::weald::group::Group;
 use crate::weald::limits::ANSWERS_WAITING_MAX;
 use crate::weald::metrics::Metrics;
 use crate::weald::realm::{Admission, Realm};
+use crate::weald::session::Session;
 use crate::weald::session::{State, Waiting};
 use crate::weald::wake::{Category, Wake, WakeHandle};
 use bytes::Bytes;
-use drover_media::{Calls, MediaFrame};
+use drover_media::Calls;
 use drover_storage::RealmId;
 use drover_wire::id::{EntryHash, GroupId, PublicKey};
 use drover_wire::weald::error::{Code, Refusal};
 use hashbrown::HashMap;
 use ingest::Ingest;
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use stored::Pending;
@@ -81,9 +84,13 @@ pub(crate) enum Verdict {
     StoreDown,
 }
 
-/// What shards and the operator's surface say to each other; opaque to the transport.
-pub struct ShardMessage(Posted);
+impl From<Posted> for Mail {
+    fn from(posted: Posted) -> Self {
+        Self::new(PROTOCOL, posted)
+    }
+}
 
+/// What shards and the operator's routes say to each other.
 enum Posted {
     /// Does this realm admit that device?
     Ask {
@@ -120,12 +127,12 @@ enum Posted {
     Collected(Box<Collected>),
 }
 
-impl ShardMessage {
+impl Mail {
     /// A request of the operator's surface to a workspace, and the shard to post it to.
     pub fn operator(realm: RealmId, operator: Operator, shards: usize) -> (usize, Self) {
         (
-            Directory::shard_of(&realm, shards),
-            Self(Posted::Operator { realm, operator }),
+            shard_of(&realm, shards),
+            Self::from(Posted::Operator { realm, operator }),
         )
     }
 }
@@ -165,41 +172,6 @@ impl Challenges {
 /// A control partition as it was read.
 type Records = Vec<(Vec<u8>, Bytes)>;
 
-/// A realm's place on this shard.
-pub(crate) struct RealmSlot {
-    id: RealmId,
-    state: RealmState,
-    /// It was given up while one of its control operations was under way: not read again before the answer.
-    is_committing: bool,
-    /// It was given up while this batch was under way with something of it: not read again before its end.
-    after_batch: u64,
-}
-
-impl RealmSlot {
-    fn new(id: RealmId) -> Self {
-        Self {
-            id,
-            state: RealmState::Absent,
-            is_committing: false,
-            after_batch: 0,
-        }
-    }
-}
-
-enum RealmState {
-    /// Not in memory.
-    Absent,
-    /// Being read, or to be read once the store has settled: its records, its byte count, and who waits.
-    Loading {
-        asked: bool,
-        records: Option<Records>,
-        usage: Option<u64>,
-        waiters: Vec<Waiter>,
-    },
-    /// In memory.
-    Ready(Box<Realm>),
-}
-
 /// Who waits for a realm to be loaded.
 enum Waiter {
     /// A question of another shard's (or our own) AUTH.
@@ -223,27 +195,27 @@ enum Waiter {
     Sweep,
 }
 
-struct Slot {
-    generation: u32,
-    session: Option<Box<Session>>,
-}
+/// Weald's number among the protocols of a shard.
+pub const PROTOCOL: Protocol = Protocol(0);
 
-/// One shard.
-pub struct Shard {
+/// The Weald state of one shard.
+pub struct Weald {
     index: usize,
     config: Arc<Config>,
     directory: Arc<Directory>,
     metrics: Arc<Metrics>,
     challenges: Arc<Challenges>,
     now: Now,
-    sessions: Vec<Slot>,
-    realms: Vec<RealmSlot>,
-    realm_slots: HashMap<RealmId, u32>,
+    sessions: Connections<Session>,
+    realms: Realms<Realm, Waiter>,
+    /// What each realm waits for from the store, by slot.
+    realm_io: Vec<realms::RealmIo>,
     groups: Vec<Group>,
     group_slots: HashMap<GroupId, u32>,
-    pending: HashMap<Ticket, Pending>,
-    next_ticket: u64,
+    pending: Tickets<Pending>,
     ingest: Ingest,
+    /// Throttles the log line about a failed batch.
+    failures: LogThrottle,
     /// DROPs that are being done.
     drops: drops::Drops,
     /// Records being read together.
@@ -251,7 +223,7 @@ pub struct Shard {
     next_gather: u64,
     /// Connections whose parked frame is to be handled again.
     retry: Vec<ConnId>,
-    timers: BinaryHeap<Reverse<(u64, ConnId)>>,
+    timers: Timers<ConnId>,
     /// Connections whose RECON is being answered, in the order they asked.
     answering: VecDeque<ConnId>,
     /// Devices to be woken at the end of this turn.
@@ -277,7 +249,7 @@ const MEDIA_TAG: usize = 24;
 /// How often idle groups are looked at.
 const SWEEP_MS: u64 = 10_000;
 
-impl Shard {
+impl Weald {
     /// Shard number `index` of `config.shards`.
     pub fn new(
         index: usize,
@@ -289,7 +261,7 @@ impl Shard {
         let preload = directory
             .realms()
             .into_iter()
-            .filter(|r| Directory::shard_of(r, config.shards) == index && directory.group_count(r) == 0)
+            .filter(|r| shard_of(r, config.shards) == index && directory.group_count(r) == 0)
             .collect();
         let secret = u64::from_le_bytes(challenges.secret[..8].try_into().unwrap_or_default());
         let calls = Calls::new(directory.calls().clone());
@@ -303,19 +275,19 @@ impl Shard {
                 mono_ms: 0,
                 wall_ms: 0,
             },
-            sessions: Vec::new(),
-            realms: Vec::new(),
-            realm_slots: HashMap::new(),
+            sessions: Connections::default(),
+            realms: Realms::default(),
+            realm_io: Vec::new(),
             groups: Vec::new(),
             group_slots: HashMap::new(),
-            pending: HashMap::new(),
-            next_ticket: 0,
+            pending: Tickets::new(PROTOCOL),
+            failures: LogThrottle::default(),
             ingest: Ingest::default(),
             drops: drops::Drops::default(),
             gathers: HashMap::new(),
             next_gather: 0,
             retry: Vec::new(),
-            timers: BinaryHeap::new(),
+            timers: Timers::default(),
             answering: VecDeque::new(),
             woken: Vec::new(),
             registered: HashMap::new(),
@@ -330,160 +302,10 @@ impl Shard {
         }
     }
 
-    /// One whole inbound message of a connection.
-    pub fn message<E: Effects>(
-        &mut self,
-        now: Now,
-        conn: ConnId,
-        message: impl Into<Inbound>,
-        fx: &mut E,
-    ) -> Flow {
-        self.now = now;
-        let message = message.into();
-        let Some(session) = self.session(conn) else {
-            return Flow::Pause;
-        };
-        if session.state == State::Closed {
-            return Flow::Pause;
-        }
-        session.active_ms = now.mono_ms;
-        session.probe_ms = None;
-        session.charged = false;
-        session.refused = false;
-        if session.state == State::Judging {
-            // It moved here and its AUTH is still being judged: handled once that is done.
-            session.waiting = Waiting::Parked(message.into_payload());
-            session.paused = true;
-            return Flow::Pause;
-        }
-        match MediaFrame::parse(message.payload()) {
-            Some(frame) if session.state == State::Ready => {
-                self.metrics.frames_in[MEDIA_TAG].add(1);
-                self.media(conn, &frame, message, fx);
-            }
-            _ => self.dispatch(conn, message.into_payload(), fx),
-        }
-        if !self.retry.is_empty() {
-            self.settle(fx);
-        }
-        match self.flow(conn) {
-            Flow::Continue if self.session(conn).is_some_and(|session| session.refused) => Flow::Refused,
-            flow => flow,
-        }
-    }
-
-    /// Anything else.
-    pub fn handle<E: Effects>(&mut self, now: Now, event: Event, fx: &mut E) {
-        self.now = now;
-        match event {
-            Event::Opened { conn, peer } => {
-                self.insert(conn, Box::new(Session::new(peer, now.mono_ms)));
-                self.arm(conn, now.mono_ms + self.config.handshake_timeout_ms);
-                if self.draining {
-                    self.fail_over(conn, fx);
-                }
-            }
-            Event::Arrived { conn, mut session } => {
-                session.armed_ms = None; // its timers stayed behind
-                self.insert(conn, session);
-                self.deadline(conn, fx);
-                if self.draining {
-                    self.fail_over(conn, fx);
-                } else {
-                    self.finish_auth(conn, fx);
-                }
-            }
-            Event::Activity { conn } => {
-                if let Some(session) = self.session(conn) {
-                    session.active_ms = now.mono_ms;
-                    session.probe_ms = None;
-                }
-            }
-            Event::Text { conn } => self.fail(conn, Code::MalformedHeader.into(), CloseReason::Protocol, fx),
-            Event::Left { conn } => self.left(conn, fx),
-            Event::Closed { conn } => {
-                self.detach(conn);
-                if let Some(session) = self.take_session(conn) {
-                    self.undelivered(session.owed, fx);
-                }
-            }
-            Event::Room { conn } => self.room(conn, fx),
-            Event::Stored { ticket, answer } => self.stored(ticket, answer, fx),
-            Event::Offloaded { ticket, matches } => {
-                if let Some(Pending::Code { realm, check }) = self.pending.remove(&ticket) {
-                    self.code_checked(realm, check, matches, fx);
-                }
-            }
-            Event::Posted(ShardMessage(posted)) => self.posted(posted, fx),
-            Event::Tick => self.tick(fx),
-            Event::Answer => self.go_on_answering(fx),
-            Event::Drain => self.drain(fx),
-        }
-        self.settle(fx);
-    }
-
-    /// The turn is over: the open batch goes to the store. Called once per turn, before outboxes are written.
-    pub fn end_of_turn<E: Effects>(&mut self, now: Now, fx: &mut E) {
-        self.now = now;
-        self.begin_schedule();
-        for realm in std::mem::take(&mut self.preload) {
-            self.realm_slot(&realm, fx);
-        }
-        self.submit_batch(fx);
-        if !self.woken.is_empty() {
-            fx.wake(std::mem::take(&mut self.woken));
-        }
-    }
-
-    /// The monotonic moment of the next timer, if any: [`Event::Tick`] is due then.
-    pub fn next_wake_ms(&self) -> Option<u64> {
-        let timer = self.timers.peek().map(|Reverse((at, _))| *at);
-        // Without groups there is nothing to sweep, and an idle shard sleeps on.
-        let sweep = (!self.groups.is_empty()).then_some(self.next_sweep_ms);
-        [timer, sweep, self.collector.next_ms()]
-            .into_iter()
-            .flatten()
-            .min()
-    }
-
-    /// Whether an [`Event::Answer`] would find something to do.
-    pub fn is_answering(&self) -> bool {
-        !self.answering.is_empty()
-    }
-
-    /// After [`Event::Drain`]: whether nothing is left to wait for.
-    pub fn drained(&self) -> bool {
-        self.draining && self.ingest.is_idle() && self.drops.is_idle() && self.pending.is_empty()
-    }
-
     // ---- sessions
 
-    fn insert(&mut self, conn: ConnId, session: Box<Session>) {
-        let at = conn.slot as usize;
-        while self.sessions.len() <= at {
-            self.sessions.push(Slot {
-                generation: 0,
-                session: None,
-            });
-        }
-        self.sessions[at] = Slot {
-            generation: conn.generation,
-            session: Some(session),
-        };
-    }
-
     fn session(&mut self, conn: ConnId) -> Option<&mut Session> {
-        self.sessions
-            .get_mut(conn.slot as usize)
-            .filter(|slot| slot.generation == conn.generation)
-            .and_then(|slot| slot.session.as_deref_mut())
-    }
-
-    fn take_session(&mut self, conn: ConnId) -> Option<Box<Session>> {
-        self.sessions
-            .get_mut(conn.slot as usize)
-            .filter(|slot| slot.generation == conn.generation)
-            .and_then(|slot| slot.session.take())
+        self.sessions.get_mut(conn)
     }
 
     /// Ends what the connection holds: its place in the registry and its subscriptions. Its answers may still leave.
@@ -512,10 +334,10 @@ impl Shard {
     }
 
     /// Cuts a revoked device off: no frame, at once (05 §9).
-    fn evict<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    fn evict(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         self.detach(conn);
         if let Some(session) = self.session(conn) {
-            let owed = std::mem::take(&mut session.owed);
+            let owed = std::mem::take(&mut session.replies);
             self.undelivered(owed, fx);
             fx.close(conn, CloseHow::Evict, CloseReason::Evicted);
         }
@@ -537,7 +359,7 @@ impl Shard {
             };
         }
         let owner = self.directory.group(group).ok_or(Code::GroupUnknown)?;
-        if self.realms[bound as usize].id != owner {
+        if self.realms[bound].id != owner {
             return Err(Code::WriterNotInAccessSet.into());
         }
         let slot = self.groups.len() as u32;
@@ -546,20 +368,7 @@ impl Shard {
         Ok(slot)
     }
 
-    fn connections(&self) -> impl Iterator<Item = (ConnId, &Session)> {
-        self.sessions.iter().enumerate().filter_map(|(at, slot)| {
-            let session = slot.session.as_deref()?;
-            Some((
-                ConnId {
-                    slot: at as u32,
-                    generation: slot.generation,
-                },
-                session,
-            ))
-        })
-    }
-
-    fn posted<E: Effects>(&mut self, posted: Posted, fx: &mut E) {
+    fn on_mail(&mut self, posted: Posted, fx: &mut dyn Effects) {
         match posted {
             Posted::Ask {
                 from,
@@ -589,18 +398,18 @@ impl Shard {
 
     // ---- shutdown
 
-    fn drain<E: Effects>(&mut self, fx: &mut E) {
+    fn begin_drain(&mut self, fx: &mut dyn Effects) {
         self.draining = true;
         self.abandon_drops(fx);
         self.submit_batch(fx);
-        let conns: Vec<ConnId> = self.connections().map(|(conn, _)| conn).collect();
+        let conns: Vec<ConnId> = self.sessions.ids();
         for conn in conns {
             self.fail_over(conn, fx);
         }
     }
 
     /// Tells a client to come back elsewhere or later; what it is owed leaves first (02 decision 14).
-    fn fail_over<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    fn fail_over(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         // A request being worked on is answered first; that comes back here.
         let is_due = |s: &mut Session| s.state != State::Closed && !matches!(s.waiting, Waiting::Working);
         if self.session(conn).is_some_and(is_due) {
@@ -613,7 +422,7 @@ impl Shard {
 
 fn flow_of(session: &Session) -> Flow {
     let waits = !matches!(session.waiting, Waiting::No)
-        || session.owed.len() >= ANSWERS_WAITING_MAX
+        || session.replies.len() >= ANSWERS_WAITING_MAX
         || session.stalled_ms.is_some()
         || matches!(session.state, State::Closed | State::Judging);
     if waits { Flow::Pause } else { Flow::Continue }

@@ -1,6 +1,6 @@
 //! Reading several records of one partition before one answer is made: key packages, an invite's record and bundles.
 
-use super::{Pending, Shard};
+use super::{Pending, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use bytes::Bytes;
 use drover_storage::{RealmId, StoreError};
@@ -31,14 +31,14 @@ pub(super) struct Gather {
     failed: Option<StoreError>,
 }
 
-impl Shard {
+impl Weald {
     /// Reads these records; `then` gets them in the order asked, absent ones as `None`.
-    pub(super) fn gather<E: Effects>(
+    pub(super) fn gather(
         &mut self,
         partition: &RealmId,
         keys: Vec<Vec<u8>>,
         then: Then,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let count = keys.len();
         if count == 0 {
@@ -56,17 +56,17 @@ impl Shard {
             },
         );
         for (at, key) in keys.into_iter().enumerate() {
-            let ticket = self.ticket(Pending::Gather { gather, at });
+            let ticket = self.pending.issue(Pending::Gather { gather, at });
             fx.store(ticket, StoreRequest::Get(partition.clone(), key));
         }
     }
 
-    pub(super) fn gather_read<E: Effects>(
+    pub(super) fn gather_read(
         &mut self,
         gather: u64,
         at: usize,
         result: Result<Option<Bytes>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(state) = self.gathers.get_mut(&gather) else {
             return;
@@ -85,12 +85,7 @@ impl Shard {
         }
     }
 
-    fn gathered<E: Effects>(
-        &mut self,
-        then: Then,
-        values: Result<Vec<Option<Bytes>>, StoreError>,
-        fx: &mut E,
-    ) {
+    fn gathered(&mut self, then: Then, values: Result<Vec<Option<Bytes>>, StoreError>, fx: &mut dyn Effects) {
         match then {
             Then::Packages(fetch) => self.packages_read(fetch, values, fx),
             Then::Bundles(read) => self.bundles_read(&read, values, fx),

@@ -1,10 +1,9 @@
 //! One workspace in memory: everything that must be decided in one place (architecture.md §1). Decisions read this
 //! state; a change is made here only after its commit is durable.
 
-use crate::core::budget::{Minute, Seldom};
+use crate::core::budget::{LogThrottle, Minute};
 use crate::core::event::ConnId;
 use crate::weald::chain::{Chain, Head};
-use crate::weald::control::Op;
 use crate::weald::records::{self, Attempt, Genesis, Grant, Handoff, Invite, InviteState, Seat, Shelf};
 use crate::weald::retention::state::{Destruction, Retention};
 use crate::weald::wake::Registrations;
@@ -14,7 +13,6 @@ use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Salt, Token};
 use drover_wire::weald::access::AccessSet;
 use drover_wire::weald::error::Refusal;
 use hashbrown::{HashMap, HashSet};
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// A device's SEND and chain budgets, shared by all its sockets; reconnecting does not clear them (02 §6).
@@ -73,12 +71,11 @@ pub(crate) struct Realm {
     device_slots: HashMap<PublicKey, u32>,
     /// SEND bytes of the whole workspace in the running minute.
     pub(crate) ingress: Minute,
-    /// Control operations that wait for the one under way.
-    pub(crate) ops: VecDeque<Op>,
+
     /// One control commit at a time.
     pub(crate) busy: bool,
     /// The log line about having all the groups it may have.
-    pub(crate) groups_full: Seldom,
+    pub(crate) groups_full: LogThrottle,
 }
 
 impl Realm {
@@ -113,9 +110,9 @@ impl Realm {
             devices: Vec::new(),
             device_slots: HashMap::new(),
             ingress: Minute::default(),
-            ops: VecDeque::new(),
+
             busy: false,
-            groups_full: Seldom::default(),
+            groups_full: LogThrottle::default(),
         };
         let (mut newest, mut salted, mut head) = (None, false, None);
         for (key, value) in stored {

@@ -1,140 +1,129 @@
 //! Which realms are in memory: reading them, serving who waits for it, and giving one up whose state is uncertain.
 
-use super::{
-    Pending, Posted, RealmSlot, RealmState, Records, Shard, ShardMessage, Verdict, Waiter, control,
-    control::wake,
-};
+use super::{Mail, Pending, Posted, RealmState, Records, Verdict, Waiter, Weald, control, control::wake};
 use crate::core::effects::{CloseReason, Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::weald::group::Group;
 use crate::weald::realm::Realm;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::weald::error::{Code, Refusal};
+use std::collections::VecDeque;
 
-impl Shard {
+/// What a realm waits for from the store. It outlives the realm's time in memory.
+#[derive(Default)]
+pub(super) struct RealmIo {
+    /// Whether the load has been requested.
+    asked: bool,
+    /// The two halves of a load, as they arrive.
+    records: Option<Records>,
+    usage: Option<u64>,
+    /// Control operations that wait for the one in flight.
+    pub(super) ops: VecDeque<control::Op>,
+    /// It was dropped with a control operation in flight, and is not loaded before that ends.
+    pub(super) is_committing: bool,
+    /// It was dropped with this batch in flight, and is not loaded before that ends.
+    after_batch: u64,
+}
+
+impl Weald {
     pub(super) fn realm_mut(&mut self, slot: u32) -> Option<&mut Realm> {
-        match self.realms.get_mut(slot as usize).map(|r| &mut r.state) {
-            Some(RealmState::Ready(realm)) => Some(realm),
-            _ => None,
-        }
+        self.realms.get_mut(slot)
     }
 
     /// The slot of a realm of this shard; begins to load it if it isn't in memory.
-    pub(super) fn realm_slot<E: Effects>(&mut self, id: &RealmId, fx: &mut E) -> u32 {
-        let slot = match self.realm_slots.get(id) {
-            Some(&slot) => slot,
-            None => {
-                let slot = self.realms.len() as u32;
-                self.realms.push(RealmSlot::new(id.clone()));
-                self.realm_slots.insert(id.clone(), slot);
-                slot
-            }
-        };
-        let state = &mut self.realms[slot as usize].state;
-        if matches!(state, RealmState::Absent) {
-            *state = RealmState::Loading {
-                asked: false,
-                records: None,
-                usage: None,
-                waiters: Vec::new(),
-            };
+    pub(super) fn realm_slot(&mut self, id: &RealmId, fx: &mut dyn Effects) -> u32 {
+        let slot = self.realms.slot(id);
+        self.realm_io
+            .resize_with(self.realm_io.len().max(slot as usize + 1), RealmIo::default);
+        if self.realms.begin_load(slot) {
             self.load(slot, fx);
         }
         slot
     }
 
     /// Asks the store for a realm, but not while something of it is under way: what is read must be all there is.
-    pub(super) fn load<E: Effects>(&mut self, slot: u32, fx: &mut E) {
-        let done = self.ingest.done();
-        let place = &mut self.realms[slot as usize];
-        let RealmState::Loading {
-            asked: asked @ false, ..
-        } = &mut place.state
-        else {
-            return;
-        };
-        if place.is_committing || place.after_batch > done {
-            self.deferred.push(slot);
+    pub(super) fn load(&mut self, slot: u32, fx: &mut dyn Effects) {
+        let io = &mut self.realm_io[slot as usize];
+        if io.asked || !matches!(self.realms[slot].state, RealmState::Loading(_)) {
             return;
         }
-        *asked = true;
-        let id = place.id.clone();
-        let load = self.ticket(Pending::Load { realm: slot });
+        if io.is_committing || io.after_batch > self.ingest.done() {
+            return self.deferred.push(slot);
+        }
+        io.asked = true;
+        let id = self.realms[slot].id.clone();
+        let load = self.pending.issue(Pending::Load { realm: slot });
         fx.store(load, StoreRequest::Load(id.clone()));
-        let usage = self.ticket(Pending::Usage { realm: slot });
+        let usage = self.pending.issue(Pending::Usage { realm: slot });
         fx.store(usage, StoreRequest::Usage(id));
     }
 
-    pub(super) fn load_deferred<E: Effects>(&mut self, fx: &mut E) {
+    pub(super) fn load_deferred(&mut self, fx: &mut dyn Effects) {
         for slot in std::mem::take(&mut self.deferred) {
             self.load(slot, fx);
         }
     }
 
     /// Serves `waiter` now if the realm is in memory, else once it is.
-    pub(super) fn when_loaded<E: Effects>(&mut self, id: &RealmId, waiter: Waiter, fx: &mut E) {
+    pub(super) fn when_loaded(&mut self, id: &RealmId, waiter: Waiter, fx: &mut dyn Effects) {
         let slot = self.realm_slot(id, fx);
-        match &mut self.realms[slot as usize].state {
-            RealmState::Loading { waiters, .. } => waiters.push(waiter),
-            _ => self.serve(slot, waiter, true, fx),
+        if let Some(waiter) = self.realms.wait(slot, waiter) {
+            self.serve(slot, waiter, true, fx);
         }
     }
 
-    pub(super) fn realm_read<E: Effects>(
+    pub(super) fn realm_read(
         &mut self,
         slot: u32,
         part: Result<(Option<Records>, Option<u64>), StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
-        let place = &mut self.realms[slot as usize];
-        let RealmState::Loading {
+        let RealmIo {
+            asked: asked @ true,
             records,
             usage,
-            waiters,
             ..
-        } = &mut place.state
+        } = &mut self.realm_io[slot as usize]
         else {
-            return;
+            return; // the other half failed
         };
         let loaded = match part {
             Ok((got_records, got_usage)) => {
                 *records = got_records.or(records.take());
                 *usage = got_usage.or(*usage);
                 match (&*records, *usage) {
-                    (Some(records), Some(usage)) => Realm::from_records(place.id.clone(), records, usage),
+                    (Some(records), Some(usage)) => {
+                        Realm::from_records(self.realms[slot].id.clone(), records, usage)
+                    }
                     _ => return,
                 }
             }
             Err(error) => Err(error),
         };
-        let waiters = std::mem::take(waiters);
-        let is_there = match loaded {
+        (*asked, *records, *usage) = (false, None, None);
+        match &loaded {
             Ok(realm) => {
                 self.metrics.log_bytes.add(realm.log_bytes);
                 // A creation with an unknown outcome may have claimed its token.
                 for token in realm.invites.keys() {
                     self.directory.claimed_token(*token, &realm.id);
                 }
-                place.state = RealmState::Ready(Box::new(realm));
-                self.note_founders(slot);
-                true
             }
-            Err(error) => {
-                tracing::warn!(%error, "a workspace could not be loaded");
-                place.state = RealmState::Absent;
-                false
-            }
-        };
+            Err(error) => tracing::warn!(%error, "a workspace could not be loaded"),
+        }
+        let is_there = loaded.is_ok();
+        let waiters = self.realms.end_load(slot, loaded.ok());
+        self.note_founders(slot);
         for waiter in waiters {
             self.serve(slot, waiter, is_there, fx);
         }
     }
 
-    pub(super) fn serve<E: Effects>(&mut self, slot: u32, waiter: Waiter, is_there: bool, fx: &mut E) {
+    pub(super) fn serve(&mut self, slot: u32, waiter: Waiter, is_there: bool, fx: &mut dyn Effects) {
         let down = || Refusal::plain(Code::Backpressure);
         match waiter {
             Waiter::Ask { from, conn, device } => {
-                let (wall_ms, id) = (self.now.wall_ms, self.realms[slot as usize].id.clone());
+                let (wall_ms, id) = (self.now.wall_ms, self.realms[slot].id.clone());
                 let verdict = match self.realm_mut(slot) {
                     Some(realm) => {
                         let (admission, entry) = realm.admits(&device, wall_ms);
@@ -147,7 +136,7 @@ impl Shard {
                 } else {
                     fx.post(
                         from,
-                        ShardMessage(Posted::Verdict {
+                        Mail::from(Posted::Verdict {
                             conn,
                             realm: id,
                             verdict,
@@ -172,12 +161,13 @@ impl Shard {
 
     /// The store's answer about this realm is unknown: forget it, end its connections, load it again on next use
     /// (decisions.md 47).
-    pub(super) fn drop_realm<E: Effects>(&mut self, slot: u32, fx: &mut E) {
-        if !matches!(self.realms[slot as usize].state, RealmState::Ready(_)) {
+    pub(super) fn drop_realm(&mut self, slot: u32, fx: &mut dyn Effects) {
+        if !matches!(self.realms[slot].state, RealmState::Ready(_)) {
             return;
         }
         let conns: Vec<ConnId> = self
-            .connections()
+            .sessions
+            .iter()
             .filter(|(_, s)| s.realm == Some(slot))
             .map(|(c, _)| c)
             .collect();
@@ -192,14 +182,14 @@ impl Shard {
             .ingest
             .forget(slot, |group| groups[group as usize].realm == slot);
         self.drops.forget(|group| groups[group as usize].realm == slot);
-        let place = &mut self.realms[slot as usize];
+        let io = &mut self.realm_io[slot as usize];
         if involved {
-            place.after_batch = under_way;
+            io.after_batch = under_way;
         }
-        if let RealmState::Ready(realm) = std::mem::replace(&mut place.state, RealmState::Absent) {
-            place.is_committing = realm.busy;
+        if let Some(realm) = self.realms.unload(slot) {
+            io.is_committing = realm.busy;
             self.metrics.log_bytes.sub(realm.log_bytes);
-            for op in realm.ops {
+            for op in std::mem::take(&mut io.ops) {
                 op.abandon(self, fx);
             }
         }

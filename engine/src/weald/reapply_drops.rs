@@ -14,7 +14,7 @@ use drover_wire::id::GroupId;
 ///
 /// # Errors
 /// What reading or writing met. What was deleted by then is deleted, and the same call does the rest.
-pub fn delete_again(stores: &Stores) -> Result<u64, StoreError> {
+pub fn reapply_drops(stores: &Stores) -> Result<u64, StoreError> {
     let mut deleted = 0;
     for entry in stores.control.directory(DirectoryKind::Group)? {
         let Some(group) = GroupId::from_slice(&entry.key.name) else {

@@ -3,7 +3,7 @@
 //! long for it.
 
 use super::replay::{batch_len, batch_room};
-use super::{Pending, Shard};
+use super::{Pending, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::weald::group::Loaded;
@@ -18,14 +18,14 @@ use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::map::{ListAnswering, MapFrame, Span};
 use drover_wire::weald::recon::{self, Answering, Item, item_seq};
 
-impl Shard {
-    pub(super) fn recon<E: Effects>(
+impl Weald {
+    pub(super) fn recon(
         &mut self,
         conn: ConnId,
         group: GroupId,
         payload: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if self.waits_its_turn(conn, message) {
             return;
@@ -40,13 +40,13 @@ impl Shard {
     }
 
     /// RECON with a list of fingerprints, which only the map form has (docs/map-form.md).
-    pub(super) fn recon_list<E: Effects>(
+    pub(super) fn recon_list(
         &mut self,
         conn: ConnId,
         group: GroupId,
         spans: Vec<Span>,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if self.waits_its_turn(conn, message) {
             return;
@@ -65,12 +65,12 @@ impl Shard {
     }
 
     /// `begin` is given what the relay holds, and how many envelopes the connection has room for.
-    fn begin_recon<E: Effects>(
+    fn begin_recon(
         &mut self,
         conn: ConnId,
         slot: u32,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
         begin: impl FnOnce(&[Item], usize) -> Making,
     ) {
         if !self.has_index(conn, slot, StreamKind::Envelopes, message, fx) {
@@ -86,7 +86,7 @@ impl Shard {
         let is_made =
             self.answering.is_empty() && making.step(index.durable(), self.config.recon_piece_items);
         match is_made {
-            true => self.read_owed(conn, slot, making.finish(), fx),
+            true => self.read_missing(conn, slot, making.finish(), fx),
             false => self.wait_for_answer(conn, slot, making),
         }
     }
@@ -99,7 +99,7 @@ impl Shard {
     }
 
     /// A piece of the answer that waits longest.
-    pub(super) fn go_on_answering<E: Effects>(&mut self, fx: &mut E) {
+    pub(super) fn go_on_answering(&mut self, fx: &mut dyn Effects) {
         while let Some(conn) = self.answering.pop_front() {
             let Some(session) = self.session(conn) else {
                 continue;
@@ -116,7 +116,7 @@ impl Shard {
                 continue;
             };
             match making.step(index.durable(), self.config.recon_piece_items) {
-                true => self.read_owed(conn, group, making.finish(), fx),
+                true => self.read_missing(conn, group, making.finish(), fx),
                 false => self.wait_for_answer(conn, group, making),
             }
             return;
@@ -124,14 +124,14 @@ impl Shard {
     }
 
     /// Reads as much of what is owed as the queue takes, then answers.
-    fn read_owed<E: Effects>(&mut self, conn: ConnId, slot: u32, answer: (Round, Vec<u64>), fx: &mut E) {
-        let (round, owed) = answer;
+    fn read_missing(&mut self, conn: ConnId, slot: u32, answer: (Round, Vec<u64>), fx: &mut dyn Effects) {
+        let (round, missing) = answer;
         let (frames, bytes) = batch_room(fx.room(conn));
         let round = Recon {
             group: slot,
             round,
-            asked: owed.len().min(frames),
-            owed,
+            asked: missing.len().min(frames),
+            missing,
             bytes_max: bytes,
         };
         if round.asked == 0 || bytes == 0 {
@@ -143,21 +143,21 @@ impl Shard {
         };
         let request = StoreRequest::ReadSeqs {
             stream,
-            seqs: round.owed[..round.asked].to_vec(),
+            seqs: round.missing[..round.asked].to_vec(),
             bytes_max: bytes,
         };
         if let Some(session) = self.session(conn) {
             session.waiting = Waiting::Recon(Box::new(round));
         }
-        let ticket = self.ticket(Pending::Recon { conn });
+        let ticket = self.pending.issue(Pending::Recon { conn });
         fx.store(ticket, request);
     }
 
-    pub(super) fn recon_read<E: Effects>(
+    pub(super) fn recon_read(
         &mut self,
         conn: ConnId,
         result: Result<Vec<Record>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(session) = self.session(conn) else { return };
         let round = match std::mem::take(&mut session.waiting) {
@@ -175,7 +175,7 @@ impl Shard {
 
     /// Pushes what fits now (room may have gone since the envelopes were asked for), then answers; spans with ids
     /// still owed are reopened (03 §7).
-    fn finish_recon<E: Effects>(&mut self, conn: ConnId, mut round: Recon, records: &[Record], fx: &mut E) {
+    fn finish_recon(&mut self, conn: ConnId, mut round: Recon, records: &[Record], fx: &mut dyn Effects) {
         let slot = round.group;
         let fits = batch_len(records.iter(), fx.room(conn));
         let sent = &records[..fits];
@@ -194,10 +194,10 @@ impl Shard {
             round.asked
         } else {
             sent.last()
-                .and_then(|last| round.owed.iter().position(|&seq| seq == last.seq))
+                .and_then(|last| round.missing.iter().position(|&seq| seq == last.seq))
                 .map_or(0, |at| at + 1)
         };
-        if self.is_unreadable(slot, &round.owed[..settled], sent) {
+        if self.is_unreadable(slot, &round.missing[..settled], sent) {
             // It has the rest, and must not believe that this was all.
             return self.answered_refusal(conn, Code::Backpressure.into(), fx);
         }

@@ -1,7 +1,7 @@
 //! SUB: the head, every handshake from zero, a bounded backfill, then what was committed meanwhile, then live
 //! (02 §8). Live frames of the group are held back by position until the replay ends (02 decision 4).
 
-use super::{Pending, Shard};
+use super::{Pending, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::core::outbox::{COST_MAX, Room, cost};
@@ -53,15 +53,15 @@ pub(super) fn batch_len<'a>(records: impl Iterator<Item = &'a Record>, room: Roo
         .count()
 }
 
-impl Shard {
-    pub(super) fn sub<E: Effects>(
+impl Weald {
+    pub(super) fn sub(
         &mut self,
         conn: ConnId,
         group: GroupId,
         from_seq: u64,
         no_backfill: bool,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if self.waits_its_turn(conn, message) {
             return;
@@ -72,14 +72,14 @@ impl Shard {
     }
 
     /// Subscribes. `false`: the frame was parked until the group's index is in memory.
-    pub(super) fn begin_sub<E: Effects>(
+    pub(super) fn begin_sub(
         &mut self,
         conn: ConnId,
         group: GroupId,
         from_seq: u64,
         no_backfill: bool,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<bool, Refusal> {
         let known = self.group_slots.get(&group).copied();
         if let Some(session) = self.session(conn)
@@ -122,12 +122,12 @@ impl Shard {
         match place.subscriber(conn) {
             Some(subscriber) => {
                 subscriber.replaying = true;
-                subscriber.owed = false; // this SUB_ACK and what follows it settle any debt
+                subscriber.needs_recon = false; // this SUB_ACK and what follows it settle any debt
             }
             None => place.subscribers.push(Subscriber {
                 conn,
                 replaying: true,
-                owed: false,
+                needs_recon: false,
                 held: false,
                 map,
                 version,
@@ -162,11 +162,11 @@ impl Shard {
     }
 
     /// Sends what fits and asks for what comes next. Called when the replay begins, a page was read, or room came.
-    pub(super) fn advance_replay<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    pub(super) fn advance_replay(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         loop {
             let now_ms = self.now.mono_ms;
             let Some(session) = self.session(conn) else { return };
-            if !session.owed.is_empty() {
+            if !session.replies.is_empty() {
                 return; // the SUB_ACK itself waits for room; flushing it comes back here
             }
             let Waiting::Replay(replay) = &mut session.waiting else {
@@ -253,7 +253,7 @@ impl Shard {
     }
 
     /// Asks for one batch of envelopes; `false` if there is no room for any.
-    fn read_envelopes<E: Effects>(&mut self, conn: ConnId, slot: u32, from: u64, fx: &mut E) -> bool {
+    fn read_envelopes(&mut self, conn: ConnId, slot: u32, from: u64, fx: &mut dyn Effects) -> bool {
         let (frames, bytes) = batch_room(fx.room(conn));
         if frames == 0 || bytes == 0 {
             return false;
@@ -272,27 +272,27 @@ impl Shard {
         true
     }
 
-    fn read_for_replay<E: Effects>(
+    fn read_for_replay(
         &mut self,
         conn: ConnId,
         kind: StreamKind,
         request: StoreRequest,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Some(session) = self.session(conn)
             && let Waiting::Replay(replay) = &mut session.waiting
         {
             replay.reading = Some(kind);
-            let ticket = self.ticket(Pending::Replay { conn });
+            let ticket = self.pending.issue(Pending::Replay { conn });
             fx.store(ticket, request);
         }
     }
 
-    pub(super) fn replay_read<E: Effects>(
+    pub(super) fn replay_read(
         &mut self,
         conn: ConnId,
         result: Result<Vec<Record>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(session) = self.session(conn) else { return };
         let Waiting::Replay(replay) = &mut session.waiting else {
@@ -360,7 +360,7 @@ impl Shard {
     }
 
     /// Notes that a queue which is nearly full now was filled by what its client asked for.
-    pub(super) fn note_fed<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    pub(super) fn note_fed(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let now_ms = self.now.mono_ms;
         if !fx.room(conn).is_quarter()
             && let Some(session) = self.session(conn)
@@ -370,11 +370,11 @@ impl Shard {
     }
 
     /// From here on the group's frames come live.
-    fn end_replay<E: Effects>(&mut self, conn: ConnId, slot: u32, owed: bool, fx: &mut E) {
+    fn end_replay(&mut self, conn: ConnId, slot: u32, needs_recon: bool, fx: &mut dyn Effects) {
         if let Some(subscriber) = self.groups[slot as usize].subscriber(conn) {
             subscriber.replaying = false;
-            if owed && !subscriber.owed {
-                subscriber.owed = true;
+            if needs_recon && !subscriber.needs_recon {
+                subscriber.needs_recon = true;
                 self.metrics.subscriber_downgrades.add(1);
             }
         }

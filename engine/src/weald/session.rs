@@ -1,5 +1,6 @@
 //! One connection's protocol state (02 §3): what it may send now, what it is owed, what it waits for.
 
+use crate::core::Replies;
 use crate::core::budget::Window;
 use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::Peer;
@@ -76,18 +77,17 @@ pub(crate) fn allowed(state: State, frame: &Frame<'_>) -> Allowed {
 
 /// One answer that is owed, in request order.
 #[derive(Debug)]
-pub(crate) enum Owed {
-    /// Ready to leave.
+pub(crate) enum Queued {
+    /// An encoded frame.
     Ready(Outbound),
-    /// SEND_ACK once this batch is durable.
-    Ack { hash: Hash, seq: u64, batch: u64 },
+    /// SEND_ACK, encoded together with its neighbours.
+    Ack { hash: Hash, seq: u64 },
     /// Key packages; they go back on their shelf if this never leaves.
     Bundles {
         out: Outbound,
         taken: Box<crate::weald::Taken>,
     },
-    /// A prebuilt frame once this batch is durable.
-    After { out: Outbound, batch: u64 },
+
     /// A HANDSHAKE of this group that somebody else published.
     Live { out: Outbound, group: u32 },
 }
@@ -182,7 +182,7 @@ pub(crate) struct Recon {
     pub(crate) group: u32,
     pub(crate) round: Round,
     /// The numbers owed, in the order they are sent: where they lie in the index, a DROP may change meanwhile.
-    pub(crate) owed: Vec<u64>,
+    pub(crate) missing: Vec<u64>,
     /// How many of them were asked of the store.
     pub(crate) asked: usize,
     /// Where the store was told to stop.
@@ -231,7 +231,7 @@ pub(crate) struct Judging {
 
 /// The connection.
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     pub(crate) peer: Peer,
     pub(crate) state: State,
     /// Negotiated protocol version; 0 before CONNECT.
@@ -258,7 +258,7 @@ pub struct Session {
     pub(crate) budgets: Option<Box<Budgets>>,
     /// Its MEDIA budgets; there once it has joined a call or sent MEDIA.
     pub(crate) media: Option<Box<Sender>>,
-    pub(crate) owed: VecDeque<Owed>,
+    pub(crate) replies: Replies<Queued>,
     pub(crate) waiting: Waiting,
     /// The frame being handled was charged when it was first seen.
     pub(crate) charged: bool,
@@ -301,7 +301,7 @@ impl Session {
             subscribed: Vec::new(),
             budgets: None,
             media: None,
-            owed: VecDeque::new(),
+            replies: Replies::default(),
             waiting: Waiting::No,
             charged: false,
             refused: false,

@@ -1,6 +1,6 @@
 //! What the store is asked for, and who gets its answers.
 
-use super::{Reply, Shard, collector, control};
+use super::{Reply, Weald, collector, control};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::{ConnId, StoreAnswer, Ticket};
 use crate::weald::group::Loaded;
@@ -48,15 +48,15 @@ pub(super) enum Pending {
     Code { realm: u32, check: control::CodeTry },
 }
 
-impl Shard {
+impl Weald {
     /// Whether a stream's index is in memory; if not, it is asked for and the frame parked.
-    pub(super) fn has_index<E: Effects>(
+    pub(super) fn has_index(
         &mut self,
         conn: ConnId,
         group: u32,
         kind: StreamKind,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> bool {
         let id = self.groups[group as usize].id;
         let loaded = self.loaded(group, kind);
@@ -66,7 +66,7 @@ impl Shard {
             Loaded::Loading { waiters, .. } if waiters.contains(&conn) => {}
             Loaded::Loading { waiters, .. } => waiters.push(conn),
             Loaded::Cold => {
-                let ticket = self.ticket(Pending::Index { group, kind });
+                let ticket = self.pending.issue(Pending::Index { group, kind });
                 let waiters = vec![conn];
                 *self.loaded(group, kind) = Loaded::Loading { ticket, waiters };
                 fx.store(ticket, StoreRequest::Index(StreamId { kind, group: id }));
@@ -84,15 +84,8 @@ impl Shard {
         }
     }
 
-    pub(super) fn ticket(&mut self, pending: Pending) -> Ticket {
-        let ticket = Ticket(self.next_ticket);
-        self.next_ticket += 1;
-        self.pending.insert(ticket, pending);
-        ticket
-    }
-
-    pub(super) fn stored<E: Effects>(&mut self, ticket: Ticket, answer: StoreAnswer, fx: &mut E) {
-        match (self.pending.remove(&ticket), answer) {
+    pub(super) fn on_stored(&mut self, ticket: Ticket, answer: StoreAnswer, fx: &mut dyn Effects) {
+        match (self.pending.redeem(ticket), answer) {
             (Some(Pending::Batch), StoreAnswer::Append(result)) => self.batch_done(result, fx),
             (Some(Pending::Index { group, kind }), StoreAnswer::Index(result)) => {
                 self.index_read(ticket, group, kind, result, fx);
@@ -129,13 +122,13 @@ impl Shard {
         }
     }
 
-    fn index_read<E: Effects>(
+    fn index_read(
         &mut self,
         asked: Ticket,
         group: u32,
         kind: StreamKind,
         result: Result<Vec<drover_storage::log::IndexEntry>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let (secret, first_seq) = (self.secret, self.config.first_seq);
         let loaded = self.loaded(group, kind);
@@ -152,7 +145,7 @@ impl Shard {
                     StreamKind::Envelopes => first_seq,
                     StreamKind::Handshakes => 0,
                 };
-                *loaded = Loaded::Warm(crate::weald::group::Index::new(&entries, first, secret));
+                *loaded = Loaded::Warm(crate::core::index::Index::new(&entries, first, secret));
                 self.retry.extend(waiters);
             }
             Err(_) => {

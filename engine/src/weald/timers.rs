@@ -1,6 +1,6 @@
 //! What time does to a connection and to memory: deadlines, idle probes (02 §2), indexes that nobody uses.
 
-use super::{SWEEP_MS, Session, Shard};
+use super::{SWEEP_MS, Session, Weald};
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::weald::group::Loaded;
@@ -8,25 +8,18 @@ use crate::weald::limits::{PROBE_MS, PROVISIONAL_CHECK_MS, STALL_MS};
 use crate::weald::realm::Admission;
 use crate::weald::session::State;
 use drover_wire::weald::error::{Code, Refusal};
-use std::cmp::Reverse;
 
-impl Shard {
-    /// Sees to it that the connection's timers are looked at by then.
+impl Weald {
+    /// Has the connection's deadlines checked by `at_ms` at the latest.
     pub(super) fn arm(&mut self, conn: ConnId, at_ms: u64) {
-        let Some(session) = self.session(conn) else { return };
-        if session.armed_ms.is_none_or(|armed| at_ms < armed) {
-            session.armed_ms = Some(at_ms);
-            self.timers.push(Reverse((at_ms, conn)));
+        if let Some(session) = self.sessions.get_mut(conn) {
+            self.timers.arm(&mut session.armed_ms, at_ms, conn);
         }
     }
 
-    pub(super) fn tick<E: Effects>(&mut self, fx: &mut E) {
+    pub(super) fn run_timers(&mut self, fx: &mut dyn Effects) {
         let now = self.now.mono_ms;
-        while let Some(&Reverse((at, conn))) = self.timers.peek() {
-            if at > now {
-                break;
-            }
-            self.timers.pop();
+        while let Some((at, conn)) = self.timers.pop_due(now) {
             if let Some(session) = self.session(conn).filter(|s| s.armed_ms == Some(at)) {
                 session.armed_ms = None;
                 self.deadline(conn, fx);
@@ -41,7 +34,7 @@ impl Shard {
     }
 
     /// One of a connection's timers is due: acts on whichever has run out and arms the next (02 §2).
-    pub(super) fn deadline<E: Effects>(&mut self, conn: ConnId, fx: &mut E) {
+    pub(super) fn deadline(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let now = self.now.mono_ms;
         let (handshake_ms, idle_ms) = (self.config.handshake_timeout_ms, self.config.idle_timeout_ms);
         let stalled = |s: &mut Session| s.stalled_ms;
@@ -50,7 +43,7 @@ impl Shard {
             && now >= since + STALL_MS
         {
             // It may have read too little for the transport to tell.
-            self.room(conn, fx);
+            self.on_room(conn, fx);
             if self.session(conn).and_then(stalled) == Some(since) {
                 self.detach(conn);
                 fx.close(conn, CloseHow::Flush, CloseReason::SlowReader);

@@ -1,12 +1,12 @@
 //! The one place for frames whose flow is not built yet: BLOB's forms about objects. The checks of 02 §3.2 that need no
 //! database are in force; what passes them is told to come again, which every client does.
 
-use super::Shard;
+use super::Weald;
 use crate::core::event::ConnId;
 use drover_wire::weald::blob::Request;
 use drover_wire::weald::error::{Code, Refusal};
 
-impl Shard {
+impl Weald {
     /// The group is judged where one is named; the rest waits for an object store.
     pub(super) fn object_later(&mut self, conn: ConnId, request: &Request<'_>) -> Result<(), Refusal> {
         match request {

@@ -3,62 +3,10 @@
 
 use crate::core::event::Now;
 use crate::weald::records::WakeRow;
-use drover_storage::RealmId;
 use drover_wire::id::EntryHash;
 use std::collections::BTreeMap;
-use std::fmt;
 
-/// What a device is woken by: opaque, minted by the ringer. Never rendered anywhere (12 §9).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WakeHandle(pub [u8; 16]);
-
-impl fmt::Debug for WakeHandle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[redacted]")
-    }
-}
-
-/// What a device is woken for (12 §1).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Category {
-    /// Somebody calls.
-    Call,
-    /// A handshake was accepted.
-    Handshake,
-    /// An envelope was newly stored.
-    Message,
-}
-
-impl Category {
-    /// Its bit in a registration's mask.
-    pub const fn bit(self) -> u8 {
-        match self {
-            Self::Message => 1,
-            Self::Call => 2,
-            Self::Handshake => 4,
-        }
-    }
-
-    /// Its name in a request to the ringer (12 §7).
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Message => "message",
-            Self::Call => "call",
-            Self::Handshake => "handshake",
-        }
-    }
-}
-
-/// One absent device to be woken.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wake {
-    /// Whose registration it is: where the handle is forgotten if the ringer no longer knows it.
-    pub realm: RealmId,
-    /// The device.
-    pub handle: WakeHandle,
-    /// Why.
-    pub category: Category,
-}
+pub use crate::core::wake::{Category, Wake, WakeHandle};
 
 /// A registration in memory.
 #[derive(Debug)]

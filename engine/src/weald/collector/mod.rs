@@ -18,10 +18,10 @@ pub use report::*;
 pub(super) use realm::{Sweep, Swept};
 
 use super::control::operator::Reply;
-use super::{Pending, Posted, RealmState, Shard, ShardMessage, Waiter};
+use super::{Mail, Pending, Posted, RealmState, Waiter, Weald};
+use crate::core::shard_of;
 
 use crate::core::effects::Effects;
-use crate::weald::directory::Directory;
 use crate::weald::limits::PASSES_PER_LISTING;
 use drover_storage::RealmId;
 
@@ -61,10 +61,10 @@ struct Share {
     sum: Collected,
 }
 
-impl ShardMessage {
+impl Mail {
     /// Asks for one pass now, with or without a listing; and the shard to post that to.
     pub fn collect(listing: bool, reply: Reply<Collected>) -> (usize, Self) {
-        (0, Self(Posted::CollectNow { listing, reply }))
+        (0, Self::from(Posted::CollectNow { listing, reply }))
     }
 }
 
@@ -75,7 +75,7 @@ impl Collector {
     }
 }
 
-impl Shard {
+impl Weald {
     /// The first turn: the interval begins (it sleeps first).
     pub(super) fn begin_schedule(&mut self) {
         if self.index == 0 && self.collector.next_ms.is_none() {
@@ -92,7 +92,7 @@ impl Shard {
     }
 
     /// Begins a pass if it is time for one.
-    pub(super) fn collect_on_time<E: Effects>(&mut self, fx: &mut E) {
+    pub(super) fn collect_on_time(&mut self, fx: &mut dyn Effects) {
         if self
             .collector
             .next_ms
@@ -109,7 +109,7 @@ impl Shard {
     }
 
     /// Somebody wants a pass now: its own, not one that has begun already.
-    pub(super) fn collect_now<E: Effects>(&mut self, listing: bool, reply: Reply<Collected>, fx: &mut E) {
+    pub(super) fn collect_now(&mut self, listing: bool, reply: Reply<Collected>, fx: &mut dyn Effects) {
         if self.collector.pass.is_some() {
             self.collector.asked.push((listing, reply));
         } else {
@@ -117,7 +117,7 @@ impl Shard {
         }
     }
 
-    fn begin_pass<E: Effects>(&mut self, listing: bool, replies: Vec<Reply<Collected>>, fx: &mut E) {
+    fn begin_pass(&mut self, listing: bool, replies: Vec<Reply<Collected>>, fx: &mut dyn Effects) {
         if self.draining {
             return; // whoever asked finds that nobody answers
         }
@@ -127,14 +127,14 @@ impl Shard {
             replies,
         });
         for shard in 0..self.config.shards {
-            fx.post(shard, ShardMessage(Posted::Collect { listing }));
+            fx.post(shard, Mail::from(Posted::Collect { listing }));
         }
     }
 
     /// This shard's share of a pass begins.
-    pub(super) fn begin_share<E: Effects>(&mut self, listing: bool, fx: &mut E) {
+    pub(super) fn begin_share(&mut self, listing: bool, fx: &mut dyn Effects) {
         let mut realms = self.directory.realms();
-        realms.retain(|realm| Directory::shard_of(realm, self.config.shards) == self.index);
+        realms.retain(|realm| shard_of(realm, self.config.shards) == self.index);
         realms.reverse();
         if self.config.read_only {
             realms.clear(); // no durable writes: only the count is left
@@ -150,7 +150,7 @@ impl Shard {
     }
 
     /// The next realm, or what comes after the last one.
-    pub(super) fn collect_on<E: Effects>(&mut self, fx: &mut E) {
+    pub(super) fn collect_on(&mut self, fx: &mut dyn Effects) {
         self.dismiss_visitor();
         let draining = self.draining;
         let Some(share) = &mut self.collector.share else {
@@ -158,8 +158,8 @@ impl Shard {
         };
         match share.realms.pop().filter(|_| !draining) {
             Some(realm) => {
-                let slot = self.realm_slots.get(&realm);
-                let state = slot.map(|slot| &self.realms[*slot as usize].state);
+                let slot = self.realms.find(&realm);
+                let state = slot.map(|slot| &self.realms[slot].state);
                 if matches!(state, None | Some(RealmState::Absent)) {
                     share.visitor = Some(realm.clone());
                 }
@@ -177,18 +177,18 @@ impl Shard {
             .share
             .as_mut()
             .and_then(|share| share.visitor.take());
-        let Some(&slot) = visitor.and_then(|realm| self.realm_slots.get(&realm)) else {
+        let Some(slot) = visitor.and_then(|realm| self.realms.find(&realm)) else {
             return;
         };
         let in_use = self.pending.values().any(|pending| match pending {
             Pending::Code { realm, .. } | Pending::Control { realm, .. } => *realm == slot,
             _ => false,
         });
-        let place = &mut self.realms[slot as usize];
+        let place = &mut self.realms[slot];
         // Whoever is admitted has its budgets there for good: without any, nobody has come.
         if let RealmState::Ready(realm) = &place.state
             && realm.devices.is_empty()
-            && realm.ops.is_empty()
+            && self.realm_io[slot as usize].ops.is_empty()
             && !realm.busy
             && !in_use
         {
@@ -198,18 +198,18 @@ impl Shard {
     }
 
     /// In a turn of its own: however many realms have nothing to be swept, no turn is long.
-    fn collect_later<E: Effects>(&mut self, fx: &mut E) {
-        fx.post(self.index, ShardMessage(Posted::CollectOn));
+    fn collect_later(&mut self, fx: &mut dyn Effects) {
+        fx.post(self.index, Mail::from(Posted::CollectOn));
     }
 
-    fn end_share<E: Effects>(&mut self, fx: &mut E) {
+    fn end_share(&mut self, fx: &mut dyn Effects) {
         if let Some(share) = self.collector.share.take() {
-            fx.post(0, ShardMessage(Posted::Collected(Box::new(share.sum))));
+            fx.post(0, Mail::from(Posted::Collected(Box::new(share.sum))));
         }
     }
 
     /// A shard is done with its share; with the last one the pass ends.
-    pub(super) fn share_done<E: Effects>(&mut self, sum: &Collected, fx: &mut E) {
+    pub(super) fn share_done(&mut self, sum: &Collected, fx: &mut dyn Effects) {
         let Some(pass) = &mut self.collector.pass else {
             return;
         };

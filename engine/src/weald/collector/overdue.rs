@@ -7,7 +7,7 @@
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::StoreAnswer;
 use crate::weald::collector::report::Overdue;
-use crate::weald::{Pending, Shard};
+use crate::weald::{Pending, Weald};
 use drover_storage::log::{IndexEntry, Record, StreamId, StreamKind};
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::GroupId;
@@ -50,9 +50,9 @@ impl Search {
     }
 }
 
-impl Shard {
+impl Weald {
     /// Begins once the realms are swept.
-    pub(super) fn count_overdue<E: Effects>(&mut self, fx: &mut E) {
+    pub(super) fn count_overdue(&mut self, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let window_ms = self.config.retention_days.map(|days| days.saturating_mul(DAY_MS));
         let Some(window_ms) = window_ms else {
@@ -73,7 +73,7 @@ impl Shard {
         self.next_group(fx);
     }
 
-    fn next_group<E: Effects>(&mut self, fx: &mut E) {
+    fn next_group(&mut self, fx: &mut dyn Effects) {
         let draining = self.draining;
         let Some(count) = self.collector.share.as_mut().and_then(|s| s.overdue.as_mut()) else {
             return;
@@ -89,7 +89,7 @@ impl Shard {
                     stream,
                     search: None,
                 });
-                let ticket = self.ticket(Pending::Overdue);
+                let ticket = self.pending.issue(Pending::Overdue);
                 fx.store(
                     ticket,
                     StoreRequest::Read {
@@ -104,7 +104,7 @@ impl Shard {
         }
     }
 
-    fn overdue_counted<E: Effects>(&mut self, fx: &mut E) {
+    fn overdue_counted(&mut self, fx: &mut dyn Effects) {
         if let Some(share) = &mut self.collector.share
             && let Some(count) = share.overdue.take()
         {
@@ -114,7 +114,7 @@ impl Shard {
     }
 
     /// A store's answer about the group being looked at.
-    pub(in crate::weald) fn overdue_read<E: Effects>(&mut self, answer: StoreAnswer, fx: &mut E) {
+    pub(in crate::weald) fn overdue_read(&mut self, answer: StoreAnswer, fx: &mut dyn Effects) {
         let Some(count) = self.collector.share.as_mut().and_then(|s| s.overdue.as_mut()) else {
             return;
         };
@@ -125,7 +125,7 @@ impl Shard {
         };
         match next {
             Ok(Some(request)) => {
-                let ticket = self.ticket(Pending::Overdue);
+                let ticket = self.pending.issue(Pending::Overdue);
                 fx.store(ticket, request);
             }
             Ok(None) => self.next_group(fx),

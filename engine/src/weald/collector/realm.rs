@@ -5,7 +5,7 @@ use super::steps::{self, Change, Found};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::weald::collector::report::Collected;
 use crate::weald::control::{Op, Step};
-use crate::weald::{Pending, RealmState, Shard};
+use crate::weald::{Pending, RealmState, Weald};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use std::collections::VecDeque;
@@ -61,9 +61,9 @@ pub(crate) struct Swept {
     rest: VecDeque<Found>,
 }
 
-impl Shard {
+impl Weald {
     /// The realm is in memory, or can't be.
-    pub(in crate::weald) fn sweep_realm<E: Effects>(&mut self, slot: u32, is_there: bool, fx: &mut E) {
+    pub(in crate::weald) fn sweep_realm(&mut self, slot: u32, is_there: bool, fx: &mut dyn Effects) {
         if is_there {
             self.enqueue(slot, Op::Sweep(Sweep::ALL[0]), fx);
         } else {
@@ -72,12 +72,12 @@ impl Shard {
     }
 
     /// The realm was given up, or never read: the next pass comes back to it.
-    pub(in crate::weald) fn sweep_ended<E: Effects>(&mut self, fx: &mut E) {
+    pub(in crate::weald) fn sweep_ended(&mut self, fx: &mut dyn Effects) {
         self.step_failed();
         self.collect_later(fx);
     }
 
-    pub(in crate::weald) fn start_sweep<E: Effects>(&mut self, slot: u32, first: Sweep, fx: &mut E) {
+    pub(in crate::weald) fn start_sweep(&mut self, slot: u32, first: Sweep, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let listing = self.collector.share.as_ref().is_some_and(|s| s.listing);
         let mut next = Some(first).filter(|_| !self.draining);
@@ -86,7 +86,7 @@ impl Shard {
             if let Some(partition) = steps::whole_partition(step, &realm.id) {
                 if listing {
                     realm.busy = true;
-                    let ticket = self.ticket(Pending::Sweep { realm: slot, step });
+                    let ticket = self.pending.issue(Pending::Sweep { realm: slot, step });
                     fx.store(ticket, StoreRequest::Load(partition));
                     return;
                 }
@@ -99,12 +99,12 @@ impl Shard {
     }
 
     /// A partition of larger values has been read; the realm's line waits.
-    pub(in crate::weald) fn sweep_read<E: Effects>(
+    pub(in crate::weald) fn sweep_read(
         &mut self,
         slot: u32,
         step: Sweep,
         records: Result<Vec<(Vec<u8>, Bytes)>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if self.is_given_up(slot, None, fx) {
             return self.sweep_ended(fx);
@@ -124,13 +124,13 @@ impl Shard {
         self.run_ops(slot, fx);
     }
 
-    fn commit_sweep<E: Effects>(
+    fn commit_sweep(
         &mut self,
         slot: u32,
         step: Sweep,
         found: Found,
         rest: VecDeque<Found>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let partition = found.partition.unwrap_or_else(|| realm.id.clone());
@@ -143,7 +143,7 @@ impl Shard {
         self.commit_to(slot, partition, found.batch, Step::Swept(Box::new(swept)), fx);
     }
 
-    pub(in crate::weald) fn swept<E: Effects>(&mut self, slot: u32, swept: Swept, fx: &mut E) {
+    pub(in crate::weald) fn swept(&mut self, slot: u32, swept: Swept, fx: &mut dyn Effects) {
         let Swept {
             step,
             change,
@@ -192,7 +192,7 @@ impl Shard {
         match rest.pop_front() {
             Some(found) => self.commit_sweep(slot, step, found, rest, fx),
             // There may be more of it than one commit takes.
-            None if steps::whole_partition(step, &self.realms[slot as usize].id).is_none() => {
+            None if steps::whole_partition(step, &self.realms[slot].id).is_none() => {
                 self.sweep_on(slot, Some(step), fx);
             }
             None => self.sweep_on(slot, step.next(), fx),
@@ -201,20 +201,20 @@ impl Shard {
 
     /// A commit of this step came to nothing. If that is certain the others have their turn; if not, the realm was
     /// given up.
-    pub(in crate::weald) fn sweep_uncommitted<E: Effects>(&mut self, slot: u32, swept: &Swept, fx: &mut E) {
-        match self.realms[slot as usize].state {
+    pub(in crate::weald) fn sweep_uncommitted(&mut self, slot: u32, swept: &Swept, fx: &mut dyn Effects) {
+        match self.realms[slot].state {
             RealmState::Ready(_) => self.sweep_failed(slot, swept.step, fx),
             _ => self.sweep_ended(fx),
         }
     }
 
-    fn sweep_failed<E: Effects>(&mut self, slot: u32, step: Sweep, fx: &mut E) {
+    fn sweep_failed(&mut self, slot: u32, step: Sweep, fx: &mut dyn Effects) {
         tracing::warn!(?step, "a step of the collector failed");
         self.step_failed();
         self.sweep_on(slot, step.next(), fx);
     }
 
-    fn sweep_on<E: Effects>(&mut self, slot: u32, step: Option<Sweep>, fx: &mut E) {
+    fn sweep_on(&mut self, slot: u32, step: Option<Sweep>, fx: &mut dyn Effects) {
         match step {
             Some(step) => self.enqueue(slot, Op::Sweep(step), fx),
             None => self.collect_later(fx),

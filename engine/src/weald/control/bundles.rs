@@ -1,6 +1,6 @@
 //! An invite's larger values: its record and its sealed bundles, in a partition beside the realm's (06 §7, §8).
 
-use super::{Answered, Origin, Shard};
+use super::{Answered, Origin, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::weald::Pending;
 use crate::weald::multi_get::Then;
@@ -39,14 +39,14 @@ pub(super) fn bundle_key(token: &Token, group: &[u8; 32], epoch: u64) -> Vec<u8>
     records::key(b"bundle/", &[&token.0, group, &epoch.to_be_bytes()])
 }
 
-impl Shard {
-    pub(super) fn read_bundles<E: Effects>(
+impl Weald {
+    pub(super) fn read_bundles(
         &mut self,
         slot: u32,
         origin: Origin,
         token: &[u8],
         group: &[u8],
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
@@ -83,11 +83,11 @@ impl Shard {
         self.gather(&partition, keys, Then::Bundles(read), fx);
     }
 
-    pub(in crate::weald) fn bundles_read<E: Effects>(
+    pub(in crate::weald) fn bundles_read(
         &mut self,
         read: &BundleRead,
         values: Result<Vec<Option<Bytes>>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Ok(values) = values else {
             return self.send_answer(read.origin, Err(Code::Backpressure.into()), fx);
@@ -127,7 +127,7 @@ impl Shard {
         );
     }
 
-    pub(super) fn read_record<E: Effects>(&mut self, slot: u32, origin: Origin, token: &[u8], fx: &mut E) {
+    pub(super) fn read_record(&mut self, slot: u32, origin: Origin, token: &[u8], fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         let live = Token::from_slice(token).and_then(|t| Some((t, realm.live_invite(&t, wall_ms)?)));
@@ -145,11 +145,11 @@ impl Shard {
     }
 
     /// A lookup that fails answers like a record that is not served (06 D11).
-    pub(in crate::weald) fn record_read<E: Effects>(
+    pub(in crate::weald) fn record_read(
         &mut self,
         origin: Origin,
         values: Result<Vec<Option<Bytes>>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let record = values
             .ok()
@@ -163,12 +163,12 @@ impl Shard {
     }
 
     /// An invite is dead: its record and bundles serve nobody any more. A failure leaves bytes nobody reads.
-    pub(in crate::weald) fn delete_bundles<E: Effects>(
+    pub(in crate::weald) fn delete_bundles(
         &mut self,
         slot: u32,
         token: &Token,
         invite: &Invite,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let partition = invites_partition(&realm.id);
@@ -179,7 +179,7 @@ impl Shard {
                 .iter()
                 .map(|r| records::remove(bundle_key(token, &r.group, r.epoch))),
         );
-        let ticket = self.ticket(Pending::Forgotten);
+        let ticket = self.pending.issue(Pending::Forgotten);
         fx.store(
             ticket,
             StoreRequest::Commit(

@@ -1,7 +1,7 @@
 //! INVITE: administering invites (06 §11). Authority is read anew for every request.
 
 use super::bundles::{bundle_key, invites_partition, record_key};
-use super::{Op, Origin, Shard, Step};
+use super::{Op, Origin, Step, Weald};
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::weald::Pending;
@@ -72,25 +72,25 @@ pub(crate) struct Refreshing {
     pruned: Vec<Refreshed>,
 }
 
-impl Shard {
-    pub(in crate::weald) fn invite<E: Effects>(
+impl Weald {
+    pub(in crate::weald) fn invite(
         &mut self,
         conn: ConnId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Err(refusal) = self.begin_invite(conn, body, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
-    fn begin_invite<E: Effects>(
+    fn begin_invite(
         &mut self,
         conn: ConnId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if self.config.read_only {
             return Err(Code::ServiceReadOnly.into());
@@ -165,11 +165,11 @@ impl Shard {
         Ok(())
     }
 
-    fn invite_answer<E: Effects>(
+    fn invite_answer(
         &mut self,
         conn: ConnId,
         response: &Response<'_>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         let body = response.encode();
         self.answered(conn, message::frame(&Frame::Invite { body: &body }), fx);
@@ -190,7 +190,7 @@ impl Shard {
         if record.issuer != *device {
             return Err(Code::WriterNotInAccessSet.into());
         }
-        let id = self.realms[slot as usize].id.clone();
+        let id = self.realms[slot].id.clone();
         let root = GroupId(record.workspace);
         let foreign = std::iter::once(&root)
             .chain(&record.scopes)
@@ -226,7 +226,7 @@ impl Shard {
         })
     }
 
-    pub(super) fn start_creation<E: Effects>(&mut self, slot: u32, creation: Box<Creation>, fx: &mut E) {
+    pub(super) fn start_creation(&mut self, slot: u32, creation: Box<Creation>, fx: &mut dyn Effects) {
         let Creation { origin, token, .. } = *creation;
         let Some(realm) = self.realm_mut(slot) else { return };
         if let Some(existing) = realm.invites.get(&token) {
@@ -262,7 +262,7 @@ impl Shard {
             );
         }
         if creation.invite.record.is_empty() {
-            let partition = invites_partition(&self.realms[slot as usize].id);
+            let partition = invites_partition(&self.realms[slot].id);
             let writes = vec![records::put_raw(record_key(&token), creation.body.clone())];
             let batch = ControlBatch {
                 writes,
@@ -274,7 +274,7 @@ impl Shard {
     }
 
     /// The record, if it was large, is stored: now the invite that makes it count.
-    pub(super) fn commit_invite<E: Effects>(&mut self, slot: u32, creation: Box<Creation>, fx: &mut E) {
+    pub(super) fn commit_invite(&mut self, slot: u32, creation: Box<Creation>, fx: &mut dyn Effects) {
         let batch = ControlBatch {
             writes: vec![records::put(
                 records::invite_key(&creation.token),
@@ -292,8 +292,8 @@ impl Shard {
         self.commit(slot, batch, Step::Created(creation), fx);
     }
 
-    pub(super) fn created<E: Effects>(&mut self, slot: u32, creation: Creation, fx: &mut E) {
-        let id = self.realms[slot as usize].id.clone();
+    pub(super) fn created(&mut self, slot: u32, creation: Creation, fx: &mut dyn Effects) {
+        let id = self.realms[slot].id.clone();
         let Some(realm) = self.realm_mut(slot) else { return };
         realm.invites.insert(creation.token, creation.invite);
         self.directory.claimed_token(creation.token, &id);
@@ -307,16 +307,16 @@ impl Shard {
     }
 
     /// A token that another workspace took in the same moment.
-    pub(super) fn creation_refused<E: Effects>(&mut self, creation: &Creation, fx: &mut E) {
+    pub(super) fn creation_refused(&mut self, creation: &Creation, fx: &mut dyn Effects) {
         self.answered_refusal(creation.origin.conn, Code::MalformedHeader.into(), fx);
     }
 
     /// The same record again gets its token again; anything else under that token is refused (D6).
-    pub(in crate::weald) fn recreated_read<E: Effects>(
+    pub(in crate::weald) fn recreated_read(
         &mut self,
         recreated: Recreated,
         values: Result<Vec<Option<Bytes>>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let conn = recreated.origin.conn;
         match values {
@@ -338,7 +338,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn start_revocation<E: Effects>(&mut self, slot: u32, revocation: Revocation, fx: &mut E) {
+    pub(super) fn start_revocation(&mut self, slot: u32, revocation: Revocation, fx: &mut dyn Effects) {
         let Revocation { origin, token } = revocation;
         let Some(realm) = self.realm_mut(slot) else { return };
         let Some(invite) = realm
@@ -413,7 +413,7 @@ impl Shard {
         self.commit(slot, batch, Step::Revoked(Box::new(revoked)), fx);
     }
 
-    pub(super) fn revoked<E: Effects>(&mut self, slot: u32, revoked: Revoked, fx: &mut E) {
+    pub(super) fn revoked(&mut self, slot: u32, revoked: Revoked, fx: &mut dyn Effects) {
         let Revoked {
             origin,
             token,
@@ -440,7 +440,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn start_refresh<E: Effects>(&mut self, slot: u32, refresh: Refresh, fx: &mut E) {
+    pub(super) fn start_refresh(&mut self, slot: u32, refresh: Refresh, fx: &mut dyn Effects) {
         let Refresh {
             origin,
             token,
@@ -499,7 +499,7 @@ impl Shard {
         );
     }
 
-    pub(super) fn commit_refresh<E: Effects>(&mut self, slot: u32, refreshing: Box<Refreshing>, fx: &mut E) {
+    pub(super) fn commit_refresh(&mut self, slot: u32, refreshing: Box<Refreshing>, fx: &mut dyn Effects) {
         let writes = vec![records::put(
             records::invite_key(&refreshing.token),
             &refreshing.invite,
@@ -511,7 +511,7 @@ impl Shard {
         self.commit(slot, batch, Step::Refreshed(refreshing), fx);
     }
 
-    pub(super) fn refreshed<E: Effects>(&mut self, slot: u32, refreshing: Refreshing, fx: &mut E) {
+    pub(super) fn refreshed(&mut self, slot: u32, refreshing: Refreshing, fx: &mut dyn Effects) {
         let Refreshing {
             origin,
             token,
@@ -522,12 +522,12 @@ impl Shard {
         realm.invites.insert(token, invite);
         let _ = self.invite_answer(origin.conn, &Response::Refreshed, fx);
         if !pruned.is_empty() {
-            let partition = invites_partition(&self.realms[slot as usize].id);
+            let partition = invites_partition(&self.realms[slot].id);
             let writes = pruned
                 .iter()
                 .map(|r| records::remove(bundle_key(&token, &r.group, r.epoch)))
                 .collect();
-            let ticket = self.ticket(Pending::Forgotten);
+            let ticket = self.pending.issue(Pending::Forgotten);
             let batch = ControlBatch {
                 writes,
                 ..ControlBatch::default()

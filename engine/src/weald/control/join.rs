@@ -2,7 +2,7 @@
 //! the same answer.
 
 use super::seats::{CommitScope, seat_request};
-use super::{Answered, Op, Origin, Request, Shard, Step};
+use super::{Answered, Op, Origin, Request, Step, Weald};
 use crate::core::effects::{CodeCheck, Effects};
 use crate::core::event::ConnId;
 use crate::weald::Pending;
@@ -57,25 +57,25 @@ pub(crate) struct Seated {
 /// The one answer to every JOIN that means no.
 pub(super) const GENERIC: Code = Code::SeatsExhausted;
 
-impl Shard {
-    pub(in crate::weald) fn join<E: Effects>(
+impl Weald {
+    pub(in crate::weald) fn join(
         &mut self,
         conn: ConnId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Err(refusal) = self.begin_join(conn, body, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
-    fn begin_join<E: Effects>(
+    fn begin_join(
         &mut self,
         conn: ConnId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         self.charge_frame(conn, |b| &mut b.join, JOIN_PER_MINUTE)?;
         if self.waits_its_turn(conn, message) {
@@ -123,13 +123,13 @@ impl Shard {
         Ok(())
     }
 
-    pub(super) fn serve_join<E: Effects>(
+    pub(super) fn serve_join(
         &mut self,
         slot: u32,
         origin: Origin,
         source: &str,
         body: &[u8],
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let answer: super::Answer = match join::Request::decode(body) {
@@ -169,7 +169,7 @@ impl Shard {
     }
 
     /// Steps 1 to 3 of 06 §5.
-    pub(super) fn start_charge<E: Effects>(&mut self, slot: u32, reserve: Reserve, fx: &mut E) {
+    pub(super) fn start_charge(&mut self, slot: u32, reserve: Reserve, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         let own = realm
@@ -232,7 +232,7 @@ impl Shard {
         );
     }
 
-    pub(super) fn charged<E: Effects>(&mut self, slot: u32, charged: Charged, fx: &mut E) {
+    pub(super) fn charged(&mut self, slot: u32, charged: Charged, fx: &mut dyn Effects) {
         let Charged {
             reserve,
             attempt,
@@ -253,19 +253,19 @@ impl Shard {
             token: reserve.token.0,
             code_hash,
         };
-        let ticket = self.ticket(Pending::Code {
+        let ticket = self.pending.issue(Pending::Code {
             realm: slot,
             check: CodeTry {
                 reserve: reserve.clone(),
             },
         });
         if !fx.offload(ticket, check) {
-            self.pending.remove(&ticket);
+            self.pending.redeem(ticket);
             self.enqueue(slot, Op::Refund(reserve), fx); // saturated: nothing was tried (06 D18)
         }
     }
 
-    pub(super) fn start_refund<E: Effects>(&mut self, slot: u32, reserve: Reserve, fx: &mut E) {
+    pub(super) fn start_refund(&mut self, slot: u32, reserve: Reserve, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let attempt = refund(realm, &reserve);
         let write = records::put(records::attempt_key(&reserve.token, &reserve.source), &attempt);
@@ -276,25 +276,19 @@ impl Shard {
         self.commit(slot, batch, Step::Refund(reserve, attempt), fx);
     }
 
-    pub(super) fn refunded<E: Effects>(
-        &mut self,
-        slot: u32,
-        reserve: &Reserve,
-        attempt: Attempt,
-        fx: &mut E,
-    ) {
+    pub(super) fn refunded(&mut self, slot: u32, reserve: &Reserve, attempt: Attempt, fx: &mut dyn Effects) {
         if let Some(realm) = self.realm_mut(slot) {
             realm.attempts.insert((reserve.token, reserve.source), attempt);
         }
         self.send_answer(reserve.origin, Err(Code::Backpressure.into()), fx);
     }
 
-    pub(in crate::weald) fn code_checked<E: Effects>(
+    pub(in crate::weald) fn code_checked(
         &mut self,
         slot: u32,
         check: CodeTry,
         matches: bool,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if matches {
             self.enqueue(slot, Op::Seat(check.reserve), fx);
@@ -304,7 +298,7 @@ impl Shard {
     }
 
     /// Steps 5 to 8 of 06 §5: the refund, and in the same commit the seat and its grant.
-    pub(super) fn start_seat<E: Effects>(&mut self, slot: u32, reserve: Reserve, fx: &mut E) {
+    pub(super) fn start_seat(&mut self, slot: u32, reserve: Reserve, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         let seated = seat(realm, reserve, wall_ms);
@@ -332,7 +326,7 @@ impl Shard {
         self.commit(slot, batch, Step::Seat(Box::new(seated)), fx);
     }
 
-    pub(super) fn seated<E: Effects>(&mut self, slot: u32, seated: Seated, fx: &mut E) {
+    pub(super) fn seated(&mut self, slot: u32, seated: Seated, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let Seated {
             reserve,

@@ -13,8 +13,8 @@ use crate::weald::message;
 use crate::weald::multi_get::Then;
 use crate::weald::realm::Admission;
 use crate::weald::records::{self, Shelf, ShelfEntry};
-use crate::weald::session::{Owed, Waiting};
-use crate::weald::{Pending, RealmState, Shard};
+use crate::weald::session::{Queued, Waiting};
+use crate::weald::{Pending, Weald};
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, Outcome, Write};
 use drover_storage::{RealmId, StoreError};
@@ -120,25 +120,25 @@ pub(in crate::weald) fn split_package_key(key: &[u8]) -> Option<(Hash, u64)> {
     Some((Hash::from_slice(shelf)?, u64::from_be_bytes(id.try_into().ok()?)))
 }
 
-impl Shard {
-    pub(in crate::weald) fn keys<E: Effects>(
+impl Weald {
+    pub(in crate::weald) fn keys(
         &mut self,
         conn: ConnId,
         keys: &Keys<'_>,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Err(refusal) = self.begin_keys(conn, keys, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
-    fn begin_keys<E: Effects>(
+    fn begin_keys(
         &mut self,
         conn: ConnId,
         keys: &Keys<'_>,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         let publish = matches!(keys, Keys::Publish { .. });
         if publish && self.config.read_only {
@@ -209,7 +209,7 @@ impl Shard {
         Ok(())
     }
 
-    pub(in crate::weald) fn start_keys<E: Effects>(&mut self, slot: u32, op: KeysOp, fx: &mut E) {
+    pub(in crate::weald) fn start_keys(&mut self, slot: u32, op: KeysOp, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         match op {
@@ -300,7 +300,7 @@ impl Shard {
         }
     }
 
-    fn commit_shelf<E: Effects>(&mut self, slot: u32, step: KeysStep, fx: &mut E) {
+    fn commit_shelf(&mut self, slot: u32, step: KeysStep, fx: &mut dyn Effects) {
         let (KeysStep::Published { shelf, record, .. }
         | KeysStep::Fetched { shelf, record, .. }
         | KeysStep::Restored { shelf, record }) = &step
@@ -314,7 +314,7 @@ impl Shard {
         self.commit(slot, batch, Step::Keys(step), fx);
     }
 
-    pub(in crate::weald) fn keys_committed<E: Effects>(&mut self, slot: u32, step: KeysStep, fx: &mut E) {
+    pub(in crate::weald) fn keys_committed(&mut self, slot: u32, step: KeysStep, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         match step {
@@ -375,11 +375,11 @@ impl Shard {
         }
     }
 
-    pub(in crate::weald) fn packages_read<E: Effects>(
+    pub(in crate::weald) fn packages_read(
         &mut self,
         fetch: Fetch,
         values: Result<Vec<Option<Bytes>>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Fetch { conn, taken } = fetch;
         match values {
@@ -398,30 +398,30 @@ impl Shard {
     }
 
     /// Queues the packages; they are gone from the store once they are.
-    fn owe_bundles<E: Effects>(&mut self, conn: ConnId, out: Outbound, taken: Taken, fx: &mut E) {
+    fn owe_bundles(&mut self, conn: ConnId, out: Outbound, taken: Taken, fx: &mut dyn Effects) {
         let Some(session) = self.session(conn) else {
             return self.put_back(taken, fx);
         };
         session.waiting = Waiting::No;
-        session.owed.push_back(Owed::Bundles {
+        session.replies.push(Queued::Bundles {
             out,
             taken: Box::new(taken),
         });
-        self.flush_owed(conn, fx);
+        self.flush_replies(conn, fx);
     }
 
     /// The frame is queued: its packages are never needed again.
-    pub(in crate::weald) fn forget_packages<E: Effects>(&mut self, taken: &Taken, fx: &mut E) {
+    pub(in crate::weald) fn forget_packages(&mut self, taken: &Taken, fx: &mut dyn Effects) {
         let packages = taken.entries.iter().map(|e| (taken.shelf, e.id)).collect();
         self.delete_packages(taken.realm, packages, fx);
     }
 
     /// Deletes packages that are on no shelf any more.
-    pub(in crate::weald) fn delete_packages<E: Effects>(
+    pub(in crate::weald) fn delete_packages(
         &mut self,
         slot: u32,
         packages: Vec<(Hash, u64)>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let partition = packages_partition(&realm.id);
@@ -429,7 +429,7 @@ impl Shard {
             .iter()
             .map(|(shelf, id)| records::remove(package_key(shelf, *id)))
             .collect();
-        let ticket = self.ticket(Pending::Forgotten);
+        let ticket = self.pending.issue(Pending::Forgotten);
         let batch = ControlBatch {
             writes,
             ..ControlBatch::default()
@@ -439,20 +439,19 @@ impl Shard {
 
     /// Packages of a realm that are on no shelf because a fetch has them, and that may come back to it.
     pub(in crate::weald) fn taken_packages(&self, slot: u32) -> HashSet<(Hash, u64)> {
-        let owed = self.connections().flat_map(|(_, session)| &session.owed);
+        let owed = self
+            .sessions
+            .iter()
+            .flat_map(|(_, session)| session.replies.iter());
         let owed = owed.filter_map(|owed| match owed {
-            Owed::Bundles { taken, .. } => Some(&**taken),
+            Queued::Bundles { taken, .. } => Some(&**taken),
             _ => None,
         });
         let read = self.gathers.values().filter_map(|gather| match &gather.then {
             Then::Packages(fetch) => Some(&fetch.taken),
             _ => None,
         });
-        let waiting = match self.realms.get(slot as usize).map(|place| &place.state) {
-            Some(RealmState::Ready(realm)) => Some(&realm.ops),
-            _ => None,
-        };
-        let restored = waiting.into_iter().flatten().filter_map(|op| match op {
+        let restored = self.realm_io[slot as usize].ops.iter().filter_map(|op| match op {
             Op::Keys(KeysOp::Restore(taken)) => Some(taken),
             _ => None,
         });
@@ -464,7 +463,7 @@ impl Shard {
     }
 
     /// The frame could not be queued: exactly these packages go back on their shelf (07 A3).
-    pub(in crate::weald) fn put_back<E: Effects>(&mut self, taken: Taken, fx: &mut E) {
+    pub(in crate::weald) fn put_back(&mut self, taken: Taken, fx: &mut dyn Effects) {
         let slot = taken.realm;
         self.enqueue(slot, Op::Keys(KeysOp::Restore(taken)), fx);
     }

@@ -17,10 +17,10 @@ pub(crate) use join::CodeTry;
 
 use super::collector::{Sweep, Swept};
 use super::retention::{Change, Retaining};
-use super::{Pending, Posted, RealmState, Shard, ShardMessage, Waiter};
+use super::{Mail, Pending, Posted, RealmState, Waiter, Weald};
 use crate::core::effects::{CloseHow, CloseReason, Effects, StoreRequest};
 use crate::core::event::ConnId;
-use crate::weald::directory::Directory;
+use crate::core::shard_of;
 use crate::weald::message;
 use crate::weald::session::Waiting;
 use bytes::Bytes;
@@ -126,7 +126,7 @@ impl Op {
     }
 
     /// The realm was dropped: whoever waits comes again.
-    pub(super) fn abandon<E: Effects>(self, shard: &mut Shard, fx: &mut E) {
+    pub(super) fn abandon(self, shard: &mut Weald, fx: &mut dyn Effects) {
         if let Op::Sweep(_) = self {
             shard.sweep_ended(fx);
         }
@@ -195,15 +195,9 @@ impl Step {
     }
 }
 
-impl Shard {
+impl Weald {
     /// Hands a connection's request to the realm's shard; its next frame waits for the answer.
-    pub(super) fn request<E: Effects>(
-        &mut self,
-        conn: ConnId,
-        realm: &RealmId,
-        request: Request,
-        fx: &mut E,
-    ) {
+    pub(super) fn request(&mut self, conn: ConnId, realm: &RealmId, request: Request, fx: &mut dyn Effects) {
         if let Some(session) = self.session(conn) {
             session.waiting = Waiting::Working;
         }
@@ -211,13 +205,13 @@ impl Shard {
             shard: self.index,
             conn,
         };
-        let shard = Directory::shard_of(realm, self.config.shards);
+        let shard = shard_of(realm, self.config.shards);
         if shard == self.index {
             self.when_loaded(realm, Waiter::Remote { origin, request }, fx);
         } else {
             fx.post(
                 shard,
-                ShardMessage(Posted::Remote {
+                Mail::from(Posted::Remote {
                     origin,
                     realm: realm.clone(),
                     request,
@@ -227,12 +221,12 @@ impl Shard {
     }
 
     /// Serves a request; the realm is in memory.
-    pub(super) fn serve_request<E: Effects>(
+    pub(super) fn serve_request(
         &mut self,
         slot: u32,
         origin: Origin,
         request: Request,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         match request {
             Request::Query => {
@@ -245,13 +239,13 @@ impl Shard {
         }
     }
 
-    pub(super) fn send_answer<E: Effects>(&mut self, origin: Origin, answer: Answer, fx: &mut E) {
+    pub(super) fn send_answer(&mut self, origin: Origin, answer: Answer, fx: &mut dyn Effects) {
         if origin.shard == self.index {
             self.receive_answer(origin.conn, answer, fx);
         } else {
             fx.post(
                 origin.shard,
-                ShardMessage(Posted::Answer {
+                Mail::from(Posted::Answer {
                     conn: origin.conn,
                     answer,
                 }),
@@ -259,7 +253,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn receive_answer<E: Effects>(&mut self, conn: ConnId, answer: Answer, fx: &mut E) {
+    pub(super) fn receive_answer(&mut self, conn: ConnId, answer: Answer, fx: &mut dyn Effects) {
         match answer {
             Ok(Answered::Join(body)) => self.answered(conn, message::frame(&Frame::Join { body: &body }), fx),
             Ok(Answered::Access(body)) => {
@@ -271,18 +265,20 @@ impl Shard {
 
     // ---- the line
 
-    pub(super) fn enqueue<E: Effects>(&mut self, slot: u32, op: Op, fx: &mut E) {
+    pub(super) fn enqueue(&mut self, slot: u32, op: Op, fx: &mut dyn Effects) {
         match self.realm_mut(slot) {
-            Some(realm) => realm.ops.push_back(op),
+            Some(_) => self.realm_io[slot as usize].ops.push_back(op),
             None => return op.abandon(self, fx),
         }
         self.run_ops(slot, fx);
     }
 
     /// Starts operations until one waits for the store.
-    pub(super) fn run_ops<E: Effects>(&mut self, slot: u32, fx: &mut E) {
-        while let Some(realm) = self.realm_mut(slot).filter(|r| !r.busy) {
-            let Some(op) = realm.ops.pop_front() else { return };
+    pub(super) fn run_ops(&mut self, slot: u32, fx: &mut dyn Effects) {
+        while self.realms.get(slot).is_some_and(|r| !r.busy) {
+            let Some(op) = self.realm_io[slot as usize].ops.pop_front() else {
+                return;
+            };
             match op {
                 Op::Publish(publication) => self.start_publication(slot, *publication, fx),
                 Op::Charge(reserve) => self.start_charge(slot, reserve, fx),
@@ -303,30 +299,30 @@ impl Shard {
     }
 
     /// Commits for a realm; no other operation of it starts before the answer.
-    pub(super) fn commit<E: Effects>(&mut self, slot: u32, batch: ControlBatch, step: Step, fx: &mut E) {
-        let partition = self.realms[slot as usize].id.clone();
+    pub(super) fn commit(&mut self, slot: u32, batch: ControlBatch, step: Step, fx: &mut dyn Effects) {
+        let partition = self.realms[slot].id.clone();
         self.commit_to(slot, partition, batch, step, fx);
     }
 
     /// The same in a partition that holds a realm's larger values.
-    pub(super) fn commit_to<E: Effects>(
+    pub(super) fn commit_to(
         &mut self,
         slot: u32,
         partition: RealmId,
         batch: ControlBatch,
         step: Step,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Some(realm) = self.realm_mut(slot) {
             realm.busy = true;
         }
-        let ticket = self.ticket(Pending::Control { realm: slot, step });
+        let ticket = self.pending.issue(Pending::Control { realm: slot, step });
         fx.store(ticket, StoreRequest::Commit(partition, batch));
     }
 
     /// Whether the realm was given up while this step was under way. Nobody here knows what it was decided on any
     /// more: who asked comes again, and the realm may be read now.
-    fn was_given_up<E: Effects>(&mut self, slot: u32, step: &Step, fx: &mut E) -> bool {
+    fn was_given_up(&mut self, slot: u32, step: &Step, fx: &mut dyn Effects) -> bool {
         let waits = step.origin().map(|origin| (origin, step.failure()));
         let given_up = self.is_given_up(slot, waits, fx);
         if given_up && matches!(step, Step::Swept(_)) {
@@ -336,13 +332,13 @@ impl Shard {
     }
 
     /// The same for an operation that was still reading.
-    pub(super) fn is_given_up<E: Effects>(
+    pub(super) fn is_given_up(
         &mut self,
         slot: u32,
         waits: Option<(Origin, Code)>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> bool {
-        let given_up = std::mem::take(&mut self.realms[slot as usize].is_committing);
+        let given_up = std::mem::take(&mut self.realm_io[slot as usize].is_committing);
         if given_up {
             if let Some((origin, failure)) = waits {
                 self.send_answer(origin, Err(failure.into()), fx);
@@ -352,12 +348,12 @@ impl Shard {
         given_up
     }
 
-    pub(super) fn control_committed<E: Effects>(
+    pub(super) fn control_committed(
         &mut self,
         slot: u32,
         step: Step,
         result: Result<Outcome, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let step = match step {
             Step::Mint(minting) => return self.minted(slot, minting, result, fx),
@@ -413,12 +409,12 @@ impl Shard {
         self.run_ops(slot, fx);
     }
 
-    pub(super) fn control_claimed<E: Effects>(
+    pub(super) fn control_claimed(
         &mut self,
         slot: u32,
         step: Step,
         result: Result<Vec<RealmId>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if self.was_given_up(slot, &step, fx) {
             return;
@@ -441,7 +437,7 @@ impl Shard {
     }
 
     /// Cuts a device off; if it is the one that asked for it, its answer leaves first (W05.18).
-    fn evict_or_answer<E: Effects>(&mut self, conn: ConnId, origin: Origin, fx: &mut E) {
+    fn evict_or_answer(&mut self, conn: ConnId, origin: Origin, fx: &mut dyn Effects) {
         if origin
             == (Origin {
                 shard: self.index,
@@ -458,7 +454,7 @@ impl Shard {
     /// Keeps the directory's knowledge of who is founding this workspace current, and of the invite they need for it.
     pub(super) fn note_founders(&mut self, slot: u32) {
         let (wall_ms, directory) = (self.now.wall_ms, self.directory.clone());
-        if let RealmState::Ready(realm) = &self.realms[slot as usize].state {
+        if let RealmState::Ready(realm) = &self.realms[slot].state {
             let founders = (realm.chain.head.is_none() && realm.is_unspent())
                 .then(|| (realm.salt, realm.founders(wall_ms).collect()));
             directory.set_founders(&realm.id, founders);

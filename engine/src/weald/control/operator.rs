@@ -1,7 +1,7 @@
 //! What an operator may ask of a workspace: to be minted, and what can be counted of it. Never content, never a
 //! second bootstrap invite.
 
-use super::{Shard, Step};
+use super::{Step, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::weald::bootstrap::{Banner, Handoff, Minted};
 use crate::weald::inspect::{RealmReport, TransparencyLog};
@@ -53,14 +53,14 @@ pub(crate) struct Minting {
     reply: Reply<MintOutcome>,
 }
 
-impl Shard {
-    pub(in crate::weald) fn operate<E: Effects>(&mut self, realm: &RealmId, operator: Operator, fx: &mut E) {
+impl Weald {
+    pub(in crate::weald) fn operate(&mut self, realm: &RealmId, operator: Operator, fx: &mut dyn Effects) {
         match operator {
             Operator::Mint { reply, .. } if self.directory.realms().contains(realm) => {
                 reply(MintOutcome::Existed)
             }
             Operator::Mint { minted, reply } => {
-                let slot = self.unloaded_slot(realm);
+                let slot = self.realms.slot(realm);
                 let Minted {
                     batch,
                     first,
@@ -74,34 +74,23 @@ impl Shard {
                     banner,
                     reply,
                 });
-                let ticket = self.ticket(Pending::Control { realm: slot, step });
+                let ticket = self.pending.issue(Pending::Control { realm: slot, step });
                 fx.store(ticket, StoreRequest::Commit(realm.clone(), batch));
             }
             Operator::Log { reply } => {
-                let ticket = self.ticket(Pending::Log { reply });
+                let ticket = self.pending.issue(Pending::Log { reply });
                 fx.store(ticket, StoreRequest::Load(realm.clone()));
             }
             report @ Operator::Report { .. } => self.when_loaded(realm, Waiter::Operator(report), fx),
         }
     }
 
-    /// The slot of a realm that has no records yet.
-    fn unloaded_slot(&mut self, id: &RealmId) -> u32 {
-        if let Some(&slot) = self.realm_slots.get(id) {
-            return slot;
-        }
-        let slot = self.realms.len() as u32;
-        self.realms.push(crate::weald::RealmSlot::new(id.clone()));
-        self.realm_slots.insert(id.clone(), slot);
-        slot
-    }
-
-    pub(super) fn minted<E: Effects>(
+    pub(super) fn minted(
         &mut self,
         slot: u32,
         minting: Minting,
         result: Result<Outcome, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Minting {
             first,
@@ -109,7 +98,7 @@ impl Shard {
             banner,
             reply,
         } = minting;
-        let id = self.realms[slot as usize].id.clone();
+        let id = self.realms[slot].id.clone();
         match result {
             Ok(Outcome::Applied) => {
                 self.directory.claimed_realm(&id, first);
@@ -123,17 +112,17 @@ impl Shard {
         }
     }
 
-    pub(in crate::weald) fn serve_operator<E: Effects>(
+    pub(in crate::weald) fn serve_operator(
         &mut self,
         slot: u32,
         operator: Operator,
         is_there: bool,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let _ = fx;
         match operator {
             Operator::Report { reply } => {
-                let groups = self.directory.group_count(&self.realms[slot as usize].id);
+                let groups = self.directory.group_count(&self.realms[slot].id);
                 let realm = self.realm_mut(slot).filter(|_| is_there);
                 reply(realm.map(|realm| RealmReport::of(realm, groups)));
             }

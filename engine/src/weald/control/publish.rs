@@ -1,6 +1,6 @@
 //! ACCESS: the state query and the publication of a set (05 §5, §7, §9).
 
-use super::{Answered, Op, Origin, Request, Shard, Step};
+use super::{Answered, Op, Origin, Request, Step, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::weald::Pending;
@@ -71,25 +71,25 @@ struct Changes {
     wakes: Vec<(EntryHash, WakeHandle)>,
 }
 
-impl Shard {
-    pub(in crate::weald) fn access<E: Effects>(
+impl Weald {
+    pub(in crate::weald) fn access(
         &mut self,
         conn: ConnId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Err(refusal) = self.begin_access(conn, body, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
-    fn begin_access<E: Effects>(
+    fn begin_access(
         &mut self,
         conn: ConnId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if !body.is_empty() && self.config.read_only {
             return Err(Code::ServiceReadOnly.into());
@@ -134,7 +134,7 @@ impl Shard {
         let session = self.session(conn)?;
         let (bound, device, named) = (session.realm, session.device, session.named.clone());
         if let Some(slot) = bound {
-            return Some(self.realms[slot as usize].id.clone());
+            return Some(self.realms[slot].id.clone());
         }
         self.directory
             .owners(&named)
@@ -149,13 +149,13 @@ impl Shard {
             })
     }
 
-    pub(super) fn enqueue_publication<E: Effects>(
+    pub(super) fn enqueue_publication(
         &mut self,
         slot: u32,
         origin: Origin,
         body: Bytes,
         groups: Box<[GroupId]>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         match AccessSet::decode(&body) {
             Ok(set) => self.enqueue(
@@ -172,7 +172,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn start_publication<E: Effects>(&mut self, slot: u32, publication: Publication, fx: &mut E) {
+    pub(super) fn start_publication(&mut self, slot: u32, publication: Publication, fx: &mut dyn Effects) {
         let acceptance = match self.judge_publication(slot, &publication.set) {
             Ok(acceptance) => acceptance,
             Err(refusal) => return self.send_answer(publication.origin, Err(refusal), fx),
@@ -199,19 +199,19 @@ impl Shard {
             realm.busy = true;
         }
         let keys = judged.claiming.iter().map(group_key).collect();
-        let ticket = self.ticket(Pending::Control {
+        let ticket = self.pending.issue(Pending::Control {
             realm: slot,
             step: Step::Claim(judged),
         });
         fx.store(ticket, StoreRequest::Claim(id, keys));
     }
 
-    pub(super) fn founding_groups_claimed<E: Effects>(
+    pub(super) fn founding_groups_claimed(
         &mut self,
         slot: u32,
         judged: Box<Judged>,
         owners: &[RealmId],
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         for (group, owner) in judged.claiming.iter().zip(owners) {
             self.directory.claimed_group(*group, owner);
@@ -237,7 +237,7 @@ impl Shard {
         realm.chain.judge(set, &realm.salt, wall_ms, gate)
     }
 
-    fn commit_publication<E: Effects>(&mut self, slot: u32, judged: Box<Judged>, fx: &mut E) {
+    fn commit_publication(&mut self, slot: u32, judged: Box<Judged>, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         let changes = changes(realm, &judged, wall_ms);
@@ -257,7 +257,7 @@ impl Shard {
     }
 
     /// The set is durable: memory follows, the publisher is answered, then the removed are cut off (decisions.md 14).
-    pub(super) fn published<E: Effects>(&mut self, slot: u32, committing: Committing, fx: &mut E) {
+    pub(super) fn published(&mut self, slot: u32, committing: Committing, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let Committing {
             publication,

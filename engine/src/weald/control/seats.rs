@@ -1,7 +1,7 @@
 //! JOIN commit and park: what a seat's holder does after reserving it (06 §9, §10).
 
 use super::join::GENERIC;
-use super::{Answered, Op, Origin, Shard, Step};
+use super::{Answered, Op, Origin, Step, Weald};
 use crate::core::effects::Effects;
 use crate::weald::realm::Realm;
 use crate::weald::records::{self, Grant, Invite, InviteState, Seat};
@@ -108,8 +108,8 @@ fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u
     })
 }
 
-impl Shard {
-    pub(super) fn start_commit<E: Effects>(&mut self, slot: u32, commit: CommitScope, fx: &mut E) {
+impl Weald {
+    pub(super) fn start_commit(&mut self, slot: u32, commit: CommitScope, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         let CommitScope { seat: request, group } = &commit;
@@ -183,7 +183,7 @@ impl Shard {
         );
     }
 
-    pub(super) fn committed<E: Effects>(&mut self, slot: u32, committed: Committed, fx: &mut E) {
+    pub(super) fn committed(&mut self, slot: u32, committed: Committed, fx: &mut dyn Effects) {
         let Committed { commit, consumed } = committed;
         let Some(realm) = self.realm_mut(slot) else { return };
         let (token, nonce) = (commit.seat.token, commit.seat.nonce);
@@ -207,7 +207,7 @@ impl Shard {
     }
 
     /// Park (06 §10, D4): once per reservation, while the invite is live and the seat is running.
-    pub(super) fn start_park<E: Effects>(&mut self, slot: u32, request: &SeatRequest, fx: &mut E) {
+    pub(super) fn start_park(&mut self, slot: u32, request: &SeatRequest, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         let found = held(realm, request, wall_ms)
@@ -251,7 +251,7 @@ impl Shard {
         self.commit(slot, batch, Step::Parked(Box::new(parked)), fx);
     }
 
-    pub(super) fn parked<E: Effects>(&mut self, slot: u32, parked: Parked, fx: &mut E) {
+    pub(super) fn parked(&mut self, slot: u32, parked: Parked, fx: &mut dyn Effects) {
         let Parked { request, seat, grant } = parked;
         let Some(realm) = self.realm_mut(slot) else { return };
         realm.seats.insert((request.token, request.nonce), seat);

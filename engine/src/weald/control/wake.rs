@@ -4,15 +4,15 @@
 use crate::core::budget::Sliding;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::core::shard_of;
 use crate::weald::control::{Op, Origin, Step};
-use crate::weald::directory::Directory;
 use crate::weald::limits::{WAKE_EXPIRY_AHEAD_MS, WAKE_REGISTRATIONS, WAKE_WINDOW_MS};
 use crate::weald::message;
 use crate::weald::realm::{Admission, Realm};
 use crate::weald::records::{self, WakeRow};
 use crate::weald::session::Waiting;
 use crate::weald::wake::{Category, Wake, WakeHandle};
-use crate::weald::{Posted, Shard, ShardMessage, Waiter};
+use crate::weald::{Mail, Posted, Waiter, Weald};
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
@@ -57,21 +57,21 @@ pub(crate) fn handle_key(handle: &WakeHandle) -> DirectoryKey {
     }
 }
 
-impl ShardMessage {
+impl Mail {
     /// The ringer does not know this handle: its registration goes. With the shard to post it to.
     pub fn forget_handle(realm: RealmId, handle: WakeHandle, shards: usize) -> (usize, Self) {
-        let shard = Directory::shard_of(&realm, shards);
-        (shard, Self(Posted::ForgetHandle { realm, handle }))
+        let shard = shard_of(&realm, shards);
+        (shard, Self::from(Posted::ForgetHandle { realm, handle }))
     }
 }
 
-impl Shard {
-    pub(in crate::weald) fn wake<E: Effects>(
+impl Weald {
+    pub(in crate::weald) fn wake(
         &mut self,
         conn: ConnId,
         wake: &frame::Wake<'_>,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Err(refusal) = self.begin_wake(conn, wake, message, fx) {
             self.refuse(conn, refusal, fx);
@@ -79,12 +79,12 @@ impl Shard {
     }
 
     /// The checks of 12 §3 that need no look at other registrations, in their order.
-    fn begin_wake<E: Effects>(
+    fn begin_wake(
         &mut self,
         conn: ConnId,
         wake: &frame::Wake<'_>,
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         let (mono_ms, wall_ms) = (self.now.mono_ms, self.now.wall_ms);
         if let frame::Wake::Query = wake {
@@ -149,7 +149,7 @@ impl Shard {
         Ok(())
     }
 
-    pub(in crate::weald) fn start_wake<E: Effects>(&mut self, slot: u32, op: WakeOp, fx: &mut E) {
+    pub(in crate::weald) fn start_wake(&mut self, slot: u32, op: WakeOp, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
         let batch = match &op {
@@ -167,7 +167,7 @@ impl Shard {
         self.commit(slot, batch, Step::Wake(op), fx);
     }
 
-    pub(in crate::weald) fn wake_committed<E: Effects>(&mut self, slot: u32, op: WakeOp, fx: &mut E) {
+    pub(in crate::weald) fn wake_committed(&mut self, slot: u32, op: WakeOp, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let (origin, answer) = match op {
             WakeOp::Register { origin, entry, row } => {
@@ -190,17 +190,17 @@ impl Shard {
     }
 
     /// The handle is held in another workspace (12 §3 row 9).
-    pub(in crate::weald) fn wake_refused<E: Effects>(&mut self, op: &WakeOp, fx: &mut E) {
+    pub(in crate::weald) fn wake_refused(&mut self, op: &WakeOp, fx: &mut dyn Effects) {
         if let Some(origin) = op.origin() {
             self.answered_refusal(origin.conn, Code::PushHandleMalformed.into(), fx);
         }
     }
 
-    pub(in crate::weald) fn forget_handle<E: Effects>(
+    pub(in crate::weald) fn forget_handle(
         &mut self,
         realm: &RealmId,
         handle: WakeHandle,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         self.when_loaded(realm, Waiter::ForgetHandle(handle), fx);
     }

@@ -8,7 +8,7 @@ use crate::weald::message;
 use crate::weald::multi_get::Then;
 use crate::weald::records::{self, PriorWrap, WrapSlot};
 use crate::weald::session::Waiting;
-use crate::weald::{Pending, Shard};
+use crate::weald::{Pending, Weald};
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
 use drover_storage::{RealmId, StoreError};
@@ -35,25 +35,25 @@ fn wrap_key(tag: &WrapTag) -> Vec<u8> {
     records::key(b"wrap/", &[&tag.0])
 }
 
-impl Shard {
-    pub(in crate::weald) fn wrap<E: Effects>(
+impl Weald {
+    pub(in crate::weald) fn wrap(
         &mut self,
         conn: ConnId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         if let Err(refusal) = self.begin_wrap(conn, body, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
-    fn begin_wrap<E: Effects>(
+    fn begin_wrap(
         &mut self,
         conn: ConnId,
         body: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if self.config.read_only {
             return Err(Code::ServiceReadOnly.into());
@@ -98,12 +98,7 @@ impl Shard {
     }
 
     /// Reads the slot; no other operation of the realm runs until it is judged.
-    pub(in crate::weald) fn start_wrap<E: Effects>(
-        &mut self,
-        slot: u32,
-        wrapping: Box<Wrapping>,
-        fx: &mut E,
-    ) {
+    pub(in crate::weald) fn start_wrap(&mut self, slot: u32, wrapping: Box<Wrapping>, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         realm.busy = true;
         let partition = wraps_partition(&realm.id);
@@ -115,11 +110,11 @@ impl Shard {
         );
     }
 
-    pub(in crate::weald) fn wrap_read<E: Effects>(
+    pub(in crate::weald) fn wrap_read(
         &mut self,
         mut wrapping: Box<Wrapping>,
         values: Result<Vec<Option<Bytes>>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let (slot, wall_ms) = (wrapping.realm, self.now.wall_ms);
         if self.is_given_up(slot, Some((wrapping.origin, Code::Backpressure)), fx) {
@@ -151,12 +146,12 @@ impl Shard {
             Err(refusal) => self.end_wrap(slot, wrapping.origin, Err(refusal), fx),
             Ok(()) if wrapping.slot.prior.is_some() => self.store_wrap(slot, wrapping, fx),
             Ok(()) => {
-                let id = self.realms[slot as usize].id.clone();
+                let id = self.realms[slot].id.clone();
                 let keys = vec![DirectoryKey {
                     kind: DirectoryKind::WrapTag,
                     name: wrapping.tag.0.to_vec(),
                 }];
-                let ticket = self.ticket(Pending::Control {
+                let ticket = self.pending.issue(Pending::Control {
                     realm: slot,
                     step: Step::ClaimTag(wrapping),
                 });
@@ -166,22 +161,22 @@ impl Shard {
     }
 
     /// The tag is claimed by whoever had it first.
-    pub(in crate::weald) fn tag_claimed<E: Effects>(
+    pub(in crate::weald) fn tag_claimed(
         &mut self,
         slot: u32,
         wrapping: Box<Wrapping>,
         owners: &[RealmId],
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
-        if owners.first() == Some(&self.realms[slot as usize].id) {
+        if owners.first() == Some(&self.realms[slot].id) {
             self.store_wrap(slot, wrapping, fx);
         } else {
             self.answered_refusal(wrapping.origin.conn, Code::MalformedHeader.into(), fx);
         }
     }
 
-    fn store_wrap<E: Effects>(&mut self, slot: u32, wrapping: Box<Wrapping>, fx: &mut E) {
-        let partition = wraps_partition(&self.realms[slot as usize].id);
+    fn store_wrap(&mut self, slot: u32, wrapping: Box<Wrapping>, fx: &mut dyn Effects) {
+        let partition = wraps_partition(&self.realms[slot].id);
         let writes = vec![records::put(wrap_key(&wrapping.tag), &wrapping.slot)];
         let batch = ControlBatch {
             writes,
@@ -190,14 +185,14 @@ impl Shard {
         self.commit_to(slot, partition, batch, Step::Wrapped(wrapping), fx);
     }
 
-    pub(in crate::weald) fn wrapped<E: Effects>(&mut self, wrapping: &Wrapping, fx: &mut E) {
+    pub(in crate::weald) fn wrapped(&mut self, wrapping: &Wrapping, fx: &mut dyn Effects) {
         let out = message::frame(&Frame::Wrap {
             body: &wrapping.tag.0,
         });
         self.answered(wrapping.origin.conn, out, fx);
     }
 
-    fn end_wrap<E: Effects>(&mut self, slot: u32, origin: Origin, result: Result<(), Refusal>, fx: &mut E) {
+    fn end_wrap(&mut self, slot: u32, origin: Origin, result: Result<(), Refusal>, fx: &mut dyn Effects) {
         if let Some(realm) = self.realm_mut(slot) {
             realm.busy = false;
         }

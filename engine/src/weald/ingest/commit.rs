@@ -6,18 +6,18 @@ use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::weald::group::{Loaded, Run, SealedRun};
 use crate::weald::message;
-use crate::weald::session::Owed;
+use crate::weald::session::Queued;
 use crate::weald::wake::Category;
-use crate::weald::{Pending, Shard, Waiter};
+use crate::weald::{Pending, Waiter, Weald};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{Append, AppendBatch, StreamId, StreamKind};
 use drover_wire::weald::error::Code;
 
-impl Shard {
+impl Weald {
     /// Hands the open batch to the store unless one is under way.
-    pub(in crate::weald) fn submit_batch<E: Effects>(&mut self, fx: &mut E) {
-        if self.ingest.under_way.is_some() || (self.ingest.open.is_empty() && self.drops.is_idle()) {
+    pub(in crate::weald) fn submit_batch(&mut self, fx: &mut dyn Effects) {
+        if self.ingest.in_flight().is_some() || (self.ingest.open.is_empty() && self.drops.is_idle()) {
             return;
         }
         let mut batch = std::mem::take(&mut self.ingest.open);
@@ -70,18 +70,19 @@ impl Shard {
             charge(&mut batch.usage, part.realm, 0);
         }
         for &(slot, _) in &batch.usage {
-            let id = self.realms[slot as usize].id.clone();
+            let id = self.realms[slot].id.clone();
             // What is held so far: this batch is the newest of it.
             let total = self.realm_mut(slot).map_or(0, |r| r.log_bytes);
             request.usage.push((id, total));
         }
-        self.ingest.under_way = Some(batch);
-        let ticket = self.ticket(Pending::Batch);
+        self.ingest.open = batch;
+        self.ingest.submit();
+        let ticket = self.pending.issue(Pending::Batch);
         fx.store(ticket, StoreRequest::Append(request));
     }
 
-    pub(in crate::weald) fn batch_done<E: Effects>(&mut self, result: Result<(), StoreError>, fx: &mut E) {
-        let Some(batch) = self.ingest.under_way.take() else {
+    pub(in crate::weald) fn batch_done(&mut self, result: Result<(), StoreError>, fx: &mut dyn Effects) {
+        let Some(batch) = self.ingest.finish() else {
             return;
         };
         match result {
@@ -91,8 +92,7 @@ impl Shard {
         self.load_deferred(fx);
     }
 
-    fn batch_committed<E: Effects>(&mut self, batch: Batch, fx: &mut E) {
-        self.ingest.ended += 1;
+    fn batch_committed(&mut self, batch: Batch, fx: &mut dyn Effects) {
         self.metrics.commits.add(1);
         let count: usize = batch.runs.iter().map(|r| r.items.len()).sum();
         self.metrics.envelopes_accepted.add(count as u64);
@@ -117,20 +117,19 @@ impl Shard {
             self.part_deleted(part, fx);
         }
         for conn in batch.waiting {
-            self.flush_owed(conn, fx);
+            self.flush_replies(conn, fx);
         }
         // Whoever waits for an open batch that holds nothing repeated what was under way: that is durable now.
         if self.ingest.open.is_empty() && !self.ingest.open.waiting.is_empty() {
-            self.ingest.ended += 1;
-            for conn in std::mem::take(&mut self.ingest.open.waiting) {
-                self.flush_owed(conn, fx);
+            for conn in self.ingest.skip().waiting {
+                self.flush_replies(conn, fx);
             }
         }
     }
 
     /// What was accepted wakes absent devices, once for each realm and category (12 §5). A realm given up meanwhile is
     /// read again for it.
-    fn wake_after<E: Effects>(&mut self, batch: &Batch, fx: &mut E) {
+    fn wake_after(&mut self, batch: &Batch, fx: &mut dyn Effects) {
         if self.config.push.is_none() {
             return;
         }
@@ -144,26 +143,25 @@ impl Shard {
         events.sort_unstable();
         events.dedup();
         for (realm, category) in events {
-            let id = self.realms[realm as usize].id.clone();
+            let id = self.realms[realm].id.clone();
             self.when_loaded(&id, Waiter::Wake(category), fx);
         }
     }
 
     /// Takes back what the store did not keep, and everything decided on top of it: the open batch may hold
     /// duplicates of what just failed, so it fails too (decisions.md 47).
-    fn batch_failed<E: Effects>(&mut self, failed: Batch, error: StoreError, fx: &mut E) {
+    fn batch_failed(&mut self, failed: Batch, error: StoreError, fx: &mut dyn Effects) {
         self.metrics.commits_failed.add(1);
         // While the disk is full every batch comes here, as many as clients send.
-        if let Some(suppressed) = self.ingest.failures.due(self.now.mono_ms) {
+        if let Some(suppressed) = self.failures.due(self.now.mono_ms) {
             tracing::warn!(%error, suppressed, "a commit failed");
         }
         // A full disk refuses what takes room, and what gives it back for being in one batch with it.
         let took_room = !(failed.runs.is_empty() && failed.handshakes.is_empty());
         let is_again =
             error == StoreError::NotCommitted && took_room && !failed.parts.is_empty() && !self.draining;
-        let open = std::mem::take(&mut self.ingest.open);
-        let durable_to = self.ingest.ended;
-        self.ingest.ended += 2; // the failed batch, and the open one whose number was the next
+        let durable_to = self.ingest.done() - 1;
+        let open = self.ingest.skip();
         // Only what was handed to the store can have an unknown outcome.
         let unknown: Vec<u32> = match error {
             StoreError::NotCommitted => Vec::new(),
@@ -225,22 +223,18 @@ impl Shard {
     }
 
     /// Whatever this connection was owed after a batch later than `durable_to` becomes `retry/backpressure`.
-    pub(in crate::weald) fn fail_waiting<E: Effects>(&mut self, conn: ConnId, durable_to: u64, fx: &mut E) {
+    pub(in crate::weald) fn fail_waiting(&mut self, conn: ConnId, durable_to: u64, fx: &mut dyn Effects) {
         let refusal = self.jittered(Code::Backpressure.into());
         let map = self.session(conn).is_some_and(|s| s.map);
         let Some(session) = self.session(conn) else { return };
         let mut errors = 0;
-        for owed in &mut session.owed {
-            if let Owed::Ack { batch, .. } | Owed::After { batch, .. } = owed
-                && *batch > durable_to
-            {
-                *owed = Owed::Ready(message::refusal(&refusal, map));
-                errors += 1;
-            }
-        }
+        session.replies.fail_after(durable_to, |_| {
+            errors += 1;
+            Queued::Ready(message::refusal(&refusal, map))
+        });
         for _ in 0..errors {
             self.count_error(Code::Backpressure);
         }
-        self.flush_owed(conn, fx);
+        self.flush_replies(conn, fx);
     }
 }

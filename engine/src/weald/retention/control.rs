@@ -2,7 +2,7 @@
 
 use super::{Ask, Change, Retaining, chains_partition, control_key};
 use crate::core::effects::Effects;
-use crate::weald::Shard;
+use crate::weald::Weald;
 use crate::weald::multi_get::Then;
 use crate::weald::realm::Admission;
 use crate::weald::records;
@@ -19,8 +19,8 @@ fn stored(value: Option<&Option<Bytes>>) -> Result<Control, StoreError> {
     Control::decode(bytes).map_err(|_| StoreError::Damaged)
 }
 
-impl Shard {
-    pub(super) fn start_control<E: Effects>(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut E) {
+impl Weald {
+    pub(super) fn start_control(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut dyn Effects) {
         let wall_ms = self.now.wall_ms;
         let Ask::Control(control) = &retaining.ask else {
             return;
@@ -51,12 +51,12 @@ impl Shard {
     }
 
     /// Reads records of the partition beside; no other operation of the realm runs meanwhile.
-    pub(super) fn read_chain<E: Effects>(
+    pub(super) fn read_chain(
         &mut self,
         slot: u32,
         keys: Vec<Vec<u8>>,
         retaining: Box<Retaining>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(realm) = self.realm_mut(slot) else { return };
         realm.busy = true;
@@ -64,13 +64,13 @@ impl Shard {
         self.gather(&partition, keys, Then::Retention(retaining), fx);
     }
 
-    pub(super) fn control_read<E: Effects>(
+    pub(super) fn control_read(
         &mut self,
         slot: u32,
         retaining: &Retaining,
         control: &Control,
         values: &[Option<Bytes>],
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let newest = self
             .realm_mut(slot)
@@ -93,14 +93,14 @@ impl Shard {
     }
 
     /// Everything the control is judged by is here: the settled one of its epoch and the one before.
-    fn control_judged<E: Effects>(
+    fn control_judged(
         &mut self,
         slot: u32,
         retaining: &Retaining,
         control: &Control,
         settled: Option<&Control>,
         before: Option<&Control>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
@@ -129,7 +129,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn start_resolution<E: Effects>(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut E) {
+    pub(super) fn start_resolution(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut dyn Effects) {
         let Ask::Resolution(resolution) = &retaining.ask else {
             return;
         };
@@ -149,13 +149,13 @@ impl Shard {
         self.resolution_judged(slot, &retaining, may, fx);
     }
 
-    pub(super) fn resolution_read<E: Effects>(
+    pub(super) fn resolution_read(
         &mut self,
         slot: u32,
         retaining: &Retaining,
         resolution: &Resolution,
         values: &[Option<Bytes>],
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         match stored(values.first()) {
             Ok(control) => {
@@ -165,7 +165,7 @@ impl Shard {
         }
     }
 
-    fn resolution_judged<E: Effects>(&mut self, slot: u32, retaining: &Retaining, may: bool, fx: &mut E) {
+    fn resolution_judged(&mut self, slot: u32, retaining: &Retaining, may: bool, fx: &mut dyn Effects) {
         if !may {
             return self.answer_blob(retaining.origin, Err(Code::WriterNotInAccessSet.into()), fx);
         }

@@ -2,22 +2,22 @@
 
 use super::{Change, Retaining, manifest_key};
 use crate::core::effects::Effects;
-use crate::weald::Shard;
+use crate::weald::Weald;
 use crate::weald::records;
 use bytes::Bytes;
 use drover_wire::weald::blob::{Position, Response};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::retention::{FIRST_SEQUENCE, Manifest};
 
-impl Shard {
+impl Weald {
     /// The objects a manifest names have no reservations here, so there is nothing to claim: a manifest may name what
     /// nobody uploaded.
-    pub(super) fn start_manifest<E: Effects>(
+    pub(super) fn start_manifest(
         &mut self,
         slot: u32,
         retaining: &Retaining,
         manifest: &Manifest,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let wall_ms = self.now.wall_ms;
         let Some(realm) = self.realm_mut(slot) else { return };
@@ -45,7 +45,7 @@ impl Shard {
     }
 
     /// In line like the rest, so that the manifest it reads is the latest until it is read.
-    pub(super) fn start_position<E: Effects>(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut E) {
+    pub(super) fn start_position(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         match realm.retention(&retaining.group).and_then(|r| r.manifest) {
             None => self.position_read(slot, &retaining, &[], fx),
@@ -56,12 +56,12 @@ impl Shard {
         }
     }
 
-    pub(super) fn position_read<E: Effects>(
+    pub(super) fn position_read(
         &mut self,
         slot: u32,
         retaining: &Retaining,
         values: &[Option<Bytes>],
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let chain = realm.retention(&retaining.group);

@@ -10,7 +10,7 @@ pub(super) mod state;
 mod threshold;
 
 use super::control::{Op, Origin, Step};
-use super::{Pending, Shard};
+use super::{Pending, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::weald::limits::CHAIN_PER_MINUTE;
@@ -95,20 +95,20 @@ fn manifest_key(group: &GroupId, sequence: u64) -> Vec<u8> {
     records::key(b"manifest/", &[&group.0, &sequence.to_be_bytes()])
 }
 
-impl Shard {
+impl Weald {
     /// BLOB (08 §1).
-    pub(super) fn blob<E: Effects>(&mut self, conn: ConnId, payload: &[u8], message: &Bytes, fx: &mut E) {
+    pub(super) fn blob(&mut self, conn: ConnId, payload: &[u8], message: &Bytes, fx: &mut dyn Effects) {
         if let Err(refusal) = self.begin_blob(conn, payload, message, fx) {
             self.refuse(conn, refusal, fx);
         }
     }
 
-    fn begin_blob<E: Effects>(
+    fn begin_blob(
         &mut self,
         conn: ConnId,
         payload: &[u8],
         message: &Bytes,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if self.waits_its_turn(conn, message) {
             return Ok(());
@@ -173,7 +173,7 @@ impl Shard {
         Ok(())
     }
 
-    pub(super) fn start_retaining<E: Effects>(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut E) {
+    pub(super) fn start_retaining(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut dyn Effects) {
         match &retaining.ask {
             Ask::Control(_) => self.start_control(slot, retaining, fx),
             Ask::Resolution(_) => self.start_resolution(slot, retaining, fx),
@@ -185,11 +185,11 @@ impl Shard {
     }
 
     /// What the request needed of the partition beside is here.
-    pub(super) fn retention_read<E: Effects>(
+    pub(super) fn retention_read(
         &mut self,
         retaining: Box<Retaining>,
         values: Result<Vec<Option<Bytes>>, StoreError>,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let (slot, origin) = (retaining.realm, retaining.origin);
         if self.is_given_up(slot, Some((origin, Code::Backpressure)), fx) {
@@ -214,9 +214,9 @@ impl Shard {
     }
 
     /// Stores a change: first what lies beside, then what decides.
-    fn change<E: Effects>(&mut self, slot: u32, mut change: Box<Change>, fx: &mut E) {
+    fn change(&mut self, slot: u32, mut change: Box<Change>, fx: &mut dyn Effects) {
         if let Some(write) = change.record.take() {
-            let partition = chains_partition(&self.realms[slot as usize].id);
+            let partition = chains_partition(&self.realms[slot].id);
             let batch = ControlBatch {
                 writes: vec![write],
                 ..ControlBatch::default()
@@ -226,7 +226,7 @@ impl Shard {
         self.commit_change(slot, change, fx);
     }
 
-    pub(super) fn commit_change<E: Effects>(&mut self, slot: u32, change: Box<Change>, fx: &mut E) {
+    pub(super) fn commit_change(&mut self, slot: u32, change: Box<Change>, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let key = records::retention_key(&change.group);
         let stored = realm
@@ -249,7 +249,7 @@ impl Shard {
     }
 
     /// The change is durable: memory follows.
-    pub(super) fn chain_changed<E: Effects>(&mut self, slot: u32, change: Change, fx: &mut E) {
+    pub(super) fn chain_changed(&mut self, slot: u32, change: Change, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         realm.retain(change.group, change.next);
         if let Some((name, destruction)) = change.destruction {
@@ -261,13 +261,13 @@ impl Shard {
                 writes: vec![records::remove(key)],
                 ..ControlBatch::default()
             };
-            let ticket = self.ticket(Pending::Forgotten);
+            let ticket = self.pending.issue(Pending::Forgotten);
             fx.store(ticket, StoreRequest::Commit(partition, batch));
         }
         self.answer_blob(change.origin, change.answer, fx);
     }
 
-    fn answer_blob<E: Effects>(&mut self, origin: Origin, answer: Result<Response<'_>, Refusal>, fx: &mut E) {
+    fn answer_blob(&mut self, origin: Origin, answer: Result<Response<'_>, Refusal>, fx: &mut dyn Effects) {
         match answer {
             Ok(response) => {
                 let payload = response.encode();

@@ -2,20 +2,20 @@
 
 use super::{Change, Retaining};
 use crate::core::effects::Effects;
-use crate::weald::Shard;
+use crate::weald::Weald;
 use crate::weald::retention::state::{Destruction as Stored, destruction_name};
 use drover_wire::id::PublicKey;
 use drover_wire::weald::blob::Response;
 use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::retention::{Destruction, Policy};
 
-impl Shard {
-    pub(super) fn start_policy<E: Effects>(
+impl Weald {
+    pub(super) fn start_policy(
         &mut self,
         slot: u32,
         retaining: &Retaining,
         policy: &Policy,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let now = self.retention_of(slot, retaining);
         let ack = Ok(Response::Ack(policy.digest()));
@@ -45,12 +45,12 @@ impl Shard {
 
     /// The first record for a target stays in force. The same record again is acknowledged as it is: a sole
     /// authorizer's signature, good when it was given, need not be good for now (08 §12).
-    pub(super) fn start_destruction<E: Effects>(
+    pub(super) fn start_destruction(
         &mut self,
         slot: u32,
         retaining: &Retaining,
         destruction: &Destruction,
-        fx: &mut E,
+        fx: &mut dyn Effects,
     ) {
         let wall_ms = self.now.wall_ms;
         let now = self.retention_of(slot, retaining);

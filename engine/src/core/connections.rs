@@ -1,0 +1,77 @@
+//! Sessions by connection.
+
+use super::ConnId;
+
+/// A table indexed by the connection's slot. The id of an earlier user of a slot finds nothing.
+///
+/// Sessions are boxed, since the slots of other protocols' connections stay empty here.
+#[derive(Debug)]
+pub struct Connections<S> {
+    slots: Vec<Option<(u32, Box<S>)>>,
+}
+
+impl<S> Default for Connections<S> {
+    fn default() -> Self {
+        Self { slots: Vec::new() }
+    }
+}
+
+impl<S> Connections<S> {
+    /// Adds the session of a new connection.
+    pub fn insert(&mut self, conn: ConnId, session: impl Into<Box<S>>) {
+        let at = conn.slot as usize;
+        if self.slots.len() <= at {
+            self.slots.resize_with(at + 1, || None);
+        }
+        self.slots[at] = Some((conn.generation, session.into()));
+    }
+
+    /// The connection's session.
+    pub fn get(&self, conn: ConnId) -> Option<&S> {
+        let (generation, session) = self.slots.get(conn.slot as usize)?.as_ref()?;
+        (*generation == conn.generation).then_some(session)
+    }
+
+    /// The connection's session, to change.
+    pub fn get_mut(&mut self, conn: ConnId) -> Option<&mut S> {
+        let (generation, session) = self.slots.get_mut(conn.slot as usize)?.as_mut()?;
+        (*generation == conn.generation).then_some(session)
+    }
+
+    /// Takes the session out, when the connection closes or moves.
+    pub fn remove(&mut self, conn: ConnId) -> Option<Box<S>> {
+        let slot = self.slots.get_mut(conn.slot as usize)?;
+        Some(slot.take_if(|(generation, _)| *generation == conn.generation)?.1)
+    }
+
+    /// All sessions, by slot.
+    pub fn iter(&self) -> impl Iterator<Item = (ConnId, &S)> {
+        (0..).zip(&self.slots).filter_map(|(slot, entry)| {
+            let &(generation, ref session) = entry.as_ref()?;
+            Some((ConnId { slot, generation }, &**session))
+        })
+    }
+
+    /// All connections, for a loop that changes the table.
+    pub fn ids(&self) -> Vec<ConnId> {
+        self.iter().map(|(conn, _)| conn).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_id_neither_finds_nor_removes_its_successor() {
+        let [old, new] = [0, 1].map(|generation| ConnId { slot: 3, generation });
+        let mut table = Connections::<char>::default();
+        table.insert(old, 'a');
+        assert_eq!(table.remove(old), Some(Box::new('a')));
+        table.insert(new, 'b');
+        assert_eq!(table.get_mut(old), None);
+        assert_eq!(table.remove(old), None);
+        assert_eq!((table.get(old), table.get(new)), (None, Some(&'b')));
+        assert_eq!(table.ids(), [new]);
+    }
+}

@@ -1,0 +1,63 @@
+//! Values that travel between shards. They are opaque to all but the protocol that made them.
+
+use std::any::Any;
+
+/// Identifies a protocol within the process. Each protocol declares its own number; it is never stored or sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Protocol(pub u8);
+
+/// A message to one protocol on a shard, from another shard or another thread.
+pub struct Mail {
+    protocol: Protocol,
+    body: Box<dyn Any + Send>,
+}
+
+impl Mail {
+    /// Addresses `body` to `protocol`.
+    pub fn new(protocol: Protocol, body: impl Any + Send) -> Self {
+        Self {
+            protocol,
+            body: Box::new(body),
+        }
+    }
+
+    /// The recipient.
+    pub fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
+    /// The body.
+    ///
+    /// # Panics
+    /// If it is not a `T`. A protocol uses one type for all its mail.
+    pub fn open<T: Any>(self) -> T {
+        *self.body.downcast().expect("one mail type per protocol")
+    }
+}
+
+/// The session of a connection that moves to another shard.
+#[derive(Debug)]
+pub struct Migration {
+    protocol: Protocol,
+    session: Box<dyn Any + Send + Sync>,
+}
+
+impl Migration {
+    /// Wraps a session of `protocol` for [`crate::Effects::migrate`].
+    pub fn new(protocol: Protocol, session: Box<impl Any + Send + Sync>) -> Box<Self> {
+        Box::new(Self { protocol, session })
+    }
+
+    /// What the connection speaks.
+    pub fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
+    /// The session.
+    ///
+    /// # Panics
+    /// If it is not an `S`. A protocol uses one type for all its sessions.
+    pub fn open<S: Any>(self) -> Box<S> {
+        self.session.downcast().expect("one session type per protocol")
+    }
+}

@@ -1,0 +1,86 @@
+//! The replies that a connection is owed, in request order.
+
+use std::collections::VecDeque;
+
+/// A queue that grew beyond this is freed by [`Replies::shrink`], so that an idle connection stays small.
+const CAPACITY_KEPT: usize = 64;
+
+/// Replies, each with the number of the batch it waits for ([`super::Commits`]). None overtakes an earlier one.
+#[derive(Debug)]
+pub struct Replies<R>(VecDeque<(u64, R)>);
+
+impl<R> Default for Replies<R> {
+    fn default() -> Self {
+        Self(VecDeque::new())
+    }
+}
+
+impl<R> Replies<R> {
+    /// Adds a reply that waits only for those before it.
+    pub fn push(&mut self, reply: R) {
+        self.push_after(0, reply);
+    }
+
+    /// Adds a reply that may leave once `batch` is durable.
+    pub fn push_after(&mut self, batch: u64, reply: R) {
+        self.0.push_back((batch, reply));
+    }
+
+    /// The replies that may leave now that every batch up to `done` has ended.
+    pub fn due(&self, done: u64) -> impl Iterator<Item = &R> {
+        self.0
+            .iter()
+            .map_while(move |(batch, reply)| (*batch <= done).then_some(reply))
+    }
+
+    /// Removes the first reply.
+    pub fn pop(&mut self) -> Option<R> {
+        self.0.pop_front().map(|(_, reply)| reply)
+    }
+
+    /// Replaces each reply that waits for a batch after `durable` with `failure` of it.
+    pub fn fail_after(&mut self, durable: u64, mut failure: impl FnMut(&R) -> R) {
+        for entry in self.0.iter_mut().filter(|(batch, _)| *batch > durable) {
+            *entry = (0, failure(&entry.1));
+        }
+    }
+
+    /// Frees the memory of a burst once the queue is empty.
+    pub fn shrink(&mut self) {
+        if self.0.is_empty() && self.0.capacity() > CAPACITY_KEPT {
+            *self = Self::default();
+        }
+    }
+
+    /// All replies, due or not.
+    pub fn iter(&self) -> impl Iterator<Item = &R> {
+        self.due(u64::MAX)
+    }
+
+    /// How many wait.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether none waits.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_keep_their_order_and_only_failed_ones_are_replaced() {
+        let mut replies = Replies::default();
+        replies.push_after(1, 'a');
+        replies.push_after(2, 'b');
+        replies.push('c');
+        let due = |replies: &Replies<char>, done| replies.due(done).collect::<String>();
+        assert_eq!([0, 1, 2].map(|done| due(&replies, done)), ["", "a", "abc"]);
+        replies.fail_after(1, |_| '!');
+        assert_eq!(due(&replies, 1), "a!c");
+    }
+}

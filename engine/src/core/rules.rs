@@ -1,0 +1,101 @@
+//! The interface between a shard and a protocol.
+
+use super::outbox::Outbound;
+use super::{
+    Answer, CloseHow, CloseReason, ConnId, Effects, Flow, Inbound, Mail, Migration, Now, Opening, Protocol,
+    Ticket,
+};
+use bytes::Bytes;
+use std::sync::Arc;
+
+/// Makes a protocol's state for the shard with the given index.
+pub type RulesFactory = Arc<dyn Fn(usize) -> Box<dyn Rules> + Send + Sync>;
+
+/// One protocol's state on one shard. It does no I/O and reads no clock.
+///
+/// A protocol is called only for its own connections, tickets and mail. An event may name a connection that has already
+/// closed or moved; [`super::Connections`] then finds no session.
+#[allow(unused_variables)]
+pub trait Rules: Send {
+    /// The number that its tickets, mail and connections carry.
+    fn protocol(&self) -> Protocol;
+
+    /// A front end has finished its handshake.
+    fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects);
+
+    /// A connection has moved here after [`Effects::migrate`].
+    fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {}
+
+    /// One whole message.
+    fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow;
+
+    /// A ping, to be answered with the framed `pong`. By default the pong is dropped if the outbox is full.
+    fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
+        self.activity(now, conn, fx);
+        fx.send(
+            conn,
+            Outbound {
+                bytes: pong,
+                messages: 1,
+                cost: 0,
+            },
+        );
+        Flow::Continue
+    }
+
+    /// A sign of life that is not a message, such as a pong.
+    fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
+
+    /// A WebSocket text message on a route that takes binary messages.
+    fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        fx.close(conn, CloseHow::Flush, CloseReason::Protocol);
+    }
+
+    /// The peer sends no more, but may still read. The protocol must close the connection, now or later.
+    fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        fx.close(conn, CloseHow::Flush, CloseReason::Client);
+    }
+
+    /// The connection is gone.
+    fn closed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects);
+
+    /// The outbox has room after [`Effects::watch_room`].
+    fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
+
+    /// What was queued before [`Effects::watch_written`] has been handed to the kernel.
+    fn written(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
+
+    /// The answer to [`Effects::request`].
+    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects);
+
+    /// The answer to [`Effects::offload`].
+    fn offloaded(&mut self, now: Now, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {}
+
+    /// Mail from a shard or from another thread.
+    fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {}
+
+    /// The monotonic time at which [`Rules::tick`] is due.
+    fn next_wake_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Runs the timers that are due. May be called early.
+    fn tick(&mut self, now: Now, fx: &mut dyn Effects) {}
+
+    /// Whether a long computation waits for [`Rules::work`].
+    fn has_work(&self) -> bool {
+        false
+    }
+
+    /// Does one short slice of a long computation.
+    fn work(&mut self, now: Now, fx: &mut dyn Effects) {}
+
+    /// Called once per turn, before the outboxes are written: the time to submit the open batch.
+    fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {}
+
+    /// The relay shuts down: finish what is in flight and close every connection.
+    fn drain(&mut self, now: Now, fx: &mut dyn Effects);
+
+    /// After [`Rules::drain`]: whether nothing is left to wait for.
+    fn drained(&self) -> bool;
+}

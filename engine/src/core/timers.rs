@@ -1,0 +1,58 @@
+//! Deadlines on the monotonic clock.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// A queue of deadlines. They are never cancelled: the owner of a key ignores one that no longer applies.
+#[derive(Debug)]
+pub struct Timers<K>(BinaryHeap<Reverse<(u64, K)>>);
+
+impl<K: Ord> Default for Timers<K> {
+    fn default() -> Self {
+        Self(BinaryHeap::new())
+    }
+}
+
+impl<K: Ord> Timers<K> {
+    /// Adds a deadline.
+    pub fn add(&mut self, at_ms: u64, key: K) {
+        self.0.push(Reverse((at_ms, key)));
+    }
+
+    /// Adds a deadline unless `armed_ms`, which the key's owner keeps, is as early. A deadline that comes due applies
+    /// only if it equals `armed_ms`; the owner then clears that.
+    pub fn arm(&mut self, armed_ms: &mut Option<u64>, at_ms: u64, key: K) {
+        if armed_ms.is_none_or(|armed| at_ms < armed) {
+            *armed_ms = Some(at_ms);
+            self.add(at_ms, key);
+        }
+    }
+
+    /// The earliest deadline.
+    pub fn next_ms(&self) -> Option<u64> {
+        self.0.peek().map(|Reverse((at_ms, _))| *at_ms)
+    }
+
+    /// Removes the earliest deadline if it is due.
+    pub fn pop_due(&mut self, now_ms: u64) -> Option<(u64, K)> {
+        self.next_ms().filter(|at_ms| *at_ms <= now_ms)?;
+        self.0.pop().map(|Reverse(due)| due)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_earlier_deadline_is_armed_and_none_fires_early() {
+        let (mut timers, mut armed_ms) = (Timers::default(), None);
+        for at_ms in [20, 30, 10] {
+            timers.arm(&mut armed_ms, at_ms, 'a');
+        }
+        assert_eq!((armed_ms, timers.pop_due(9)), (Some(10), None));
+        assert_eq!(timers.pop_due(10), Some((10, 'a')));
+        assert_eq!(timers.pop_due(99), Some((20, 'a')));
+        assert_eq!(timers.next_ms(), None);
+    }
+}

@@ -1,0 +1,157 @@
+//! One core's share of the relay. It holds one state per protocol and hands each event to the protocol it belongs to.
+
+#[doc(hidden)]
+pub use crate::compat::shard::*;
+
+use crate::core::event::Event;
+use crate::core::{
+    Answer, CloseHow, CloseReason, ConnId, Effects, Flow, Inbound, Now, Opening, Protocol, Rules, Ticket,
+};
+use bytes::Bytes;
+
+/// One shard: events in, effects out. The default serves no protocol.
+#[derive(Default)]
+pub struct Shard {
+    /// By protocol number.
+    protocols: Vec<Option<Box<dyn Rules>>>,
+    /// What each connection speaks, by slot.
+    speaks: Vec<Protocol>,
+    draining: bool,
+}
+
+impl Shard {
+    /// Serves one more protocol.
+    ///
+    /// # Panics
+    /// If its number is taken.
+    pub fn add(&mut self, rules: Box<dyn Rules>) {
+        let at = usize::from(rules.protocol().0);
+        self.protocols
+            .resize_with(self.protocols.len().max(at + 1), || None);
+        assert!(
+            self.protocols[at].replace(rules).is_none(),
+            "protocol {at} was added twice"
+        );
+    }
+
+    /// A new connection that speaks `protocol`. It is closed if the shard does not serve that.
+    pub fn open<E: Effects>(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        protocol: Protocol,
+        opening: Opening,
+        fx: &mut E,
+    ) {
+        self.bind(conn, protocol);
+        match self.rules(protocol) {
+            Some(rules) => rules.opened(now, conn, opening, fx),
+            None => fx.close(conn, CloseHow::Flush, CloseReason::Protocol),
+        }
+    }
+
+    /// One whole inbound message.
+    pub fn message<E: Effects>(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        message: impl Into<Inbound>,
+        fx: &mut E,
+    ) -> Flow {
+        let rules = self.rules(self.speaks(conn));
+        rules.map_or(Flow::Pause, |rules| rules.message(now, conn, message.into(), fx))
+    }
+
+    /// A ping, to be answered with the framed `pong`.
+    pub fn pinged<E: Effects>(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut E) -> Flow {
+        let rules = self.rules(self.speaks(conn));
+        rules.map_or(Flow::Pause, |rules| rules.pinged(now, conn, pong, fx))
+    }
+
+    /// The answer to [`Effects::watch_written`].
+    pub fn written<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
+        self.with(self.speaks(conn), |r| r.written(now, conn, fx));
+    }
+
+    /// The answer to [`Effects::request`].
+    pub fn stored<E: Effects>(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut E) {
+        self.with(ticket.protocol(), |r| r.stored(now, ticket, answer, fx));
+    }
+
+    /// Any other event.
+    pub fn handle<E: Effects>(&mut self, now: Now, event: Event, fx: &mut E) {
+        match event {
+            Event::Opened { conn, peer } => self.open(now, conn, Protocol::default(), peer.into(), fx),
+            Event::Arrived { conn, session } => {
+                self.bind(conn, session.protocol());
+                self.with(session.protocol(), |r| r.arrived(now, conn, *session, fx));
+            }
+            Event::Activity { conn } => self.with(self.speaks(conn), |r| r.activity(now, conn, fx)),
+            Event::Text { conn } => self.with(self.speaks(conn), |r| r.text(now, conn, fx)),
+            Event::Left { conn } => self.with(self.speaks(conn), |r| r.left(now, conn, fx)),
+            Event::Closed { conn } => self.with(self.speaks(conn), |r| r.closed(now, conn, fx)),
+            Event::Room { conn } => self.with(self.speaks(conn), |r| r.room(now, conn, fx)),
+            Event::Stored { ticket, answer } => self.stored(now, ticket, answer, fx),
+            Event::Offloaded { ticket, matches } => {
+                self.with(ticket.protocol(), |r| r.offloaded(now, ticket, matches, fx));
+            }
+            Event::Posted(mail) => self.with(mail.protocol(), |r| r.posted(now, mail, fx)),
+            Event::Tick => self.all_mut().for_each(|r| r.tick(now, fx)),
+            Event::Answer => self.all_mut().for_each(|r| r.work(now, fx)),
+            Event::Drain => {
+                self.draining = true;
+                self.all_mut().for_each(|r| r.drain(now, fx));
+            }
+        }
+    }
+
+    /// Submits the open batches. Called once per turn, before the outboxes are written.
+    pub fn end_of_turn<E: Effects>(&mut self, now: Now, fx: &mut E) {
+        self.all_mut().for_each(|rules| rules.end_of_turn(now, fx));
+    }
+
+    /// The monotonic time at which [`Event::Tick`] is due.
+    pub fn next_wake_ms(&self) -> Option<u64> {
+        self.all().filter_map(|rules| rules.next_wake_ms()).min()
+    }
+
+    /// Whether an [`Event::Answer`] would find something to do.
+    pub fn is_answering(&self) -> bool {
+        self.all().any(|rules| rules.has_work())
+    }
+
+    /// After [`Event::Drain`]: whether nothing is left to wait for.
+    pub fn drained(&self) -> bool {
+        self.draining && self.all().all(|rules| rules.drained())
+    }
+
+    fn bind(&mut self, conn: ConnId, protocol: Protocol) {
+        let at = conn.slot as usize;
+        self.speaks.resize(self.speaks.len().max(at + 1), protocol);
+        self.speaks[at] = protocol;
+    }
+
+    #[inline]
+    fn speaks(&self, conn: ConnId) -> Protocol {
+        self.speaks.get(conn.slot as usize).copied().unwrap_or_default()
+    }
+
+    #[inline]
+    fn rules(&mut self, protocol: Protocol) -> Option<&mut Box<dyn Rules>> {
+        self.protocols.get_mut(usize::from(protocol.0))?.as_mut()
+    }
+
+    fn with(&mut self, protocol: Protocol, call: impl FnOnce(&mut dyn Rules)) {
+        if let Some(rules) = self.rules(protocol) {
+            call(&mut **rules);
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Box<dyn Rules>> {
+        self.protocols.iter().flatten()
+    }
+
+    fn all_mut(&mut self) -> impl Iterator<Item = &mut Box<dyn Rules>> {
+        self.protocols.iter_mut().flatten()
+    }
+}

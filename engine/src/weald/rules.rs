@@ -1,0 +1,207 @@
+//! The shard's events, each passed to the flow that handles it.
+
+use super::session::{Session, State, Waiting};
+use super::{MEDIA_TAG, PROTOCOL, Pending, Weald};
+use crate::core::outbox::Outbound;
+use crate::core::{
+    Answer, CloseReason, ConnId, Effects, Flow, Inbound, Mail, Migration, Now, Opening, Protocol, Rules,
+    Ticket,
+};
+use bytes::Bytes;
+use drover_media::MediaFrame;
+use drover_wire::weald::error::Code;
+
+impl Rules for Weald {
+    fn protocol(&self) -> Protocol {
+        PROTOCOL
+    }
+
+    fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects) {
+        self.now = now;
+        self.sessions
+            .insert(conn, Session::new(opening.peer, now.mono_ms));
+        self.arm(conn, now.mono_ms + self.config.handshake_timeout_ms);
+        if self.draining {
+            self.fail_over(conn, fx);
+        }
+        self.settle(fx);
+    }
+
+    fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {
+        self.now = now;
+        let mut session = migration.open::<Session>();
+        session.armed_ms = None; // its timers stayed behind
+        self.sessions.insert(conn, session);
+        self.deadline(conn, fx);
+        if self.draining {
+            self.fail_over(conn, fx);
+        } else {
+            self.finish_auth(conn, fx);
+        }
+        self.settle(fx);
+    }
+
+    fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow {
+        self.now = now;
+
+        let Some(session) = self.session(conn) else {
+            return Flow::Pause;
+        };
+        if session.state == State::Closed {
+            return Flow::Pause;
+        }
+        session.active_ms = now.mono_ms;
+        session.probe_ms = None;
+        session.charged = false;
+        session.refused = false;
+        if session.state == State::Judging {
+            // It moved here and its AUTH is still being judged: handled once that is done.
+            session.waiting = Waiting::Parked(message.into_payload());
+            session.paused = true;
+            return Flow::Pause;
+        }
+        match MediaFrame::parse(message.payload()) {
+            Some(frame) if session.state == State::Ready => {
+                self.metrics.frames_in[MEDIA_TAG].add(1);
+                self.media(conn, &frame, message, fx);
+            }
+            _ => self.dispatch(conn, message.into_payload(), fx),
+        }
+        if !self.retry.is_empty() {
+            self.settle(fx);
+        }
+        match self.flow(conn) {
+            Flow::Continue if self.session(conn).is_some_and(|session| session.refused) => Flow::Refused,
+            flow => flow,
+        }
+    }
+
+    fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
+        self.now = now;
+        self.begin_schedule();
+        for realm in std::mem::take(&mut self.preload) {
+            self.realm_slot(&realm, fx);
+        }
+        self.submit_batch(fx);
+        if !self.woken.is_empty() {
+            fx.wake(std::mem::take(&mut self.woken));
+        }
+    }
+
+    fn next_wake_ms(&self) -> Option<u64> {
+        let timer = self.timers.next_ms();
+        // Without groups there is nothing to sweep, and an idle shard sleeps on.
+        let sweep = (!self.groups.is_empty()).then_some(self.next_sweep_ms);
+        [timer, sweep, self.collector.next_ms()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn has_work(&self) -> bool {
+        !self.answering.is_empty()
+    }
+
+    fn drained(&self) -> bool {
+        self.draining && self.ingest.is_idle() && self.drops.is_idle() && self.pending.is_empty()
+    }
+
+    /// A ping, which `pong` answers. It leaves at once if there is room, ahead of what waits for a commit. Else it waits
+    /// like any answer: a peer that doesn't read is read no more, and has ten seconds for each step it makes (02 §2).
+    fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
+        self.now = now;
+        let out = Outbound {
+            bytes: pong,
+            messages: 1,
+            cost: 0,
+        };
+        let Some(session) = self
+            .session(conn)
+            .filter(|session| session.state != State::Closed)
+        else {
+            return Flow::Pause;
+        };
+        session.active_ms = now.mono_ms;
+        session.probe_ms = None;
+        let is_sent =
+            fx.send(conn, out.clone()) || (fx.room(conn).messages > 0 && fx.send(conn, out.clone()));
+        if !is_sent {
+            self.reply(conn, out, fx);
+        }
+        self.flow(conn)
+    }
+
+    fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.now = now;
+        if let Some(session) = self.session(conn) {
+            session.active_ms = now.mono_ms;
+            session.probe_ms = None;
+        }
+        self.settle(fx);
+    }
+
+    fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.now = now;
+        self.fail(conn, Code::MalformedHeader.into(), CloseReason::Protocol, fx);
+        self.settle(fx);
+    }
+
+    fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.now = now;
+        self.on_left(conn, fx);
+        self.settle(fx);
+    }
+
+    fn closed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.now = now;
+        self.detach(conn);
+        if let Some(session) = self.sessions.remove(conn) {
+            self.undelivered(session.replies, fx);
+        }
+        self.settle(fx);
+    }
+
+    fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.now = now;
+        self.on_room(conn, fx);
+        self.settle(fx);
+    }
+
+    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+        self.now = now;
+        self.on_stored(ticket, answer, fx);
+        self.settle(fx);
+    }
+
+    fn offloaded(&mut self, now: Now, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {
+        self.now = now;
+        if let Some(Pending::Code { realm, check }) = self.pending.redeem(ticket) {
+            self.code_checked(realm, check, matches, fx);
+        }
+        self.settle(fx);
+    }
+
+    fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {
+        self.now = now;
+        self.on_mail(mail.open(), fx);
+        self.settle(fx);
+    }
+
+    fn tick(&mut self, now: Now, fx: &mut dyn Effects) {
+        self.now = now;
+        self.run_timers(fx);
+        self.settle(fx);
+    }
+
+    fn work(&mut self, now: Now, fx: &mut dyn Effects) {
+        self.now = now;
+        self.go_on_answering(fx);
+        self.settle(fx);
+    }
+
+    fn drain(&mut self, now: Now, fx: &mut dyn Effects) {
+        self.now = now;
+        self.begin_drain(fx);
+        self.settle(fx);
+    }
+}
