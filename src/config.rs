@@ -3,7 +3,8 @@
 //!
 //! | Module | Story |
 //! | --- | --- |
-//! | [`table`] | every setting, one row each |
+//! | [`table`] | how a feature declares its settings |
+//! | [`relay`] | the settings of the process and of Weald |
 //! | [`kind`] | what a value may look like |
 //! | [`environment`] | names in the process environment |
 //! | [`mod@file`] | relay.toml |
@@ -15,9 +16,10 @@ mod file;
 mod kind;
 #[cfg(test)]
 mod reference;
+mod relay;
 mod report;
 mod rules;
-mod table;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +32,8 @@ use crate::handoff::HandoffKey;
 use kind::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use table::TABLE;
+use std::time::Duration;
+use table::{SECTIONS, Section};
 
 /// Why the configuration can't be used: exit code 78. One line that names the variable or the file, and no secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,14 +47,15 @@ impl ConfigError {
     }
 
     /// A complaint about a file or an unknown name.
-    fn of_name(name: &str, what: &str) -> Self {
+    pub(crate) fn of_name(name: &str, what: &str) -> Self {
         Self(format!("{} {what}", name.escape_debug()))
     }
 }
 
 /// Whether these bytes are the name of a setting.
 pub(crate) fn is_setting(name: &[u8]) -> bool {
-    TABLE.iter().any(|row| row.name.as_bytes() == name)
+    table::keys()
+        .any(|key| key.name.as_bytes() == name || key.aliases.iter().any(|alias| alias.as_bytes() == name))
 }
 
 /// What `--check-config` prints for these settings and this relay.toml. Unlike it, opens no file they name.
@@ -60,9 +64,8 @@ pub(crate) fn is_setting(name: &[u8]) -> bool {
 /// The complaint, one line.
 pub fn check_settings(environment: &Environment, relay_toml: &[u8]) -> Result<String, String> {
     let resolve = || {
-        let stated = environment::read(environment)?;
         let refuse = |what: &str| ConfigError::of_name(file::DEFAULT, what);
-        Config::resolve(stated, file::parse(relay_toml, &refuse)?)
+        Config::resolve(environment, file::parse(relay_toml, &refuse)?)
     };
     resolve()
         .map(|config| report(&config))
@@ -81,11 +84,22 @@ pub(crate) enum Source {
 }
 
 /// Every setting, understood and checked.
-#[derive(Debug)]
+#[derive(Clone)]
 pub(crate) struct Config {
-    /// By the key's number.
-    values: Vec<(Value, Source)>,
+    values: Values,
+    /// What each `[TABLE.profile.NAME]` overrides, by table and name.
+    profiles: BTreeMap<(&'static str, String), Values>,
+    environment: Environment,
     image_digest: Option<String>,
+}
+
+/// Values by the setting's full name.
+type Values = BTreeMap<&'static str, (Value, Source)>;
+
+impl std::fmt::Debug for Config {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&report(self))
+    }
 }
 
 impl Config {
@@ -94,9 +108,10 @@ impl Config {
     /// # Errors
     /// The first thing that is wrong, in the order of 13 §a.3.
     pub(crate) fn load(environment: &Environment, file: Option<&Path>) -> Result<Self, ConfigError> {
-        let stated = environment::read(environment)?;
-        let config = Self::resolve(stated, file::read(file)?)?;
-        rules::servable(&config)?;
+        let config = Self::resolve(environment, file::read(file)?)?;
+        for section in SECTIONS.iter().filter(|section| config.serves(section)) {
+            (section.check_files)(&config)?;
+        }
         Ok(config)
     }
 
@@ -106,48 +121,106 @@ impl Config {
     /// As [`Config::load`].
     #[cfg(test)]
     pub(crate) fn without_file(environment: &Environment) -> Result<Self, ConfigError> {
-        Self::resolve(environment::read(environment)?, BTreeMap::new())
+        Self::resolve(environment, file::Stated::default())
     }
 
-    fn resolve(
-        mut from_environment: environment::Stated,
-        mut from_file: BTreeMap<usize, String>,
-    ) -> Result<Self, ConfigError> {
-        let mut values = vec![(Value::Unset, Source::Default); TABLE.len()];
-        // The three that used to be required are looked at first.
-        let first = [Key::Hostname, Key::DatabaseUrl, Key::StorageUrl].map(|key| key as usize);
-        for place in first
-            .into_iter()
-            .chain((0..TABLE.len()).filter(|place| !first.contains(place)))
-        {
-            let row = &TABLE[place];
-            let stated = match (from_environment.values.remove(&place), from_file.remove(&place)) {
-                (Some(text), _) => Some((text, Source::Environment)),
-                (None, Some(text)) => Some((text, Source::File)),
-                (None, None) => row.default.map(|text| (text.to_owned(), Source::Default)),
-            };
-            if let Some((text, source)) = stated {
-                let value = row
-                    .kind
-                    .parse(&text)
-                    .map_err(|what| ConfigError::of_key(row.key, &what))?;
-                values[place] = (value, source);
+    fn resolve(environment: &Environment, file: file::Stated) -> Result<Self, ConfigError> {
+        let stated = environment::read(environment)?;
+        let mut config = Self {
+            values: Values::new(),
+            profiles: BTreeMap::new(),
+            environment: environment.clone(),
+            image_digest: stated.image_digest,
+        };
+        let parse = |key: Key, name: &str, text: &str| {
+            key.kind
+                .parse(text)
+                .map_err(|what| ConfigError::of_name(name, &what))
+        };
+        for section in SECTIONS {
+            // Errors in these three are reported first, and the switch decides whether aliases are read.
+            let first = [Key::Hostname, Key::DatabaseUrl, Key::StorageUrl]
+                .into_iter()
+                .chain(section.switch);
+            for key in first.chain(section.keys.iter().copied()) {
+                if config.values.contains_key(key.name) {
+                    continue;
+                }
+                let aliases = if config.serves(section) { key.aliases } else { &[] };
+                let alias = |name: &&'static str| Some((*name, config.variable(name)?, Source::Environment));
+                let found = (stated
+                    .values
+                    .get(key.name)
+                    .map(|text| (key.name, &**text, Source::Environment)))
+                .or_else(|| aliases.iter().find_map(alias))
+                .or_else(|| Some((key.name, &**file.values.get(key.name)?, Source::File)))
+                .or_else(|| Some((key.name, key.default?, Source::Default)));
+                if let Some((name, text, source)) = found {
+                    let value = parse(key, name, text)?;
+                    config.values.insert(key.name, (value, source));
+                }
             }
         }
-        let config = Self {
-            values,
-            image_digest: from_environment.image_digest,
-        };
-        rules::check(&config)?;
+        for ((table, profile), stated) in file.profiles {
+            let mut values = Values::new();
+            for (key, text) in stated {
+                let name = format!("{} in [{table}.profile.{profile}]", key.name);
+                values.insert(key.name, (parse(key, &name, &text)?, Source::File));
+            }
+            config.profiles.insert((table, profile), values);
+        }
+        for section in SECTIONS {
+            (section.check)(&config)?;
+            if config.serves(section) {
+                environment::check_aliases(environment, section)?;
+            }
+        }
         Ok(config)
     }
 
+    fn serves(&self, section: &Section) -> bool {
+        section
+            .switch
+            .is_none_or(|key| !matches!(self.value(key), Value::Unset | Value::Word("off")))
+    }
+
+    /// Each `[TABLE.profile.NAME]` in name order: its name, and the settings with its overrides applied.
+    pub(crate) fn profiles(&self, table: &str) -> Vec<(&str, Self)> {
+        let profiles = self.profiles.iter().filter(|((of, _), _)| *of == table);
+        profiles
+            .map(|((_, name), overrides)| {
+                let mut config = self.clone();
+                config.values.extend(overrides.clone());
+                (name.as_str(), config)
+            })
+            .collect()
+    }
+
+    /// An environment variable that is not a setting, such as `HOME`. Empty counts as unset.
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.environment.iter().rfind(|(other, _)| other == name)?;
+        value.to_str().filter(|value| !value.is_empty())
+    }
+
     fn value(&self, key: Key) -> &Value {
-        &self.values[key as usize].0
+        self.values
+            .get(key.name)
+            .map_or(&Value::Unset, |(value, _)| value)
     }
 
     fn source(&self, key: Key) -> Source {
-        self.values[key as usize].1
+        self.values
+            .get(key.name)
+            .map_or(Source::Default, |(_, source)| *source)
+    }
+
+    /// A duration that is set.
+    #[allow(dead_code)]
+    pub(crate) fn duration(&self, key: Key) -> Duration {
+        match self.value(key) {
+            Value::Duration(duration, _) => *duration,
+            value => unreachable!("{key:?} is a duration with a default, not {value:?}"),
+        }
     }
 
     /// Whether the operator said it.
@@ -155,13 +228,13 @@ impl Config {
         self.source(key) != Source::Default
     }
 
-    fn is_set(&self, key: Key) -> bool {
+    /// Whether it has a value, stated or by default.
+    pub(crate) fn is_set(&self, key: Key) -> bool {
         self.value(key) != &Value::Unset
     }
 
     fn is_default_value(&self, key: Key) -> bool {
-        let row = &TABLE[key as usize];
-        row.default.and_then(|text| row.kind.parse(text).ok()).as_ref() == Some(self.value(key))
+        key.default.and_then(|text| key.kind.parse(text).ok()).as_ref() == Some(self.value(key))
     }
 
     /// A free text; `None`: unset.

@@ -3,7 +3,8 @@
 //!
 //! | Module | Story |
 //! | --- | --- |
-//! | [`cli`] | the words after `drover`, and exit codes |
+//! | [`cli`] | the command line |
+//! | [`failure`] | exit codes |
 //! | [`output`] | what commands print, and what becomes of them when they can't |
 //! | [`config`] | what the operator chose |
 //! | [`limits`] | what the system allows the process |
@@ -29,6 +30,7 @@ mod config;
 mod conform;
 mod demo;
 mod digest;
+mod failure;
 mod handoff;
 mod inspect;
 mod limits;

@@ -2,7 +2,7 @@
 //! nearest (decisions.md 16): a misspelt limit must not be a limit that is off.
 
 use super::ConfigError;
-use super::table::{IMAGE_DIGEST, PREFIXES, TABLE};
+use super::table::{IMAGE_DIGEST, PREFIXES, Section, keys};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
@@ -13,13 +13,10 @@ pub type Environment = Vec<(OsString, OsString)>;
 #[derive(Debug, Default)]
 pub(crate) struct Stated {
     /// Settings of the table.
-    pub(crate) values: BTreeMap<usize, String>,
+    pub(crate) values: BTreeMap<&'static str, String>,
     /// `WEALD_RELAY_IMAGE_DIGEST`, unless blank.
     pub(crate) image_digest: Option<String>,
 }
-
-/// TrueSeal's relay had names of its own; none is a setting here (decisions.md 42).
-const TRUESEAL: &str = "TRUESEAL_RELAY_";
 
 /// Reads every name of ours.
 ///
@@ -29,43 +26,52 @@ pub(crate) fn read(environment: &Environment) -> Result<Stated, ConfigError> {
     let mut stated = Stated::default();
     for (name, value) in environment {
         let name = name.to_string_lossy();
-        let ours = PREFIXES.iter().any(|p| name.starts_with(p)) || name.starts_with(TRUESEAL);
+        let ours = PREFIXES.iter().any(|p| name.starts_with(p));
         if !ours || is_service_link(&name, &value.to_string_lossy()) {
             continue;
         }
-        let row = TABLE.iter().find(|row| row.name == name);
+        let row = keys().find(|row| row.name == name);
         if row.is_none() && name != IMAGE_DIGEST {
-            return Err(unknown(&name));
+            return Err(unknown(&name, nearest(&name)));
         }
         let Some(value) = value.to_str() else {
             return Err(ConfigError::of_name(&name, "is not UTF-8"));
         };
         match row {
-            Some(row) => drop(stated.values.insert(row.key as usize, value.to_owned())),
+            Some(row) => drop(stated.values.insert(row.name, value.to_owned())),
             None => stated.image_digest = Some(value.trim().to_owned()).filter(|v| !v.is_empty()),
         }
     }
     Ok(stated)
 }
 
-fn unknown(name: &str) -> ConfigError {
-    if name.starts_with("TRUESEAL_RELAY_STORE_") {
-        return ConfigError::of_name(
-            name,
-            "is not used: this relay has a store of its own (DROVER_DATA_DIR), and the import of a TrueSeal store is not \
-             built yet",
-        );
+/// Refuses a variable that has the section's alias prefix and is not one of its aliases.
+pub(super) fn check_aliases(environment: &Environment, section: &Section) -> Result<(), ConfigError> {
+    let Some(prefix) = section.alias_prefix else {
+        return Ok(());
+    };
+    let aliases = || section.keys.iter().flat_map(|key| key.aliases).copied();
+    for (name, value) in environment {
+        let name = name.to_string_lossy();
+        if name.starts_with(prefix)
+            && !aliases().any(|alias| alias == name)
+            && !is_service_link(&name, &value.to_string_lossy())
+        {
+            let nearest = aliases().min_by_key(|alias| strsim::damerau_levenshtein(alias, &name));
+            return Err(unknown(&name, nearest.unwrap_or(prefix)));
+        }
     }
-    ConfigError::of_name(
-        name,
-        &format!("is not a setting; did you mean {}?", nearest(name)),
-    )
+    Ok(())
+}
+
+fn unknown(name: &str, nearest: &str) -> ConfigError {
+    ConfigError::of_name(name, &format!("is not a setting; did you mean {nearest}?"))
 }
 
 /// The full name of a setting that is closest to a misspelt one.
 pub(crate) fn nearest(name: &str) -> &'static str {
     let bare = |name: &str| {
-        let prefixes = PREFIXES.iter().chain([&TRUESEAL]);
+        let prefixes = PREFIXES.iter();
         prefixes
             .filter_map(|prefix| name.strip_prefix(prefix))
             .next()
@@ -79,7 +85,7 @@ pub(crate) fn nearest(name: &str) -> &'static str {
             strsim::damerau_levenshtein(name, known),
         )
     };
-    let names = TABLE.iter().map(|row| row.name).chain([IMAGE_DIGEST]);
+    let names = keys().map(|row| row.name).chain([IMAGE_DIGEST]);
     names.min_by_key(|known| distance(known)).unwrap_or(IMAGE_DIGEST)
 }
 
@@ -120,7 +126,6 @@ mod tests {
             ("WEALD_RELAY_DATA_DIR", "DROVER_DATA_DIR"),
             // The shortest of all.
             ("WEALD_RELAY_", "DROVER_IO"),
-            ("TRUESEAL_RELAY_MAX_CONNECTIONS", "WEALD_RELAY_MAX_CONNECTIONS"),
         ] {
             let refusal = read_one(name, "hunter2").unwrap_err().to_string();
             assert!(refusal.starts_with(name) && refusal.contains(meant), "{refusal}");
@@ -128,23 +133,12 @@ mod tests {
         }
     }
 
-    /// decisions.md 42.
-    #[test]
-    fn a_trueseal_store_is_not_used_and_its_import_not_promised() {
-        let refusal = read_one("TRUESEAL_RELAY_STORE_POSTGRES_DSN", "postgres://u:hunter2@h/d")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            refusal.contains("is not built yet") && !refusal.contains("hunter2"),
-            "{refusal}"
-        );
-    }
-
     #[test]
     fn names_of_others_and_service_links_are_left_alone() {
         for (name, value) in [
             ("WEALD_HOSTNAME", "x"),
             ("PATH", "/bin"),
+            ("TRUESEAL_RELAY_STORE_TYPE", "sqlite"),
             ("DROVER_SERVICE_HOST", "10.0.0.1"),
             ("DROVER_SERVICE_PORT", "8443"),
             ("DROVER_SERVICE_PORT_WSS", "8443"),

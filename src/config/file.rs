@@ -3,7 +3,7 @@
 
 use super::ConfigError;
 use super::environment::nearest;
-use super::table::{Row, TABLE};
+use super::table::{Key, SECTIONS, Section, keys};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -11,16 +11,25 @@ use std::path::Path;
 /// The file looked for in the working directory when none is named.
 pub(crate) const DEFAULT: &str = "relay.toml";
 
-/// What the file states, by the key's number. `named` is the argument of `--config`, which must exist.
+/// What a file states, not parsed yet.
+#[derive(Debug, Default)]
+pub(crate) struct Stated {
+    /// By the setting's full name.
+    pub(crate) values: BTreeMap<&'static str, String>,
+    /// By table and profile name.
+    pub(crate) profiles: BTreeMap<(&'static str, String), Vec<(Key, String)>>,
+}
+
+/// Reads the file. `named` is the argument of `--config`, which must exist.
 ///
 /// # Errors
 /// A file that can't be read, is not TOML, or holds a name or a type that has no place in it.
-pub(crate) fn read(named: Option<&Path>) -> Result<BTreeMap<usize, String>, ConfigError> {
+pub(crate) fn read(named: Option<&Path>) -> Result<Stated, ConfigError> {
     let path = named.unwrap_or(Path::new(DEFAULT));
     let refuse = |what: &str| ConfigError::of_name(&path.display().to_string(), what);
     match std::fs::read(path) {
         Ok(bytes) => parse(&bytes, &refuse),
-        Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(BTreeMap::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(Stated::default()),
         Err(error) => Err(refuse(&format!("cannot be read: {}", error.kind()))),
     }
 }
@@ -29,67 +38,134 @@ pub(crate) fn read(named: Option<&Path>) -> Result<BTreeMap<usize, String>, Conf
 ///
 /// # Errors
 /// What `refuse` makes of a complaint.
-pub(super) fn parse(
-    bytes: &[u8],
-    refuse: &dyn Fn(&str) -> ConfigError,
-) -> Result<BTreeMap<usize, String>, ConfigError> {
+pub(super) fn parse(bytes: &[u8], refuse: &dyn Fn(&str) -> ConfigError) -> Result<Stated, ConfigError> {
     let text = std::str::from_utf8(bytes).map_err(|_| refuse("is not UTF-8"))?;
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         // The error's own text quotes the line, which may hold a secret.
         let at = error.span().map_or(0, |span| span.start.min(text.len()));
         let line = 1 + text.as_bytes()[..at].iter().filter(|b| **b == b'\n').count();
-        refuse(&format!("is not TOML, see line {line}"))
+        refuse(&format!(
+            "is not TOML, see line {line}: {}",
+            error.message().replace(char::is_control, " ")
+        ))
     })?;
-    let mut values = BTreeMap::new();
-    let mut insert = |row: Option<&Row>, key: &str, value: &toml::Value| {
-        let row = row.ok_or_else(|| refuse(&not_a_setting(key)))?;
-        let text = match value {
-            toml::Value::String(text) => text.clone(),
-            toml::Value::Integer(number) => number.to_string(),
-            toml::Value::Boolean(truth) => truth.to_string(),
-            _ => {
-                return Err(refuse(&format!(
-                    "must give {} as a string, integer or boolean",
-                    row.name
-                )));
-            }
-        };
-        match values.insert(row.key as usize, text) {
-            None => Ok(()),
-            Some(_) => Err(refuse(&format!("states {} twice", row.name))),
-        }
-    };
-    for (key, value) in &table {
-        match value {
-            toml::Value::Table(relay) if key == "relay" => {
-                for (key, value) in relay {
-                    insert(TABLE.iter().find(|row| row.short() == *key), key, value)?;
-                }
-            }
-            _ if key == "relay" => return Err(refuse("must have relay as a table: [relay]")),
-            value => insert(TABLE.iter().find(|row| row.name == key), key, value)?,
-        }
+    let mut stated = Stated::default();
+    for (name, value) in &table {
+        stated.top_level(name, value).map_err(|what| refuse(&what))?;
     }
-    Ok(values)
+    Ok(stated)
 }
 
-fn not_a_setting(key: &str) -> String {
-    let shown = key.escape_debug();
-    let upper = key.to_ascii_uppercase();
-    let full = if upper.starts_with("WEALD_RELAY_") || upper.starts_with("DROVER_") {
-        nearest(&upper)
-    } else {
-        nearest(&format!("WEALD_RELAY_{upper}"))
+impl Stated {
+    fn top_level(&mut self, name: &str, value: &toml::Value) -> Result<(), String> {
+        let sections = || SECTIONS.iter().filter(|section| section.table == name);
+        if sections().next().is_none() {
+            let key = keys().find(|key| key.name == name);
+            return self.insert(key.ok_or_else(|| not_a_setting("", name))?, value);
+        }
+        for (short, value) in as_table(name, value)? {
+            match sections().find(|section| !section.profile_keys.is_empty()) {
+                Some(section) if short == "profile" => {
+                    for (profile, value) in as_table(&format!("{name}.profile.NAME"), value)? {
+                        self.profile(section, profile, value)?;
+                    }
+                }
+                _ => {
+                    let key = sections().find_map(|section| find(section, section.keys, short));
+                    self.insert(key.ok_or_else(|| not_a_setting(name, short))?, value)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, key: Key, value: &toml::Value) -> Result<(), String> {
+        match self.values.insert(key.name, as_text(key, value)?) {
+            None => Ok(()),
+            Some(_) => Err(format!("states {} twice", key.name)),
+        }
+    }
+
+    fn profile(&mut self, section: &Section, name: &str, value: &toml::Value) -> Result<(), String> {
+        let table = format!("{}.profile.{}", section.table, name.escape_debug());
+        // The name becomes a metric label.
+        if name.is_empty()
+            || !name
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+        {
+            return Err(format!("must name [{table}] with letters, digits, - and _"));
+        }
+        let overrides = self.profiles.entry((section.table, name.to_owned())).or_default();
+        for (short, value) in as_table(&table, value)? {
+            let key = find(section, section.profile_keys, short).ok_or_else(|| {
+                let known: Vec<_> = section
+                    .profile_keys
+                    .iter()
+                    .map(|key| section.short(*key))
+                    .collect();
+                format!(
+                    "names {} in [{table}], which takes only {}",
+                    short.escape_debug(),
+                    known.join(", ")
+                )
+            })?;
+            overrides.push((key, as_text(key, value)?));
+        }
+        Ok(())
+    }
+}
+
+fn find(section: &Section, among: &[Key], short: &str) -> Option<Key> {
+    among.iter().copied().find(|key| section.short(*key) == short)
+}
+
+fn as_table<'a>(name: &str, value: &'a toml::Value) -> Result<&'a toml::Table, String> {
+    value
+        .as_table()
+        .ok_or_else(|| format!("must have {name} as a table: [{name}]"))
+}
+
+fn as_text(key: Key, value: &toml::Value) -> Result<String, String> {
+    match value {
+        toml::Value::String(text) => Ok(text.clone()),
+        toml::Value::Integer(number) => Ok(number.to_string()),
+        toml::Value::Boolean(truth) => Ok(truth.to_string()),
+        _ => Err(format!("must give {} as a string, integer or boolean", key.name)),
+    }
+}
+
+/// The complaint about `name` in `table` (empty: at top level), with both spellings of the nearest setting.
+fn not_a_setting(table: &str, name: &str) -> String {
+    let shown = name.escape_debug();
+    let elsewhere = SECTIONS
+        .iter()
+        .find_map(|section| find(section, section.keys, name));
+    let exact = elsewhere.or_else(|| keys().find(|key| key.name == name));
+    let full = match (exact, table) {
+        (Some(key), _) => key.name,
+        (None, "" | "relay") => nearest(&name.to_ascii_uppercase()),
+        (None, _) => nearest(&format!("{table}_{name}").to_ascii_uppercase()),
     };
-    format!("names {shown}, which is not a setting; did you mean {full}?")
+    let spellings = SECTIONS.iter().find_map(|section| {
+        let short = section.short(*section.keys.iter().find(|key| key.name == full)?);
+        Some(format!(
+            "{short} under [{}], or {full} above the first table",
+            section.table
+        ))
+    });
+    match (exact, spellings) {
+        (_, None) => format!("names {shown}; {full} is read from the environment only"),
+        (Some(_), Some(right)) => format!("has {shown} in the wrong place: write {right}"),
+        (None, Some(right)) => format!("names {shown}, which is not a setting; did you mean {right}?"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::table::Key;
     use super::*;
 
-    fn parse_text(text: &str) -> Result<BTreeMap<usize, String>, String> {
+    fn parse_text(text: &str) -> Result<Stated, String> {
         parse(text.as_bytes(), &|what| ConfigError::of_name(DEFAULT, what)).map_err(|e| e.to_string())
     }
 
@@ -106,7 +182,7 @@ mod tests {
             (Key::Calls, "true"),
             (Key::DataDir, "/d"),
         ] {
-            assert_eq!(values[&(key as usize)], text);
+            assert_eq!(values.values[key.name], text);
         }
     }
 
@@ -158,7 +234,7 @@ mod tests {
         let path = folder.path().join("other.toml");
         assert!(read(Some(&path)).unwrap_err().to_string().contains("other.toml"));
         std::fs::write(&path, "[relay]\nshards = 3\n").unwrap();
-        assert_eq!(read(Some(&path)).unwrap()[&(Key::Shards as usize)], "3");
+        assert_eq!(read(Some(&path)).unwrap().values[Key::Shards.name], "3");
         assert!(read(Some(folder.path())).is_err(), "a folder is not a file");
     }
 }

@@ -8,6 +8,7 @@ use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The largest number a setting can hold.
 pub(crate) const U64: u64 = u64::MAX;
@@ -25,7 +26,18 @@ pub(crate) enum Off {
 
 /// What a value may look like.
 #[derive(Clone, Copy, Debug)]
+#[allow(dead_code)]
 pub(crate) enum Kind {
+    /// A file or folder. Read it with `Config::text`.
+    Path,
+    /// `on` or `off`, also written `true`, `false`, `1` or `0`.
+    Flag,
+    /// Numbers with units: `500ms`, `1h30m`. Not zero.
+    Duration,
+    /// As [`Kind::HostPort`], and `:port` means every IPv4 address.
+    Bind,
+    /// Text that the function accepts, with a description for the docs. Its error must not quote the text.
+    Checked(&'static str, fn(&str) -> Result<(), String>),
     /// Anything that is not blank.
     Text,
     /// What stands between `https://` and the path of a link.
@@ -131,6 +143,8 @@ pub(crate) enum Value {
     Word(&'static str),
     /// A number.
     Number(u64),
+    /// A duration, and how it was written.
+    Duration(Duration, String),
     /// A limit that is off.
     Unlimited,
     /// An address.
@@ -153,7 +167,18 @@ impl Kind {
             return Err("is blank: unset it instead".to_owned());
         }
         match self {
-            Self::Text => Ok(Value::Text(text.to_owned())),
+            Self::Text | Self::Path => Ok(Value::Text(text.to_owned())),
+            Self::Checked(_, check) => check(text).map(|()| Value::Text(text.to_owned())),
+            Self::Flag => match text.to_ascii_lowercase().as_str() {
+                "on" | "true" | "1" => Ok(Value::Word("on")),
+                "off" | "false" | "0" => Ok(Value::Word("off")),
+                _ => Err("must be on or off".to_owned()),
+            },
+            Self::Duration => match parse_duration(text) {
+                Some(duration) if !duration.is_zero() => Ok(Value::Duration(duration, text.to_owned())),
+                _ => Err("must be a positive duration with a unit, such as 500ms, 30s or 1h30m".to_owned()),
+            },
+            Self::Bind if text.rfind(':') == Some(0) => Self::HostPort.parse(&format!("0.0.0.0{text}")),
             // An address here would make every invite link one that no browser opens.
             Self::Host if text.contains('/') => Err(
                 "must be a host name alone, without https:// and without a slash: relay.example".to_owned(),
@@ -164,7 +189,7 @@ impl Kind {
                 None => Err(format!("must be one of {} (exactly so)", words.join(", "))),
             },
             Self::Number { min, max, off } => parse_number(text, min, max, off),
-            Self::HostPort => parse_host_port(text).map(Value::HostPort),
+            Self::HostPort | Self::Bind => parse_host_port(text).map(Value::HostPort),
             Self::Database => parse_database(text).map(Value::Database),
             Self::Storage => parse_storage(text).map(Value::Storage),
             Self::Tls => match text {
@@ -211,6 +236,28 @@ fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, Strin
             ))
         }
     }
+}
+
+/// A duration in Go's syntax, up to Go's limit of about 292 years.
+pub(crate) fn parse_duration(mut text: &str) -> Option<Duration> {
+    let numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut nanos = 0.0;
+    while !text.is_empty() {
+        let (number, rest) = text.split_at(text.find(|c| !numeric(c))?);
+        let (unit, rest) = rest.split_at(rest.find(numeric).unwrap_or(rest.len()));
+        let unit = match unit {
+            "ns" => 1.0,
+            "us" | "µs" | "μs" => 1e3,
+            "ms" => 1e6,
+            "s" => 1e9,
+            "m" => 60e9,
+            "h" => 3600e9,
+            _ => return None,
+        };
+        nanos += number.parse::<f64>().ok()? * unit;
+        text = rest;
+    }
+    (nanos < i64::MAX as f64).then(|| Duration::from_nanos(nanos.round() as u64))
 }
 
 fn parse_host_port(text: &str) -> Result<HostPort, String> {

@@ -1,7 +1,7 @@
 //! docs/configuration.md, made from the table. A test compares the file with it; `UPDATE_DOCS=1 cargo test` writes it.
 
 use super::kind::{Kind, Off, TLS_WORDS, U64};
-use super::table::{IMAGE_DIGEST, Row, TABLE};
+use super::table::{IMAGE_DIGEST, Key, Row, SECTIONS};
 use std::fmt::Write as _;
 
 const HEAD: &str = "\
@@ -31,24 +31,66 @@ warning says so and clients beyond it are turned away; below 128 it does not sta
 
 ";
 
-fn render() -> String {
-    let mut out = HEAD.to_owned();
+/// The topics of the first section. A setting belongs to the first topic that lists a part of its name.
+const TOPICS: &[(&str, &[&str])] = &[
+    (
+        "Names and listeners",
+        &["HOSTNAME", "LISTEN", "PUBLIC_URL", "PROXY"],
+    ),
+    ("TLS", &["_TLS"]),
+    (
+        "Storage",
+        &[
+            "DATA",
+            "STORAGE",
+            "_GB",
+            "RETENTION",
+            "JANITOR",
+            "_SECONDS",
+            "WRITE_MODE",
+        ],
+    ),
+    ("Access", &["ACCESS", "MIN_ENC", "HANDOFF", "OPERATOR", "PROFILE"]),
+    ("Limits", &["MAX_CON", "TIMEOUT", "PER_MINUTE", "BYTES"]),
+    ("Push notifications", &["PUSH"]),
+    ("Logging", &["LOG_"]),
+    ("Performance", &["DROVER_"]),
+    (
+        "Accepted for compatibility",
+        &["POOL", "REDIS", "FANOUT", "SMTP", "RELEASE", "LABELS"],
+    ),
+    ("Weald features", &[""]),
+];
+
+fn topic(out: &mut String, title: &str, intro: &str, keys: &[Key]) {
+    let _ = writeln!(out, "\n{}\n", format!("## {title}\n\n{intro}").trim_end());
     out.push_str("| Name | Allowed | Default | What it does |\n| --- | --- | --- | --- |\n");
-    for row in TABLE {
-        let default = row.default.map_or("unset".to_owned(), |text| format!("`{text}`"));
-        let _ = writeln!(
-            out,
-            "| `{}` | {} | {default} | {} |",
-            row.name,
-            allowed(row),
-            row.doc
-        );
+    for key in keys {
+        let default = key.default.map_or("unset".to_owned(), |text| format!("`{text}`"));
+        let names = words(&[&[key.name], key.aliases].concat());
+        let _ = writeln!(out, "| {names} | {} | {default} | {} |", allowed(key), key.doc);
     }
+}
+
+fn render() -> String {
+    let mut out = format!("{}\n", HEAD.trim_end());
     let _ = writeln!(
         out,
         "\nIn the environment only: `{IMAGE_DIGEST}`, the digest that `/version` and AUTH_ACK report. Unset, they \
          report a hash of the running executable."
     );
+    let mut rest = SECTIONS[0].keys.to_vec();
+    for (title, parts) in TOPICS {
+        let keys: Vec<_>;
+        (keys, rest) = rest
+            .iter()
+            .partition(|key| parts.iter().any(|part| key.name.contains(part)));
+        topic(&mut out, title, "", &keys);
+    }
+    for section in &SECTIONS[1..] {
+        let intro = format!("In relay.toml: `[{}]`. {}", section.table, section.intro);
+        topic(&mut out, section.title, &intro, section.keys);
+    }
     out
 }
 
@@ -66,7 +108,11 @@ fn allowed(row: &Row) -> String {
         Kind::Host => "host name, with a port if need be".to_owned(),
         Kind::Word(list) => words(list),
         Kind::Tls => words(TLS_WORDS),
-        Kind::HostPort => "host:port".to_owned(),
+        Kind::Path => "path".to_owned(),
+        Kind::Flag => words(&["on", "off"]),
+        Kind::Duration => "duration".to_owned(),
+        Kind::Checked(allowed, _) => allowed.to_owned(),
+        Kind::HostPort | Kind::Bind => "host:port".to_owned(),
         Kind::Database => "`file://` path".to_owned(),
         Kind::Storage => "`file://` path, `s3://` bucket".to_owned(),
         Kind::HttpUrl => "http or https address".to_owned(),

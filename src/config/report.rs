@@ -1,42 +1,65 @@
 //! What `--check-config` prints (13 §a.5): one line per setting with its value and where it came from.
 
 use super::kind::Value;
-use super::table::{Key, Row, Shown, TABLE};
+use super::table::{Key, SECTIONS, Section, Shown};
 use super::{Config, Source};
 use std::fmt::Write as _;
 
 /// All lines.
 pub(crate) fn report(config: &Config) -> String {
     let mut out = String::new();
-    let width = TABLE.iter().map(|row| row.name.len()).max().unwrap_or_default();
-    for row in TABLE {
-        let source = match config.source(row.key) {
+    let listed = |section: &'static Section| {
+        // Of a feature that is off, only the switch and what was stated.
+        section.keys.iter().copied().filter(move |key| {
+            config.serves(section) || section.switch == Some(*key) || config.is_stated(*key)
+        })
+    };
+    let width = SECTIONS
+        .iter()
+        .flat_map(listed)
+        .map(|key| key.name.len())
+        .max()
+        .unwrap_or_default();
+    let mut line = |name: &str, config: &Config, key| {
+        let source = match config.source(key) {
             Source::Environment => "environment",
             Source::File => "relay.toml",
             Source::Default => "default",
         };
-        let _ = writeln!(out, "{:<width$} {:<34} {source}", row.name, shown(config, row));
+        let _ = writeln!(out, "{name:<width$} {:<34} {source}", shown(config, key));
+    };
+    for section in SECTIONS {
+        listed(section).for_each(|key| line(key.name, config, key));
+        for (name, profile) in config.profiles(section.table) {
+            for &key in section.profile_keys {
+                line(
+                    &format!("{}.profile.{name}.{}", section.table, section.short(key)),
+                    &profile,
+                    key,
+                );
+            }
+        }
     }
     out
 }
 
 /// The value as it may be shown on one line.
-fn shown(config: &Config, row: &Row) -> String {
-    match row.key {
-        Key::RedisUrl if !config.is_set(row.key) => "unset, single-process mode".to_owned(),
-        Key::DatabaseUrl if !config.is_set(row.key) => "unset, embedded in the data folder".to_owned(),
-        Key::SmtpUrl if config.is_set(row.key) => "[set, and unused: this relay sends no mail]".to_owned(),
-        Key::MaxConcurrentCalls if !config.on(Key::Calls) => "unset, calls off".to_owned(),
-        Key::PushUrl | Key::PushRegisterUrl if !config.on(Key::Push) => "unset, push off".to_owned(),
-        Key::PushRegisterUrl => plain(config.push_register_url().as_deref().unwrap_or("unset")),
-        Key::LiveFanout if config.text(row.key) == Some("process") => "process".to_owned(),
-        Key::StorageUrl => plain(&config.storage().to_string()),
-        Key::Shards => config.shards().to_string(),
-        _ => match (config.value(row.key), row.shown) {
+fn shown(config: &Config, key: Key) -> String {
+    match key.name.trim_start_matches("WEALD_RELAY_") {
+        "REDIS_URL" if !config.is_set(key) => "unset, single-process mode".to_owned(),
+        "DATABASE_URL" if !config.is_set(key) => "unset, embedded in the data folder".to_owned(),
+        "SMTP_URL" if config.is_set(key) => "[set, and unused: this relay sends no mail]".to_owned(),
+        "MAX_CONCURRENT_CALLS" if !config.on(Key::Calls) => "unset, calls off".to_owned(),
+        "PUSH_URL" | "PUSH_REGISTER_URL" if !config.on(Key::Push) => "unset, push off".to_owned(),
+        "PUSH_REGISTER_URL" => plain(config.push_register_url().as_deref().unwrap_or("unset")),
+        "LIVE_FANOUT" if config.text(key) == Some("process") => "process".to_owned(),
+        "STORAGE_URL" => plain(&config.storage().to_string()),
+        "DROVER_SHARDS" => config.shards().to_string(),
+        _ => match (config.value(key), key.shown) {
             (Value::Unset, _) => "unset".to_owned(),
             (_, Shown::Set) => "[set]".to_owned(),
             (_, Shown::SetNotPrinted) => "[set, not printed]".to_owned(),
-            (Value::Text(text), Shown::Plain) => plain(text),
+            (Value::Text(text) | Value::Duration(_, text), Shown::Plain) => plain(text),
             (Value::Word(word), Shown::Plain) => (*word).to_owned(),
             (Value::Number(number), Shown::Plain) => number.to_string(),
             (Value::Unlimited, Shown::Plain) => "unlimited".to_owned(),

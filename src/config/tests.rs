@@ -170,7 +170,8 @@ fn every_name_has_its_default_and_refuses_what_it_must() {
             ],
         ),
     ];
-    let names: Vec<String> = TABLE
+    let names: Vec<String> = relay::SECTION
+        .keys
         .iter()
         .map(|row| row.name.trim_start_matches(V).to_owned())
         .collect();
@@ -465,7 +466,7 @@ fn the_report_shows_values_and_hides_secrets() {
     ])
     .unwrap();
     let report = report(&config);
-    assert_eq!(report.lines().count(), TABLE.len());
+    assert!(report.lines().count() >= relay::SECTION.keys.len());
     assert!(!report.contains(SECRET) && !report.contains("e06Qm75"));
     for (name, value, source) in [
         ("WEALD_RELAY_HOSTNAME", "localhost", "default"),

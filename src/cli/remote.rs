@@ -1,0 +1,85 @@
+//! Requests from a command to the running relay's private listener.
+
+use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::{operator_key, private_client};
+use std::time::Duration;
+
+/// Somebody who forgot to name the relay's folder would get an invite into a store that no relay has.
+pub(crate) fn refuse_beside_a_relay(config: &Config) -> Result<(), Failure> {
+    let is_relay = |answer: private_client::Answer| {
+        let document: Option<serde_json::Value> = serde_json::from_str(&answer.body).ok();
+        document.is_some_and(|document| document.get("ready").is_some())
+    };
+    match ask(config, "GET", "/readyz", None, "").is_ok_and(is_relay) {
+        false => Ok(()),
+        true => Err(Failure::unavailable(format!(
+            "a relay answers at {}, and its store is not the one in {}: name the folder it runs on with {} or {}",
+            config.address(Key::ObservabilityListen),
+            config.store_dir().display(),
+            Key::DataDir.name(),
+            Key::DatabaseUrl.name(),
+        ))),
+    }
+}
+
+/// Asks the running relay, with the key from its data folder.
+pub(crate) fn ask_as_operator(
+    config: &Config,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> Result<private_client::Answer, Failure> {
+    ask_patiently_as_operator(config, method, path, body, private_client::STEP)
+}
+
+pub(crate) fn ask_patiently_as_operator(
+    config: &Config,
+    method: &str,
+    path: &str,
+    body: &str,
+    patience: Duration,
+) -> Result<private_client::Answer, Failure> {
+    let key = operator_key::read(&config.data_dir());
+    let key = key.map_err(|error| {
+        Failure::unavailable(format!(
+            "a relay has the store, and its key can't be read: {error}"
+        ))
+    })?;
+    ask_patiently(config, method, path, Some(&key), body, patience)
+}
+
+pub(crate) fn unexpected(answer: &private_client::Answer) -> Failure {
+    Failure::unavailable(format!(
+        "the relay answered {}: {}",
+        answer.status,
+        answer.body.trim()
+    ))
+}
+
+pub(crate) fn ask(
+    config: &Config,
+    method: &str,
+    path: &str,
+    bearer: Option<&str>,
+    body: &str,
+) -> Result<private_client::Answer, Failure> {
+    ask_patiently(config, method, path, bearer, body, private_client::STEP)
+}
+
+pub(crate) fn ask_patiently(
+    config: &Config,
+    method: &str,
+    path: &str,
+    bearer: Option<&str>,
+    body: &str,
+    patience: Duration,
+) -> Result<private_client::Answer, Failure> {
+    let listener = config.address(Key::ObservabilityListen);
+    let answer = private_client::ask(listener, method, path, bearer, body, patience);
+    answer.map_err(|error| {
+        Failure::unavailable(format!(
+            "no answer from the private listener at {listener}: {error}"
+        ))
+    })
+}

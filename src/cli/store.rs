@@ -1,0 +1,66 @@
+//! Commands on the embedded store: `verify`, `snapshot` and `repair`.
+
+use super::Context;
+use super::remote::{ask_patiently_as_operator, unexpected};
+use crate::config::Config;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::{serve, store_check};
+use drover_storage::embedded::OpenError;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long the relay may take to copy its store.
+const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Check every byte of a stopped store's log. Exits 0 if it is intact, 78 if not
+    Verify,
+    /// Write a consistent copy of the store, without blobs, to a new folder. The relay may be running
+    Snapshot {
+        /// The folder to create, on the relay's machine
+        folder: PathBuf,
+    },
+    /// Copy the intact data of a stopped, damaged store into a new store
+    Repair {
+        /// The folder to create
+        folder: PathBuf,
+    },
+}
+
+impl Command {
+    pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
+        let config = context.config()?;
+        match self {
+            Self::Verify => store_check::verify(&config, out),
+            Self::Snapshot { folder } => snapshot(&config, &folder, out),
+            Self::Repair { folder } => store_check::repair(&config, &folder, out),
+        }
+    }
+}
+
+/// Copies the store, by the relay that has it or on our own.
+fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Failure> {
+    if !config.store_dir().exists() {
+        return Err(Failure::config("there is no store yet: no relay ever ran here"));
+    }
+    // The relay's working directory is another one.
+    let folder =
+        std::path::absolute(folder).map_err(|error| Failure::usage(format!("{folder:?}: {error}")))?;
+    let copied = match serve::open_embedded(config)? {
+        Err(OpenError::Locked(_)) => {
+            let body = serde_json::json!({ "folder": folder }).to_string();
+            let answer = ask_patiently_as_operator(config, "POST", "/snapshot", &body, SNAPSHOT_PATIENCE)?;
+            match (answer.status, serde_json::from_str(&answer.body)) {
+                (201, Ok(copied)) => copied,
+                _ => return Err(unexpected(&answer)),
+            }
+        }
+        opened => {
+            let store = opened.map_err(serve::store_failure)?;
+            store_check::snapshot(&store, &folder).map_err(serve::store_failure)?
+        }
+    };
+    store_check::tell_snapshot(&copied, &folder, out)
+}

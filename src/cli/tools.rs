@@ -1,0 +1,48 @@
+//! Commands that read no settings: `demo`, `bench` and `conform`.
+
+use super::Context;
+use crate::conform::ConformArgs;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::{conform, demo, limits, serve};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Run a temporary relay with a simulated team of devices
+    Demo,
+    /// Measure a relay: rates, latencies, server CPU time, memory
+    Bench(Box<drover_benches::BenchCommand>),
+    /// Test any relay against the protocol. Exits 0 if it conforms, 1 if not, 75 if the run was cut short
+    Conform(Box<ConformArgs>),
+}
+
+impl Command {
+    pub(crate) fn run(self, _: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
+        match self {
+            Self::Demo => {
+                limits::raise();
+                demo::demo(out)
+            }
+            Self::Bench(args) => {
+                // Each connection it makes is an open file of its own.
+                limits::raise();
+                serve::on_interruption(drover_benches::abandon)?;
+                match drover_benches::run(&args, out) {
+                    Err(drover_benches::Error::System { .. }) if out.is_closed() => Ok(()),
+                    ended => ended.map_err(bench_failure),
+                }
+            }
+            Self::Conform(args) => conform::run(&args, out),
+        }
+    }
+}
+
+fn bench_failure(error: drover_benches::Error) -> Failure {
+    let message = error.to_string();
+    match error.cause() {
+        drover_benches::Error::Usage(_) => Failure::usage(message),
+        drover_benches::Error::Worse(_) => Failure::found(message),
+        drover_benches::Error::Output { .. } => Failure::output(message),
+        _ => Failure::unavailable(message),
+    }
+}

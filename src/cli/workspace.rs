@@ -1,0 +1,140 @@
+//! `drover workspace`: creating and inspecting workspaces, on a running relay or a stopped store.
+
+use super::Context;
+use super::remote::{ask_as_operator, refuse_beside_a_relay, unexpected};
+use crate::config::Config;
+use crate::failure::Failure;
+use crate::inspect::{NO_SUCH, Question};
+use crate::output::Output;
+use crate::{serve, workspace};
+use drover_storage::StoreError;
+use drover_storage::embedded::OpenError;
+use std::io::Write as _;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Create and inspect workspaces
+    #[command(subcommand)]
+    Workspace(Action),
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Action {
+    /// Create a workspace and print its invite, once. Works on a running relay or a stopped store
+    New {
+        /// Its name, such as team.example
+        name: String,
+    },
+    /// List all workspaces with their state, access entries, groups and log size
+    List,
+    /// Show one workspace
+    Show {
+        /// Its name
+        name: String,
+    },
+    /// Verify and print a workspace's transparency log
+    Log {
+        /// Its name
+        name: String,
+    },
+}
+
+impl Command {
+    pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
+        let config = context.config()?;
+        let Self::Workspace(command) = self;
+        let named = |name: &str| workspace::realm(name).map_err(Failure::usage);
+        match command {
+            Action::New { name } => new_workspace(&config, &name, out),
+            Action::List => see(&config, &Question::List, out),
+            Action::Show { name } => see(&config, &Question::Show(named(&name)?), out),
+            Action::Log { name } => see(&config, &Question::Log(named(&name)?), out),
+        }
+    }
+}
+
+/// The store's lock tells whether a relay runs on it.
+fn new_workspace(config: &Config, name: &str, out: &mut Output<'_>) -> Result<(), Failure> {
+    let realm = workspace::realm(name).map_err(Failure::usage)?;
+    let is_new = !config.store_dir().exists();
+    if is_new {
+        refuse_beside_a_relay(config)?;
+    }
+    let banner = match serve::open_embedded(config)? {
+        Err(OpenError::Locked(_)) => mint_running(config, name)?,
+        opened => {
+            let store = opened.map_err(serve::store_failure)?;
+            refuse_beside_a_relay(config)?;
+            // An invite into a store that no relay will ever open is of no use: its maker should see where it is.
+            let _ = writeln!(std::io::stderr(), "drover: {}", stopped_store(config, is_new));
+            let minted = workspace::mint_stopped(&store, &realm, config.hostname(), config.handoff_key());
+            minted.map_err(|error| Failure::unavailable(format!("the store: {error}")))?
+        }
+    };
+    match banner {
+        // Its code is never shown again: that it was lost has to be told, though it be for want of a reader.
+        Some(banner) => out.print(&banner.to_string()).map_err(|error| {
+            Failure::output(format!(
+                "the workspace was made, and its invite is lost, because it could not be printed: {error}; make another"
+            ))
+        }),
+        None => {
+            let _ = writeln!(
+                std::io::stderr(),
+                "drover: that workspace exists; nothing was minted"
+            );
+            Ok(())
+        }
+    }
+}
+
+/// What is said before something is minted beside the relay.
+pub(super) fn stopped_store(config: &Config, is_new: bool) -> String {
+    format!(
+        "no relay is running: the store in {} was {}",
+        config.store_dir().display(),
+        if is_new { "created here" } else { "opened" }
+    )
+}
+
+fn mint_running(config: &Config, name: &str) -> Result<Option<workspace::Banner>, Failure> {
+    let body = serde_json::json!({ "name": name }).to_string();
+    let answer = ask_as_operator(config, "POST", "/workspaces", &body)?;
+    let document: Option<serde_json::Value> = serde_json::from_str(&answer.body).ok();
+    let banner = document.as_ref().and_then(workspace::Banner::from_json);
+    match (answer.status, banner) {
+        (201, Some(banner)) => Ok(Some(banner)),
+        (200, _) => Ok(None),
+        _ => Err(unexpected(&answer)),
+    }
+}
+
+/// Answers a question about workspaces. Changes nothing: where there is no store, none is made.
+fn see(config: &Config, question: &Question, out: &mut Output<'_>) -> Result<(), Failure> {
+    if !config.store_dir().exists() {
+        return Err(Failure::config("there is no store yet: no relay ever ran here"));
+    }
+    let answer = match serve::open_embedded(config)? {
+        Err(OpenError::Locked(_)) => see_running(config, question)?,
+        opened => {
+            let store = opened.map_err(serve::store_failure)?;
+            question.ask_stopped(&store).map_err(|error| match error {
+                StoreError::Damaged => Failure::config(format!("the store: {error}")),
+                error => Failure::unavailable(format!("the store: {error}")),
+            })?
+        }
+    };
+    let answer = answer.ok_or_else(|| Failure::usage("there is no workspace of that name"))?;
+    let told = question.tell(&answer)?;
+    let _ = out.print(&told);
+    Ok(())
+}
+
+fn see_running(config: &Config, question: &Question) -> Result<Option<serde_json::Value>, Failure> {
+    let answer = ask_as_operator(config, "GET", &question.path(), "")?;
+    match (answer.status, serde_json::from_str(&answer.body)) {
+        (200, Ok(document)) => Ok(Some(document)),
+        (404, _) if answer.body.trim() == NO_SUCH => Ok(None),
+        _ => Err(unexpected(&answer)),
+    }
+}

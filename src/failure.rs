@@ -1,0 +1,72 @@
+//! Why a command failed, and its exit code. The codes are those of sysexits, which init systems branch on.
+
+use crate::config::ConfigError;
+
+/// Why the program ends without having done what it was asked.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct Failure {
+    pub(crate) code: u8,
+    pub(crate) message: String,
+}
+
+impl Failure {
+    /// What the process exits with.
+    pub(crate) fn code(&self) -> i32 {
+        i32::from(self.code)
+    }
+
+    /// 1: it ran, and found something wrong.
+    pub(crate) fn found(message: impl Into<String>) -> Self {
+        Self {
+            code: 1,
+            message: message.into(),
+        }
+    }
+
+    /// 64: arguments that can't be used.
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self {
+            code: 64,
+            message: message.into(),
+        }
+    }
+
+    /// 69: something we depend on did not answer; worth trying again.
+    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
+        Self {
+            code: 69,
+            message: message.into(),
+        }
+    }
+
+    /// 74: what it printed or wrote did not arrive.
+    pub(crate) fn output(message: impl Into<String>) -> Self {
+        Self {
+            code: 74,
+            message: message.into(),
+        }
+    }
+
+    /// 75: it began, and what it works with went away; what it found until then is incomplete.
+    pub(crate) fn cut_short(message: impl Into<String>) -> Self {
+        Self {
+            code: 75,
+            message: message.into(),
+        }
+    }
+
+    /// 78: the configuration or the store can't be used; trying again won't help.
+    pub(crate) fn config(message: impl Into<String>) -> Self {
+        Self {
+            code: 78,
+            message: message.into(),
+        }
+    }
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        Self::config(error.to_string())
+    }
+}
