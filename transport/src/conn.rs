@@ -1,9 +1,9 @@
 //! One connection as a shard sees it. Small: ten thousands of them do nothing most of the time, so what is rare is
 //! boxed and what is empty owns no buffer.
 
-use crate::admission::Seat;
+use crate::connection_limit::Permit;
+use crate::half_open_limit::HalfOpenPermit;
 use crate::input::Share;
-use crate::lobby::Place;
 use crate::tls::TlsSession;
 use crate::ws::Codec;
 use bytes::Bytes;
@@ -45,8 +45,8 @@ pub(crate) struct Conn<S> {
     pub(crate) codec: Codec,
     pub(crate) tls: Option<Box<TlsSession>>,
     /// Held until it upgrades or is closed.
-    pub(crate) place: Option<Place>,
-    pub(crate) seat: Option<Seat>,
+    pub(crate) half_open: Option<HalfOpenPermit>,
+    pub(crate) permit: Option<Permit>,
     pub(crate) phase: Phase,
     /// The peer has ended its direction, which is acted on once all it sent was looked at.
     pub(crate) ended: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Conn<S> {
     /// [`SLOW_SHARES`](crate::input::SLOW_SHARES) on it waits in line with others like it.
     pub(crate) slow: u8,
     /// Its last share was spent on frames that bring nothing forward.
-    pub(crate) idle: bool,
+    pub(crate) unproductive: bool,
     /// It stands in one of the lines.
     pub(crate) queued: bool,
     /// What its peer said when it closed, to be said back.
@@ -78,20 +78,25 @@ pub(crate) struct Conn<S> {
     pub(crate) watched: bool,
     /// The engine has authenticated it.
     pub(crate) known: bool,
-    /// What [`World::weigh`](crate::world::World::weigh) counts of it.
+    /// What [`ShardIo::weigh`](crate::shard_io::ShardIo::weigh) counts of it.
     pub(crate) hoard_bytes: usize,
 }
 
 impl<S> Conn<S> {
     /// A connection that was just accepted.
-    pub(crate) fn accepted(socket: S, peer: SocketAddr, place: Place, tls: Option<Box<TlsSession>>) -> Self {
+    pub(crate) fn accepted(
+        socket: S,
+        peer: SocketAddr,
+        half_open: HalfOpenPermit,
+        tls: Option<Box<TlsSession>>,
+    ) -> Self {
         Self {
             socket,
             outbox: Outbox::default(),
             codec: Codec::default(),
             tls,
-            place: Some(place),
-            seat: None,
+            half_open: Some(half_open),
+            permit: None,
             phase: Phase::Request(Box::new(Request { peer, seen: 0 })),
             ended: false,
             blocked: false,
@@ -101,7 +106,7 @@ impl<S> Conn<S> {
             received: (0, 0),
             used: (0, Share::default()),
             slow: 0,
-            idle: false,
+            unproductive: false,
             queued: false,
             farewell: None,
             dropped_bytes: 0,

@@ -2,8 +2,8 @@
 
 use crate::conn::Phase;
 use crate::driver::Driver;
+use crate::fair_queue::{FairQueue, Opening};
 use crate::http::{self, Asked};
-use crate::line::{Line, Opening};
 use crate::tls::Step;
 use crate::turn::Turn;
 use crate::ws::{Failure, Item, MESSAGE_BYTES_MAX, control_frame};
@@ -41,13 +41,13 @@ pub(crate) const FRESH_TURN: Duration = Duration::from_micros(500);
 /// Frames in a share that bring nothing forward: pings, pongs, texts, fragments of less than [`FRAGMENT_BYTES`], messages
 /// that are refused. No client in earnest has so many at once; who does waits, until a share has fewer, in a line that
 /// gets little of the shard, and then the peer's own writes wait too.
-const IDLE_FRAMES: usize = 32;
+const UNPRODUCTIVE_FRAMES: usize = 32;
 /// A shorter fragment costs more than it brings. Clients that fragment do so by the KiB.
 const FRAGMENT_BYTES: usize = 64;
 /// The time of a turn for all of those together.
-pub(crate) const IDLE_TURN: Duration = Duration::from_micros(250);
+pub(crate) const UNPRODUCTIVE_TURN: Duration = Duration::from_micros(250);
 /// A twentieth of the shard is theirs: sixty connections still have some hundred thousand pings answered a second.
-pub(crate) const IDLE_REST: u32 = 19;
+pub(crate) const UNPRODUCTIVE_REST: u32 = 19;
 /// What is read and dropped of a connection that is being ended, so that its peer reads why: before the upgrade, and
 /// after. Who sends more isn't reading: before the upgrade that is a head twice as long as one may be, and each KiB that is
 /// read of those is the others' time.
@@ -58,7 +58,7 @@ const DROPPED_BYTES_MAX: (usize, usize) = (16 << 10, 2 << 20);
 pub(crate) struct Share {
     frames: usize,
     bytes: usize,
-    idle_frames: usize,
+    unproductive_frames: usize,
 }
 
 impl Share {
@@ -70,22 +70,22 @@ impl Share {
 impl<D: Driver> Turn<D> {
     /// Bytes of one connection.
     pub(crate) fn received(&mut self, slot: u32, mut data: BytesMut) {
-        let Some(id) = self.world.conns.id_at(slot) else {
+        let Some(id) = self.io.conns.id_at(slot) else {
             return;
         };
-        let turn = self.world.metrics.turns.get();
-        self.world.metrics.bytes_in.add(data.len() as u64);
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        let turn = self.io.metrics.turns.get();
+        self.io.metrics.bytes_in.add(data.len() as u64);
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         if conn.is_deaf() {
             conn.dropped_bytes += data.len();
-            let most = match conn.seat.is_some() {
+            let most = match conn.permit.is_some() {
                 true => DROPPED_BYTES_MAX.1,
                 false => DROPPED_BYTES_MAX.0,
             };
             if conn.dropped_bytes > most {
-                self.world.end(id);
+                self.io.end(id);
             }
             return;
         }
@@ -94,7 +94,8 @@ impl<D: Driver> Turn<D> {
             _ => (turn, 1),
         };
         let is_fresh = matches!(conn.phase, Phase::Request(_));
-        let has_share = conn.received.1 <= RECEIVES_MAX && conn.slow < SLOW_SHARES && !conn.idle && !is_fresh;
+        let has_share =
+            conn.received.1 <= RECEIVES_MAX && conn.slow < SLOW_SHARES && !conn.unproductive && !is_fresh;
         if has_share && !conn.behind && conn.is_listening() {
             let has_tls = conn.tls.is_some();
             let began = self.begin_share(id);
@@ -116,46 +117,46 @@ impl<D: Driver> Turn<D> {
             }
         }
         self.wait_if_long(id);
-        self.world.weigh(id);
+        self.io.weigh(id);
     }
 
     /// What comes before the upgrade is looked at in a line of its own.
     fn joins_fresh(&mut self, id: ConnId) {
-        if let Some(conn) = self.world.conns.get_mut(id) {
+        if let Some(conn) = self.io.conns.get_mut(id) {
             (conn.behind, conn.queued) = (true, true);
-            self.world.driver.pause(conn.socket);
+            self.io.driver.pause(conn.socket);
             self.fresh.join(id);
         }
     }
 
     /// In the midst of a long message its connection waits in line for what follows.
     fn wait_if_long(&mut self, id: ConnId) {
-        if let Some(conn) = self.world.conns.get_mut(id)
+        if let Some(conn) = self.io.conns.get_mut(id)
             && conn.is_open()
             && conn.is_listening()
             && !conn.behind
             && conn.codec.kept_bytes() >= LONG_BYTES
             && !std::mem::replace(&mut conn.queued, true)
         {
-            self.world.driver.pause(conn.socket);
-            self.world.metrics.deferred_long.add(1);
+            self.io.driver.pause(conn.socket);
+            self.io.metrics.deferred_long.add(1);
             self.long.join(id);
         }
     }
 
     /// The peer sends nothing more.
     pub(crate) fn ended(&mut self, slot: u32) {
-        if let Some(id) = self.world.conns.id_at(slot) {
+        if let Some(id) = self.io.conns.id_at(slot) {
             self.peer_ended(id);
         }
     }
 
     /// The socket is gone.
     pub(crate) fn lost(&mut self, slot: u32) {
-        let Some(id) = self.world.conns.id_at(slot) else {
+        let Some(id) = self.io.conns.id_at(slot) else {
             return;
         };
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         if conn.behind {
@@ -163,12 +164,12 @@ impl<D: Driver> Turn<D> {
             conn.ended = true;
             return;
         }
-        self.world.metrics.peer_lost.add(u64::from(!conn.is_deaf()));
-        self.world.end(id);
+        self.io.metrics.peer_lost.add(u64::from(!conn.is_deaf()));
+        self.io.end(id);
     }
 
     fn peer_ended(&mut self, id: ConnId) {
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         conn.ended = true;
@@ -179,25 +180,25 @@ impl<D: Driver> Turn<D> {
         }
         match conn.is_open() {
             true => self.left(id),
-            false => self.world.end(id),
+            false => self.io.end(id),
         }
     }
 
     /// Nothing more comes from the peer. It may still read, so what the engine owes it leaves first.
     fn left(&mut self, id: ConnId) {
-        let now = self.world.now;
-        self.shard.handle(now, Event::Left { conn: id }, &mut self.world);
+        let now = self.io.now;
+        self.shard.handle(now, Event::Left { conn: id }, &mut self.io);
         self.obey(id, Flow::Pause);
     }
 
     /// Gives a connection its share of this turn, or a place in line.
     pub(crate) fn serve(&mut self, id: ConnId) {
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        let metrics = &self.world.metrics;
-        let (line, deferred) = if conn.idle {
-            (&mut self.idle, &metrics.deferred_idle)
+        let metrics = &self.io.metrics;
+        let (line, deferred) = if conn.unproductive {
+            (&mut self.unproductive, &metrics.deferred_idle)
         } else if conn.slow >= SLOW_SHARES {
             (&mut self.slow, &metrics.deferred_slow)
         } else {
@@ -215,14 +216,14 @@ impl<D: Driver> Turn<D> {
             return;
         };
         while self.shard.is_answering() && self.slow.has_time(&mut opening) {
-            self.shard.handle(self.world.now, Event::Answer, &mut self.world);
+            self.shard.handle(self.io.now, Event::Answer, &mut self.io);
             self.settle();
         }
         self.serve_next(|turn| &mut turn.slow, opening);
     }
 
     /// Serves those in a line, for a while.
-    pub(crate) fn serve_line(&mut self, line: fn(&mut Self) -> &mut Line) {
+    pub(crate) fn serve_line(&mut self, line: fn(&mut Self) -> &mut FairQueue) {
         if let Some(opening) = line(self).open(false) {
             self.serve_next(line, opening);
         }
@@ -231,12 +232,12 @@ impl<D: Driver> Turn<D> {
     /// Serves those who are not upgraded yet, for a while.
     pub(crate) fn serve_fresh(&mut self) {
         self.serve_line(|turn| &mut turn.fresh);
-        self.world.metrics.deferred_fresh.add(self.fresh.len() as u64);
+        self.io.metrics.deferred_fresh.add(self.fresh.len() as u64);
     }
 
-    fn serve_next(&mut self, line: fn(&mut Self) -> &mut Line, mut opening: Opening) {
+    fn serve_next(&mut self, line: fn(&mut Self) -> &mut FairQueue, mut opening: Opening) {
         while let Some(id) = line(self).next(&mut opening) {
-            if let Some(conn) = self.world.conns.get_mut(id) {
+            if let Some(conn) = self.io.conns.get_mut(id) {
                 conn.queued = false;
                 self.share(id);
                 self.settle();
@@ -245,7 +246,7 @@ impl<D: Driver> Turn<D> {
     }
 
     fn share(&mut self, id: ConnId) {
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         if std::mem::take(&mut conn.behind) {
@@ -254,14 +255,14 @@ impl<D: Driver> Turn<D> {
             self.end_share(id, began);
         } else if conn.is_listening() {
             // It waited in the midst of a long message.
-            self.world.driver.resume(conn.socket);
+            self.io.driver.resume(conn.socket);
         }
     }
 
     /// What it had of this turn already counts.
     fn begin_share(&mut self, id: ConnId) -> (Instant, usize) {
-        let turn = self.world.metrics.turns.get();
-        let had = self.world.conns.get_mut(id).map(|conn| conn.used);
+        let turn = self.io.metrics.turns.get();
+        let had = self.io.conns.get_mut(id).map(|conn| conn.used);
         self.used = match had {
             Some((last, used)) if last == turn => used,
             _ => Share::default(),
@@ -270,14 +271,14 @@ impl<D: Driver> Turn<D> {
     }
 
     fn end_share(&mut self, id: ConnId, (began, frames): (Instant, usize)) {
-        let turn = self.world.metrics.turns.get();
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        let turn = self.io.metrics.turns.get();
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         conn.used = (turn, self.used);
         // A piece of a long frame says nothing of what the frame will cost.
         if self.used.frames > frames {
-            conn.idle = self.used.idle_frames >= IDLE_FRAMES;
+            conn.unproductive = self.used.unproductive_frames >= UNPRODUCTIVE_FRAMES;
             let bytes = self.used.bytes.min(MESSAGE_BYTES_MAX) as u32;
             conn.slow = match began.elapsed() > SLOW + SLOW_BYTE * bytes {
                 true => conn.slow.saturating_add(1),
@@ -288,10 +289,10 @@ impl<D: Driver> Turn<D> {
 
     /// Hands one message to the engine; whether it was refused.
     fn message(&mut self, id: ConnId, message: Inbound) -> bool {
-        let now = self.world.now;
-        self.world.turn_messages += 1;
-        self.world.metrics.messages_in.add(1);
-        let flow = self.shard.message(now, id, message, &mut self.world);
+        let now = self.io.now;
+        self.io.turn_messages += 1;
+        self.io.metrics.messages_in.add(1);
+        let flow = self.shard.message(now, id, message, &mut self.io);
         self.obey(id, flow);
         flow == Flow::Refused
     }
@@ -299,31 +300,31 @@ impl<D: Driver> Turn<D> {
     /// Reads the connection no more until the engine wants that.
     fn obey(&mut self, id: ConnId, flow: Flow) {
         if flow == Flow::Pause
-            && let Some(conn) = self.world.conns.get_mut(id)
+            && let Some(conn) = self.io.conns.get_mut(id)
             && conn.is_open()
         {
             conn.paused = true;
-            self.world.driver.pause(conn.socket);
+            self.io.driver.pause(conn.socket);
         }
     }
 
     /// Its share of this turn is used up.
     fn falls_behind(&mut self, id: ConnId) {
-        if let Some(conn) = self.world.conns.get_mut(id) {
+        if let Some(conn) = self.io.conns.get_mut(id) {
             conn.behind = true;
-            self.world.driver.pause(conn.socket);
+            self.io.driver.pause(conn.socket);
             self.unread.push(id);
         }
     }
 
     /// Takes up again what was put aside while the connection was paused, on its way or behind.
     pub(crate) fn resume(&mut self, id: ConnId) {
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         let data = conn.codec.take_kept();
         self.messages(id, data, true);
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         if let Some(tls) = &mut conn.tls
@@ -333,14 +334,14 @@ impl<D: Driver> Turn<D> {
             let cipher = tls.take_kept();
             self.records(id, cipher);
         }
-        self.world.weigh(id);
-        let Some(conn) = self.world.conns.get_mut(id) else {
+        self.io.weigh(id);
+        let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         if conn.is_listening() && !conn.behind {
             match conn.ended {
                 true => self.peer_ended(id),
-                false => self.world.driver.resume(conn.socket),
+                false => self.io.driver.resume(conn.socket),
             }
         }
     }
@@ -348,7 +349,7 @@ impl<D: Driver> Turn<D> {
     /// Ciphertext, record by record.
     fn records(&mut self, id: ConnId, mut cipher: BytesMut) {
         loop {
-            let Some(conn) = self.world.conns.get_mut(id) else {
+            let Some(conn) = self.io.conns.get_mut(id) else {
                 return;
             };
             let (deaf, listening) = (conn.is_deaf(), conn.is_listening() && !conn.behind);
@@ -362,13 +363,13 @@ impl<D: Driver> Turn<D> {
             let was_established = tls.is_established();
             let opened = tls.open(&mut cipher, &mut self.plain);
             if tls.is_established() && !was_established {
-                self.world.metrics.tls_handshakes.add(1);
+                self.io.metrics.tls_handshakes.add(1);
             }
             match opened {
                 Ok(Step::Plain(plain)) => self.messages(id, plain, false),
                 Ok(Step::Blocked) => {
                     if tls.has_unsent() {
-                        self.world.mark_dirty(id);
+                        self.io.mark_dirty(id);
                     }
                     return;
                 }
@@ -377,10 +378,10 @@ impl<D: Driver> Turn<D> {
                     return;
                 }
                 Err(_) => {
-                    self.world.metrics.tls_failures.add(1);
+                    self.io.metrics.tls_failures.add(1);
                     // The alert, if the socket takes it.
-                    self.world.flush(id);
-                    self.world.end(id);
+                    self.io.flush(id);
+                    self.io.end(id);
                     return;
                 }
             }
@@ -389,9 +390,9 @@ impl<D: Driver> Turn<D> {
 
     /// Plaintext: the request first, then message by message. `own`: the buffer is the connection's.
     fn messages(&mut self, id: ConnId, mut data: BytesMut, own: bool) {
-        let now = self.world.now;
+        let now = self.io.now;
         loop {
-            let Some(conn) = self.world.conns.get_mut(id) else {
+            let Some(conn) = self.io.conns.get_mut(id) else {
                 return;
             };
             match conn.phase {
@@ -420,12 +421,12 @@ impl<D: Driver> Turn<D> {
                 Ok(Some(item)) => item,
                 Ok(None) => return,
                 Err(failure) => {
-                    let metrics = &self.world.metrics;
+                    let metrics = &self.io.metrics;
                     match failure {
                         Failure::Oversize => metrics.oversize.add(1),
                         Failure::Protocol => metrics.transport_failures.add(1),
                     }
-                    self.world.end(id);
+                    self.io.end(id);
                     return;
                 }
             };
@@ -434,30 +435,29 @@ impl<D: Driver> Turn<D> {
                 Item::Message(message) => {
                     self.used.bytes += message.payload().len();
                     if self.message(id, message) {
-                        self.used.idle_frames += 1;
+                        self.used.unproductive_frames += 1;
                     }
                 }
                 Item::Part(bytes) => {
                     self.used.bytes += bytes;
-                    self.used.idle_frames += usize::from(bytes < FRAGMENT_BYTES);
+                    self.used.unproductive_frames += usize::from(bytes < FRAGMENT_BYTES);
                 }
                 Item::Text => {
-                    self.used.idle_frames += 1;
-                    self.shard.handle(now, Event::Text { conn: id }, &mut self.world);
+                    self.used.unproductive_frames += 1;
+                    self.shard.handle(now, Event::Text { conn: id }, &mut self.io);
                 }
                 Item::Ping(payload) => {
-                    self.used.idle_frames += 1;
+                    self.used.unproductive_frames += 1;
                     let pong = control_frame(0xa, &payload);
-                    let flow = self.shard.pinged(now, id, pong, &mut self.world);
+                    let flow = self.shard.pinged(now, id, pong, &mut self.io);
                     self.obey(id, flow);
                 }
                 Item::Pong => {
-                    self.used.idle_frames += 1;
-                    self.shard
-                        .handle(now, Event::Activity { conn: id }, &mut self.world);
+                    self.used.unproductive_frames += 1;
+                    self.shard.handle(now, Event::Activity { conn: id }, &mut self.io);
                 }
                 Item::Close(echo) => {
-                    if let Some(conn) = self.world.conns.get_mut(id) {
+                    if let Some(conn) = self.io.conns.get_mut(id) {
                         conn.farewell = Some(Box::new(control_frame(0x8, &echo)));
                     }
                     return self.left(id);
@@ -468,7 +468,7 @@ impl<D: Driver> Turn<D> {
 
     /// The HTTP request, which may come in pieces. What follows an accepted upgrade is given back.
     fn request(&mut self, id: ConnId, mut data: BytesMut) -> Option<BytesMut> {
-        let conn = self.world.conns.get_mut(id)?;
+        let conn = self.io.conns.get_mut(id)?;
         let Phase::Request(request) = &mut conn.phase else {
             return None;
         };
@@ -480,7 +480,7 @@ impl<D: Driver> Turn<D> {
         }
         let mut head = data;
         let asked = http::ask(&head, seen, peer, self.trusted_proxy_hops, self.public.as_deref());
-        let metrics = &self.world.metrics;
+        let metrics = &self.io.metrics;
         let answer = match asked {
             Asked::Partial => {
                 request.seen = head.len();
@@ -503,32 +503,32 @@ impl<D: Driver> Turn<D> {
                 accept,
                 source,
                 head_bytes,
-            } => match self.world.shared.admission.enter(&source) {
-                Ok(seat) => {
+            } => match self.io.shared.connection_limit.enter(&source) {
+                Ok(permit) => {
                     metrics.upgraded.add(1);
-                    conn.seat = Some(seat);
-                    // After the seat: what is counted twice for a moment admits nobody too many.
-                    conn.place = None;
+                    conn.permit = Some(permit);
+                    // After the permit: what is counted twice for a moment admits nobody too many.
+                    conn.half_open = None;
                     conn.phase = Phase::Open;
                     conn.force(accept, 0);
-                    self.world.mark_dirty(id);
+                    self.io.mark_dirty(id);
                     let opened = Event::Opened {
                         conn: id,
                         peer: Peer { source },
                     };
-                    self.shard.handle(self.world.now, opened, &mut self.world);
+                    self.shard.handle(self.io.now, opened, &mut self.io);
                     return Some(head.split_off(head_bytes));
                 }
                 Err(refusal) => {
                     match refusal {
-                        crate::admission::Refusal::Share => metrics.refused_share.add(1),
-                        crate::admission::Refusal::Ceiling => metrics.refused_ceiling.add(1),
+                        crate::connection_limit::Refusal::Share => metrics.refused_share.add(1),
+                        crate::connection_limit::Refusal::Ceiling => metrics.refused_ceiling.add(1),
                     }
                     http::refusal()
                 }
             },
         };
-        self.world.leave(id, answer);
+        self.io.leave(id, answer);
         None
     }
 }

@@ -3,29 +3,29 @@
 //!
 //! The queue, the sleep flag and their protocol are [`drover_storage::handoff`]'s; what is added here is that a full
 //! queue spills over. Who posts (a store's thread, another shard) must neither wait nor be refused, and what bounds
-//! the number of letters is elsewhere: requests under way, connections, shards.
+//! the number of events is elsewhere: requests under way, connections, shards.
 //!
-//! Letters of one poster arrive in the order they were posted, also across a spill:
+//! Events of one poster arrive in the order they were posted, also across a spill:
 //!
-//! - a poster spills as long as `spilling` > 0. It raises `spilling` before it puts its letter into the overflow and
-//!   the reader lowers it after taking one out, so a poster whose earlier letter is still in the overflow spills;
-//! - a poster raises `spilled` after its letter is in the overflow. The reader loads `spilled` = k first, then
-//!   empties the queue, then takes k letters from the overflow. Each of those k was put there before one of the k
+//! - a poster spills as long as `spilling` > 0. It raises `spilling` before it puts its event into the overflow and
+//!   the reader lowers it after taking one out, so a poster whose earlier event is still in the overflow spills;
+//! - a poster raises `spilled` after its event is in the overflow. The reader loads `spilled` = k first, then
+//!   empties the queue, then takes k events from the overflow. Each of those k was put there before one of the k
 //!   counted ones, so whatever its poster had put into the queue earlier was seen by the emptying in between.
 
 use crate::driver::Waker;
-use crate::parcel::Parcel;
+use crate::migration::Migrant;
 use crossbeam::queue::SegQueue;
 use drover_engine::event::{StoreAnswer, Ticket};
 use drover_engine::shard::ShardMessage;
 use drover_storage::handoff::Handoff;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Letters before the queue spills over.
-const LETTERS_MAX: usize = 1024;
+/// Events before the queue spills over.
+const EVENTS_MAX: usize = 1024;
 
 /// What can be posted to a shard.
-pub(crate) enum Letter {
+pub(crate) enum ShardEvent {
     /// A store has answered.
     Stored(Ticket, StoreAnswer),
     /// A code was checked.
@@ -33,7 +33,7 @@ pub(crate) enum Letter {
     /// Another shard or the operator's surface speaks.
     Posted(ShardMessage),
     /// A connection moves in.
-    Parcel(Box<Parcel>),
+    Migrant(Box<Migrant>),
     /// The relay is stopping.
     Drain,
     /// Look at the shared state of the stop again.
@@ -42,8 +42,8 @@ pub(crate) enum Letter {
 
 /// One shard's mailbox, read by that shard only.
 pub(crate) struct Mailbox {
-    queue: Handoff<Letter, Waker>,
-    overflow: SegQueue<Letter>,
+    queue: Handoff<ShardEvent, Waker>,
+    overflow: SegQueue<ShardEvent>,
     spilling: AtomicUsize,
     spilled: AtomicUsize,
 }
@@ -51,42 +51,42 @@ pub(crate) struct Mailbox {
 impl Mailbox {
     pub(crate) fn new(waker: Waker) -> Self {
         Self {
-            queue: Handoff::new(LETTERS_MAX, [waker]),
+            queue: Handoff::new(EVENTS_MAX, [waker]),
             overflow: SegQueue::new(),
             spilling: AtomicUsize::new(0),
             spilled: AtomicUsize::new(0),
         }
     }
 
-    /// Puts a letter in, and wakes the shard if it sleeps.
-    pub(crate) fn post(&self, letter: Letter) {
-        let letter = if self.spilling.load(Ordering::Acquire) == 0 {
-            match self.queue.push(letter) {
+    /// Puts an event in, and wakes the shard if it sleeps.
+    pub(crate) fn post(&self, event: ShardEvent) {
+        let event = if self.spilling.load(Ordering::Acquire) == 0 {
+            match self.queue.push(event) {
                 Ok(()) => return,
-                Err(letter) => letter,
+                Err(event) => event,
             }
         } else {
-            letter
+            event
         };
         self.spilling.fetch_add(1, Ordering::AcqRel);
-        self.overflow.push(letter);
+        self.overflow.push(event);
         self.spilled.fetch_add(1, Ordering::AcqRel);
         self.queue.wake_all();
     }
 
     /// Takes what is there now, at most about `max`, oldest first.
-    pub(crate) fn take(&self, max: usize, into: &mut Vec<Letter>) {
+    pub(crate) fn take(&self, max: usize, into: &mut Vec<ShardEvent>) {
         let spilled = self.spilled.load(Ordering::Acquire);
         while into.len() < max
-            && let Some(letter) = self.queue.pop()
+            && let Some(event) = self.queue.pop()
         {
-            into.push(letter);
+            into.push(event);
         }
         if into.len() < max {
-            for letter in (0..spilled).map_while(|_| self.overflow.pop()) {
+            for event in (0..spilled).map_while(|_| self.overflow.pop()) {
                 self.spilled.fetch_sub(1, Ordering::AcqRel);
                 self.spilling.fetch_sub(1, Ordering::AcqRel);
-                into.push(letter);
+                into.push(event);
             }
         }
     }
@@ -121,10 +121,10 @@ mod tests {
         (poll, Arc::new(Mailbox::new(Waker::Poll(waker))))
     }
 
-    fn number(letter: &Letter) -> u64 {
-        match letter {
-            Letter::Offloaded(ticket, _) => ticket.0,
-            _ => panic!("another letter"),
+    fn number(event: &ShardEvent) -> u64 {
+        match event {
+            ShardEvent::Offloaded(ticket, _) => ticket.0,
+            _ => panic!("another event"),
         }
     }
 
@@ -137,22 +137,22 @@ mod tests {
                 let mailbox = mailbox.clone();
                 std::thread::spawn(move || {
                     for n in 0..EACH {
-                        mailbox.post(Letter::Offloaded(Ticket(poster << 32 | n), true));
+                        mailbox.post(ShardEvent::Offloaded(Ticket(poster << 32 | n), true));
                     }
                 })
             })
             .collect();
-        let (mut next, mut taken, mut letters) = ([0; 3], 0, Vec::new());
-        let mut events = mio::Events::with_capacity(8);
+        let (mut next, mut taken, mut events) = ([0; 3], 0, Vec::new());
+        let mut polled = mio::Events::with_capacity(8);
         while taken < 3 * EACH {
             if mailbox.may_sleep() {
-                poll.poll(&mut events, Some(Duration::from_secs(10))).unwrap();
-                assert!(!events.is_empty(), "a wake-up was lost");
+                poll.poll(&mut polled, Some(Duration::from_secs(10))).unwrap();
+                assert!(!polled.is_empty(), "a wake-up was lost");
                 mailbox.awake();
             }
-            mailbox.take(4_096, &mut letters);
-            for letter in letters.drain(..) {
-                let number = number(&letter);
+            mailbox.take(4_096, &mut events);
+            for event in events.drain(..) {
+                let number = number(&event);
                 let poster = (number >> 32) as usize;
                 assert_eq!(number & 0xffff_ffff, next[poster]);
                 next[poster] += 1;

@@ -91,7 +91,7 @@ pub struct Snapshot {
     pub accept_half_open: u64,
     /// Gauge: open sockets of any kind.
     pub sockets: u64,
-    /// Gauge: seats taken, which is what the ceiling compares (02 §1).
+    /// Gauge: permits taken, which is what the ceiling compares (02 §1).
     pub connections: u64,
     /// WebSocket upgrades completed.
     pub upgraded: u64,

@@ -1,21 +1,21 @@
 //! The whole of it for the binary: bind, start, look at, stop.
 
 use crate::Shard;
-use crate::admission::Admission;
 use crate::clock;
 use crate::config::{BindError, RelayConfig};
+use crate::connection_limit::ConnectionLimit;
 use crate::driver::{Driver, Waker};
 use crate::epoll::Epoll;
+use crate::half_open_limit::{self, HalfOpenLimit};
 use crate::io::{self as choice, IoDriver};
 use crate::listen;
-use crate::lobby::{self, Lobby};
-use crate::mailbox::{Letter, Mailbox};
+use crate::mailbox::{Mailbox, ShardEvent};
 use crate::metrics::{Metrics, Snapshot};
 use crate::offload::Offload;
+use crate::shard_io::{ShardIo, Shared};
 use crate::stop::Stop;
 use crate::tls::Certificates;
 use crate::turn::{Parts, Turn};
-use crate::world::{Shared, World};
 #[cfg(target_os = "linux")]
 use crate::{tokio_uring::TokioUring, uring::Uring};
 use drover_engine::metrics::Metrics as EngineMetrics;
@@ -113,26 +113,26 @@ impl Relay {
         );
         let certificates = Certificates::open(&config.tls, &config.engine.hostname)?;
         let (listeners, address) = listen::bind(&config.listen, shards)?;
-        let sockets = lobby::sockets_at_once(config.max_connections);
+        let sockets = half_open_limit::sockets_at_once(config.max_connections);
         let io = choose(config.io, shards, sockets)?;
         tracing::info!(driver = io.name, reason = %io.reason, "driver of the shard loops");
         let mut seeds = Vec::with_capacity(shards);
-        let mut doors = Vec::with_capacity(shards);
+        let mut mailboxes = Vec::with_capacity(shards);
         for listener in listeners {
             let (seed, waker) = Seed::new(io.name, listener, shards, sockets)?;
             seeds.push(seed);
-            doors.push(Arc::new(Mailbox::new(waker)));
+            mailboxes.push(Arc::new(Mailbox::new(waker)));
         }
         let shared = Arc::new(Shared {
-            doors: doors.into(),
+            mailboxes: mailboxes.into(),
             stores: config.stores.clone(),
             offload: Offload::start()?,
-            lobby: Lobby::new(
+            half_open_limit: HalfOpenLimit::new(
                 config.max_connections,
                 config.trusted_proxy_hops > 0,
-                lobby::sockets_max(),
+                half_open_limit::sockets_max(),
             ),
-            admission: Admission::new(config.max_connections),
+            connection_limit: ConnectionLimit::new(config.max_connections),
             wakes: config.wakes.clone(),
         });
         Ok(Bound {
@@ -159,7 +159,7 @@ impl Relay {
     /// What all shards have counted.
     pub fn metrics(&self) -> Snapshot {
         let mut snapshot = Snapshot {
-            connections: self.shared.admission.taken(),
+            connections: self.shared.connection_limit.taken(),
             tls_reload_failures: self
                 .certificates
                 .as_ref()
@@ -177,8 +177,8 @@ impl Relay {
 
     /// Posts a message to a shard. A number beyond the last shard is ignored.
     pub fn post(&self, shard: usize, message: ShardMessage) {
-        if let Some(door) = self.shared.doors.get(shard) {
-            door.post(Letter::Posted(message));
+        if let Some(mailbox) = self.shared.mailboxes.get(shard) {
+            mailbox.post(ShardEvent::Posted(message));
         }
     }
 
@@ -192,12 +192,12 @@ impl Relay {
     pub fn drain(mut self, deadline: Duration) {
         self.stop
             .set_deadline(clock::mono_ms(Instant::now()) + deadline.as_millis() as u64);
-        self.end(|| Letter::Drain);
+        self.end(|| ShardEvent::Drain);
     }
 
-    fn end(&mut self, letter: fn() -> Letter) {
-        for door in &self.shared.doors {
-            door.post(letter());
+    fn end(&mut self, event: fn() -> ShardEvent) {
+        for mailbox in &self.shared.mailboxes {
+            mailbox.post(event());
         }
         for thread in self.threads.drain(..) {
             // A panic was reported when it happened.
@@ -210,7 +210,7 @@ impl Drop for Relay {
     /// Without [`Relay::drain`] the shards end at once.
     fn drop(&mut self) {
         self.stop.set_deadline(0);
-        self.end(|| Letter::Look);
+        self.end(|| ShardEvent::Look);
     }
 }
 
@@ -313,10 +313,10 @@ impl ShardThread {
             self.engine_metrics,
             self.challenges,
         );
-        let mailbox = self.shared.doors[index].clone();
+        let mailbox = self.shared.mailboxes[index].clone();
         let request_ms = config.engine.handshake_timeout_ms;
         let now = clock::now(Instant::now());
-        let world = World::new(
+        let io = ShardIo::new(
             driver,
             index,
             request_ms,
@@ -335,7 +335,7 @@ impl ShardThread {
             turn_max: Duration::from_micros(config.turn_us_max),
         };
         let failure = Failing(Some(self.stop));
-        match Turn::new(world, parts).run() {
+        match Turn::new(io, parts).run() {
             Ok(()) => failure.disarm(),
             Err(error) => tracing::error!(%error, shard = index, "a shard can't go on"),
         }

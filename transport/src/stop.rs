@@ -1,6 +1,6 @@
 //! How the shards stop together: none may leave while another could still need its answer.
 
-use crate::mailbox::{Letter, Mailbox};
+use crate::mailbox::{Mailbox, ShardEvent};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -33,10 +33,10 @@ impl Stop {
     }
 
     /// One shard has nothing left to do. The last one tells the others.
-    pub(crate) fn one_drained(&self, doors: &[Arc<Mailbox>]) {
+    pub(crate) fn one_drained(&self, mailboxes: &[Arc<Mailbox>]) {
         if self.drained.fetch_add(1, Ordering::AcqRel) + 1 == self.shards {
-            for door in doors {
-                door.post(Letter::Look);
+            for mailbox in mailboxes {
+                mailbox.post(ShardEvent::Look);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The shard loop through real sockets, with the engine's [double](crate::double) behind it.
+//! The shard loop through real sockets, with the engine's [fake](crate::fake_shard) behind it.
 
 mod tls;
 
@@ -449,7 +449,7 @@ fn seats_are_limited_and_always_come_back() {
     assert_eq!(status(served.try_client().err().unwrap()), 503);
     let m = served.until(|m| m.connections == 8);
     assert_eq!(m.refused_ceiling, refused + 1);
-    // No seat is needed for anything else.
+    // No permit is needed for anything else.
     assert!(
         served
             .http("GET /healthz HTTP/1.1\r\n\r\n")

@@ -6,17 +6,17 @@ use crate::chunk::Chunk;
 use crate::clock::{self, Pace};
 use crate::conn::{Conn, Phase};
 use crate::driver::{Driver, Ready};
+use crate::fair_queue::FairQueue;
+use crate::half_open_limit::Refusal;
 use crate::input::{self, Share};
-use crate::line::Line;
 use crate::listen::{self, Spare};
-use crate::lobby::Refusal;
-use crate::mailbox::{Letter, Mailbox};
+use crate::mailbox::{Mailbox, ShardEvent};
+use crate::migration::Migrant;
 use crate::pages::PublicPages;
-use crate::parcel::Parcel;
+use crate::shard_io::ShardIo;
 use crate::stop::Stop;
 use crate::timers::Deadline;
 use crate::tls::{Certificates, TlsSession};
-use crate::world::World;
 use drover_engine::effects::{CloseHow, CloseReason, Effects};
 use drover_engine::{ConnId, Event};
 use std::io;
@@ -30,13 +30,13 @@ const ACCEPTS_MAX: usize = 32;
 /// frames in, 80 000 out per second) get 0.3 ms, 20 calls none, for a turn without company costs more than it saves
 /// (docs/performance.md).
 const MEDIA_PER_MESSAGE: u64 = 5;
-/// Letters read in one turn.
-const LETTERS_MAX: usize = 8_192;
+/// Events read in one turn.
+const EVENTS_MAX: usize = 8_192;
 
 /// What one shard's thread runs.
 pub(crate) struct Turn<D: Driver> {
     pub(crate) shard: Shard,
-    pub(crate) world: World<D>,
+    pub(crate) io: ShardIo<D>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) stop: Arc<Stop>,
     pub(crate) certificates: Option<Arc<Certificates>>,
@@ -49,14 +49,14 @@ pub(crate) struct Turn<D: Driver> {
     /// What the connection being served has had of this turn.
     pub(crate) used: Share,
     /// Those whose shares of a turn take long.
-    pub(crate) slow: Line,
+    pub(crate) slow: FairQueue,
     /// Those who are not upgraded yet.
-    pub(crate) fresh: Line,
+    pub(crate) fresh: FairQueue,
     /// Those whose messages are long.
-    pub(crate) long: Line,
+    pub(crate) long: FairQueue,
     /// Those who send what brings nothing forward.
-    pub(crate) idle: Line,
-    letters: Vec<Letter>,
+    pub(crate) unproductive: FairQueue,
+    events: Vec<ShardEvent>,
     pace: Pace,
     spare: Spare,
     /// Connections may wait to be accepted.
@@ -81,10 +81,10 @@ pub(crate) struct Parts {
 }
 
 impl<D: Driver> Turn<D> {
-    pub(crate) fn new(world: World<D>, parts: Parts) -> Self {
+    pub(crate) fn new(io: ShardIo<D>, parts: Parts) -> Self {
         Self {
             shard: parts.shard,
-            world,
+            io,
             mailbox: parts.mailbox,
             stop: parts.stop,
             certificates: parts.certificates,
@@ -93,11 +93,11 @@ impl<D: Driver> Turn<D> {
             plain: Chunk::default(),
             unread: Vec::new(),
             used: Share::default(),
-            slow: Line::new(input::SLOW_TURN, input::SLOW_REST),
-            fresh: Line::new(input::FRESH_TURN, 0),
-            long: Line::new(input::LONG_TURN, 0),
-            idle: Line::new(input::IDLE_TURN, input::IDLE_REST),
-            letters: Vec::new(),
+            slow: FairQueue::new(input::SLOW_TURN, input::SLOW_REST),
+            fresh: FairQueue::new(input::FRESH_TURN, 0),
+            long: FairQueue::new(input::LONG_TURN, 0),
+            unproductive: FairQueue::new(input::UNPRODUCTIVE_TURN, input::UNPRODUCTIVE_REST),
+            events: Vec::new(),
             pace: Pace::new(parts.turn_max),
             spare: Spare::new(),
             acceptable: true,
@@ -116,18 +116,18 @@ impl<D: Driver> Turn<D> {
         while !self.stop.is_over(clock::mono_ms(ended)) {
             self.wait(ended, rest)?;
             let began = Instant::now();
-            self.world.now = clock::now(began);
+            self.io.now = clock::now(began);
             self.turn();
-            let media = mem::take(&mut self.world.turn_media);
-            let messages = mem::take(&mut self.world.turn_messages) + media / MEDIA_PER_MESSAGE;
-            self.world.metrics.turns.add(1);
-            self.world.metrics.count_buffers(self.world.driver.buffers());
+            let media = mem::take(&mut self.io.turn_media);
+            let messages = mem::take(&mut self.io.turn_messages) + media / MEDIA_PER_MESSAGE;
+            self.io.metrics.turns.add(1);
+            self.io.metrics.count_buffers(self.io.driver.buffers());
             ended = Instant::now();
             rest = self.pace.rest(began, ended, messages);
         }
         // Whoever is still here after the deadline is cut off.
-        for id in self.world.conns.ids() {
-            self.world.close(id, CloseHow::Evict, CloseReason::Shutdown);
+        for id in self.io.conns.ids() {
+            self.io.close(id, CloseHow::Evict, CloseReason::Shutdown);
         }
         Ok(())
     }
@@ -136,15 +136,15 @@ impl<D: Driver> Turn<D> {
     fn wait(&mut self, ended: Instant, rest: Duration) -> io::Result<()> {
         if self.has_leftovers() {
             // There is nothing to gather first.
-            return self.world.driver.wait(Duration::ZERO, Some(Duration::ZERO));
+            return self.io.driver.wait(Duration::ZERO, Some(Duration::ZERO));
         }
         let timeout = self.timeout(clock::mono_ms(ended + rest));
         if timeout != Some(Duration::ZERO) && self.mailbox.may_sleep() {
-            let waited = self.world.driver.wait(rest, timeout);
+            let waited = self.io.driver.wait(rest, timeout);
             self.mailbox.awake();
             waited
         } else {
-            self.world.driver.wait(rest, Some(Duration::ZERO))
+            self.io.driver.wait(rest, Some(Duration::ZERO))
         }
     }
 
@@ -156,44 +156,39 @@ impl<D: Driver> Turn<D> {
         } else {
             None
         };
-        let next = [
-            self.shard.next_wake_ms(),
-            self.world.timers.next_ms(),
-            accept,
-            stop,
-        ];
+        let next = [self.shard.next_wake_ms(), self.io.timers.next_ms(), accept, stop];
         let next = next.into_iter().flatten().min();
         let next = next.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(mono_ms)));
         let lines = [
             self.slow.opens_in(self.shard.is_answering()),
             self.fresh.opens_in(false),
             self.long.opens_in(false),
-            self.idle.opens_in(false),
+            self.unproductive.opens_in(false),
         ];
         lines.into_iter().chain([next]).flatten().min()
     }
 
     /// Whether this turn has left something for the next.
     fn has_leftovers(&self) -> bool {
-        let world = &self.world;
+        let io = &self.io;
         let lists = [
             &self.unread,
-            &world.roomy,
-            &world.closed,
-            &world.resumed,
-            &world.moving,
-            &world.dirty,
+            &io.roomy,
+            &io.closed,
+            &io.resumed,
+            &io.moving,
+            &io.dirty,
         ];
         lists.into_iter().any(|list| !list.is_empty())
     }
 
     fn turn(&mut self) {
-        self.read_letters();
+        self.read_events();
         // Before those who have something new.
         for id in mem::take(&mut self.unread) {
             self.serve(id);
         }
-        while let Some(ready) = self.world.driver.next() {
+        while let Some(ready) = self.io.driver.next() {
             match ready {
                 Ready::Accept => self.acceptable = true,
                 Ready::Received { slot, data } => self.received(slot, data),
@@ -203,83 +198,82 @@ impl<D: Driver> Turn<D> {
             }
             self.settle();
         }
-        if self.acceptable && self.world.now.mono_ms >= self.accept_from_ms {
+        if self.acceptable && self.io.now.mono_ms >= self.accept_from_ms {
             self.accept();
         }
         self.serve_fresh();
         self.serve_slow();
         self.serve_line(|turn| &mut turn.long);
-        self.serve_line(|turn| &mut turn.idle);
+        self.serve_line(|turn| &mut turn.unproductive);
         self.deadlines();
         self.settle();
-        self.shard.end_of_turn(self.world.now, &mut self.world);
+        self.shard.end_of_turn(self.io.now, &mut self.io);
         self.settle();
-        self.world.flush_dirty();
+        self.io.flush_dirty();
         if self.draining && !self.drained {
             self.drained = self.shard.drained() && !self.has_conversations();
             if self.drained {
-                self.stop.one_drained(&self.world.shared.doors);
+                self.stop.one_drained(&self.io.shared.mailboxes);
             }
         }
     }
 
-    fn read_letters(&mut self) {
-        let mut letters = mem::take(&mut self.letters);
-        self.mailbox.take(LETTERS_MAX, &mut letters);
-        let now = self.world.now;
-        for letter in letters.drain(..) {
-            match letter {
-                Letter::Stored(ticket, answer) => {
+    fn read_events(&mut self) {
+        let mut events = mem::take(&mut self.events);
+        self.mailbox.take(EVENTS_MAX, &mut events);
+        let now = self.io.now;
+        for event in events.drain(..) {
+            match event {
+                ShardEvent::Stored(ticket, answer) => {
                     self.shard
-                        .handle(now, Event::Stored { ticket, answer }, &mut self.world);
+                        .handle(now, Event::Stored { ticket, answer }, &mut self.io);
                 }
-                Letter::Offloaded(ticket, matches) => {
+                ShardEvent::Offloaded(ticket, matches) => {
                     self.shard
-                        .handle(now, Event::Offloaded { ticket, matches }, &mut self.world);
+                        .handle(now, Event::Offloaded { ticket, matches }, &mut self.io);
                 }
-                Letter::Posted(message) => self.shard.handle(now, Event::Posted(message), &mut self.world),
-                Letter::Parcel(parcel) => self.arrive(*parcel),
-                Letter::Drain => {
+                ShardEvent::Posted(message) => self.shard.handle(now, Event::Posted(message), &mut self.io),
+                ShardEvent::Migrant(migrant) => self.arrive(*migrant),
+                ShardEvent::Drain => {
                     if !mem::replace(&mut self.draining, true) {
-                        self.shard.handle(now, Event::Drain, &mut self.world);
+                        self.shard.handle(now, Event::Drain, &mut self.io);
                     }
                 }
-                Letter::Look => {}
+                ShardEvent::Look => {}
             }
             self.settle();
         }
-        self.letters = letters;
+        self.events = events;
     }
 
     fn writable(&mut self, slot: u32) {
-        let Some(id) = self.world.conns.id_at(slot) else {
+        let Some(id) = self.io.conns.id_at(slot) else {
             return;
         };
-        if let Some(conn) = self.world.conns.get_mut(id)
+        if let Some(conn) = self.io.conns.get_mut(id)
             && mem::take(&mut conn.blocked)
             && (conn.has_output() || conn.watched)
         {
-            self.world.mark_dirty(id);
+            self.io.mark_dirty(id);
         }
     }
 
     /// Tells the engine what has come of its effects, until nothing more comes of that.
     pub(crate) fn settle(&mut self) {
-        let now = self.world.now;
+        let now = self.io.now;
         loop {
-            if let Some(id) = pop_first(&mut self.world.closed) {
-                self.shard
-                    .handle(now, Event::Closed { conn: id }, &mut self.world);
-            } else if let Some(id) = pop_first(&mut self.world.moving) {
+            if let Some(id) = pop_first(&mut self.io.closed) {
+                self.shard.handle(now, Event::Closed { conn: id }, &mut self.io);
+            } else if let Some(id) = pop_first(&mut self.io.moving) {
                 self.depart(id);
-            } else if let Some(id) = pop_first(&mut self.world.resumed) {
-                if let Some(conn) = self.world.conns.get_mut(id) {
+            } else if let Some(id) = pop_first(&mut self.io.resumed) {
+                if let Some(conn) = self.io.conns.get_mut(id) {
                     conn.behind = true;
                     self.serve(id);
                 }
-            } else if let Some(id) = pop_first(&mut self.world.roomy) {
-                if self.world.conns.get_mut(id).is_some_and(|conn| conn.is_open()) {
-                    self.shard.handle(now, Event::Room { conn: id }, &mut self.world);
+            } else if let Some(id) = pop_first(&mut self.io.roomy) {
+                if self.io.conns.get_mut(id).is_some_and(|conn| conn.is_open()) {
+                    self.shard.handle(now, Event::Room { conn: id }, &mut self.io);
                 }
             } else {
                 return;
@@ -288,69 +282,70 @@ impl<D: Driver> Turn<D> {
     }
 
     fn deadlines(&mut self) {
-        let now = self.world.now;
-        while let Some((deadline, id)) = self.world.timers.due(now.mono_ms) {
-            let Some(conn) = self.world.conns.get_mut(id) else {
+        let now = self.io.now;
+        while let Some((deadline, id)) = self.io.timers.due(now.mono_ms) {
+            let Some(conn) = self.io.conns.get_mut(id) else {
                 continue;
             };
             match (deadline, &conn.phase) {
-                (Deadline::Request, Phase::Request(_)) => self.world.metrics.head_deadline.add(1),
+                (Deadline::Request, Phase::Request(_)) => self.io.metrics.head_deadline.add(1),
                 (Deadline::Flush, Phase::Leaving) | (Deadline::Linger, Phase::Lingering) => {}
                 _ => continue,
             }
-            self.world.end(id);
+            self.io.end(id);
         }
         if self
             .shard
             .next_wake_ms()
             .is_some_and(|at_ms| at_ms <= now.mono_ms)
         {
-            self.shard.handle(now, Event::Tick, &mut self.world);
+            self.shard.handle(now, Event::Tick, &mut self.io);
         }
     }
 
     fn accept(&mut self) {
         if let Some(certificates) = &self.certificates
-            && certificates.check_due(self.world.now.mono_ms)
+            && certificates.check_due(self.io.now.mono_ms)
         {
             let certificates = certificates.clone();
-            self.world.shared.offload.run(move || certificates.check());
+            self.io.shared.offload.run(move || certificates.check());
         }
         for _ in 0..ACCEPTS_MAX {
-            match self.world.driver.accept() {
+            match self.io.driver.accept() {
                 Ok(Some((socket, peer))) => {
-                    let shared = &self.world.shared;
-                    let place = match shared.lobby.enter(peer.ip(), shared.admission.taken()) {
-                        Ok(place) => place,
+                    let shared = &self.io.shared;
+                    let half_open = match shared
+                        .half_open_limit
+                        .enter(peer.ip(), shared.connection_limit.taken())
+                    {
+                        Ok(half_open) => half_open,
                         // Closed at once, so that a flood costs neither a descriptor nor a line in the log.
                         Err(refusal) => {
-                            let metrics = &self.world.metrics;
+                            let metrics = &self.io.metrics;
                             match refusal {
                                 Refusal::HalfOpen => metrics.accept_half_open.add(1),
                                 Refusal::Descriptors => metrics.accept_descriptor_limit.add(1),
                             }
-                            self.world.driver.close(socket);
+                            self.io.driver.close(socket);
                             continue;
                         }
                     };
-                    self.world.metrics.accepted.add(1);
-                    let id = self.world.conns.next_id();
+                    self.io.metrics.accepted.add(1);
+                    let id = self.io.conns.next_id();
                     let tls = self
                         .certificates
                         .as_ref()
                         .map(|certificates| TlsSession::new(certificates.current()));
-                    let watched = self.world.driver.watch(socket, id.slot);
+                    let watched = self.io.driver.watch(socket, id.slot);
                     match (watched, tls.transpose()) {
                         (Ok(()), Ok(tls)) => {
-                            self.world.conns.insert(Conn::accepted(socket, peer, place, tls));
-                            self.world.metrics.sockets.add(1);
-                            self.world
-                                .timers
-                                .start(Deadline::Request, self.world.now.mono_ms, id);
+                            self.io.conns.insert(Conn::accepted(socket, peer, half_open, tls));
+                            self.io.metrics.sockets.add(1);
+                            self.io.timers.start(Deadline::Request, self.io.now.mono_ms, id);
                         }
                         _ => {
-                            self.world.driver.close(socket);
-                            self.world.metrics.accept_errors.add(1);
+                            self.io.driver.close(socket);
+                            self.io.metrics.accept_errors.add(1);
                         }
                     }
                 }
@@ -361,15 +356,15 @@ impl<D: Driver> Turn<D> {
                 Err(error) if listen::is_about_one_connection(&error) => {}
                 Err(error) => {
                     if listen::is_descriptor_limit(&error) {
-                        let driver = &mut self.world.driver;
+                        let driver = &mut self.io.driver;
                         let accept = || Ok(driver.accept()?.map(|(socket, _)| driver.close(socket)));
                         let (turned_away, none_left) = self.spare.turn_away(accept);
-                        self.world.metrics.accept_descriptor_limit.add(turned_away);
+                        self.io.metrics.accept_descriptor_limit.add(turned_away);
                         self.acceptable = !none_left;
                     } else {
-                        self.world.metrics.accept_errors.add(1);
+                        self.io.metrics.accept_errors.add(1);
                     }
-                    self.accept_from_ms = self.world.now.mono_ms + listen::BACK_OFF_MS;
+                    self.accept_from_ms = self.io.now.mono_ms + listen::BACK_OFF_MS;
                     return;
                 }
             }
@@ -378,57 +373,57 @@ impl<D: Driver> Turn<D> {
 
     /// Sends a connection to the shard the engine chose.
     fn depart(&mut self, id: ConnId) {
-        let Some(conn) = self.world.conns.remove(id) else {
+        let Some(conn) = self.io.conns.remove(id) else {
             return;
         };
-        self.world.hoarded_bytes -= conn.hoard_bytes;
+        self.io.hoarded_bytes -= conn.hoard_bytes;
         let Conn {
             socket,
             outbox,
             mut codec,
             mut tls,
-            seat,
+            permit,
             phase,
             paused,
             ..
         } = *conn;
-        self.world.metrics.sockets.sub(1);
+        self.io.metrics.sockets.sub(1);
         let Phase::Moving(moving) = phase else { return };
-        match self.world.driver.release(socket) {
+        match self.io.driver.release(socket) {
             Ok((stream, mut rest)) => {
-                self.world.metrics.migrated.add(1);
+                self.io.metrics.migrated.add(1);
                 match &mut tls {
                     Some(tls) => tls.keep(&mut rest),
                     None => codec.keep(&mut rest),
                 }
-                let parcel = Parcel {
+                let migrant = Migrant {
                     stream,
                     tls,
                     codec,
                     outbox,
-                    seat,
+                    permit,
                     session: moving.session,
                     paused,
                 };
-                self.world.shared.doors[moving.shard].post(Letter::Parcel(Box::new(parcel)));
+                self.io.shared.mailboxes[moving.shard].post(ShardEvent::Migrant(Box::new(migrant)));
             }
             Err(error) => tracing::error!(%error, "a connection can't be moved to its shard"),
         }
     }
 
     /// Takes in a connection from another shard.
-    fn arrive(&mut self, parcel: Parcel) {
-        let Parcel {
+    fn arrive(&mut self, migrant: Migrant) {
+        let Migrant {
             stream,
             tls,
             codec,
             outbox,
-            seat,
+            permit,
             session,
             paused,
-        } = parcel;
-        let id = self.world.conns.next_id();
-        let driver = &mut self.world.driver;
+        } = migrant;
+        let id = self.io.conns.next_id();
+        let driver = &mut self.io.driver;
         let adopted = driver.adopt(stream).and_then(|socket| {
             let watched = driver.watch(socket, id.slot);
             watched.map(|()| socket).inspect_err(|_| driver.close(socket))
@@ -445,8 +440,8 @@ impl<D: Driver> Turn<D> {
             outbox,
             codec,
             tls,
-            place: None,
-            seat,
+            half_open: None,
+            permit,
             phase: Phase::Open,
             ended: false,
             blocked: false,
@@ -456,7 +451,7 @@ impl<D: Driver> Turn<D> {
             received: (0, 0),
             used: (0, Share::default()),
             slow: 0,
-            idle: false,
+            unproductive: false,
             queued: false,
             farewell: None,
             dropped_bytes: 0,
@@ -467,21 +462,18 @@ impl<D: Driver> Turn<D> {
         if paused {
             driver.pause(socket);
         }
-        self.world.conns.insert(conn);
-        self.world.metrics.sockets.add(1);
-        self.world.mark_dirty(id);
-        self.shard.handle(
-            self.world.now,
-            Event::Arrived { conn: id, session },
-            &mut self.world,
-        );
+        self.io.conns.insert(conn);
+        self.io.metrics.sockets.add(1);
+        self.io.mark_dirty(id);
+        self.shard
+            .handle(self.io.now, Event::Arrived { conn: id, session }, &mut self.io);
         self.used = Share::default();
         self.resume(id);
     }
 
     /// Whether a peer may still be waiting for something to be written.
     fn has_conversations(&mut self) -> bool {
-        let conns = &mut self.world.conns;
+        let conns = &mut self.io.conns;
         conns.ids().into_iter().any(|id| {
             conns
                 .get_mut(id)

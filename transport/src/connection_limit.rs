@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The source map is cut into this many, each with a lock of its own. Upgrades are rare enough.
 const PARTS: usize = 16;
 
-/// Why an upgrade got no seat.
+/// Why an upgrade got no permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// Its source holds its share of unauthenticated connections.
     Share,
-    /// All seats are taken.
+    /// All permits are taken.
     Ceiling,
 }
 
@@ -66,14 +66,14 @@ impl Shares {
 }
 
 /// The process-wide count.
-pub(crate) struct Admission {
+pub(crate) struct ConnectionLimit {
     ceiling: Option<u64>,
     share: u64,
     taken: AtomicU64,
     sources: Shares,
 }
 
-impl Admission {
+impl ConnectionLimit {
     /// With no ceiling nothing is ever refused, and sources aren't counted.
     pub(crate) fn new(ceiling: Option<u64>) -> Arc<Self> {
         Arc::new(Self {
@@ -84,15 +84,15 @@ impl Admission {
         })
     }
 
-    /// Takes a seat: first the source's share is judged, then the ceiling.
-    pub(crate) fn enter(self: &Arc<Self>, source: &str) -> Result<Seat, Refusal> {
-        let mut seat = Seat {
-            admission: self.clone(),
+    /// Takes a permit: first the source's share is judged, then the ceiling.
+    pub(crate) fn enter(self: &Arc<Self>, source: &str) -> Result<Permit, Refusal> {
+        let mut permit = Permit {
+            limit: self.clone(),
             source: None,
-            seated: false,
+            admitted: false,
         };
         if self.ceiling.is_some() {
-            seat.source = Some(self.sources.take(source, self.share).ok_or(Refusal::Share)?);
+            permit.source = Some(self.sources.take(source, self.share).ok_or(Refusal::Share)?);
         }
         let ceiling = self.ceiling.unwrap_or(u64::MAX);
         let take = |taken| (taken < ceiling).then_some(taken + 1);
@@ -103,37 +103,37 @@ impl Admission {
         {
             return Err(Refusal::Ceiling);
         }
-        seat.seated = true;
-        Ok(seat)
+        permit.admitted = true;
+        Ok(permit)
     }
 
-    /// Seats taken now.
+    /// Permits taken now.
     pub(crate) fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
 }
 
 /// One connection's place, given back when dropped.
-pub(crate) struct Seat {
-    admission: Arc<Admission>,
+pub(crate) struct Permit {
+    limit: Arc<ConnectionLimit>,
     source: Option<u64>,
-    seated: bool,
+    admitted: bool,
 }
 
-impl Seat {
+impl Permit {
     /// The connection has authenticated: it no longer counts for its source.
     pub(crate) fn authenticated(&mut self) {
         if let Some(hash) = self.source.take() {
-            self.admission.sources.give_back(hash);
+            self.limit.sources.give_back(hash);
         }
     }
 }
 
-impl Drop for Seat {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.authenticated();
-        if self.seated {
-            self.admission.taken.fetch_sub(1, Ordering::Relaxed);
+        if self.admitted {
+            self.limit.taken.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -145,38 +145,38 @@ mod tests {
     /// W02.20, the arithmetic of it.
     #[test]
     fn the_share_is_judged_before_the_ceiling_and_comes_back() {
-        let admission = Admission::new(Some(8));
-        let mut first = admission.enter("a").ok().unwrap();
-        let second = admission.enter("a").ok().unwrap();
-        assert_eq!(admission.enter("a").err(), Some(Refusal::Share));
+        let limit = ConnectionLimit::new(Some(8));
+        let mut first = limit.enter("a").ok().unwrap();
+        let second = limit.enter("a").ok().unwrap();
+        assert_eq!(limit.enter("a").err(), Some(Refusal::Share));
         first.authenticated();
         first.authenticated();
-        let third = admission.enter("a").ok().unwrap();
-        assert_eq!(admission.enter("a").err(), Some(Refusal::Share));
+        let third = limit.enter("a").ok().unwrap();
+        assert_eq!(limit.enter("a").err(), Some(Refusal::Share));
         drop(second);
         let others: Vec<_> = ["b", "c", "d", "e", "f", "g"]
-            .map(|s| admission.enter(s).ok().unwrap())
+            .map(|s| limit.enter(s).ok().unwrap())
             .into();
-        assert_eq!(admission.taken(), 8);
-        assert_eq!(admission.enter("h").err(), Some(Refusal::Ceiling));
+        assert_eq!(limit.taken(), 8);
+        assert_eq!(limit.enter("h").err(), Some(Refusal::Ceiling));
         drop((first, third, others));
-        assert_eq!(admission.taken(), 0);
-        assert!(admission.sources.is_empty());
+        assert_eq!(limit.taken(), 0);
+        assert!(limit.sources.is_empty());
     }
 
     #[test]
     fn a_ceiling_of_one_leaves_a_share_of_one() {
-        let admission = Admission::new(Some(1));
-        let only = admission.enter("a");
+        let limit = ConnectionLimit::new(Some(1));
+        let only = limit.enter("a");
         assert!(only.is_ok());
-        assert_eq!(admission.enter("b").err(), Some(Refusal::Ceiling));
+        assert_eq!(limit.enter("b").err(), Some(Refusal::Ceiling));
     }
 
     #[test]
     fn without_a_ceiling_nothing_is_refused() {
-        let admission = Admission::new(None);
-        let seats: Vec<_> = (0..1_000).map(|_| admission.enter("a").ok().unwrap()).collect();
-        assert_eq!(admission.taken(), 1_000);
-        drop(seats);
+        let limit = ConnectionLimit::new(None);
+        let permits: Vec<_> = (0..1_000).map(|_| limit.enter("a").ok().unwrap()).collect();
+        assert_eq!(limit.taken(), 1_000);
+        drop(permits);
     }
 }

@@ -181,7 +181,7 @@ impl Shard {
                     "opened twice"
                 );
             }
-            Event::Arrived { .. } => unreachable!("the double makes no sessions"),
+            Event::Arrived { .. } => unreachable!("the fake makes no sessions"),
             Event::Activity { conn } => {
                 if let Some(known) = self.known.get_mut(&conn) {
                     known.activity += 1;

@@ -2,12 +2,12 @@
 //! engine's [`Effects`] on both. Whatever must be told to the engine in return is noted here and told by the loop
 //! ([`crate::turn`]), never within an effect.
 
-use crate::admission::Admission;
 use crate::config::WakeSink;
 use crate::conn::{Conn, Moving, Phase};
+use crate::connection_limit::ConnectionLimit;
 use crate::driver::Driver;
-use crate::lobby::Lobby;
-use crate::mailbox::{Letter, Mailbox};
+use crate::half_open_limit::HalfOpenLimit;
+use crate::mailbox::{Mailbox, ShardEvent};
 use crate::metrics::{Metrics, position};
 use crate::offload::Offload;
 use crate::slab::Slab;
@@ -41,16 +41,16 @@ const HOARDED_BYTES_MAX: usize = 16 << 20;
 
 /// What all shards share.
 pub(crate) struct Shared {
-    pub(crate) doors: Box<[Arc<Mailbox>]>,
+    pub(crate) mailboxes: Box<[Arc<Mailbox>]>,
     pub(crate) stores: Stores,
     pub(crate) offload: Offload,
-    pub(crate) lobby: Arc<Lobby>,
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) half_open_limit: Arc<HalfOpenLimit>,
+    pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) wakes: Option<WakeSink>,
 }
 
 /// See the module.
-pub(crate) struct World<D: Driver> {
+pub(crate) struct ShardIo<D: Driver> {
     pub(crate) driver: D,
     pub(crate) conns: Slab<Conn<D::Socket>>,
     pub(crate) timers: Timers,
@@ -76,13 +76,13 @@ pub(crate) struct World<D: Driver> {
     pub(crate) moving: Vec<ConnId>,
     pub(crate) scratch: write::Scratch,
     flushes: Vec<Flush>,
-    /// What [`World::weigh`] has counted.
+    /// What [`ShardIo::weigh`] has counted.
     pub(crate) hoarded_bytes: usize,
     /// See [`crate::RelayConfig::copy_below`].
     copy_below: usize,
 }
 
-impl<D: Driver> World<D> {
+impl<D: Driver> ShardIo<D> {
     pub(crate) fn new(
         driver: D,
         me: usize,
@@ -272,7 +272,7 @@ impl<D: Driver> World<D> {
     }
 }
 
-impl<D: Driver> Effects for World<D> {
+impl<D: Driver> Effects for ShardIo<D> {
     fn room(&mut self, id: ConnId) -> Room {
         let Some(conn) = self.open(id) else {
             return Room::NONE;
@@ -377,15 +377,15 @@ impl<D: Driver> Effects for World<D> {
     fn authenticated(&mut self, id: ConnId) {
         let Some(conn) = self.open(id) else { return };
         conn.known = true;
-        if let Some(seat) = conn.seat.as_mut() {
-            seat.authenticated();
+        if let Some(permit) = conn.permit.as_mut() {
+            permit.authenticated();
         }
         let socket = conn.socket;
         self.driver.settle(socket);
     }
 
     fn migrate(&mut self, id: ConnId, shard: usize, session: Box<Session>) {
-        debug_assert!(shard < self.shared.doors.len());
+        debug_assert!(shard < self.shared.mailboxes.len());
         if let Some(conn) = self.open(id) {
             conn.phase = Phase::Moving(Box::new(Moving { shard, session }));
             self.moving.push(id);
@@ -393,14 +393,14 @@ impl<D: Driver> Effects for World<D> {
     }
 
     fn post(&mut self, shard: usize, message: ShardMessage) {
-        self.shared.doors[shard].post(Letter::Posted(message));
+        self.shared.mailboxes[shard].post(ShardEvent::Posted(message));
     }
 
     fn store(&mut self, ticket: Ticket, request: StoreRequest) {
-        let door = self.shared.doors[self.me].clone();
-        self.shared
-            .stores
-            .submit(request, move |answer| door.post(Letter::Stored(ticket, answer)));
+        let mailbox = self.shared.mailboxes[self.me].clone();
+        self.shared.stores.submit(request, move |answer| {
+            mailbox.post(ShardEvent::Stored(ticket, answer))
+        });
     }
 
     fn wake(&mut self, wakes: Vec<Wake>) {
@@ -410,9 +410,9 @@ impl<D: Driver> Effects for World<D> {
     }
 
     fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool {
-        let door = self.shared.doors[self.me].clone();
+        let mailbox = self.shared.mailboxes[self.me].clone();
         self.shared
             .offload
-            .run(move || door.post(Letter::Offloaded(ticket, code::matches(&check))))
+            .run(move || mailbox.post(ShardEvent::Offloaded(ticket, code::matches(&check))))
     }
 }

@@ -1,7 +1,7 @@
 //! How many sockets may be open before their upgrade. They cost nothing to open and are nobody's yet, so without a
 //! bound of their own they would take the descriptors that the store needs to stay alive.
 
-use crate::admission::Shares;
+use crate::connection_limit::Shares;
 use rustix::process::{Resource, getrlimit};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// while it compacts, for the private listener and for requests to the ringer. Where the limit of the process is below
 /// twice this, half of it is kept.
 pub const DESCRIPTORS_RESERVED: u64 = 512;
-/// Fewest and most places; the connections' ceiling in between. So a fleet can come back at once, and whoever comes
+/// Fewest and most permits; the connections' ceiling in between. So a fleet can come back at once, and whoever comes
 /// beyond that ceiling is still told so over HTTP.
-const PLACES: (u64, u64) = (1_024, 4_096);
+const PERMITS: (u64, u64) = (1_024, 4_096);
 
-/// Why an accepted socket got no place.
+/// Why an accepted socket got no permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// Too many have not upgraded, in all or from its address.
@@ -25,8 +25,8 @@ pub(crate) enum Refusal {
 }
 
 /// The count of sockets that have not upgraded, over all shards.
-pub(crate) struct Lobby {
-    places: u64,
+pub(crate) struct HalfOpenLimit {
+    permits: u64,
     /// Of one address; `None` where all clients come from the address of a trusted proxy.
     share: Option<u64>,
     /// Most sockets of clients, upgraded or not.
@@ -35,22 +35,22 @@ pub(crate) struct Lobby {
     addresses: Shares,
 }
 
-impl Lobby {
-    /// With no ceiling for connections there are as many places as there can be.
+impl HalfOpenLimit {
+    /// With no ceiling for connections there are as many permits as there can be.
     pub(crate) fn new(max_connections: Option<u64>, behind_proxy: bool, sockets_max: u64) -> Arc<Self> {
-        let places = max_connections.map_or(PLACES.1, |ceiling| ceiling.clamp(PLACES.0, PLACES.1));
+        let permits = max_connections.map_or(PERMITS.1, |ceiling| ceiling.clamp(PERMITS.0, PERMITS.1));
         Arc::new(Self {
-            places,
+            permits,
             // Many clients come through the address of one company or one carrier.
-            share: (!behind_proxy).then_some(places / 4),
+            share: (!behind_proxy).then_some(permits / 4),
             sockets_max,
             taken: AtomicU64::new(0),
             addresses: Shares::new(),
         })
     }
 
-    /// Takes a place for a socket from `address`. `seated`: sockets that have upgraded.
-    pub(crate) fn enter(self: &Arc<Self>, address: IpAddr, seated: u64) -> Result<Place, Refusal> {
+    /// Takes a permit for a socket from `address`. `admitted`: sockets that have upgraded.
+    pub(crate) fn enter(self: &Arc<Self>, address: IpAddr, admitted: u64) -> Result<HalfOpenPermit, Refusal> {
         let share = match self.share {
             Some(share) => Some(
                 self.addresses
@@ -60,21 +60,21 @@ impl Lobby {
             None => None,
         };
         // From here on, leaving gives the share back.
-        let mut place = Place {
-            lobby: self.clone(),
+        let mut permit = HalfOpenPermit {
+            limit: self.clone(),
             share,
             counted: false,
         };
-        let free = self.sockets_max.saturating_sub(seated);
-        let most = self.places.min(free);
+        let free = self.sockets_max.saturating_sub(admitted);
+        let most = self.permits.min(free);
         let take = |taken| (taken < most).then_some(taken + 1);
         match self
             .taken
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
         {
             Ok(_) => {
-                place.counted = true;
-                Ok(place)
+                permit.counted = true;
+                Ok(permit)
             }
             Err(taken) if taken >= free => Err(Refusal::Descriptors),
             Err(_) => Err(Refusal::HalfOpen),
@@ -103,26 +103,28 @@ pub(crate) fn sockets_max() -> u64 {
 /// and a few that are just being turned away.
 pub(crate) fn sockets_at_once(max_connections: Option<u64>) -> u32 {
     const TURNED_AWAY: u64 = 128;
-    let seated = max_connections.unwrap_or(u64::MAX);
-    let sockets = seated.saturating_add(PLACES.1 + TURNED_AWAY).min(sockets_max());
+    let admitted = max_connections.unwrap_or(u64::MAX);
+    let sockets = admitted
+        .saturating_add(PERMITS.1 + TURNED_AWAY)
+        .min(sockets_max());
     // The kernel's own ceiling.
     sockets.clamp(64, 1 << 20) as u32
 }
 
-/// One socket's place, given back when dropped.
-pub(crate) struct Place {
-    lobby: Arc<Lobby>,
+/// One socket's permit, given back when dropped.
+pub(crate) struct HalfOpenPermit {
+    limit: Arc<HalfOpenLimit>,
     share: Option<u64>,
     counted: bool,
 }
 
-impl Drop for Place {
+impl Drop for HalfOpenPermit {
     fn drop(&mut self) {
         if let Some(hash) = self.share {
-            self.lobby.addresses.give_back(hash);
+            self.limit.addresses.give_back(hash);
         }
         if self.counted {
-            self.lobby.taken.fetch_sub(1, Ordering::Relaxed);
+            self.limit.taken.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -131,65 +133,65 @@ impl Drop for Place {
 mod tests {
     use super::*;
 
-    fn fill(lobby: &Arc<Lobby>, address: &str, seated: u64) -> (Vec<Place>, Refusal) {
-        let mut places = Vec::new();
+    fn fill(limit: &Arc<HalfOpenLimit>, address: &str, admitted: u64) -> (Vec<HalfOpenPermit>, Refusal) {
+        let mut permits = Vec::new();
         loop {
-            match lobby.enter(address.parse().unwrap(), seated) {
-                Ok(place) => places.push(place),
-                Err(refusal) => return (places, refusal),
+            match limit.enter(address.parse().unwrap(), admitted) {
+                Ok(permit) => permits.push(permit),
+                Err(refusal) => return (permits, refusal),
             }
         }
     }
 
     #[test]
-    fn an_address_has_its_share_and_all_have_the_places() {
-        for (ceiling, places, share) in [
+    fn an_address_has_its_share_and_all_have_the_permits() {
+        for (ceiling, permits, share) in [
             (Some(8), 1_024, 256),
             (Some(2_000), 2_000, 500),
             (Some(1_000_000), 4_096, 1_024),
             (None, 4_096, 1_024),
         ] {
-            let lobby = Lobby::new(ceiling, false, u64::MAX);
+            let limit = HalfOpenLimit::new(ceiling, false, u64::MAX);
             let all: Vec<_> = (1..=4)
                 .map(|n| {
-                    let (held, refusal) = fill(&lobby, &format!("192.0.2.{n}"), 0);
+                    let (held, refusal) = fill(&limit, &format!("192.0.2.{n}"), 0);
                     assert_eq!((held.len(), refusal), (share, Refusal::HalfOpen), "{ceiling:?}");
                     held
                 })
                 .collect();
-            assert_eq!(lobby.taken.load(Ordering::Relaxed), places);
-            assert_eq!(fill(&lobby, "192.0.2.5", 0).0.len(), 0);
+            assert_eq!(limit.taken.load(Ordering::Relaxed), permits);
+            assert_eq!(fill(&limit, "192.0.2.5", 0).0.len(), 0);
             drop(all);
-            assert_eq!(fill(&lobby, "192.0.2.5", 0).0.len(), share);
-            assert!(lobby.addresses.is_empty());
-            assert_eq!(lobby.taken.load(Ordering::Relaxed), 0);
+            assert_eq!(fill(&limit, "192.0.2.5", 0).0.len(), share);
+            assert!(limit.addresses.is_empty());
+            assert_eq!(limit.taken.load(Ordering::Relaxed), 0);
         }
     }
 
     #[test]
     fn a_network_of_ipv6_is_one_address_and_a_mapped_address_is_itself() {
-        let lobby = Lobby::new(None, false, u64::MAX);
-        let (_held, _) = fill(&lobby, "2001:db8::1", 0);
-        assert!(lobby.enter("2001:db8::ffff:2".parse().unwrap(), 0).is_err());
-        assert!(lobby.enter("2001:db8:0:1::1".parse().unwrap(), 0).is_ok());
-        let (_held, _) = fill(&lobby, "192.0.2.1", 0);
-        assert!(lobby.enter("::ffff:192.0.2.1".parse().unwrap(), 0).is_err());
-        assert!(lobby.enter("192.0.2.2".parse().unwrap(), 0).is_ok());
+        let limit = HalfOpenLimit::new(None, false, u64::MAX);
+        let (_held, _) = fill(&limit, "2001:db8::1", 0);
+        assert!(limit.enter("2001:db8::ffff:2".parse().unwrap(), 0).is_err());
+        assert!(limit.enter("2001:db8:0:1::1".parse().unwrap(), 0).is_ok());
+        let (_held, _) = fill(&limit, "192.0.2.1", 0);
+        assert!(limit.enter("::ffff:192.0.2.1".parse().unwrap(), 0).is_err());
+        assert!(limit.enter("192.0.2.2".parse().unwrap(), 0).is_ok());
     }
 
     #[test]
-    fn a_trusted_proxy_may_hold_all_places() {
-        let lobby = Lobby::new(Some(8), true, u64::MAX);
-        let (held, refusal) = fill(&lobby, "192.0.2.1", 0);
+    fn a_trusted_proxy_may_hold_all_permits() {
+        let limit = HalfOpenLimit::new(Some(8), true, u64::MAX);
+        let (held, refusal) = fill(&limit, "192.0.2.1", 0);
         assert_eq!((held.len(), refusal), (1_024, Refusal::HalfOpen));
     }
 
     #[test]
     fn those_who_upgraded_count_for_the_descriptors() {
-        let lobby = Lobby::new(Some(8), true, 100);
-        let (held, refusal) = fill(&lobby, "192.0.2.1", 90);
+        let limit = HalfOpenLimit::new(Some(8), true, 100);
+        let (held, refusal) = fill(&limit, "192.0.2.1", 90);
         assert_eq!((held.len(), refusal), (10, Refusal::Descriptors));
         drop(held);
-        assert_eq!(fill(&lobby, "192.0.2.1", 101).0.len(), 0);
+        assert_eq!(fill(&limit, "192.0.2.1", 101).0.len(), 0);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// One such line; see the module.
-pub(crate) struct Line {
+pub(crate) struct FairQueue {
     waiting: VecDeque<ConnId>,
     /// Nobody is served before this moment.
     from: Instant,
@@ -16,7 +16,7 @@ pub(crate) struct Line {
     rest: u32,
 }
 
-impl Line {
+impl FairQueue {
     pub(crate) fn new(turn: Duration, rest: u32) -> Self {
         Self {
             waiting: VecDeque::new(),
@@ -75,7 +75,7 @@ impl Line {
     }
 }
 
-/// The part of a turn in which a [`Line`] is served.
+/// The part of a turn in which a [`FairQueue`] is served.
 pub(crate) struct Opening {
     began: Instant,
     left: usize,
@@ -94,7 +94,7 @@ mod tests {
     /// Everybody gets a share in the order they came, and who comes back waits for the next turn.
     #[test]
     fn in_the_order_they_came() {
-        let mut line = Line::new(Duration::from_secs(3600), 0);
+        let mut line = FairQueue::new(Duration::from_secs(3600), 0);
         assert!(line.open(false).is_none());
         assert_eq!(line.opens_in(false), None);
         for slot in 0..3 {
@@ -112,7 +112,7 @@ mod tests {
     /// One of those in line gets its share however short the time is; then the shard rests from all of them.
     #[test]
     fn a_rest_follows() {
-        let mut line = Line::new(Duration::from_nanos(1), u32::MAX);
+        let mut line = FairQueue::new(Duration::from_nanos(1), u32::MAX);
         line.join(conn(0));
         line.join(conn(1));
         let mut opening = line.open(false).expect("two wait");
@@ -125,7 +125,7 @@ mod tests {
     /// Other work takes its time of the turn, at least once, and is rested from like any share.
     #[test]
     fn other_work_counts() {
-        let mut line = Line::new(Duration::from_nanos(1), u32::MAX);
+        let mut line = FairQueue::new(Duration::from_nanos(1), u32::MAX);
         line.join(conn(0));
         let mut opening = line.open(true).expect("there is work");
         assert!(line.has_time(&mut opening));
