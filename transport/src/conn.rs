@@ -2,20 +2,23 @@
 //! boxed and what is empty owns no buffer.
 
 use crate::connection_limit::Permit;
+use crate::framing::Framer;
 use crate::half_open_limit::HalfOpenPermit;
-use crate::input::Share;
+use crate::route::Site;
+use crate::schedule::Account;
 use crate::tls::TlsSession;
-use crate::ws::Codec;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use drover_engine::core::Protocol;
 use drover_engine::outbox::{Outbound, Outbox};
 use drover_engine::shard::Session;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// Where in its life a connection is.
 pub(crate) enum Phase {
-    /// Its HTTP request is not complete.
-    Request(Box<Request>),
-    /// A WebSocket the engine knows.
+    /// Its upgrade or other handshake is not complete.
+    Handshake(Box<Pending>),
+    /// The engine knows it.
     Open,
     /// On its way to another shard; the engine here has forgotten it.
     Moving(Box<Moving>),
@@ -25,8 +28,30 @@ pub(crate) enum Phase {
     Lingering,
 }
 
-/// What is known before the upgrade.
-pub(crate) struct Request {
+impl Phase {
+    pub(crate) fn handshake(peer: SocketAddr, accepted_ms: u64, expected: Expected) -> Self {
+        Self::Handshake(Box::new(Pending {
+            expected,
+            accepted_ms,
+            peer,
+            seen: 0,
+        }))
+    }
+}
+
+/// What a connection begins with.
+#[derive(Clone)]
+pub(crate) enum Expected {
+    /// An HTTP request.
+    Request(Arc<Site>),
+    /// The handshake of its framing.
+    Framing(Protocol),
+}
+
+/// What is known during the handshake.
+pub(crate) struct Pending {
+    pub(crate) expected: Expected,
+    pub(crate) accepted_ms: u64,
     pub(crate) peer: SocketAddr,
     /// Bytes of the head that were looked at.
     pub(crate) seen: usize,
@@ -42,7 +67,7 @@ pub(crate) struct Moving {
 pub(crate) struct Conn<S> {
     pub(crate) socket: S,
     pub(crate) outbox: Outbox,
-    pub(crate) codec: Codec,
+    pub(crate) framer: Framer,
     pub(crate) tls: Option<Box<TlsSession>>,
     /// Held until it upgrades or is closed.
     pub(crate) half_open: Option<HalfOpenPermit>,
@@ -56,26 +81,15 @@ pub(crate) struct Conn<S> {
     pub(crate) dirty: bool,
     /// The engine wants no further message for now.
     pub(crate) paused: bool,
-    /// What it has sent already goes beyond its share of the turn: the rest is handled in a later one, and nothing more
-    /// is received until then.
-    pub(crate) behind: bool,
-    /// The turn in which it was received from last, and how often then.
-    pub(crate) received: (u64, u32),
-    /// What it had of which turn.
-    pub(crate) used: (u64, Share),
-    /// How many of its last shares took long, one after the other. From
-    /// [`SLOW_SHARES`](crate::input::SLOW_SHARES) on it waits in line with others like it.
-    pub(crate) slow: u8,
-    /// Its last share was spent on frames that bring nothing forward.
-    pub(crate) unproductive: bool,
-    /// It stands in one of the lines.
-    pub(crate) queued: bool,
+    pub(crate) account: Account,
     /// What its peer said when it closed, to be said back.
     pub(crate) farewell: Option<Box<Bytes>>,
     /// Bytes read and dropped since its end began.
     pub(crate) dropped_bytes: usize,
     /// The engine waits for room.
     pub(crate) watched: bool,
+    /// The engine waits for everything queued to be written.
+    pub(crate) awaits_written: bool,
     /// The engine has authenticated it.
     pub(crate) known: bool,
     /// What [`ShardIo::weigh`](crate::shard_io::ShardIo::weigh) counts of it.
@@ -83,36 +97,34 @@ pub(crate) struct Conn<S> {
 }
 
 impl<S> Conn<S> {
-    /// A connection that was just accepted.
-    pub(crate) fn accepted(
-        socket: S,
-        peer: SocketAddr,
-        half_open: HalfOpenPermit,
-        tls: Option<Box<TlsSession>>,
-    ) -> Self {
+    pub(crate) fn new(socket: S, framer: Framer, phase: Phase) -> Self {
         Self {
             socket,
             outbox: Outbox::default(),
-            codec: Codec::default(),
-            tls,
-            half_open: Some(half_open),
+            framer,
+            tls: None,
+            half_open: None,
             permit: None,
-            phase: Phase::Request(Box::new(Request { peer, seen: 0 })),
+            phase,
             ended: false,
             blocked: false,
             dirty: false,
             paused: false,
-            behind: false,
-            received: (0, 0),
-            used: (0, Share::default()),
-            slow: 0,
-            unproductive: false,
-            queued: false,
+            account: Account::default(),
             farewell: None,
             dropped_bytes: 0,
             watched: false,
+            awaits_written: false,
             known: false,
             hoard_bytes: 0,
+        }
+    }
+
+    /// Buffers received bytes for later.
+    pub(crate) fn keep(&mut self, data: &mut BytesMut) {
+        match &mut self.tls {
+            Some(tls) => tls.keep(data),
+            None => self.framer.keep(data),
         }
     }
 
@@ -129,21 +141,23 @@ impl<S> Conn<S> {
     pub(crate) fn is_listening(&self) -> bool {
         match self.phase {
             Phase::Open => !self.paused,
-            Phase::Request(_) => true,
+            Phase::Handshake(_) => true,
             _ => false,
         }
     }
 
     /// Whether anything waits to be written.
     pub(crate) fn has_output(&self) -> bool {
-        !self.outbox.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.has_unsent())
+        !self.outbox.is_empty()
+            || self.framer.has_unsent()
+            || self.tls.as_ref().is_some_and(|tls| tls.has_unsent())
     }
 
     /// Whether what waits may be written, as far as TLS is concerned.
     pub(crate) fn can_write(&self) -> bool {
         match &self.tls {
             Some(tls) => tls.has_unsent() || (tls.is_established() && !self.outbox.is_empty()),
-            None => !self.outbox.is_empty(),
+            None => self.has_output(),
         }
     }
 

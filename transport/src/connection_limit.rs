@@ -65,20 +65,27 @@ impl Shares {
     }
 }
 
-/// The process-wide count.
-pub(crate) struct ConnectionLimit {
-    ceiling: Option<u64>,
-    share: u64,
+/// A limit on open connections, over all shards.
+pub struct ConnectionLimit {
+    refused: AtomicU64,
+    pub(crate) ceiling: Option<u64>,
+    share: Option<u64>,
     taken: AtomicU64,
     sources: Shares,
 }
 
 impl ConnectionLimit {
-    /// With no ceiling nothing is ever refused, and sources aren't counted.
-    pub(crate) fn new(ceiling: Option<u64>) -> Arc<Self> {
+    /// At most `ceiling` connections, and a quarter of that unauthenticated from one source. `None`: no limit.
+    pub fn new(ceiling: Option<u64>) -> Arc<Self> {
+        Self::with_share(ceiling, ceiling.map(|ceiling| ceiling / 4))
+    }
+
+    /// At most `ceiling` connections, and `share` (at least 1) unauthenticated ones from one source.
+    pub fn with_share(ceiling: Option<u64>, share: Option<u64>) -> Arc<Self> {
         Arc::new(Self {
+            refused: AtomicU64::new(0),
             ceiling,
-            share: ceiling.map_or(u64::MAX, |ceiling| (ceiling / 4).max(1)),
+            share: share.map(|share| share.max(1)),
             taken: AtomicU64::new(0),
             sources: Shares::new(),
         })
@@ -91,8 +98,8 @@ impl ConnectionLimit {
             source: None,
             admitted: false,
         };
-        if self.ceiling.is_some() {
-            permit.source = Some(self.sources.take(source, self.share).ok_or(Refusal::Share)?);
+        if let Some(share) = self.share {
+            permit.source = Some(self.sources.take(source, share).ok_or(Refusal::Share)?);
         }
         let ceiling = self.ceiling.unwrap_or(u64::MAX);
         let take = |taken| (taken < ceiling).then_some(taken + 1);
@@ -101,14 +108,20 @@ impl ConnectionLimit {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .is_err()
         {
+            self.refused.fetch_add(1, Ordering::Relaxed);
             return Err(Refusal::Ceiling);
         }
         permit.admitted = true;
         Ok(permit)
     }
 
-    /// Permits taken now.
-    pub(crate) fn taken(&self) -> u64 {
+    /// Connections refused at the ceiling so far.
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Connections open now.
+    pub fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
 }

@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use drover_storage::handoff::Wake;
 use std::io::{self, IoSlice};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 /// What happened.
@@ -20,6 +21,11 @@ use std::time::Duration;
 pub(crate) enum Ready {
     /// Connections can be accepted.
     Accept,
+    /// A descriptor given to [`Driver::watch_readable`] has become readable.
+    Readable {
+        /// Which one.
+        token: u32,
+    },
     /// Bytes came in.
     Received {
         /// The slot the socket is watched with, here and below.
@@ -73,6 +79,14 @@ pub(crate) trait Driver: Sized {
 
     /// Takes in a socket that another shard's driver released.
     fn adopt(&mut self, stream: TcpStream) -> io::Result<Self::Socket>;
+
+    /// Takes in a non-blocking socket that was accepted elsewhere and may still be released.
+    fn adopt_new(&mut self, stream: TcpStream) -> io::Result<Self::Socket> {
+        self.adopt(stream)
+    }
+
+    /// Reports each time a listener or UDP socket becomes readable (edge-triggered), for the life of the driver.
+    fn watch_readable(&mut self, descriptor: OwnedFd, token: u32) -> io::Result<()>;
 
     /// From now on what happens to the socket is told. Bytes that wait in it already are too.
     fn watch(&mut self, socket: Self::Socket, slot: u32) -> io::Result<()>;
@@ -145,7 +159,7 @@ pub(crate) enum Waker {
     Poll(mio::Waker),
     /// One that the driver watches.
     #[cfg(target_os = "linux")]
-    Eventfd(std::sync::Arc<std::os::fd::OwnedFd>),
+    Eventfd(std::sync::Arc<OwnedFd>),
     /// Of a runtime that the driver runs.
     #[cfg(target_os = "linux")]
     Notify(std::sync::Arc<tokio::sync::Notify>),
@@ -154,7 +168,7 @@ pub(crate) enum Waker {
 #[cfg(target_os = "linux")]
 impl Waker {
     /// An eventfd and who writes to it.
-    pub(crate) fn eventfd() -> io::Result<(Self, std::sync::Arc<std::os::fd::OwnedFd>)> {
+    pub(crate) fn eventfd() -> io::Result<(Self, std::sync::Arc<OwnedFd>)> {
         use rustix::event::{EventfdFlags, eventfd};
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let eventfd = std::sync::Arc::new(eventfd);

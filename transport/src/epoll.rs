@@ -10,12 +10,14 @@ use socket2::SockRef;
 use std::io::{self, IoSlice, Read, Write};
 use std::mem;
 use std::net::{Shutdown, SocketAddr};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 const ACCEPT: Token = Token(0);
 const WAKE: Token = Token(1);
-/// Sockets come after the two above.
-const FIRST_SOCKET: usize = 2;
+/// Tokens of [`Driver::watch_readable`] come next, then sockets.
+const FIRST_WATCHED: usize = 2;
+const FIRST_SOCKET: usize = 1 << 16;
 /// What one wait can report.
 const EVENTS_MAX: usize = 1024;
 
@@ -39,7 +41,8 @@ pub(crate) struct Epoll {
     /// How many of `reported` were looked at.
     next: usize,
     reported: Vec<Report>,
-    listener: TcpListener,
+    listener: Option<TcpListener>,
+    watched: Vec<OwnedFd>,
     entries: Vec<Option<Entry>>,
     free: Vec<u32>,
     /// Free after the next wait: until then there may be reports about who used them.
@@ -54,6 +57,7 @@ pub(crate) struct Epoll {
 /// What mio says, in our words.
 #[derive(Clone, Copy)]
 enum Report {
+    Readable(u32),
     Accept,
     Socket {
         key: u32,
@@ -66,13 +70,15 @@ enum Report {
 
 impl Epoll {
     /// A driver that accepts from `listener` (non-blocking), and what ends its wait.
-    pub(crate) fn new(listener: std::net::TcpListener) -> io::Result<(Self, Waker)> {
+    pub(crate) fn new(listener: impl Into<Option<std::net::TcpListener>>) -> io::Result<(Self, Waker)> {
         let poll = Poll::new()?;
         let waker = mio::Waker::new(poll.registry(), WAKE)?;
-        let mut listener = TcpListener::from_std(listener);
-        poll.registry()
-            .register(&mut listener, ACCEPT, Interest::READABLE)?;
+        let mut listener = listener.into().map(TcpListener::from_std);
+        if let Some(listener) = &mut listener {
+            poll.registry().register(listener, ACCEPT, Interest::READABLE)?;
+        }
         let epoll = Self {
+            watched: Vec::new(),
             poll,
             events: Events::with_capacity(EVENTS_MAX),
             next: 0,
@@ -160,6 +166,9 @@ impl Epoll {
 
     /// What a report is worth telling before the socket is read.
     fn look(&mut self, report: Report) -> Option<Ready> {
+        if let Report::Readable(token) = report {
+            return Some(Ready::Readable { token });
+        }
         let Report::Socket {
             key,
             readable,
@@ -192,6 +201,7 @@ fn translate(event: &Event) -> Option<Report> {
     match event.token() {
         ACCEPT => Some(Report::Accept),
         WAKE => None,
+        Token(token) if token < FIRST_SOCKET => Some(Report::Readable((token - FIRST_WATCHED) as u32)),
         Token(token) => Some(Report::Socket {
             key: (token - FIRST_SOCKET) as u32,
             readable: event.is_readable(),
@@ -244,7 +254,10 @@ impl Driver for Epoll {
     }
 
     fn accept(&mut self) -> io::Result<Option<(u32, SocketAddr)>> {
-        match self.listener.accept() {
+        let Some(listener) = &self.listener else {
+            return Ok(None);
+        };
+        match listener.accept() {
             Ok((stream, peer)) => {
                 stream.set_nodelay(true)?;
                 Ok(Some((self.insert(stream), peer)))
@@ -256,6 +269,17 @@ impl Driver for Epoll {
 
     fn adopt(&mut self, stream: std::net::TcpStream) -> io::Result<u32> {
         Ok(self.insert(TcpStream::from_std(stream)))
+    }
+
+    fn watch_readable(&mut self, descriptor: OwnedFd, token: u32) -> io::Result<()> {
+        let mut source = mio::unix::SourceFd(&descriptor.as_raw_fd());
+        self.poll.registry().register(
+            &mut source,
+            Token(FIRST_WATCHED + token as usize),
+            Interest::READABLE,
+        )?;
+        self.watched.push(descriptor);
+        Ok(())
     }
 
     fn watch(&mut self, key: u32, slot: u32) -> io::Result<()> {

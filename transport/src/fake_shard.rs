@@ -2,6 +2,7 @@
 //! can be tried at will. Tests against the real engine are in `tests/`.
 
 use bytes::Bytes;
+use drover_engine::core::{Opening, Protocol, Rules};
 use drover_engine::effects::{CloseHow, CloseReason, CodeCheck, Effects, StoreRequest};
 use drover_engine::event::{StoreAnswer, Ticket};
 use drover_engine::metrics::Metrics;
@@ -57,6 +58,20 @@ impl Shard {
         }
     }
 
+    pub(crate) fn add(&mut self, _rules: Box<dyn Rules>) {}
+
+    pub(crate) fn open<E: Effects>(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        _: Protocol,
+        opening: Opening,
+        fx: &mut E,
+    ) {
+        let peer = opening.peer;
+        self.handle(now, Event::Opened { conn, peer }, fx);
+    }
+
     pub(crate) fn message<E: Effects>(
         &mut self,
         _now: Now,
@@ -94,6 +109,14 @@ impl Shard {
                 fx.send(conn, framed(b"done"));
             }
             ("ping", _) => fx.ping(conn),
+            ("written", _) => fx.watch_written(conn),
+            ("limit", bytes) => fx.message_limit(conn, bytes.parse().unwrap()),
+            ("code", code) => fx.close_with(
+                conn,
+                CloseHow::Flush,
+                CloseReason::Protocol,
+                code.parse().unwrap(),
+            ),
             ("noop", _) => {}
             ("refuse", _) => return Flow::Refused,
             ("activity", _) => {
@@ -223,6 +246,12 @@ impl Shard {
                 }
             }
         }
+    }
+
+    pub(crate) fn oversize<E: Effects>(&mut self, _now: Now, _conn: ConnId, _fx: &mut E) {}
+
+    pub(crate) fn written<E: Effects>(&mut self, _now: Now, conn: ConnId, fx: &mut E) {
+        fx.send(conn, framed(b"written"));
     }
 
     pub(crate) fn end_of_turn<E: Effects>(&mut self, _now: Now, _fx: &mut E) {}

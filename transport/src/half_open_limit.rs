@@ -49,6 +49,11 @@ impl HalfOpenLimit {
         })
     }
 
+    /// Whether another socket may be opened beside the half-open and the `admitted` ones.
+    pub(crate) fn has_descriptor(&self, admitted: u64) -> bool {
+        self.taken.load(Ordering::Relaxed) + admitted < self.sockets_max
+    }
+
     /// Takes a permit for a socket from `address`. `admitted`: sockets that have upgraded.
     pub(crate) fn enter(self: &Arc<Self>, address: IpAddr, admitted: u64) -> Result<HalfOpenPermit, Refusal> {
         let share = match self.share {

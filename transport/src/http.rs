@@ -46,27 +46,23 @@ pub fn ask(
     trusted_proxy_hops: usize,
     public: Option<&dyn PublicPages>,
 ) -> Asked {
+    parse(bytes, seen, |request, path, head_bytes| match path {
+        "/relay" => upgrade(request, bytes, head_bytes, peer, trusted_proxy_hops),
+        _ => public_page(request, path, public),
+    })
+}
+
+/// Parses a request head and, once it is complete, passes it to `respond` with its path and its length.
+pub(crate) fn parse(
+    bytes: &[u8],
+    seen: usize,
+    respond: impl FnOnce(&httparse::Request<'_, '_>, &str, usize) -> Asked,
+) -> Asked {
     let plausible = bytes.first().is_none_or(u8::is_ascii_uppercase);
     if plausible && bytes.len() < HEAD_BYTES_MAX && !may_be_complete(bytes, seen) {
         return Asked::Partial;
     }
-    judge(bytes, peer, trusted_proxy_hops, public)
-}
 
-/// Whether the head may have ended in the last part of `bytes`, of which all before `from` was looked at earlier.
-/// Keeps a peer that sends byte by byte from having its head parsed anew each time.
-fn may_be_complete(bytes: &[u8], from: usize) -> bool {
-    let bytes = &bytes[from.saturating_sub(3)..];
-    bytes.windows(2).any(|pair| pair == b"\n\n") || bytes.windows(3).any(|three| three == b"\n\r\n")
-}
-
-/// Judges a request head.
-fn judge(
-    bytes: &[u8],
-    peer: SocketAddr,
-    trusted_proxy_hops: usize,
-    public: Option<&dyn PublicPages>,
-) -> Asked {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     let head_bytes = match request.parse(bytes) {
@@ -77,36 +73,59 @@ fn judge(
         }
         Err(_) => return Asked::Answer(answer("400 Bad Request", "", TEXT, "")),
     };
-    let method = request.method.unwrap_or_default();
     let path = request.path.unwrap_or_default();
     let path = path.split_once('?').map_or(path, |(path, _)| path);
+    respond(&request, path, head_bytes)
+}
+
+/// Whether the head may have ended in the last part of `bytes`, of which all before `from` was looked at earlier.
+/// Keeps a peer that sends byte by byte from having its head parsed anew each time.
+fn may_be_complete(bytes: &[u8], from: usize) -> bool {
+    let bytes = &bytes[from.saturating_sub(3)..];
+    bytes.windows(2).any(|pair| pair == b"\n\n") || bytes.windows(3).any(|three| three == b"\n\r\n")
+}
+
+/// A built-in page of the public listener, or else one of `public`.
+pub(crate) fn public_page(
+    request: &httparse::Request<'_, '_>,
+    path: &str,
+    public: Option<&dyn PublicPages>,
+) -> Asked {
+    let method = request.method.unwrap_or_default();
     match path {
-        "/relay" => upgrade(&request, bytes, head_bytes, peer, trusted_proxy_hops),
         "/healthz" => Asked::Answer(page(method, "", TEXT, "ok\n")),
         _ if path.strip_prefix("/join/").is_some_and(|token| !token.is_empty()) => {
             let more = "X-Robots-Tag: noindex\r\nReferrer-Policy: no-referrer\r\n";
             Asked::Answer(page(method, more, "text/html; charset=utf-8", JOIN_PAGE))
         }
-        _ => {
-            let authorization = request
-                .headers
-                .iter()
-                .find(|header| header.name.eq_ignore_ascii_case("authorization"));
-            let further = public.and_then(|pages| pages.page(path, authorization.map(|header| header.value)));
-            Asked::Answer(match further {
-                Some(Page {
-                    status,
-                    content_type,
-                    body,
-                }) => page_with(status, method, "Cache-Control: no-store\r\n", content_type, &body),
-                None => answer("404 Not Found", "", TEXT, ""),
-            })
-        }
+        _ => further_page(request, path, public),
     }
 }
 
+/// A page of `public`, or 404.
+pub(crate) fn further_page(
+    request: &httparse::Request<'_, '_>,
+    path: &str,
+    public: Option<&dyn PublicPages>,
+) -> Asked {
+    let method = request.method.unwrap_or_default();
+    let authorization = request
+        .headers
+        .iter()
+        .find(|header| header.name.eq_ignore_ascii_case("authorization"));
+    let further = public.and_then(|pages| pages.page(path, authorization.map(|header| header.value)));
+    Asked::Answer(match further {
+        Some(Page {
+            status,
+            content_type,
+            body,
+        }) => page_with(status, method, "Cache-Control: no-store\r\n", content_type, &body),
+        None => answer("404 Not Found", "", TEXT, ""),
+    })
+}
+
 /// The tests before an upgrade, in the order of 02 §1, as far as they need only the request.
-fn upgrade(
+pub(crate) fn upgrade(
     request: &httparse::Request<'_, '_>,
     bytes: &[u8],
     head_bytes: usize,
@@ -202,7 +221,7 @@ pub(crate) fn stopping() -> Bytes {
     )
 }
 
-const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
 fn page(method: &str, more: &str, kind: &str, body: &str) -> Bytes {
     page_with("200 OK", method, more, kind, body)
@@ -219,7 +238,7 @@ fn page_with(status: &str, method: &str, more: &str, kind: &str, body: &str) -> 
     }
 }
 
-fn answer(status: &str, more: &str, kind: &str, body: &str) -> Bytes {
+pub(crate) fn answer(status: &str, more: &str, kind: &str, body: &str) -> Bytes {
     format!(
         "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{more}Connection: close\r\n\r\n{body}",
         body.len()

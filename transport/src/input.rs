@@ -2,70 +2,18 @@
 
 use crate::conn::Phase;
 use crate::driver::Driver;
-use crate::fair_queue::{FairQueue, Opening};
-use crate::http::{self, Asked};
+use crate::schedule::Class;
 use crate::tls::Step;
 use crate::turn::Turn;
-use crate::ws::{Failure, Item, MESSAGE_BYTES_MAX, control_frame};
+use crate::ws::{Failure, Item, control_frame};
 use bytes::BytesMut;
-use drover_engine::{ConnId, Event, Flow, Inbound, Peer};
-use std::time::{Duration, Instant};
+use drover_engine::{ConnId, Event, Flow, Inbound};
+use std::time::Instant;
 
-/// Times one connection is received from in one turn; what is left then waits for the next, so that nobody starves.
-const RECEIVES_MAX: u32 = 4;
-/// Frames of one connection in its share of a turn. Small ones cost some hundred nanoseconds, and a receive brings ten
-/// thousand of them: everybody else would wait for all of those.
-const FRAMES_MAX: usize = 64;
-/// Bytes of messages in such a share: it ends with the one that goes beyond.
-const BYTES_MAX: usize = 64 << 10;
-/// A share that takes longer is slow: this much, and what long messages are worth, which are hashed and copied.
-const SLOW: Duration = Duration::from_micros(100);
-/// The worth of a byte of a message.
-const SLOW_BYTE: Duration = Duration::from_nanos(1);
-/// After so many slow shares in a row, until one is not, the connection waits in line with others like it. One alone may
-/// be the system's doing: the thread lost its core meanwhile.
-pub(crate) const SLOW_SHARES: u8 = 3;
-/// The time of a turn for all of those together, and for the answers they wait for: others wait for one expensive
-/// message, not for one of each of its kind.
-pub(crate) const SLOW_TURN: Duration = Duration::from_micros(500);
-/// Three quarters of the shard are left to those who are quick: the threads that commit and read for them need a core too.
-pub(crate) const SLOW_REST: u32 = 3;
-/// Bytes of a message that has begun, from which on its connection waits in line with others like it for what follows: a
-/// share that only collects is quick and never slow, but sixty of them are not.
-const LONG_BYTES: usize = 128 << 10;
-/// The time of a turn for all of those together: it collects half a megabyte.
-pub(crate) const LONG_TURN: Duration = Duration::from_micros(250);
-/// The time of a turn for all who are not upgraded yet: TLS handshakes cost hundreds of microseconds, heads some ten, and
-/// everybody may come back at once.
-pub(crate) const FRESH_TURN: Duration = Duration::from_micros(500);
-/// Frames in a share that bring nothing forward: pings, pongs, texts, fragments of less than [`FRAGMENT_BYTES`], messages
-/// that are refused. No client in earnest has so many at once; who does waits, until a share has fewer, in a line that
-/// gets little of the shard, and then the peer's own writes wait too.
-const UNPRODUCTIVE_FRAMES: usize = 32;
-/// A shorter fragment costs more than it brings. Clients that fragment do so by the KiB.
-const FRAGMENT_BYTES: usize = 64;
-/// The time of a turn for all of those together.
-pub(crate) const UNPRODUCTIVE_TURN: Duration = Duration::from_micros(250);
-/// A twentieth of the shard is theirs: sixty connections still have some hundred thousand pings answered a second.
-pub(crate) const UNPRODUCTIVE_REST: u32 = 19;
 /// What is read and dropped of a connection that is being ended, so that its peer reads why: before the upgrade, and
 /// after. Who sends more isn't reading: before the upgrade that is a head twice as long as one may be, and each KiB that is
 /// read of those is the others' time.
 const DROPPED_BYTES_MAX: (usize, usize) = (16 << 10, 2 << 20);
-
-/// What one connection has had of this turn.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Share {
-    frames: usize,
-    bytes: usize,
-    unproductive_frames: usize,
-}
-
-impl Share {
-    fn is_up(&self) -> bool {
-        self.frames >= FRAMES_MAX || self.bytes >= BYTES_MAX
-    }
-}
 
 impl<D: Driver> Turn<D> {
     /// Bytes of one connection.
@@ -89,59 +37,33 @@ impl<D: Driver> Turn<D> {
             }
             return;
         }
-        conn.received = match conn.received {
-            (last, receives) if last == turn => (turn, receives + 1),
-            _ => (turn, 1),
-        };
-        let is_fresh = matches!(conn.phase, Phase::Request(_));
-        let has_share =
-            conn.received.1 <= RECEIVES_MAX && conn.slow < SLOW_SHARES && !conn.unproductive && !is_fresh;
-        if has_share && !conn.behind && conn.is_listening() {
-            let has_tls = conn.tls.is_some();
-            let began = self.begin_share(id);
-            match has_tls {
-                true => self.records(id, data),
-                false => self.messages(id, data, false),
+        if conn.account.receive(turn) && conn.is_open() && !conn.paused {
+            match conn.tls.is_some() {
+                true => self.charged(id, |turn| turn.records(id, data)),
+                false => self.charged(id, |turn| turn.messages(id, data, false)),
             }
-            self.end_share(id, began);
         } else {
-            match &mut conn.tls {
-                Some(tls) => tls.keep(&mut data),
-                None => conn.codec.keep(&mut data),
-            }
-            if !conn.behind && conn.is_listening() {
-                match is_fresh {
-                    true => self.joins_fresh(id),
-                    false => self.falls_behind(id),
+            conn.keep(&mut data);
+            if !conn.account.backlogged && conn.is_listening() {
+                self.io.driver.pause(conn.socket);
+                if conn.is_open() {
+                    self.schedule.postpone(id, &mut conn.account);
+                } else {
+                    conn.account.backlogged = true;
+                    self.schedule.enqueue(Class::Fresh, id, &mut conn.account);
                 }
             }
         }
-        self.wait_if_long(id);
-        self.io.weigh(id);
-    }
-
-    /// What comes before the upgrade is looked at in a line of its own.
-    fn joins_fresh(&mut self, id: ConnId) {
-        if let Some(conn) = self.io.conns.get_mut(id) {
-            (conn.behind, conn.queued) = (true, true);
-            self.io.driver.pause(conn.socket);
-            self.fresh.join(id);
-        }
-    }
-
-    /// In the midst of a long message its connection waits in line for what follows.
-    fn wait_if_long(&mut self, id: ConnId) {
         if let Some(conn) = self.io.conns.get_mut(id)
             && conn.is_open()
-            && conn.is_listening()
-            && !conn.behind
-            && conn.codec.kept_bytes() >= LONG_BYTES
-            && !std::mem::replace(&mut conn.queued, true)
+            && !conn.paused
+            && conn.account.is_long(conn.framer.kept_bytes())
+            && self.schedule.enqueue(Class::Long, id, &mut conn.account)
         {
             self.io.driver.pause(conn.socket);
-            self.io.metrics.deferred_long.add(1);
-            self.long.join(id);
+            self.io.metrics.deferred(Class::Long).add(1);
         }
+        self.io.weigh(id);
     }
 
     /// The peer sends nothing more.
@@ -159,7 +81,7 @@ impl<D: Driver> Turn<D> {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        if conn.behind {
+        if conn.account.backlogged {
             // What it sent before is still good.
             conn.ended = true;
             return;
@@ -173,7 +95,7 @@ impl<D: Driver> Turn<D> {
             return;
         };
         conn.ended = true;
-        let has_more = conn.behind || !(conn.is_listening() || conn.is_deaf());
+        let has_more = conn.account.backlogged || !(conn.is_listening() || conn.is_deaf());
         if has_more || matches!(conn.phase, Phase::Leaving) {
             // What it sent before waits; or it may still be reading what is queued for it.
             return;
@@ -191,57 +113,42 @@ impl<D: Driver> Turn<D> {
         self.obey(id, Flow::Pause);
     }
 
-    /// Gives a connection its share of this turn, or a place in line.
+    /// Gives a connection its share of this turn, or queues it.
     pub(crate) fn serve(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        let metrics = &self.io.metrics;
-        let (line, deferred) = if conn.unproductive {
-            (&mut self.unproductive, &metrics.deferred_idle)
-        } else if conn.slow >= SLOW_SHARES {
-            (&mut self.slow, &metrics.deferred_slow)
-        } else {
+        let Some(class) = conn.account.class() else {
             return self.share(id);
         };
-        if !std::mem::replace(&mut conn.queued, true) {
-            line.join(id);
-            deferred.add(1);
+        if self.schedule.enqueue(class, id, &mut conn.account) {
+            self.io.metrics.deferred(class).add(1);
         }
     }
 
-    /// Serves those who are slow, for a while: the answers they wait for come first.
-    pub(crate) fn serve_slow(&mut self) {
-        let Some(mut opening) = self.slow.open(self.shard.is_answering()) else {
+    /// Serves one fair queue within its time budget. Answers that slow connections wait for come before their input.
+    pub(crate) fn serve_queue(&mut self, class: Class) {
+        let answering = |turn: &Self| class == Class::Slow && turn.shard.is_answering();
+        let has_answers = answering(self);
+        let Some(mut round) = self.schedule.queue(class).open(has_answers) else {
             return;
         };
-        while self.shard.is_answering() && self.slow.has_time(&mut opening) {
+        while answering(self) && self.schedule.queue(class).has_time(&mut round) {
             self.shard.handle(self.io.now, Event::Answer, &mut self.io);
             self.settle();
         }
-        self.serve_next(|turn| &mut turn.slow, opening);
-    }
-
-    /// Serves those in a line, for a while.
-    pub(crate) fn serve_line(&mut self, line: fn(&mut Self) -> &mut FairQueue) {
-        if let Some(opening) = line(self).open(false) {
-            self.serve_next(line, opening);
-        }
-    }
-
-    /// Serves those who are not upgraded yet, for a while.
-    pub(crate) fn serve_fresh(&mut self) {
-        self.serve_line(|turn| &mut turn.fresh);
-        self.io.metrics.deferred_fresh.add(self.fresh.len() as u64);
-    }
-
-    fn serve_next(&mut self, line: fn(&mut Self) -> &mut FairQueue, mut opening: Opening) {
-        while let Some(id) = line(self).next(&mut opening) {
+        while let Some(id) = self.schedule.queue(class).next(&mut round) {
             if let Some(conn) = self.io.conns.get_mut(id) {
-                conn.queued = false;
+                conn.account.queued = false;
                 self.share(id);
                 self.settle();
             }
+        }
+        if class == Class::Fresh {
+            self.io
+                .metrics
+                .deferred(class)
+                .add(self.schedule.queue(class).len() as u64);
         }
     }
 
@@ -249,41 +156,24 @@ impl<D: Driver> Turn<D> {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        if std::mem::take(&mut conn.behind) {
-            let began = self.begin_share(id);
-            self.resume(id);
-            self.end_share(id, began);
+        if std::mem::take(&mut conn.account.backlogged) {
+            self.charged(id, |turn| turn.resume(id));
         } else if conn.is_listening() {
             // It waited in the midst of a long message.
             self.io.driver.resume(conn.socket);
         }
     }
 
-    /// What it had of this turn already counts.
-    fn begin_share(&mut self, id: ConnId) -> (Instant, usize) {
-        let turn = self.io.metrics.turns.get();
-        let had = self.io.conns.get_mut(id).map(|conn| conn.used);
-        self.used = match had {
-            Some((last, used)) if last == turn => used,
-            _ => Share::default(),
-        };
-        (Instant::now(), self.used.frames)
-    }
-
-    fn end_share(&mut self, id: ConnId, (began, frames): (Instant, usize)) {
-        let turn = self.io.metrics.turns.get();
+    /// Runs `work` and charges it to the connection's share of this turn.
+    fn charged(&mut self, id: ConnId, work: impl FnOnce(&mut Self)) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        conn.used = (turn, self.used);
-        // A piece of a long frame says nothing of what the frame will cost.
-        if self.used.frames > frames {
-            conn.unproductive = self.used.unproductive_frames >= UNPRODUCTIVE_FRAMES;
-            let bytes = self.used.bytes.min(MESSAGE_BYTES_MAX) as u32;
-            conn.slow = match began.elapsed() > SLOW + SLOW_BYTE * bytes {
-                true => conn.slow.saturating_add(1),
-                false => 0,
-            };
+        self.used = conn.account.share(self.io.metrics.turns.get());
+        let began = Instant::now();
+        work(self);
+        if let Some(conn) = self.io.conns.get_mut(id) {
+            conn.account.charge(self.used, began.elapsed());
         }
     }
 
@@ -308,28 +198,19 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Its share of this turn is used up.
-    fn falls_behind(&mut self, id: ConnId) {
-        if let Some(conn) = self.io.conns.get_mut(id) {
-            conn.behind = true;
-            self.io.driver.pause(conn.socket);
-            self.unread.push(id);
-        }
-    }
-
     /// Takes up again what was put aside while the connection was paused, on its way or behind.
     pub(crate) fn resume(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        let data = conn.codec.take_kept();
+        let data = conn.framer.take_kept();
         self.messages(id, data, true);
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         if let Some(tls) = &mut conn.tls
             && !conn.paused
-            && !conn.behind
+            && !conn.account.backlogged
         {
             let cipher = tls.take_kept();
             self.records(id, cipher);
@@ -338,11 +219,25 @@ impl<D: Driver> Turn<D> {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        if conn.is_listening() && !conn.behind {
+        if conn.is_listening() && !conn.account.backlogged {
             match conn.ended {
                 true => self.peer_ended(id),
                 false => self.io.driver.resume(conn.socket),
             }
+        }
+    }
+
+    /// Drops the connection, unless its protocol answers an oversized message with a close of its own.
+    fn framing_failed(&mut self, id: ConnId, failure: Failure) {
+        match failure {
+            Failure::Oversize => {
+                self.io.metrics.oversize.add(1);
+                self.shard.oversize(self.io.now, id, &mut self.io);
+            }
+            Failure::Protocol => self.io.metrics.transport_failures.add(1),
+        }
+        if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
+            self.io.end(id);
         }
     }
 
@@ -352,7 +247,7 @@ impl<D: Driver> Turn<D> {
             let Some(conn) = self.io.conns.get_mut(id) else {
                 return;
             };
-            let (deaf, listening) = (conn.is_deaf(), conn.is_listening() && !conn.behind);
+            let (deaf, listening) = (conn.is_deaf(), conn.is_listening() && !conn.account.backlogged);
             let Some(tls) = &mut conn.tls else { return };
             if !listening {
                 if !deaf {
@@ -396,19 +291,20 @@ impl<D: Driver> Turn<D> {
                 return;
             };
             match conn.phase {
-                Phase::Open if !conn.paused && self.used.is_up() && !data.is_empty() => {
+                Phase::Open if !conn.paused && self.used.is_used_up() && !data.is_empty() => {
                     match own {
-                        true => conn.codec.put_back(data),
-                        false => conn.codec.keep(&mut data),
+                        true => *conn.framer.kept() = data,
+                        false => conn.framer.keep(&mut data),
                     }
-                    return self.falls_behind(id);
+                    self.io.driver.pause(conn.socket);
+                    return self.schedule.postpone(id, &mut conn.account);
                 }
                 Phase::Open if !conn.paused => {}
                 Phase::Open | Phase::Moving(_) => {
-                    conn.codec.keep(&mut data);
+                    conn.framer.keep(&mut data);
                     return;
                 }
-                Phase::Request(_) => match self.request(id, data) {
+                Phase::Handshake(_) => match self.handshake(id, data) {
                     Some(rest) => {
                         data = rest;
                         continue;
@@ -417,43 +313,28 @@ impl<D: Driver> Turn<D> {
                 },
                 Phase::Leaving | Phase::Lingering => return,
             }
-            let item = match conn.codec.next(&mut data) {
+            let item = match conn.framer.next(&mut data) {
                 Ok(Some(item)) => item,
                 Ok(None) => return,
-                Err(failure) => {
-                    let metrics = &self.io.metrics;
-                    match failure {
-                        Failure::Oversize => metrics.oversize.add(1),
-                        Failure::Protocol => metrics.transport_failures.add(1),
-                    }
-                    self.io.end(id);
-                    return;
-                }
+                Err(failure) => return self.framing_failed(id, failure),
             };
-            self.used.frames += 1;
+            self.used.count(&item);
             match item {
                 Item::Message(message) => {
-                    self.used.bytes += message.payload().len();
                     if self.message(id, message) {
-                        self.used.unproductive_frames += 1;
+                        self.used.refused();
                     }
                 }
-                Item::Part(bytes) => {
-                    self.used.bytes += bytes;
-                    self.used.unproductive_frames += usize::from(bytes < FRAGMENT_BYTES);
-                }
+                Item::Part(_) => {}
                 Item::Text => {
-                    self.used.unproductive_frames += 1;
                     self.shard.handle(now, Event::Text { conn: id }, &mut self.io);
                 }
                 Item::Ping(payload) => {
-                    self.used.unproductive_frames += 1;
                     let pong = control_frame(0xa, &payload);
                     let flow = self.shard.pinged(now, id, pong, &mut self.io);
                     self.obey(id, flow);
                 }
                 Item::Pong => {
-                    self.used.unproductive_frames += 1;
                     self.shard.handle(now, Event::Activity { conn: id }, &mut self.io);
                 }
                 Item::Close(echo) => {
@@ -464,71 +345,5 @@ impl<D: Driver> Turn<D> {
                 }
             }
         }
-    }
-
-    /// The HTTP request, which may come in pieces. What follows an accepted upgrade is given back.
-    fn request(&mut self, id: ConnId, mut data: BytesMut) -> Option<BytesMut> {
-        let conn = self.io.conns.get_mut(id)?;
-        let Phase::Request(request) = &mut conn.phase else {
-            return None;
-        };
-        let (peer, seen) = (request.peer, request.seen);
-        // Until the upgrade the codec only keeps bytes.
-        if conn.codec.kept_bytes() > 0 {
-            conn.codec.keep(&mut data);
-            data = conn.codec.take_kept();
-        }
-        let mut head = data;
-        let asked = http::ask(&head, seen, peer, self.trusted_proxy_hops, self.public.as_deref());
-        let metrics = &self.io.metrics;
-        let answer = match asked {
-            Asked::Partial => {
-                request.seen = head.len();
-                conn.codec.keep(&mut head);
-                return None;
-            }
-            Asked::Answer(answer) => {
-                metrics.http_answers.add(1);
-                answer
-            }
-            Asked::Malformed(answer) => {
-                metrics.refused_malformed.add(1);
-                answer
-            }
-            Asked::Upgrade { .. } if self.draining => {
-                metrics.refused_stopping.add(1);
-                http::stopping()
-            }
-            Asked::Upgrade {
-                accept,
-                source,
-                head_bytes,
-            } => match self.io.shared.connection_limit.enter(&source) {
-                Ok(permit) => {
-                    metrics.upgraded.add(1);
-                    conn.permit = Some(permit);
-                    // After the permit: what is counted twice for a moment admits nobody too many.
-                    conn.half_open = None;
-                    conn.phase = Phase::Open;
-                    conn.force(accept, 0);
-                    self.io.mark_dirty(id);
-                    let opened = Event::Opened {
-                        conn: id,
-                        peer: Peer { source },
-                    };
-                    self.shard.handle(self.io.now, opened, &mut self.io);
-                    return Some(head.split_off(head_bytes));
-                }
-                Err(refusal) => {
-                    match refusal {
-                        crate::connection_limit::Refusal::Share => metrics.refused_share.add(1),
-                        crate::connection_limit::Refusal::Ceiling => metrics.refused_ceiling.add(1),
-                    }
-                    http::refusal()
-                }
-            },
-        };
-        self.io.leave(id, answer);
-        None
     }
 }

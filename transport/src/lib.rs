@@ -5,6 +5,8 @@
 //! | --- | --- |
 //! | `relay` | bind, start, look at, stop: what the binary uses |
 //! | `config` | what the binary tells it |
+//! | `front_end`, `route`, `framing` | listeners, their WebSocket paths, and other ways to cut a stream into messages |
+//! | `accept`, `schedule` | from a new socket to an open connection; fairness between connections |
 //! | `turn`, `input`, `write` | the shard loop; from socket to engine; from outbox to socket |
 //! | `shard_io` | the engine's effects over real sockets |
 //! | `conn`, `slab`, `migration` | one connection, a shard's table of them, one on its way to another shard |
@@ -16,13 +18,11 @@
 //! | `mailbox`, `offload`, `stop` | how other threads reach a shard, what is computed elsewhere, stopping |
 //! | `clock`, `timers`, `chunk`, `metrics` | time, deadlines, the read buffer, what is counted |
 //!
-//! Other front ends. One that works on sockets (Noise over TCP) is another state of a connection beside TLS and the
-//! WebSocket codec, on the same loop. One with threads of its own (QUIC) reaches the shards as everybody else does,
-//! by events to their mailboxes, and is handed what an outbox holds at the end of a turn; the loop needs a second
-//! kind of socket for that, and nothing else of it changes.
+//! A protocol is added with [`Bound::add_protocol`] and reached through a [`Route`] or a [`Transport`] of its own.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod accept;
 mod chunk;
 mod clock;
 mod config;
@@ -30,7 +30,8 @@ mod conn;
 mod connection_limit;
 mod driver;
 mod epoll;
-mod fair_queue;
+mod framing;
+mod front_end;
 mod half_open_limit;
 pub mod http;
 mod input;
@@ -44,6 +45,8 @@ mod migration;
 mod offload;
 mod pages;
 mod relay;
+mod route;
+mod schedule;
 mod shard_io;
 mod slab;
 mod stop;
@@ -68,8 +71,12 @@ pub(crate) use drover_engine::Shard;
 pub(crate) use fake_shard::Shard;
 
 pub use config::{BindError, COPY_BELOW, RelayConfig, TURN_US_MAX, TlsError, TlsSource, WakeSink};
+pub use connection_limit::ConnectionLimit;
+pub use framing::{Framing, Handshake, NewFraming};
+pub use front_end::{FramedListener, Transport, WebSocketListener};
 pub use half_open_limit::DESCRIPTORS_RESERVED;
 pub use io::{Io, IoDriver};
 pub use metrics::{CLOSE_REASON_LABELS, Snapshot};
 pub use pages::{Page, PublicPages};
 pub use relay::{Bound, Relay};
+pub use route::{Gate, Route, Upgrade};

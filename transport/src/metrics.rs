@@ -1,7 +1,9 @@
 //! What the transport counts: one [`Metrics`] per shard with that shard as its only writer, summed into a
 //! [`Snapshot`] when somebody asks. No label is ever taken from a peer.
 
+use crate::connection_limit::Refusal;
 use crate::driver::Buffers;
+use crate::schedule::Class;
 use drover_engine::effects::CloseReason;
 use drover_engine::metrics::Counter;
 
@@ -44,6 +46,22 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
+    pub(crate) fn refused(&self, refusal: Refusal) {
+        match refusal {
+            Refusal::Share => self.refused_share.add(1),
+            Refusal::Ceiling => self.refused_ceiling.add(1),
+        }
+    }
+
+    pub(crate) fn deferred(&self, class: Class) -> &Counter {
+        match class {
+            Class::Fresh => &self.deferred_fresh,
+            Class::Slow => &self.deferred_slow,
+            Class::Long => &self.deferred_long,
+            Class::Unproductive => &self.deferred_idle,
+        }
+    }
+
     /// Takes over what the driver counts.
     pub(crate) fn count_buffers(&self, buffers: Buffers) {
         self.receive_slots.set(buffers.slots);

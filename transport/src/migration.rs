@@ -1,21 +1,91 @@
-//! A connection on its way from one shard to another: the socket and everything that is not yet understood or not
-//! yet written.
+//! Moving a connection to the shard that owns its realm, with everything not yet parsed or not yet written.
 
+use crate::conn::{Conn, Phase};
 use crate::connection_limit::Permit;
+use crate::driver::Driver;
+use crate::framing::Framer;
+use crate::mailbox::ShardEvent;
+use crate::schedule::Share;
 use crate::tls::TlsSession;
-use crate::ws::Codec;
+use crate::turn::Turn;
 use drover_engine::outbox::Outbox;
 use drover_engine::shard::Session;
+use drover_engine::{ConnId, Event};
 use std::net::TcpStream;
 
-/// See the module.
+/// A connection between two shards.
 pub(crate) struct Migrant {
-    pub(crate) stream: TcpStream,
-    pub(crate) tls: Option<Box<TlsSession>>,
-    pub(crate) codec: Codec,
-    pub(crate) outbox: Outbox,
-    pub(crate) permit: Option<Permit>,
-    pub(crate) session: Box<Session>,
-    /// It stays paused until the engine resumes it, as the session remembers.
-    pub(crate) paused: bool,
+    stream: TcpStream,
+    tls: Option<Box<TlsSession>>,
+    framer: Framer,
+    outbox: Outbox,
+    permit: Option<Permit>,
+    session: Box<Session>,
+    /// It stays paused until the engine resumes it.
+    paused: bool,
+}
+
+impl<D: Driver> Turn<D> {
+    /// Takes a connection off this shard without closing it. Bytes already received are in its TLS session or framer.
+    pub(crate) fn detach(&mut self, id: ConnId) -> Option<(TcpStream, Box<Conn<D::Socket>>)> {
+        let mut conn = self.io.remove(id)?;
+        let released = self.io.driver.release(conn.socket);
+        let (stream, mut rest) = released
+            .inspect_err(|error| tracing::error!(%error, "a connection can't be moved"))
+            .ok()?;
+        conn.keep(&mut rest);
+        Some((stream, conn))
+    }
+
+    /// Sends a connection to the shard the engine chose.
+    pub(crate) fn depart(&mut self, id: ConnId) {
+        let Some((stream, conn)) = self.detach(id) else {
+            return;
+        };
+        let Phase::Moving(moving) = conn.phase else { return };
+        self.io.metrics.migrated.add(1);
+        let migrant = Migrant {
+            stream,
+            tls: conn.tls,
+            framer: conn.framer,
+            outbox: conn.outbox,
+            permit: conn.permit,
+            session: moving.session,
+            paused: conn.paused,
+        };
+        self.io.shared.mailboxes[moving.shard].post(ShardEvent::Migrant(Box::new(migrant)));
+    }
+
+    /// Takes in a connection from another shard.
+    pub(crate) fn arrive(&mut self, migrant: Migrant) {
+        let id = self.io.conns.next_id();
+        let driver = &mut self.io.driver;
+        let adopted = driver.adopt(migrant.stream).and_then(|socket| {
+            let watched = driver.watch(socket, id.slot);
+            watched.map(|()| socket).inspect_err(|_| driver.close(socket))
+        });
+        let socket = match adopted {
+            Ok(socket) => socket,
+            Err(error) => return tracing::error!(%error, "a connection can't be taken in"),
+        };
+        if migrant.paused {
+            driver.pause(socket);
+        }
+        self.io.conns.insert(Conn {
+            tls: migrant.tls,
+            outbox: migrant.outbox,
+            permit: migrant.permit,
+            paused: migrant.paused,
+            ..Conn::new(socket, migrant.framer, Phase::Open)
+        });
+        self.io.metrics.sockets.add(1);
+        self.io.mark_dirty(id);
+        let arrived = Event::Arrived {
+            conn: id,
+            session: migrant.session,
+        };
+        self.shard.handle(self.io.now, arrived, &mut self.io);
+        self.used = Share::default();
+        self.resume(id);
+    }
 }

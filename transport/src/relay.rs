@@ -6,44 +6,53 @@ use crate::config::{BindError, RelayConfig};
 use crate::connection_limit::ConnectionLimit;
 use crate::driver::{Driver, Waker};
 use crate::epoll::Epoll;
+use crate::front_end::{Listener, Service, Transport};
 use crate::half_open_limit::{self, HalfOpenLimit};
 use crate::io::{self as choice, IoDriver};
 use crate::listen;
 use crate::mailbox::{Mailbox, ShardEvent};
 use crate::metrics::{Metrics, Snapshot};
 use crate::offload::Offload;
+use crate::route::{Route, Site};
 use crate::shard_io::{ShardIo, Shared};
 use crate::stop::Stop;
 use crate::tls::Certificates;
-use crate::turn::{Parts, Turn};
+use crate::turn::Turn;
 #[cfg(target_os = "linux")]
 use crate::{tokio_uring::TokioUring, uring::Uring};
+use drover_engine::core::{Rules, RulesFactory};
 use drover_engine::metrics::Metrics as EngineMetrics;
 use drover_engine::shard::{Challenges, ShardMessage};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 /// A relay whose port is bound and that serves nobody yet: connections wait in the kernel.
 pub struct Bound {
-    config: RelayConfig,
+    pub(crate) config: RelayConfig,
     address: SocketAddr,
-    seeds: Vec<Seed>,
     io: IoDriver,
-    shared: Arc<Shared>,
-    certificates: Option<Arc<Certificates>>,
-    challenges: Arc<Challenges>,
+    pub(crate) public: Site,
+    /// One per shard, or none.
+    public_sockets: Vec<TcpListener>,
+    /// Further listeners, with one socket per shard.
+    pub(crate) listeners: Vec<(Service, Vec<TcpListener>)>,
+    /// The relay's own limit is the first.
+    pub(crate) limits: Vec<Arc<ConnectionLimit>>,
+    /// What the limit on open files allowed when the relay was bound.
+    sockets_max: u64,
+    protocols: Vec<RulesFactory>,
 }
 
 /// What a shard's driver is made of, on its thread.
 enum Seed {
     Epoll(Box<Epoll>),
     #[cfg(target_os = "linux")]
-    Uring(std::net::TcpListener, Arc<std::os::fd::OwnedFd>, u32),
+    Uring(Option<TcpListener>, Arc<std::os::fd::OwnedFd>, u32),
     #[cfg(target_os = "linux")]
-    TokioUring(std::net::TcpListener, Arc<tokio::sync::Notify>, bool),
+    TokioUring(Option<TcpListener>, Arc<tokio::sync::Notify>, bool),
 }
 
 impl Seed {
@@ -54,7 +63,7 @@ impl Seed {
     )]
     fn new(
         io: &str,
-        listener: std::net::TcpListener,
+        listener: Option<TcpListener>,
         shards: usize,
         sockets: u32,
     ) -> io::Result<(Self, Waker)> {
@@ -105,44 +114,44 @@ impl Relay {
     /// # Errors
     /// [`BindError`], if the port is taken, the certificate can't be used or the system is out of something.
     pub fn bind(config: RelayConfig) -> Result<Bound, BindError> {
+        let mut bound = Self::unbound(config)?;
+        (bound.public_sockets, bound.address) = listen::bind(&bound.config.listen, bound.config.shards)?;
+        Ok(bound)
+    }
+
+    /// Like [`Relay::bind`] without the public listener: the relay serves only what [`Bound::listen`] adds.
+    ///
+    /// # Errors
+    /// The certificate or the driver cannot be used.
+    pub fn unbound(mut config: RelayConfig) -> Result<Bound, BindError> {
         clock::begin();
         let shards = config.shards.max(1);
+        config.shards = shards;
         debug_assert_eq!(
             shards, config.engine.shards,
             "the engine must know how many shards there are"
         );
         let certificates = Certificates::open(&config.tls, &config.engine.hostname)?;
-        let (listeners, address) = listen::bind(&config.listen, shards)?;
         let sockets = half_open_limit::sockets_at_once(config.max_connections);
         let io = choose(config.io, shards, sockets)?;
         tracing::info!(driver = io.name, reason = %io.reason, "driver of the shard loops");
-        let mut seeds = Vec::with_capacity(shards);
-        let mut mailboxes = Vec::with_capacity(shards);
-        for listener in listeners {
-            let (seed, waker) = Seed::new(io.name, listener, shards, sockets)?;
-            seeds.push(seed);
-            mailboxes.push(Arc::new(Mailbox::new(waker)));
-        }
-        let shared = Arc::new(Shared {
-            mailboxes: mailboxes.into(),
-            stores: config.stores.clone(),
-            offload: Offload::start()?,
-            half_open_limit: HalfOpenLimit::new(
-                config.max_connections,
-                config.trusted_proxy_hops > 0,
-                half_open_limit::sockets_max(),
-            ),
-            connection_limit: ConnectionLimit::new(config.max_connections),
-            wakes: config.wakes.clone(),
-        });
         Ok(Bound {
-            config,
-            address,
-            seeds,
+            address: SocketAddr::from(([0; 4], 0)),
             io,
-            shared,
-            certificates,
-            challenges: Arc::new(Challenges::new().map_err(io::Error::other)?),
+            public: Site {
+                routes: vec![Route::new("/relay", drover_engine::weald::PROTOCOL)],
+                pages: config.public.clone(),
+                is_public: true,
+                certificates,
+                trusted_proxy_hops: config.trusted_proxy_hops,
+                handshake_timeout_ms: config.engine.handshake_timeout_ms,
+            },
+            public_sockets: Vec::new(),
+            listeners: Vec::new(),
+            limits: vec![ConnectionLimit::new(config.max_connections)],
+            sockets_max: half_open_limit::sockets_max(),
+            protocols: Vec::new(),
+            config,
         })
     }
 
@@ -179,6 +188,18 @@ impl Relay {
     pub fn post(&self, shard: usize, message: ShardMessage) {
         if let Some(mailbox) = self.shared.mailboxes.get(shard) {
             mailbox.post(ShardEvent::Posted(message));
+        }
+    }
+
+    /// [`Relay::post`] as a value for other threads. It does nothing once the relay is gone.
+    pub fn poster(&self) -> impl Fn(usize, ShardMessage) + Clone + Send + Sync + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move |shard, message| {
+            if let Some(shared) = shared.upgrade()
+                && let Some(mailbox) = shared.mailboxes.get(shard)
+            {
+                mailbox.post(ShardEvent::Posted(message));
+            }
         }
     }
 
@@ -220,18 +241,70 @@ impl Bound {
         self.address
     }
 
+    /// Adds a protocol. `rules` is called once on each shard's thread, with the shard's index.
+    pub fn add_protocol(&mut self, rules: impl Fn(usize) -> Box<dyn Rules> + Send + Sync + 'static) {
+        self.protocols.push(Arc::new(rules));
+    }
+
+    /// Adds a WebSocket path to the public listener.
+    pub fn route(&mut self, route: Route) {
+        self.add_limits(&route.limit);
+        self.public.routes.push(route);
+    }
+
+    /// Adds a front end and returns its address.
+    ///
+    /// # Errors
+    /// See [`Transport::bind`].
+    pub fn listen(&mut self, transport: impl Transport) -> Result<SocketAddr, BindError> {
+        transport.bind(self)
+    }
+
+    /// Registers limits whose connections hold file descriptors.
+    pub(crate) fn add_limits<'a>(&mut self, limits: impl IntoIterator<Item = &'a Arc<ConnectionLimit>>) {
+        for limit in limits {
+            if !self.limits.iter().any(|known| Arc::ptr_eq(known, limit)) {
+                self.limits.push(limit.clone());
+            }
+        }
+    }
+
     /// Starts one thread per shard.
     ///
     /// # Errors
     /// If the system refuses a thread, or a shard what its driver needs.
-    pub fn start(self) -> io::Result<Relay> {
-        let seeds = self.seeds;
+    pub fn start(mut self) -> io::Result<Relay> {
+        let config = &self.config;
+        let connections = self
+            .limits
+            .iter()
+            .try_fold(0, |sum, limit| limit.ceiling?.checked_add(sum));
+        let sockets = half_open_limit::sockets_at_once(connections);
+        let (mut seeds, mut mailboxes) = (Vec::new(), Vec::new());
+        for _ in 0..config.shards {
+            let (seed, waker) = Seed::new(self.io.name, self.public_sockets.pop(), config.shards, sockets)?;
+            seeds.push(seed);
+            mailboxes.push(Arc::new(Mailbox::new(waker)));
+        }
+        let shared = Arc::new(Shared {
+            mailboxes: mailboxes.into(),
+            stores: config.stores.clone(),
+            offload: Offload::start()?,
+            half_open_limit: HalfOpenLimit::new(connections, config.trusted_proxy_hops > 0, self.sockets_max),
+            connection_limit: self.limits[0].clone(),
+            limits: self.limits,
+            wakes: config.wakes.clone(),
+        });
+        let challenges = Arc::new(Challenges::new().map_err(io::Error::other)?);
+        let certificates = self.public.certificates.clone();
+        self.listeners
+            .insert(0, (Service::Http(Arc::new(self.public)), Vec::new()));
         let stop = Stop::new(seeds.len());
         let mut relay = Relay {
             address: self.address,
             io: self.io,
-            shared: self.shared,
-            certificates: self.certificates,
+            shared,
+            certificates,
             stop,
             metrics: Vec::new(),
             engine_metrics: Vec::new(),
@@ -243,12 +316,18 @@ impl Bound {
             let engine_metrics = Arc::new(EngineMetrics::default());
             relay.metrics.push(metrics.clone());
             relay.engine_metrics.push(engine_metrics.clone());
+            let listeners = self.listeners.iter_mut().map(|(service, sockets)| Listener {
+                service: service.clone(),
+                socket: sockets.pop(),
+                ready: true,
+            });
             let thread = ShardThread {
                 index,
                 config: self.config.clone(),
                 shared: relay.shared.clone(),
-                certificates: relay.certificates.clone(),
-                challenges: self.challenges.clone(),
+                listeners: listeners.collect(),
+                protocols: self.protocols.clone(),
+                challenges: challenges.clone(),
                 stop: relay.stop.clone(),
                 metrics,
                 engine_metrics,
@@ -281,7 +360,8 @@ struct ShardThread {
     index: usize,
     config: RelayConfig,
     shared: Arc<Shared>,
-    certificates: Option<Arc<Certificates>>,
+    listeners: Vec<Listener>,
+    protocols: Vec<RulesFactory>,
     challenges: Arc<Challenges>,
     stop: Arc<Stop>,
     metrics: Arc<Metrics>,
@@ -294,6 +374,14 @@ impl ShardThread {
     /// Runs the shard's loop to its end.
     fn serve<D: Driver>(self, driver: io::Result<D>) {
         let Self { index, config, .. } = self;
+        let driver = driver.and_then(|mut driver| {
+            for (token, listener) in (0..).zip(&self.listeners) {
+                if let Some(socket) = &listener.socket {
+                    driver.watch_readable(socket.try_clone()?.into(), token)?;
+                }
+            }
+            Ok(driver)
+        });
         // Whoever waits for it may have given up because of another shard.
         let driver = match driver {
             Ok(driver) => {
@@ -306,36 +394,21 @@ impl ShardThread {
             }
         };
         drop(self.begun);
-        let shard = Shard::new(
+        let mut shard = Shard::new(
             index,
             config.engine.clone(),
             config.directory.clone(),
             self.engine_metrics,
             self.challenges,
         );
-        let mailbox = self.shared.mailboxes[index].clone();
-        let request_ms = config.engine.handshake_timeout_ms;
+        for rules in &self.protocols {
+            shard.add(rules(index));
+        }
         let now = clock::now(Instant::now());
-        let io = ShardIo::new(
-            driver,
-            index,
-            request_ms,
-            config.copy_below,
-            self.metrics,
-            self.shared,
-            now,
-        );
-        let parts = Parts {
-            shard,
-            mailbox,
-            stop: self.stop.clone(),
-            certificates: self.certificates,
-            trusted_proxy_hops: config.trusted_proxy_hops,
-            public: config.public,
-            turn_max: Duration::from_micros(config.turn_us_max),
-        };
-        let failure = Failing(Some(self.stop));
-        match Turn::new(io, parts).run() {
+        let io = ShardIo::new(driver, index, config.copy_below, self.metrics, self.shared, now);
+        let turn_max = Duration::from_micros(config.turn_us_max);
+        let failure = Failing(Some(self.stop.clone()));
+        match Turn::new(shard, io, self.listeners, self.stop, turn_max).run() {
             Ok(()) => failure.disarm(),
             Err(error) => tracing::error!(%error, shard = index, "a shard can't go on"),
         }

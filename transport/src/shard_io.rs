@@ -1,4 +1,4 @@
-//! The world around an engine shard, over real sockets: the connections, what is queued for them, and the
+//! The I/O of an engine shard, over real sockets: the connections, what is queued for them, and the
 //! engine's [`Effects`] on both. Whatever must be told to the engine in return is noted here and told by the loop
 //! ([`crate::turn`]), never within an effect.
 
@@ -6,12 +6,14 @@ use crate::config::WakeSink;
 use crate::conn::{Conn, Moving, Phase};
 use crate::connection_limit::ConnectionLimit;
 use crate::driver::Driver;
+use crate::framing::Framer;
 use crate::half_open_limit::HalfOpenLimit;
 use crate::mailbox::{Mailbox, ShardEvent};
 use crate::metrics::{Metrics, position};
 use crate::offload::Offload;
 use crate::slab::Slab;
-use crate::timers::{Deadline, Timers};
+use crate::timers::{Deadline, FLUSH_MS, LINGER_MS, Timers};
+use crate::tls::Certificates;
 use crate::write::{self, Flush};
 use bytes::Bytes;
 use drover_engine::code;
@@ -21,16 +23,13 @@ use drover_engine::outbox::{Outbound, Room};
 use drover_engine::shard::{Session, ShardMessage};
 use drover_engine::wake::Wake;
 use drover_engine::{ConnId, Now};
+use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::mem;
 use std::sync::Arc;
 
-/// A close frame without status (02 §1).
-const CLOSE: &[u8] = &[0x88, 0x00];
-/// A close frame with status 1012, service restart (02 decision 14).
-const CLOSE_RESTART: &[u8] = &[0x88, 0x02, 0x03, 0xf4];
-/// An empty ping.
-const PING: &[u8] = &[0x89, 0x00];
+/// The WebSocket status "service restart".
+const RESTART: u16 = 1012;
 
 /// What a connection that has not authenticated may keep of an unfinished message without being counted. No message
 /// that is of use before AUTH is as long: a CONNECT with 256 groups has 9 KiB.
@@ -46,7 +45,24 @@ pub(crate) struct Shared {
     pub(crate) offload: Offload,
     pub(crate) half_open_limit: Arc<HalfOpenLimit>,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
+    /// That limit and those of other listeners and routes.
+    pub(crate) limits: Vec<Arc<ConnectionLimit>>,
     pub(crate) wakes: Option<WakeSink>,
+}
+
+impl Shared {
+    /// The TLS configuration for a new connection. Also has changed certificate files reloaded, off this thread.
+    pub(crate) fn certificate(
+        &self,
+        certificates: &Arc<Certificates>,
+        now_ms: u64,
+    ) -> Arc<rustls::ServerConfig> {
+        if certificates.check_due(now_ms) {
+            let certificates = certificates.clone();
+            self.offload.run(move || certificates.check());
+        }
+        certificates.current()
+    }
 }
 
 /// See the module.
@@ -67,13 +83,15 @@ pub(crate) struct ShardIo<D: Driver> {
     /// To be written at the end of the turn.
     pub(crate) dirty: Vec<ConnId>,
     /// The engine is to be told that they are closed.
-    pub(crate) closed: Vec<ConnId>,
+    pub(crate) closed: VecDeque<ConnId>,
     /// The engine is to be told that they have room.
-    pub(crate) roomy: Vec<ConnId>,
+    pub(crate) roomy: VecDeque<ConnId>,
+    /// The engine is to be told that all their output is written.
+    pub(crate) written: VecDeque<ConnId>,
     /// They may be read again.
-    pub(crate) resumed: Vec<ConnId>,
+    pub(crate) resumed: VecDeque<ConnId>,
     /// They are to be sent to another shard.
-    pub(crate) moving: Vec<ConnId>,
+    pub(crate) moving: VecDeque<ConnId>,
     pub(crate) scratch: write::Scratch,
     flushes: Vec<Flush>,
     /// What [`ShardIo::weigh`] has counted.
@@ -86,7 +104,7 @@ impl<D: Driver> ShardIo<D> {
     pub(crate) fn new(
         driver: D,
         me: usize,
-        request_ms: u64,
+
         copy_below: usize,
         metrics: Arc<Metrics>,
         shared: Arc<Shared>,
@@ -95,7 +113,7 @@ impl<D: Driver> ShardIo<D> {
         Self {
             driver,
             conns: Slab::new(),
-            timers: Timers::new(request_ms),
+            timers: Timers::default(),
             now,
             metrics,
             shared,
@@ -103,10 +121,11 @@ impl<D: Driver> ShardIo<D> {
             turn_messages: 0,
             turn_media: 0,
             dirty: Vec::new(),
-            closed: Vec::new(),
-            roomy: Vec::new(),
-            resumed: Vec::new(),
-            moving: Vec::new(),
+            closed: VecDeque::new(),
+            roomy: VecDeque::new(),
+            written: VecDeque::new(),
+            resumed: VecDeque::new(),
+            moving: VecDeque::new(),
             scratch: write::Scratch::default(),
             flushes: Vec::new(),
             hoarded_bytes: 0,
@@ -122,7 +141,7 @@ impl<D: Driver> ShardIo<D> {
         };
         let bytes = match conn.known {
             true => 0,
-            false => conn.codec.kept_bytes().saturating_sub(UNKNOWN_BYTES),
+            false => conn.framer.kept_bytes().saturating_sub(UNKNOWN_BYTES),
         };
         self.hoarded_bytes = self.hoarded_bytes - conn.hoard_bytes + bytes;
         conn.hoard_bytes = bytes;
@@ -211,7 +230,11 @@ impl<D: Driver> ShardIo<D> {
         let moved = flush.has_written || conn.outbox.is_empty();
         if conn.watched && moved && conn.outbox.room().is_quarter() {
             conn.watched = false;
-            self.roomy.push(flush.id);
+            self.roomy.push_back(flush.id);
+        }
+        if conn.awaits_written && conn.is_open() && !conn.has_output() {
+            conn.awaits_written = false;
+            self.written.push_back(flush.id);
         }
         if matches!(conn.phase, Phase::Leaving) && !conn.has_output() {
             self.linger(flush.id);
@@ -235,39 +258,77 @@ impl<D: Driver> ShardIo<D> {
         if conn.ended {
             self.end(id);
         } else {
-            self.timers.start(Deadline::Linger, self.now.mono_ms, id);
+            self.timers
+                .start(Deadline::Linger, self.now.mono_ms + LINGER_MS, id);
         }
+    }
+
+    /// Takes a connection out of the table and the counts.
+    pub(crate) fn remove(&mut self, id: ConnId) -> Option<Box<Conn<D::Socket>>> {
+        let conn = self.conns.remove(id)?;
+        self.hoarded_bytes -= conn.hoard_bytes;
+        self.metrics.sockets.sub(1);
+        Some(conn)
     }
 
     /// The connection is over, now. The engine is told if it knows it.
     pub(crate) fn end(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.remove(id) {
-            self.hoarded_bytes -= conn.hoard_bytes;
+        if let Some(conn) = self.remove(id) {
             if conn.is_open() {
-                self.closed.push(id);
+                self.closed.push_back(id);
             }
-            self.metrics.sockets.sub(1);
             self.driver.close(conn.socket);
         }
     }
 
+    /// Closes for the engine. Without a `code` of the protocol's, the framing chooses one.
+    fn begin_close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: Option<u16>) {
+        let Some(conn) = self.open(id) else { return };
+        if how == CloseHow::Evict {
+            conn.outbox.clear(true);
+        }
+
+        let last = match conn.farewell.take() {
+            Some(farewell) => Some(*farewell),
+            None => conn
+                .framer
+                .close_frame(code.or((how == CloseHow::Restart).then_some(RESTART))),
+        };
+        self.metrics.closed[position(reason)].add(1);
+        self.leave(id, last);
+        if how == CloseHow::Evict {
+            self.flush(id);
+            if self
+                .conns
+                .get_mut(id)
+                .is_some_and(|conn| matches!(conn.phase, Phase::Leaving))
+            {
+                // The socket is full: the close frame can't leave, so the connection ends without.
+                self.end(id);
+            }
+        }
+    }
+
     /// Begins the end of a connection: what is queued and then `last` leaves, nothing that comes in is looked at.
-    pub(crate) fn leave(&mut self, id: ConnId, last: Bytes) {
+    pub(crate) fn leave(&mut self, id: ConnId, last: Option<Bytes>) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
         if conn.is_open() {
-            self.closed.push(id);
+            self.closed.push_back(id);
         }
         conn.phase = Phase::Leaving;
-        conn.codec = Default::default();
+        conn.framer.discard_input();
         self.hoarded_bytes -= mem::take(&mut conn.hoard_bytes);
         conn.watched = false;
-        conn.behind = false;
-        conn.force(last, 1);
+        conn.account.backlogged = false;
+        if let Some(last) = last {
+            conn.force(last, 1);
+        }
         // What still comes is dropped, but the end is to be seen.
         self.driver.resume(conn.socket);
-        self.timers.start(Deadline::Flush, self.now.mono_ms, id);
+        self.timers
+            .start(Deadline::Flush, self.now.mono_ms + FLUSH_MS, id);
         self.mark_dirty(id);
     }
 }
@@ -330,37 +391,36 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
     }
 
+    fn watch_written(&mut self, id: ConnId) {
+        if let Some(conn) = self.open(id) {
+            conn.awaits_written = true;
+            self.mark_dirty(id);
+        }
+    }
+
+    fn message_limit(&mut self, id: ConnId, bytes_max: usize) {
+        if let Some(conn) = self.open(id)
+            && let Framer::WebSocket(codec) = &mut conn.framer
+        {
+            codec.set_limit(bytes_max);
+        }
+    }
+
     fn close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason) {
-        let Some(conn) = self.open(id) else { return };
-        if how == CloseHow::Evict {
-            conn.outbox.clear(true);
-        }
-        let farewell = conn.farewell.take();
-        self.metrics.closed[position(reason)].add(1);
-        let last = match (farewell, how) {
-            (Some(farewell), _) => *farewell,
-            (None, CloseHow::Restart) => Bytes::from_static(CLOSE_RESTART),
-            (None, _) => Bytes::from_static(CLOSE),
-        };
-        self.leave(id, last);
-        if how == CloseHow::Evict {
-            self.flush(id);
-            if self
-                .conns
-                .get_mut(id)
-                .is_some_and(|conn| matches!(conn.phase, Phase::Leaving))
-            {
-                // The socket is full: the close frame can't leave, so the connection ends without.
-                self.end(id);
-            }
-        }
+        self.begin_close(id, how, reason, None);
+    }
+
+    fn close_with(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: u16) {
+        self.begin_close(id, how, reason, Some(code));
     }
 
     fn ping(&mut self, id: ConnId) {
         let Some(conn) = self.open(id) else { return };
         // With no slot left it counts as sent: the probe's deadline runs all the same (02 §9).
-        if conn.outbox.room().messages > 0 {
-            conn.force(Bytes::from_static(PING), 1);
+        if conn.outbox.room().messages > 0
+            && let Some(ping) = conn.framer.ping_frame()
+        {
+            conn.force(ping, 1);
             self.mark_dirty(id);
         }
     }
@@ -370,7 +430,7 @@ impl<D: Driver> Effects for ShardIo<D> {
             && conn.paused
         {
             conn.paused = false;
-            self.resumed.push(id);
+            self.resumed.push_back(id);
         }
     }
 
@@ -388,7 +448,7 @@ impl<D: Driver> Effects for ShardIo<D> {
         debug_assert!(shard < self.shared.mailboxes.len());
         if let Some(conn) = self.open(id) {
             conn.phase = Phase::Moving(Box::new(Moving { shard, session }));
-            self.moving.push(id);
+            self.moving.push_back(id);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The shard loop through real sockets, with the engine's [fake](crate::fake_shard) behind it.
 
+mod front_ends;
 mod tls;
 
 use crate::{COPY_BELOW, Io, Relay, RelayConfig, Snapshot, TURN_US_MAX, TlsSource};
@@ -30,6 +31,13 @@ struct Served {
 
 impl Served {
     fn with(change: impl FnOnce(&mut RelayConfig, &TempDir)) -> Self {
+        Self::bound(change, |config| Relay::bind(config).unwrap())
+    }
+
+    fn bound(
+        change: impl FnOnce(&mut RelayConfig, &TempDir),
+        bind: impl FnOnce(RelayConfig) -> crate::Bound,
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Embedded::open(&dir.path().join("store")).unwrap();
         let mut config = RelayConfig {
@@ -54,7 +62,7 @@ impl Served {
             wakes: None,
         };
         change(&mut config, &dir);
-        let relay = Relay::bind(config).unwrap().start().unwrap();
+        let relay = bind(config).start().unwrap();
         Self {
             address: relay.local_addr(),
             relay: Some(relay),

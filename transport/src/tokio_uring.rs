@@ -10,12 +10,13 @@ mod socket;
 use crate::driver::{Driver, Ready, UNSENT_BYTES, Waker};
 use crate::locked;
 use bytes::BytesMut;
-use socket::{Events, Socket, Stage, accept_ready, finish, receive};
+use socket::{Events, Socket, Stage, finish, receive, report_readable};
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io::{self, IoSlice, Write};
 use std::mem;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ const SUBMISSIONS: u32 = 1_024;
 /// See the module.
 pub(crate) struct TokioUring {
     runtime: Runtime,
-    listener: Rc<TcpListener>,
+    listener: Option<Rc<TcpListener>>,
     events: Rc<Events>,
     sockets: Vec<Option<Rc<Socket>>>,
     free: Vec<u32>,
@@ -49,23 +50,29 @@ fn runtime() -> io::Result<Runtime> {
 impl TokioUring {
     /// A driver for this thread that accepts from `listener` (non-blocking). With `may_move` sockets can be released
     /// until they are settled.
-    pub(crate) fn new(listener: TcpListener, happened: Arc<Notify>, may_move: bool) -> io::Result<Self> {
+    pub(crate) fn new(
+        listener: impl Into<Option<TcpListener>>,
+        happened: Arc<Notify>,
+        may_move: bool,
+    ) -> io::Result<Self> {
         let runtime = runtime()?;
-        let listener = Rc::new(listener);
+        let listener = listener.into().map(Rc::new);
         let events = Rc::new(Events {
             queue: RefCell::default(),
             happened,
             turn: Cell::new(0),
             turned: Notify::new(),
         });
-        let accepting = accept_ready(listener.clone(), events.clone());
+        let accepting = listener
+            .clone()
+            .map(|listener| Box::pin(report_readable(listener, events.clone(), || Ready::Accept)) as _);
         Ok(Self {
             runtime,
             listener,
             events,
             sockets: Vec::new(),
             free: Vec::new(),
-            tasks: vec![Box::pin(accepting)],
+            tasks: Vec::from_iter(accepting),
             may_move,
         })
     }
@@ -132,7 +139,7 @@ impl TokioUring {
 
 fn slot_of(ready: &Ready) -> Option<u32> {
     match ready {
-        Ready::Accept => None,
+        Ready::Accept | Ready::Readable { .. } => None,
         Ready::Received { slot, .. }
         | Ready::Ended { slot }
         | Ready::Lost { slot }
@@ -186,7 +193,10 @@ impl Driver for TokioUring {
     }
 
     fn accept(&mut self) -> io::Result<Option<(u32, SocketAddr)>> {
-        match self.listener.accept() {
+        let Some(listener) = &self.listener else {
+            return Ok(None);
+        };
+        match listener.accept() {
             Ok((stream, peer)) => Ok(Some((self.insert(stream)?, peer))),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
             Err(error) => Err(error),
@@ -200,6 +210,20 @@ impl Driver for TokioUring {
             socket.settling.set(true);
         }
         Ok(key)
+    }
+
+    fn adopt_new(&mut self, stream: TcpStream) -> io::Result<u32> {
+        self.insert(stream)
+    }
+
+    fn watch_readable(&mut self, descriptor: OwnedFd, token: u32) -> io::Result<()> {
+        let ready = move || Ready::Readable { token };
+        self.tasks.push(Box::pin(report_readable(
+            Rc::new(descriptor),
+            self.events.clone(),
+            ready,
+        )));
+        Ok(())
     }
 
     fn watch(&mut self, key: u32, slot: u32) -> io::Result<()> {

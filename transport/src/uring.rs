@@ -21,6 +21,7 @@ const ACCEPT: u32 = 1;
 const WAKE: u32 = 2;
 const RECEIVE: u32 = 3;
 const WRITABLE: u32 = 4;
+const READABLE: u32 = 5;
 
 /// Bytes of a paused socket from which on its receive is ended. A pause is short as a rule, and ending and beginning again
 /// costs more than keeping so much.
@@ -66,7 +67,9 @@ struct Entry {
 /// See the module.
 pub(crate) struct Uring {
     ring: Ring,
-    listener: TcpListener,
+    listener: Option<TcpListener>,
+    /// See [`Driver::watch_readable`].
+    watched: Vec<(OwnedFd, u32)>,
     waker: Arc<OwnedFd>,
     entries: Vec<Entry>,
     free: Vec<u32>,
@@ -88,8 +91,12 @@ pub(crate) struct Uring {
 impl Uring {
     /// A driver for this thread that accepts from `listener` (non-blocking), is woken by `waker` and holds at most so
     /// many sockets.
-    pub(crate) fn new(listener: TcpListener, waker: Arc<OwnedFd>, sockets: u32) -> io::Result<Self> {
-        Self::sized(listener, waker, sockets, Sizes::default())
+    pub(crate) fn new(
+        listener: impl Into<Option<TcpListener>>,
+        waker: Arc<OwnedFd>,
+        sockets: u32,
+    ) -> io::Result<Self> {
+        Self::sized(listener.into(), waker, sockets, Sizes::default())
     }
 
     /// The same, with queues that overflow all the time.
@@ -103,15 +110,21 @@ impl Uring {
             submissions: 4,
             completions: 8,
         };
-        Self::sized(listener, waker, sockets, few)
+        Self::sized(listener.into(), waker, sockets, few)
     }
 
-    fn sized(listener: TcpListener, waker: Arc<OwnedFd>, sockets: u32, sizes: Sizes) -> io::Result<Self> {
+    fn sized(
+        listener: Option<TcpListener>,
+        waker: Arc<OwnedFd>,
+        sockets: u32,
+        sizes: Sizes,
+    ) -> io::Result<Self> {
         let mut ring = Ring::new(sockets, sizes)?;
         ring.watch(&waker, tag(WAKE, 0));
         Ok(Self {
             ring,
             listener,
+            watched: Vec::new(),
             waker,
             entries: Vec::new(),
             free: Vec::new(),
@@ -310,6 +323,13 @@ impl Driver for Uring {
                     }
                     None
                 }
+                READABLE => {
+                    let (descriptor, token) = &self.watched[key as usize];
+                    if !done.goes_on() {
+                        self.ring.watch(descriptor, done.tag);
+                    }
+                    Some(Ready::Readable { token: *token })
+                }
                 RECEIVE => self.received(key, done),
                 WRITABLE => self.writable(key),
                 _ => None,
@@ -323,6 +343,9 @@ impl Driver for Uring {
     /// The kernel accepts by itself. A plain call does what remains: it drains what waits before the kernel is asked
     /// (again), which matters at the limit of descriptors, where each has to be turned away.
     fn accept(&mut self) -> io::Result<Option<(u32, SocketAddr)>> {
+        let Some(listener) = &self.listener else {
+            return Ok(None);
+        };
         match self.accepted.pop_front() {
             Some(Ok(file)) => {
                 let peer = match self.ring.install(file) {
@@ -347,11 +370,11 @@ impl Driver for Uring {
             }
             Some(Err(error)) => Err(error),
             None if self.accepting => Ok(None),
-            None => match self.listener.accept() {
+            None => match listener.accept() {
                 Ok((stream, peer)) => Ok(Some((self.adopt(stream)?, peer))),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.accepting = true;
-                    self.ring.accept(&self.listener, tag(ACCEPT, 0));
+                    self.ring.accept(listener, tag(ACCEPT, 0));
                     Ok(None)
                 }
                 Err(error) => Err(error),
@@ -362,6 +385,13 @@ impl Driver for Uring {
     fn adopt(&mut self, stream: TcpStream) -> io::Result<u32> {
         let file = self.ring.fix(stream.into())?;
         Ok(self.insert(file))
+    }
+
+    fn watch_readable(&mut self, descriptor: OwnedFd, token: u32) -> io::Result<()> {
+        self.ring
+            .watch(&descriptor, tag(READABLE, self.watched.len() as u32));
+        self.watched.push((descriptor, token));
+        Ok(())
     }
 
     fn watch(&mut self, key: u32, slot: u32) -> io::Result<()> {

@@ -3,6 +3,7 @@
 
 use crate::conn::Conn;
 use crate::driver::{Driver, Write};
+use crate::framing::Framer;
 use crate::slab::Slab;
 use drover_engine::ConnId;
 use drover_engine::outbox::Outbox;
@@ -82,7 +83,7 @@ pub(crate) fn write<D: Driver>(
             continue;
         };
         let from = slices.len();
-        if conn.tls.is_none() {
+        if conn.tls.is_none() && matches!(conn.framer, Framer::WebSocket(_)) {
             slices.extend(conn.outbox.pieces().take(SLICES_MAX).map(IoSlice::new));
             copied += join_small(&mut slices, from, copy_below, buffer);
         } else if !buffer.is_empty() {
@@ -107,10 +108,11 @@ pub(crate) fn write<D: Driver>(
         };
         if let Ok(taken) = outcome {
             conn.blocked = taken < offered;
-            match &mut conn.tls {
-                None => conn.outbox.advance(taken),
-                Some(tls) if taken < offered => tls.put_unsent(&buffer[taken..]),
-                Some(_) => {}
+            match (&mut conn.tls, &mut conn.framer) {
+                (None, Framer::WebSocket(_)) => conn.outbox.advance(taken),
+                _ if taken == offered => {}
+                (None, Framer::Other(framed)) => framed.unsent = buffer[taken..].to_vec(),
+                (Some(tls), _) => tls.put_unsent(&buffer[taken..]),
             }
             flush.has_written |= taken > 0;
         }
@@ -124,9 +126,13 @@ pub(crate) fn write<D: Driver>(
     copied
 }
 
-/// Under TLS what is queued is encrypted first, which takes it off the queue. Returns how many bytes of it.
+/// Under TLS or another framing what is queued is converted first, which takes it off the queue. Returns how many bytes of it.
 fn seal<S>(conn: &mut Conn<S>, plain: &mut Vec<u8>, cipher: &mut Vec<u8>) -> Result<usize, Lost> {
     cipher.clear();
+    if let Framer::Other(framed) = &mut conn.framer {
+        cipher.extend(mem::take(&mut framed.unsent));
+        return Ok(framed.write(&mut conn.outbox, cipher, SEAL_BYTES_MAX));
+    }
     let Some(tls) = &mut conn.tls else {
         return Ok(0);
     };

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::mem;
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -117,13 +117,17 @@ fn register<T: AsRawFd>(descriptor: Rc<T>, interest: Interest) -> io::Result<Asy
     AsyncFd::with_interest(descriptor, interest)
 }
 
-/// Tells when connections wait.
-pub(super) async fn accept_ready(listener: Rc<TcpListener>, events: Rc<Events>) {
-    let Ok(listener) = register(listener, Interest::READABLE) else {
+/// Reports `ready` each time the descriptor becomes readable.
+pub(super) async fn report_readable(
+    descriptor: Rc<impl AsRawFd>,
+    events: Rc<Events>,
+    ready: impl Fn() -> Ready,
+) {
+    let Ok(descriptor) = register(descriptor, Interest::READABLE) else {
         return;
     };
-    while let Ok(mut guard) = listener.readable().await {
-        events.tell(Ready::Accept);
+    while let Ok(mut guard) = descriptor.readable().await {
+        events.tell(ready());
         guard.clear_ready();
     }
 }

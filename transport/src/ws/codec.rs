@@ -16,6 +16,7 @@ pub const MESSAGE_BYTES_MAX: usize = 1_056_768;
 const HEAD_BYTES_MAX: usize = 14;
 /// First byte of nearly every frame: FIN, no reserved bit, binary.
 const WHOLE_BINARY: u8 = 0x82;
+const WHOLE_TEXT: u8 = 0x81;
 
 /// The bit of the opcode that all control frames have.
 const CONTROL: u8 = 0x08;
@@ -65,7 +66,8 @@ enum Parsed {
 
 impl Head {
     #[inline]
-    fn parse(bytes: &[u8], in_message: bool) -> Result<Parsed, Failure> {
+    fn parse(bytes: &[u8], codec: &Codec) -> Result<Parsed, Failure> {
+        let in_message = codec.slow.is_some();
         let [first, second, rest @ ..] = bytes else {
             return Ok(Parsed::Needs(2));
         };
@@ -84,7 +86,7 @@ impl Head {
             },
             short => (0, u64::from(short)),
         };
-        if payload_bytes > MESSAGE_BYTES_MAX as u64 {
+        if payload_bytes > u64::from(codec.bytes_max) {
             return Err(Failure::Oversize);
         }
         if first & CONTROL != 0 && payload_bytes > 125 {
@@ -125,15 +127,39 @@ fn allowed(first: u8, second: u8, in_message: bool) -> Result<(), Failure> {
 }
 
 /// The state of one connection's inbound direction.
-#[derive(Default)]
 pub struct Codec {
+    bytes_max: u32,
+    /// Text and binary swap their roles.
+    text: bool,
     /// The beginning of a frame, or what a paused connection has not looked at yet.
-    tail: BytesMut,
+    pub(crate) tail: BytesMut,
     /// There while a fragmented message is open.
     slow: Option<Box<Slow>>,
 }
 
+impl Default for Codec {
+    fn default() -> Self {
+        Self::new(MESSAGE_BYTES_MAX, false)
+    }
+}
+
 impl Codec {
+    pub(crate) fn new(bytes_max: usize, text: bool) -> Self {
+        let mut codec = Self {
+            bytes_max: 0,
+            text,
+            tail: BytesMut::new(),
+            slow: None,
+        };
+        codec.set_limit(bytes_max);
+        codec
+    }
+
+    /// Sets the size of the largest message.
+    pub(crate) fn set_limit(&mut self, bytes_max: usize) {
+        self.bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
+    }
+
     /// The next item of `data`. `None` once all of it is taken: what is incomplete is kept.
     ///
     /// # Errors
@@ -141,7 +167,7 @@ impl Codec {
     #[inline]
     pub fn next(&mut self, data: &mut BytesMut) -> Result<Option<Item>, Failure> {
         let (head, frame) = if self.tail.is_empty() {
-            match Head::parse(data, self.slow.is_some())? {
+            match Head::parse(data, self)? {
                 Parsed::Head(head) if data.len() >= head.frame_bytes() => {
                     (head, data.split_to(head.frame_bytes()))
                 }
@@ -164,7 +190,7 @@ impl Codec {
     fn complete(&mut self, data: &mut BytesMut) -> Result<Option<(Head, BytesMut)>, Failure> {
         loop {
             let start = &self.tail[..self.tail.len().min(HEAD_BYTES_MAX)];
-            let (needs, head) = match Head::parse(start, self.slow.is_some())? {
+            let (needs, head) = match Head::parse(start, self)? {
                 Parsed::Needs(bytes) => (bytes, None),
                 Parsed::Head(head) => (head.frame_bytes(), Some(head)),
             };
@@ -188,7 +214,8 @@ impl Codec {
 
     #[inline]
     fn frame(&mut self, head: Head, mut frame: BytesMut) -> Result<Option<Item>, Failure> {
-        if head.first == WHOLE_BINARY && head.masked && self.slow.is_none() {
+        let whole = if self.text { WHOLE_TEXT } else { WHOLE_BINARY };
+        if head.first == whole && head.masked && self.slow.is_none() {
             let key = [
                 frame[head.head_bytes - 4],
                 frame[head.head_bytes - 3],
@@ -203,8 +230,11 @@ impl Codec {
             let message = Inbound::framed(frame.freeze(), head.head_bytes - head_at);
             return Ok(Some(Item::Message(message)));
         }
-        let mut slow = self.slow.take().unwrap_or_default();
-        let item = slow.frame(head, &frame)?;
+        let mut slow = self
+            .slow
+            .take()
+            .unwrap_or_else(|| Slow::new(self.bytes_max as usize));
+        let item = slow.frame(head, &frame, self.text)?;
         if slow.in_message() {
             self.slow = Some(slow);
         }
@@ -217,12 +247,6 @@ impl Codec {
             self.tail.extend_from_slice(data);
         }
         *data = BytesMut::new();
-    }
-
-    /// Puts `data` back that [`Self::take_kept`] has given, less what was looked at since: without a copy.
-    pub(crate) fn put_back(&mut self, data: BytesMut) {
-        debug_assert!(self.tail.is_empty());
-        self.tail = data;
     }
 
     /// Takes back what [`Self::keep`] put aside, to be looked at again.

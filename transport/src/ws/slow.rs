@@ -2,7 +2,7 @@
 //! tungstenite, which reads one frame at a time from memory. Made when such a frame arrives and dropped when no
 //! fragmented message is open, so that an ordinary connection has none.
 
-use super::codec::{Failure, Head, Item, MESSAGE_BYTES_MAX};
+use super::codec::{Failure, Head, Item};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::io::{self, Read, Write};
 use tungstenite::protocol::frame::coding::CloseCode;
@@ -13,12 +13,12 @@ use tungstenite::{Error, Message};
 const READ_BUFFER_BYTES: usize = 512;
 
 /// What a WebSocket context is set to.
-fn config() -> WebSocketConfig {
+fn config(bytes_max: usize) -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .write_buffer_size(0)
-        .max_message_size(Some(MESSAGE_BYTES_MAX))
-        .max_frame_size(Some(MESSAGE_BYTES_MAX))
+        .max_message_size(Some(bytes_max))
+        .max_frame_size(Some(bytes_max))
 }
 
 /// A tungstenite context and whether a fragmented message is open in it.
@@ -29,19 +29,17 @@ pub(super) struct Slow {
     open_bytes: usize,
 }
 
-impl Default for Slow {
-    fn default() -> Self {
-        Self {
-            context: WebSocketContext::new(Role::Server, Some(config())),
+impl Slow {
+    pub(super) fn new(bytes_max: usize) -> Box<Self> {
+        Box::new(Self {
+            context: WebSocketContext::new(Role::Server, Some(config(bytes_max))),
             in_message: false,
             open_bytes: 0,
-        }
+        })
     }
-}
 
-impl Slow {
     /// Reads one whole frame.
-    pub(super) fn frame(&mut self, head: Head, frame: &[u8]) -> Result<Option<Item>, Failure> {
+    pub(super) fn frame(&mut self, head: Head, frame: &[u8], text: bool) -> Result<Option<Item>, Failure> {
         let (fin, opcode) = (head.first & 0x80 != 0, head.first & 0x0f);
         if opcode < 8 {
             self.in_message = !fin;
@@ -52,8 +50,9 @@ impl Slow {
             return Err(Failure::Protocol);
         }
         match self.context.read(&mut Frame { bytes: frame }) {
-            Ok(Message::Binary(bytes)) => Ok(Some(Item::Message(bytes.into()))),
-            Ok(Message::Text(_)) => Ok(Some(Item::Text)),
+            Ok(Message::Binary(bytes)) if !text => Ok(Some(Item::Message(bytes.into()))),
+            Ok(Message::Text(bytes)) if text => Ok(Some(Item::Message(Bytes::from(bytes).into()))),
+            Ok(Message::Text(_) | Message::Binary(_)) => Ok(Some(Item::Text)),
             Ok(Message::Ping(payload)) => Ok(Some(Item::Ping(payload))),
             Ok(Message::Pong(_)) => Ok(Some(Item::Pong)),
             Ok(Message::Close(close)) => {

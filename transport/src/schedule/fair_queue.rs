@@ -1,16 +1,16 @@
 //! Where connections wait whose shares of a turn cost the others too much: they are served in the order they came, for
-//! a bounded time of a turn together, and after that nobody in the line is served until the shard has rested from them.
+//! a bounded time of a turn together, and after that nobody in the queue is served until the shard has rested from them.
 
 use drover_engine::ConnId;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// One such line; see the module.
+/// One such queue; see the module.
 pub(crate) struct FairQueue {
     waiting: VecDeque<ConnId>,
     /// Nobody is served before this moment.
     from: Instant,
-    /// The time of a turn that those in line get together. At least one of them gets its share.
+    /// The time of a turn that those in the queue get together. At least one of them gets its share.
     turn: Duration,
     /// How often as long as they had, the shard is left to everybody else.
     rest: u32,
@@ -36,15 +36,15 @@ impl FairQueue {
     }
 
     /// What [`Self::next`] is told of one turn, or `None` while nobody is to be served. `works`: there is other work to
-    /// be done in the time of this line.
-    pub(crate) fn open(&self, works: bool) -> Option<Opening> {
+    /// be done in the time of this queue.
+    pub(crate) fn open(&self, works: bool) -> Option<Round> {
         if self.waiting.is_empty() && !works {
             return None;
         }
         let began = Instant::now();
         // Whoever joins meanwhile waits for the next turn.
         let left = self.waiting.len();
-        (began >= self.from).then_some(Opening {
+        (began >= self.from).then_some(Round {
             began,
             left,
             served: false,
@@ -52,17 +52,17 @@ impl FairQueue {
     }
 
     /// Whether other work may go on. [`Self::next`] is to be asked behind it.
-    pub(crate) fn has_time(&self, opening: &mut Opening) -> bool {
-        !std::mem::replace(&mut opening.served, true) || opening.began.elapsed() < self.turn
+    pub(crate) fn has_time(&self, round: &mut Round) -> bool {
+        !std::mem::replace(&mut round.served, true) || round.began.elapsed() < self.turn
     }
 
     /// Whose share is next, until the time of this turn is over.
-    pub(crate) fn next(&mut self, opening: &mut Opening) -> Option<ConnId> {
+    pub(crate) fn next(&mut self, round: &mut Round) -> Option<ConnId> {
         let ended = Instant::now();
-        let had = ended - opening.began;
-        if opening.left > 0 && (had < self.turn || !opening.served) {
-            opening.left -= 1;
-            opening.served = true;
+        let had = ended - round.began;
+        if round.left > 0 && (had < self.turn || !round.served) {
+            round.left -= 1;
+            round.served = true;
             return self.waiting.pop_front();
         }
         self.from = ended + had * self.rest;
@@ -76,7 +76,7 @@ impl FairQueue {
 }
 
 /// The part of a turn in which a [`FairQueue`] is served.
-pub(crate) struct Opening {
+pub(crate) struct Round {
     began: Instant,
     left: usize,
     /// Somebody got a share in it, or other work was done.
@@ -94,45 +94,45 @@ mod tests {
     /// Everybody gets a share in the order they came, and who comes back waits for the next turn.
     #[test]
     fn in_the_order_they_came() {
-        let mut line = FairQueue::new(Duration::from_secs(3600), 0);
-        assert!(line.open(false).is_none());
-        assert_eq!(line.opens_in(false), None);
+        let mut queue = FairQueue::new(Duration::from_secs(3600), 0);
+        assert!(queue.open(false).is_none());
+        assert_eq!(queue.opens_in(false), None);
         for slot in 0..3 {
-            line.join(conn(slot));
+            queue.join(conn(slot));
         }
-        let mut opening = line.open(false).expect("three wait");
+        let mut round = queue.open(false).expect("three wait");
         for slot in 0..3 {
-            assert_eq!(line.next(&mut opening), Some(conn(slot)));
-            line.join(conn(slot));
+            assert_eq!(queue.next(&mut round), Some(conn(slot)));
+            queue.join(conn(slot));
         }
-        assert_eq!(line.next(&mut opening), None);
-        assert!(line.open(false).is_some(), "the three came back");
+        assert_eq!(queue.next(&mut round), None);
+        assert!(queue.open(false).is_some(), "the three came back");
     }
 
-    /// One of those in line gets its share however short the time is; then the shard rests from all of them.
+    /// One of those in the queue gets its share however short the time is; then the shard rests from all of them.
     #[test]
     fn a_rest_follows() {
-        let mut line = FairQueue::new(Duration::from_nanos(1), u32::MAX);
-        line.join(conn(0));
-        line.join(conn(1));
-        let mut opening = line.open(false).expect("two wait");
-        assert_eq!(line.next(&mut opening), Some(conn(0)));
-        assert_eq!(line.next(&mut opening), None);
-        assert!(line.open(false).is_none(), "the rest has begun");
-        assert!(line.opens_in(false) > Some(Duration::ZERO));
+        let mut queue = FairQueue::new(Duration::from_nanos(1), u32::MAX);
+        queue.join(conn(0));
+        queue.join(conn(1));
+        let mut round = queue.open(false).expect("two wait");
+        assert_eq!(queue.next(&mut round), Some(conn(0)));
+        assert_eq!(queue.next(&mut round), None);
+        assert!(queue.open(false).is_none(), "the rest has begun");
+        assert!(queue.opens_in(false) > Some(Duration::ZERO));
     }
 
     /// Other work takes its time of the turn, at least once, and is rested from like any share.
     #[test]
     fn other_work_counts() {
-        let mut line = FairQueue::new(Duration::from_nanos(1), u32::MAX);
-        line.join(conn(0));
-        let mut opening = line.open(true).expect("there is work");
-        assert!(line.has_time(&mut opening));
-        while opening.began.elapsed() < line.turn {}
-        assert!(!line.has_time(&mut opening));
-        assert_eq!(line.next(&mut opening), None);
-        assert!(line.open(true).is_none(), "the rest has begun");
-        assert!(line.opens_in(true) > Some(Duration::ZERO));
+        let mut queue = FairQueue::new(Duration::from_nanos(1), u32::MAX);
+        queue.join(conn(0));
+        let mut round = queue.open(true).expect("there is work");
+        assert!(queue.has_time(&mut round));
+        while round.began.elapsed() < queue.turn {}
+        assert!(!queue.has_time(&mut round));
+        assert_eq!(queue.next(&mut round), None);
+        assert!(queue.open(true).is_none(), "the rest has begun");
+        assert!(queue.opens_in(true) > Some(Duration::ZERO));
     }
 }

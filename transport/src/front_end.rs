@@ -1,0 +1,96 @@
+//! Front ends: the listeners of a relay. All of them are served by the same shard loops.
+
+use crate::config::{BindError, TlsSource};
+use crate::connection_limit::ConnectionLimit;
+use crate::framing::NewFraming;
+use crate::listen;
+use crate::pages::PublicPages;
+use crate::relay::Bound;
+use crate::route::{Route, Site};
+use crate::tls::Certificates;
+use drover_engine::core::Protocol;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+
+/// A front end. It is added with [`Bound::listen`], and starts and drains with the relay.
+pub trait Transport {
+    /// Binds one socket per shard and registers them with `relay`. Returns the local address.
+    ///
+    /// # Errors
+    /// The address or the certificate cannot be used.
+    fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError>;
+}
+
+/// A WebSocket listener on a port of its own.
+pub struct WebSocketListener {
+    /// Host and port.
+    pub listen: String,
+    /// Its certificate.
+    pub tls: TlsSource,
+    /// Its WebSocket paths.
+    pub routes: Vec<Route>,
+    /// All its other pages, such as `/healthz`.
+    pub pages: Option<Arc<dyn PublicPages>>,
+    /// Time from accept to a complete request.
+    pub handshake_timeout_ms: u64,
+}
+
+impl Transport for WebSocketListener {
+    fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError> {
+        let certificates = match self.tls == relay.config.tls {
+            true => relay.public.certificates.clone(),
+            false => Certificates::open(&self.tls, &relay.config.engine.hostname)?,
+        };
+        let (sockets, address) = listen::bind(&self.listen, relay.config.shards)?;
+        relay.add_limits(self.routes.iter().flat_map(|route| &route.limit));
+        let site = Site {
+            routes: self.routes,
+            pages: self.pages,
+            is_public: false,
+            certificates,
+            trusted_proxy_hops: relay.config.trusted_proxy_hops,
+            handshake_timeout_ms: self.handshake_timeout_ms,
+        };
+        relay.listeners.push((Service::Http(Arc::new(site)), sockets));
+        Ok(address)
+    }
+}
+
+/// A TCP listener with a [`Framing`](crate::Framing) of its own.
+pub struct FramedListener {
+    /// Host and port.
+    pub listen: String,
+    /// The protocol that serves the connections.
+    pub protocol: Protocol,
+    /// Applied at accept: a connection over the limit is closed without a byte.
+    pub limit: Arc<ConnectionLimit>,
+    /// Time from accept to the end of the framing's handshake.
+    pub handshake_timeout_ms: u64,
+    /// Creates each connection's framing.
+    pub framing: NewFraming,
+}
+
+impl Transport for FramedListener {
+    fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError> {
+        let (sockets, address) = listen::bind(&self.listen, relay.config.shards)?;
+        relay.add_limits([&self.limit]);
+        relay.listeners.push((Service::Framed(Arc::new(self)), sockets));
+        Ok(address)
+    }
+}
+
+/// What a TCP listener does with a new connection.
+#[derive(Clone)]
+pub(crate) enum Service {
+    Http(Arc<Site>),
+    Framed(Arc<FramedListener>),
+}
+
+/// One shard's part of a TCP listener.
+pub(crate) struct Listener {
+    pub(crate) service: Service,
+    /// `None` for the public listener, which the driver accepts from.
+    pub(crate) socket: Option<TcpListener>,
+    /// Connections may be waiting.
+    pub(crate) ready: bool,
+}

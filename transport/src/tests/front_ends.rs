@@ -1,0 +1,107 @@
+//! Listeners, routes and framings that the binary adds.
+
+use super::*;
+use crate::ws::{Failure, Item};
+use crate::{ConnectionLimit, FramedListener, Framing, Handshake, Page, Route, Transport, WebSocketListener};
+use bytes::BytesMut;
+use drover_engine::Protocol;
+use tungstenite::ClientRequestBuilder;
+
+/// A relay with this front end and no other.
+fn serve(transport: impl Transport) -> Served {
+    let mut address = None;
+    let bind = |config| {
+        let mut bound = Relay::unbound(config).unwrap();
+        address = bound.listen(transport).ok();
+        bound
+    };
+    let mut served = Served::bound(|_, _| {}, bind);
+    served.address = address.unwrap();
+    served
+}
+
+#[test]
+fn a_route_applies_its_own_terms() {
+    let route = Route {
+        limit: Some(ConnectionLimit::with_share(Some(2), None)),
+        subprotocol: Some("chat"),
+        text: true,
+        gate: Some(Arc::new(|upgrade| match upgrade.header("x-key").next() {
+            Some(b"right") => Ok(upgrade.source.into()),
+            _ => Err(Page {
+                status: "403 Forbidden",
+                content_type: "text/plain",
+                body: String::new(),
+            }),
+        })),
+        ..Route::new("/chat", Protocol(9))
+    };
+    let served = serve(WebSocketListener {
+        listen: "127.0.0.1:0".into(),
+        tls: TlsSource::Off,
+        routes: vec![route],
+        pages: None,
+        handshake_timeout_ms: 60_000,
+    });
+    let dial = |path: &str, subprotocol: &str, key: &str| {
+        let request = ClientRequestBuilder::new(format!("ws://{}{path}", served.address).parse().unwrap());
+        match connect(request.with_sub_protocol(subprotocol).with_header("x-key", key)) {
+            Err(tungstenite::Error::Http(response)) => Err(response.status().as_u16()),
+            other => Ok(other.unwrap().0).inspect(set_timeout),
+        }
+    };
+    assert_eq!(dial("/relay", "chat", "right").err(), Some(404));
+    assert_eq!(dial("/chat", "other", "right").err(), Some(400));
+    assert_eq!(dial("/chat", "chat", "wrong").err(), Some(403));
+    let [mut first, mut second] = [(); 2].map(|()| dial("/chat", "chat", "right").unwrap());
+    assert_eq!(dial("/chat", "chat", "right").err(), Some(503));
+
+    first.send(Message::text("written")).unwrap();
+    assert_eq!(heard(&mut first), "written");
+    first.send(Message::text("code 4400")).unwrap();
+    assert!(matches!(first.read(), Ok(Message::Close(Some(close))) if close.code == 4400.into()));
+    second.send(Message::text("limit 3")).unwrap();
+    second.send(Message::text("four")).unwrap();
+    served.until(|counts| counts.oversize == 1);
+}
+
+/// Lines of text. The first one is the handshake.
+struct Lines;
+
+impl Framing for Lines {
+    fn handshake(&mut self, data: &mut BytesMut, reply: &mut Vec<u8>) -> Handshake {
+        let Ok(Some(_)) = self.next(data) else {
+            return Handshake::Partial;
+        };
+        reply.extend(b"welcome\n");
+        Handshake::Open {
+            target: "".into(),
+            identity: None,
+        }
+    }
+
+    fn next(&mut self, data: &mut BytesMut) -> Result<Option<Item>, Failure> {
+        let end = data.iter().position(|byte| *byte == b'\n');
+        Ok(end.map(|end| Item::Message(data.split_to(end + 1).freeze().slice(..end).into())))
+    }
+
+    fn write(&mut self, message: &[u8], wire: &mut Vec<u8>) {
+        wire.extend([message, b"\n"].concat());
+    }
+}
+
+#[test]
+fn another_framing_carries_the_same_messages() {
+    let served = serve(FramedListener {
+        listen: "127.0.0.1:0".into(),
+        protocol: Protocol(9),
+        limit: ConnectionLimit::with_share(Some(1), None),
+        handshake_timeout_ms: 60_000,
+        framing: Arc::new(|| Box::new(Lines)),
+    });
+    let lines = format!("{}\n{}", "x".repeat(100_000), "short\n".repeat(100));
+    assert!(served.http(&format!("hello\n{lines}close\n")) == format!("welcome\n{lines}bye\n"));
+    served.until(|counts| counts.sockets == 0);
+    let _only = TcpStream::connect(served.address).unwrap();
+    assert_eq!(served.http(""), "");
+}
