@@ -68,6 +68,11 @@ impl Shard {
         rules.map_or(Flow::Pause, |rules| rules.pinged(now, conn, pong, fx))
     }
 
+    /// See [`Rules::oversize`].
+    pub fn oversize<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
+        self.with(self.speaks(conn), |r| r.oversize(now, conn, fx));
+    }
+
     /// The answer to [`Effects::watch_written`].
     pub fn written<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
         self.with(self.speaks(conn), |r| r.written(now, conn, fx));

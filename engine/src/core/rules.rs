@@ -51,6 +51,9 @@ pub trait Rules: Send {
         fx.close(conn, CloseHow::Flush, CloseReason::Protocol);
     }
 
+    /// A message exceeds the size limit. The connection is dropped unless this call closes it.
+    fn oversize(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
+
     /// The peer sends no more, but may still read. The protocol must close the connection, now or later.
     fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         fx.close(conn, CloseHow::Flush, CloseReason::Client);
