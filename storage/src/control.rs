@@ -58,6 +58,17 @@ pub enum DirectoryKind {
     WakeHandle = 5,
 }
 
+impl DirectoryKind {
+    /// Every kind.
+    pub const ALL: [Self; 5] = [
+        Self::Realm,
+        Self::Group,
+        Self::Token,
+        Self::WrapTag,
+        Self::WakeHandle,
+    ];
+}
+
 /// A directory entry's name: its kind and up to 32 bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DirectoryKey {
@@ -111,4 +122,9 @@ pub trait ControlStore: Send + Sync {
     /// # Errors
     /// [`crate::StoreError::Damaged`] if one can't be read.
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, crate::StoreError>;
+
+    /// The [`crate::Store`] behind this one, if there is one.
+    fn backing_store(&self) -> Option<&dyn crate::Store> {
+        None
+    }
 }

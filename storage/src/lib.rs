@@ -12,6 +12,8 @@
 #![forbid(unsafe_code)]
 
 mod answer;
+#[doc(hidden)]
+pub mod compat;
 #[cfg(feature = "contract")]
 pub mod contract;
 pub mod control;
@@ -19,11 +21,15 @@ pub mod embedded;
 pub mod handoff;
 mod health;
 pub mod log;
+pub mod report;
 mod segments;
+mod store;
+pub mod stream;
 
 pub use answer::wait;
 use std::fmt;
 use std::sync::Arc;
+pub use store::{Appended, Generation, Health, Partition, Records, Store};
 
 /// The name of a realm: a workspace's internal id, `ws:` and a host or a chosen name (05 §2). Never on the wire.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -152,4 +152,9 @@ pub trait LogStore: Send + Sync {
     /// # Errors
     /// [`StoreError::NotCommitted`] if the store is not open at the moment.
     fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError>;
+
+    /// The [`crate::Store`] behind this one, if there is one.
+    fn backing_store(&self) -> Option<&dyn crate::Store> {
+        None
+    }
 }

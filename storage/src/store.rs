@@ -1,0 +1,186 @@
+//! The contract between the engine and a store. The `contract` module proves it for each implementation.
+
+use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
+use crate::log::{IndexEntry, Record, Snapshot};
+use crate::stream::{Kind, Listed, Part, Stream};
+use crate::{Done, RealmId, StoreError};
+use bytes::Bytes;
+use std::borrow::Cow;
+
+/// Counts a realm's changes of owner. A store that several processes can reach refuses writes of an older generation
+/// than it has seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Generation(pub u64);
+
+impl Generation {
+    /// The generation of every realm of a single relay.
+    pub const FIRST: Self = Self(1);
+}
+
+/// A set of ordered control records, and the unit of an atomic commit.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Partition {
+    /// The realm it belongs to.
+    pub realm: RealmId,
+    /// Which of the realm's partitions; empty for the main one.
+    pub part: Cow<'static, str>,
+}
+
+impl Partition {
+    /// A realm's main partition.
+    pub fn main(realm: RealmId) -> Self {
+        Self::new(realm, "")
+    }
+
+    /// Another partition of a realm.
+    pub fn new(realm: RealmId, part: impl Into<Cow<'static, str>>) -> Self {
+        let part = part.into();
+        Self { realm, part }
+    }
+
+    /// The name it is stored under and owns directory entries by: `realm` or `realm/part`.
+    pub fn name(&self) -> RealmId {
+        match &*self.part {
+            "" => self.realm.clone(),
+            part => RealmId(format!("{}/{part}", self.realm.0).into()),
+        }
+    }
+
+    /// The inverse of [`Self::name`].
+    pub fn from_name(name: RealmId) -> Self {
+        match name.0.split_once('/') {
+            Some((realm, part)) if !part.is_empty() => Self::new(RealmId(realm.into()), part.to_owned()),
+            _ => Self::main(name),
+        }
+    }
+}
+
+/// Whether a store is working. The reasons are for operators and contain no path and no content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// It accepts commits.
+    Ready,
+    /// Something is wrong that can pass without a restart.
+    Degraded(&'static str),
+    /// It accepts nothing until it is reopened.
+    Failed(&'static str),
+}
+
+impl Health {
+    /// Why the store is not ready.
+    pub fn problem(self) -> Option<&'static str> {
+        match self {
+            Self::Ready => None,
+            Self::Degraded(reason) | Self::Failed(reason) => Some(reason),
+        }
+    }
+}
+
+/// Receives one outcome for each part of an append batch, in order. Called like [`Done`].
+pub type Appended = Box<dyn FnOnce(Vec<Result<(), StoreError>>) + Send>;
+
+/// Control records as (key, value), ascending by key.
+pub type Records = Vec<(Vec<u8>, Bytes)>;
+
+/// Streams, control records and the directory. A method that takes `done` never blocks.
+///
+/// A read sees every write that was answered before it was issued. Listings come in a stable order of the store's
+/// choice: pass the last item as `after` to continue; a page with fewer than `max` items is the last.
+pub trait Store: Send + Sync {
+    /// Makes the parts durable. A realm's parts are applied and answered in the order they were handed over.
+    ///
+    /// Each part has its own outcome. After [`StoreError::NotCommitted`] nothing of it was written. After
+    /// [`StoreError::Unknown`] or a crash, each stream holds a prefix of the part's records, and what the next read
+    /// finds is final.
+    fn append(&self, parts: Vec<Part>, done: Appended);
+
+    /// The highest number the stream has used, even if that record was deleted.
+    fn head(&self, stream: Stream, done: Done<Option<u64>>);
+
+    /// The first `max` index entries with `from <= seq`, ascending; fewer only at the end. Returns no payload.
+    fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>);
+
+    /// Records with `from <= seq`, ascending: at most `records_max`, and no further one once `bytes_max` is reached.
+    /// Stops before a damaged record, and fails with [`StoreError::Damaged`] if that is the first.
+    fn read(&self, stream: Stream, from: u64, records_max: usize, bytes_max: usize, done: Done<Vec<Record>>);
+
+    /// The records with these numbers, in the order asked, and no further one once `bytes_max` is reached. Missing and
+    /// damaged records are left out; fails with [`StoreError::Damaged`] if damage leaves none.
+    fn read_seqs(&self, stream: Stream, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>);
+
+    /// The realm's latest [`Part::usage`], or 0.
+    fn usage(&self, realm: RealmId, done: Done<u64>);
+
+    /// Lists the streams that have a head, of one kind or of all.
+    fn streams(&self, kind: Option<Kind>, after: Option<Stream>, max: usize, done: Done<Vec<Listed>>);
+
+    /// Lists the realms whose usage is not 0.
+    fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>);
+
+    /// The lowest number for a new record of a stream that allows gaps. Above 1 in a repaired or copied store, which
+    /// cannot know every number that the original has used.
+    fn first_seq(&self) -> u64 {
+        1
+    }
+
+    /// The partition's records with `from <= key`, and no further one once keys and values reach `bytes_max`.
+    fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>);
+
+    /// Every record of the partition.
+    fn load(&self, partition: Partition, done: Done<Records>) {
+        self.scan(partition, Vec::new(), usize::MAX, done);
+    }
+
+    /// One record.
+    fn get(&self, partition: Partition, key: Vec<u8>, done: Done<Option<Bytes>>);
+
+    /// Commits atomically and durably if every check holds. A realm's commits and claims are applied and answered in
+    /// the order they were handed over.
+    fn commit(&self, partition: Partition, generation: Generation, batch: ControlBatch, done: Done<Outcome>);
+
+    /// Lists the partitions that hold a record and whose name starts with `prefix`.
+    fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>);
+
+    /// Claims each name that is free, durably. Answers with the [`Partition::name`] of each name's owner, in order.
+    fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>);
+
+    /// The directory entry of each name, in order.
+    fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>);
+
+    /// Every directory entry of a kind, ascending by name. Blocks: it fills the cache at start.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError>;
+
+    /// Whether it would accept a commit now.
+    fn health(&self) -> Health;
+
+    /// Appends the store's own metrics in the Prometheus text format.
+    fn metrics(&self, _out: &mut String) {}
+
+    /// The whole store at this moment. Quick: nothing is copied yet.
+    ///
+    /// # Errors
+    /// [`StoreError::NotCommitted`] if the store cannot take one.
+    fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
+        Err(StoreError::NotCommitted)
+    }
+}
+
+/// Takes at least one item, and no further one once their sizes reach `bytes_max`.
+pub(crate) fn take_bytes<T>(
+    items: impl IntoIterator<Item = T>,
+    bytes_max: usize,
+    size: impl Fn(&T) -> usize,
+) -> Vec<T> {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
+    for item in items {
+        bytes += size(&item);
+        taken.push(item);
+        if bytes >= bytes_max {
+            break;
+        }
+    }
+    taken
+}

@@ -1,0 +1,121 @@
+//! Streams: numbered records that are appended and deleted in batches.
+
+use crate::log::IndexEntry;
+use crate::{Generation, RealmId};
+use bytes::Bytes;
+use drover_wire::id::Hash;
+use std::ops::RangeInclusive;
+
+/// What a stream holds. Stores treat all kinds alike. The number is stored, so it never changes; 0 is reserved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Kind(pub u8);
+
+impl Kind {
+    /// A group's envelopes.
+    pub const ENVELOPES: Self = Self(1);
+    /// A group's handshake messages.
+    pub const HANDSHAKES: Self = Self(2);
+    /// A store-and-forward queue.
+    pub const QUEUE: Self = Self(3);
+    /// A device's inbox.
+    pub const INBOX: Self = Self(4);
+    /// A journal from which other state is derived.
+    pub const JOURNAL: Self = Self(5);
+}
+
+/// The name of a stream, unique in the whole store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stream {
+    /// What it holds.
+    pub kind: Kind,
+    /// Which stream of that kind.
+    pub key: [u8; 32],
+}
+
+/// A record to append.
+#[derive(Clone, Debug)]
+pub struct Append {
+    /// The stream.
+    pub stream: Stream,
+    /// Its number: above the stream's [head](crate::Store::head). Gaps are allowed.
+    pub seq: u64,
+    /// 32 opaque bytes that the index returns, such as a content address or an expiry time.
+    pub id: Hash,
+    /// The payload.
+    pub bytes: Bytes,
+    /// What it counts in its realm's usage. The index returns it, so a deletion need not read the payload.
+    pub budget_bytes: u32,
+}
+
+/// Records to delete. Missing records are no error. A deleted number counts as used: deleting above a stream's head
+/// raises the head.
+#[derive(Clone, Debug)]
+pub enum Delete {
+    /// These records, as the index lists them.
+    Entries(Stream, Vec<IndexEntry>),
+    /// Every record with a number in the range. `0..=seq` trims a queue and is the cheapest form.
+    Range(Stream, RangeInclusive<u64>),
+}
+
+impl Delete {
+    /// The stream it deletes from.
+    pub fn stream(&self) -> Stream {
+        match self {
+            Self::Entries(stream, _) | Self::Range(stream, _) => *stream,
+        }
+    }
+
+    /// The numbers it deletes, as non-empty ranges.
+    pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
+        let (entries, range) = match self {
+            Self::Entries(_, entries) => (&entries[..], None),
+            Self::Range(_, range) => (&[][..], Some(range.clone()).filter(|range| !range.is_empty())),
+        };
+        let runs = entries.chunk_by(|a, b| a.seq.checked_add(1) == Some(b.seq));
+        runs.map(|run| run[0].seq..=run[run.len() - 1].seq).chain(range)
+    }
+}
+
+/// One realm's share of an [append batch](crate::Store::append).
+#[derive(Clone, Debug)]
+pub struct Part {
+    /// The realm. A stream is always written by the same one.
+    pub realm: RealmId,
+    /// The generation of the realm's owner.
+    pub generation: Generation,
+    /// New records, ascending within each stream.
+    pub appends: Vec<Append>,
+    /// Deletions, applied after the appends.
+    pub deletes: Vec<Delete>,
+    /// Bytes the realm holds afterwards, if it keeps that count in the store.
+    pub usage: Option<u64>,
+}
+
+impl Part {
+    /// An empty part.
+    pub fn new(realm: RealmId, generation: Generation) -> Self {
+        Self {
+            realm,
+            generation,
+            appends: Vec::new(),
+            deletes: Vec::new(),
+            usage: None,
+        }
+    }
+
+    /// Whether it changes nothing.
+    pub fn is_empty(&self) -> bool {
+        self.appends.is_empty() && self.deletes.is_empty() && self.usage.is_none()
+    }
+}
+
+/// A stream in a [listing](crate::Store::streams).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// Its name.
+    pub stream: Stream,
+    /// The highest number it has used.
+    pub head: u64,
+    /// Whether all its records were deleted.
+    pub is_empty: bool,
+}
