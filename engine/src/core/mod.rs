@@ -12,6 +12,7 @@
 //! | [`Timers`] | deadlines |
 //! | [`Realms`], [`shard_of`] | the realms in memory, and which shard owns a realm |
 //! | `index` | the sequence numbers and ids of a stream |
+//! | [`invariant`] | reporting a state that must not occur |
 //! | [`budget`] | rate limits for admission |
 //! | [`wake`], [`Counter`] | push notifications; a metric |
 
@@ -22,6 +23,7 @@ mod counter;
 pub mod effects;
 pub mod event;
 pub(crate) mod index;
+pub mod invariant;
 mod mail;
 pub mod outbox;
 mod realms;

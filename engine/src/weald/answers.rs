@@ -80,7 +80,7 @@ impl Weald {
     pub(super) fn undelivered(&mut self, mut replies: Replies<Queued>, fx: &mut dyn Effects) {
         while let Some(owed) = replies.pop() {
             if let Queued::Bundles { taken, .. } = owed {
-                self.put_back(*taken, fx);
+                self.put_back(taken, fx);
             }
         }
     }
@@ -124,7 +124,7 @@ impl Weald {
                     full = !fx.send(conn, out.clone());
                     if !full {
                         match session.replies.pop() {
-                            Some(Queued::Bundles { taken, .. }) => delivered.push(*taken),
+                            Some(Queued::Bundles { taken, .. }) => delivered.push(taken),
                             Some(Queued::Live { group, .. }) => released.push(group),
                             _ => {}
                         }

@@ -31,14 +31,8 @@ pub(super) struct Call {
 }
 
 impl Weald {
-    pub(super) fn call(&mut self, conn: ConnId, call: &Call, message: &Bytes, fx: &mut dyn Effects) {
-        if let Err(refusal) = self.forward_call(conn, call, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
     /// 10 §4, in its order.
-    fn forward_call(
+    pub(super) fn call(
         &mut self,
         conn: ConnId,
         call: &Call,

@@ -5,10 +5,10 @@ use super::{Weald, calls};
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::weald::message;
-use crate::weald::session::{Allowed, Waiting, allowed};
+use crate::weald::session::{Allowed, Gate, Waiting, allowed, gates};
 use bytes::Bytes;
 use drover_media::MediaFrame;
-use drover_wire::weald::error::Code;
+use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::{DecodeError, Frame};
 
 impl Weald {
@@ -24,6 +24,9 @@ impl Weald {
                 self.dispatch(conn, message, fx);
             }
             self.update_flow(conn, fx);
+        }
+        while let Some(slot) = self.broken.pop() {
+            self.drop_realm(slot, fx);
         }
     }
 
@@ -60,32 +63,75 @@ impl Weald {
         if allowed(state, &frame) == Allowed::No {
             return self.fail(conn, Code::MalformedHeader.into(), CloseReason::Protocol, fx);
         }
+        if self.passes(conn, gates(&frame), &message, fx)
+            && let Err(refusal) = self.serve_frame(conn, frame, &message, fx)
+        {
+            self.refuse(conn, refusal, fx);
+        }
+    }
+
+    /// Whether a frame passes these gates. If not, it has been refused or parked, or its device evicted.
+    pub(super) fn passes(
+        &mut self,
+        conn: ConnId,
+        gates: &[Gate],
+        message: &Bytes,
+        fx: &mut dyn Effects,
+    ) -> bool {
+        for gate in gates {
+            match *gate {
+                Gate::Writable if self.config.read_only => self.refuse(conn, Code::ServiceReadOnly, fx),
+                Gate::Granted if self.has_lapsed(conn) => self.evict(conn, fx),
+                Gate::GrantedIfFounded if self.is_founded(conn) && self.has_lapsed(conn) => {
+                    self.evict(conn, fx)
+                }
+                Gate::Rate(budget, limit) => match self.charge_frame(conn, budget, limit) {
+                    Ok(()) => continue,
+                    Err(refusal) => self.refuse(conn, refusal, fx),
+                },
+                Gate::InOrder if self.waits_its_turn(conn, message) => {}
+                _ => continue,
+            }
+            return false;
+        }
+        true
+    }
+
+    fn serve_frame(
+        &mut self,
+        conn: ConnId,
+        frame: Frame<'_>,
+        message: &Bytes,
+        fx: &mut dyn Effects,
+    ) -> Result<(), Refusal> {
         match frame {
-            Frame::Send { envelope } => self.send(conn, envelope, &message, fx),
+            Frame::Send { envelope } => self.send(conn, envelope, message, fx)?,
             Frame::Connect { version, groups, .. } => self.connect(conn, version, groups, false, fx),
             Frame::Auth {
                 device_key,
                 signature,
             } => self.auth(conn, device_key, &signature, fx),
-            Frame::Sub { group, from_seq } => self.sub(conn, group, from_seq, false, &message, fx),
-            Frame::Recon { group, payload } => self.recon(conn, group, payload, &message, fx),
+            Frame::Sub { group, from_seq } => {
+                _ = self.begin_sub(conn, group, from_seq, false, message, fx)?
+            }
+            Frame::Recon { group, payload } => self.recon(conn, group, payload, message, fx),
             Frame::Handshake {
                 group, message: body, ..
-            } => self.handshake(conn, group, body, &message, fx),
-            Frame::Live { group, ct, .. } => self.live(conn, group, ct, &message, fx),
-            Frame::Access { body } => self.access(conn, body, &message, fx),
-            Frame::Join { body } => self.join(conn, body, &message, fx),
-            Frame::Invite { body } => self.invite(conn, body, &message, fx),
-            Frame::Wrap { body } => self.wrap(conn, body, &message, fx),
-            Frame::Blob { payload } => self.blob(conn, payload, &message, fx),
-            Frame::Drop { payload } => self.drop_below(conn, payload, &message, fx),
-            Frame::Keys(keys) => self.keys(conn, &keys, &message, fx),
+            } => self.handshake(conn, group, body, message, fx)?,
+            Frame::Live { group, ct, .. } => self.live(conn, group, ct, message, fx)?,
+            Frame::Access { body } => self.access(conn, body, message, fx)?,
+            Frame::Join { body } => self.join(conn, body, message, fx)?,
+            Frame::Invite { body } => self.invite(conn, body, message, fx)?,
+            Frame::Wrap { body } => self.wrap(conn, body, fx)?,
+            Frame::Blob { payload } => self.blob(conn, payload, message, fx)?,
+            Frame::Drop { payload } => self.drop_below(conn, payload, message, fx)?,
+            Frame::Keys(keys) => self.keys(conn, &keys, message, fx)?,
             Frame::Bye { .. } => {
                 self.reply(conn, message::frame(&Frame::Bye { reason: &[] }), fx);
                 self.detach(conn);
                 self.close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, fx);
             }
-            Frame::Wake(wake) => self.wake(conn, &wake, &message, fx),
+            Frame::Wake(wake) => self.wake(conn, &wake, message, fx)?,
             Frame::Call {
                 call_id,
                 group,
@@ -100,7 +146,7 @@ impl Weald {
                     kind,
                     body_bytes,
                 };
-                self.call(conn, &call, &message, fx);
+                self.call(conn, &call, message, fx)?;
             }
             // Too long for the fast path, so too long.
             Frame::Media {
@@ -112,7 +158,7 @@ impl Weald {
                     stream,
                     ct_bytes,
                 };
-                self.media(conn, &frame, message.into(), fx);
+                self.media(conn, &frame, message.clone().into(), fx);
             }
             // Only the relay sends these: the table above has refused them.
             Frame::ConnectAck { .. }
@@ -123,6 +169,7 @@ impl Weald {
             | Frame::SendAck { .. }
             | Frame::Error { .. } => {}
         }
+        Ok(())
     }
 
     /// A frame that must see everything its connection sent before waits for the answers owed so far. Returns

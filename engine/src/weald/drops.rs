@@ -13,7 +13,7 @@ use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::{ConnId, StoreAnswer, Ticket};
 use crate::core::index::Index;
 use crate::weald::group::Loaded;
-use crate::weald::limits::{DELETES_PER_COMMIT, DROP_PER_MINUTE};
+use crate::weald::limits::DELETES_PER_COMMIT;
 use crate::weald::message;
 use crate::weald::realm::Realm;
 use crate::weald::records;
@@ -262,31 +262,13 @@ pub(super) fn anchors_of(stored: &[(Vec<u8>, Bytes)]) -> Result<(HashSet<Hash>, 
 }
 
 impl Weald {
-    pub(super) fn drop_below(&mut self, conn: ConnId, payload: &[u8], message: &Bytes, fx: &mut dyn Effects) {
-        if let Err(refusal) = self.begin_drop(conn, payload, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
-    fn begin_drop(
+    pub(super) fn drop_below(
         &mut self,
         conn: ConnId,
         payload: &[u8],
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        if self.config.read_only {
-            return Err(Code::ServiceReadOnly.into());
-        }
-        if self.has_lapsed(conn) {
-            self.evict(conn, fx); // 05 D11
-            return Ok(());
-        }
-        self.charge_frame(conn, |b| &mut b.drop, DROP_PER_MINUTE)?;
-        // The checkpoint may be on its way to the store.
-        if self.waits_its_turn(conn, message) {
-            return Ok(());
-        }
         let request = Request::decode(payload)?;
         let group = self.authorize(conn, &request.group)?;
         if let Some(run) = self.drops.runs.get_mut(&group) {

@@ -10,8 +10,9 @@ use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::{Outbound, cost};
 use crate::weald::group::{Group, Loaded, RunItem, SealedRun};
-use crate::weald::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_PER_MINUTE, UNCOMMITTED_BYTES_MAX};
+use crate::weald::limits::{HANDSHAKE_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use crate::weald::message;
+use crate::weald::session::Budget;
 use crate::weald::session::Queued;
 use crate::weald::wake::Category;
 use bytes::Bytes;
@@ -105,50 +106,28 @@ impl Ingest {
 
 impl Weald {
     /// SEND (02 §6), row by row.
-    pub(super) fn send(&mut self, conn: ConnId, bytes: &[u8], message: &Bytes, fx: &mut dyn Effects) {
-        match self.accept(conn, bytes, message, fx) {
-            Ok(()) => {}
-            Err(refusal) => self.refuse(conn, refusal, fx),
-        }
-    }
-
-    fn accept(
+    pub(super) fn send(
         &mut self,
         conn: ConnId,
         bytes: &[u8],
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        if let Some(seen_before) = self.charge_send(conn, fx)? {
-            let envelope = Envelope::decode(bytes).map_err(|e| e.refusal)?; // 4
-            self.accept_envelope(conn, &envelope, seen_before, message, fx)?;
-        }
-        Ok(())
+        let seen_before = self.charge_send(conn)?;
+        let envelope = Envelope::decode(bytes).map_err(|e| e.refusal)?;
+        self.accept_envelope(conn, &envelope, seen_before, message, fx)
     }
 
-    /// Rows 2 and 3 of 02 §6, before the envelope is looked at. Answers whether the frame was charged when it was
-    /// first seen; `None` if the connection is over.
-    pub(super) fn charge_send(
-        &mut self,
-        conn: ConnId,
-        fx: &mut dyn Effects,
-    ) -> Result<Option<bool>, Refusal> {
-        if self.config.read_only {
-            return Err(Code::ServiceReadOnly.into()); // 2
-        }
-        if self.has_lapsed(conn) {
-            self.evict(conn, fx); // 05 D11
-            return Ok(None);
-        }
-        let Some(session) = self.session(conn) else {
-            return Ok(None);
-        };
+    /// Charges the device one frame, before the envelope is decoded. Returns whether the frame was charged earlier and
+    /// has been parked since.
+    pub(super) fn charge_send(&mut self, conn: ConnId) -> Result<bool, Refusal> {
+        let session = self.session(conn).ok_or(Code::Backpressure)?;
         let (bound, device, seen_before) = (session.realm, session.device_slot, session.charged);
         session.charged = true;
         if !seen_before {
-            self.charge_device_frame(bound, device)?; // 3
+            self.charge_device_frame(bound, device)?;
         }
-        Ok(Some(seen_before))
+        Ok(seen_before)
     }
 
     /// The rest of the rows, for an envelope of either form.
@@ -161,9 +140,7 @@ impl Weald {
         fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         let wall_ms = self.now.wall_ms;
-        let Some(session) = self.session(conn) else {
-            return Ok(());
-        };
+        let session = self.session(conn).ok_or(Code::Backpressure)?;
         let (bound, device, map) = (session.realm, session.device_slot, session.map);
         let ct_bytes = envelope.ct.len() as u64;
         if !seen_before {
@@ -191,7 +168,7 @@ impl Weald {
         let realm = self.groups[slot as usize].realm;
         self.charge_ingress(realm, slot, device, ct_bytes)?; // 9b
         let Loaded::Warm(index) = &mut self.groups[slot as usize].envelopes else {
-            return Ok(());
+            return Err(self.broken_group(slot, "a loaded index is gone"));
         };
         let open = self.ingest.open_number();
         if let Some((seq, durable)) = index.find(&envelope.hash) {
@@ -223,19 +200,21 @@ impl Weald {
             return Err(Code::Backpressure.into());
         }
         let limit = self.config.max_log_bytes;
-        let used = self.realm_mut(realm).map_or(0, |r| r.log_bytes);
+        let Some(state) = self.realms.get_mut(realm) else {
+            return Err(self.broken_group(slot, "a session outlived its realm"));
+        };
         if let Some(limit) = limit
-            && used.saturating_add(ct_bytes) > limit
+            && state.log_bytes.saturating_add(ct_bytes) > limit
         {
             return Err(Refusal::number(Code::LogBudgetExhausted, limit)); // 14
         }
-        if let Some(realm) = self.realm_mut(realm) {
-            realm.log_bytes += ct_bytes;
-        }
+        state.log_bytes += ct_bytes;
         self.metrics.log_bytes.add(ct_bytes);
         let track = self.config.group_backlog_bytes.is_some();
         let group = &mut self.groups[slot as usize];
-        let seq = add_to_run(group, envelope, wall_ms, conn);
+        let Some(seq) = add_to_run(group, envelope, wall_ms, conn) else {
+            return Err(self.broken_group(slot, "a loaded index is gone"));
+        };
         if track {
             group.backlog.add(seq, ct_bytes as u32, device);
         }
@@ -382,29 +361,7 @@ impl Weald {
         body: &[u8],
         message: &Bytes,
         fx: &mut dyn Effects,
-    ) {
-        match self.accept_handshake(conn, group, body, message, fx) {
-            Ok(()) => {}
-            Err(refusal) => self.refuse(conn, refusal, fx),
-        }
-    }
-
-    fn accept_handshake(
-        &mut self,
-        conn: ConnId,
-        group: GroupId,
-        body: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        if self.config.read_only {
-            return Err(Code::ServiceReadOnly.into());
-        }
-        if self.has_lapsed(conn) {
-            self.evict(conn, fx); // 05 D11
-            return Ok(());
-        }
-        self.charge_frame(conn, |b| &mut b.handshake, HANDSHAKE_PER_MINUTE)?;
         let slot = self.authorize(conn, &group)?;
         if body.is_empty() {
             return Err(Code::MalformedHeader.into());
@@ -421,7 +378,7 @@ impl Weald {
         let id = Hash::of(&[&group.0, body]);
         let open = self.ingest.open_number();
         let Loaded::Warm(index) = &self.groups[slot as usize].handshakes else {
-            return Ok(());
+            return Err(self.broken_group(slot, "a loaded index is gone"));
         };
         let delivery = |seq| {
             message::frame(&Frame::Handshake {
@@ -440,18 +397,19 @@ impl Weald {
         }
         let limit = self.config.max_log_bytes;
         let realm_slot = self.groups[slot as usize].realm;
-        if let Some(realm) = self.realm_mut(realm_slot) {
-            let after = realm.log_bytes.saturating_add(body.len() as u64);
-            if let Some(limit) = limit
-                && after > limit
-            {
-                return Err(Refusal::number(Code::LogBudgetExhausted, limit));
-            }
-            realm.log_bytes = after;
+        let Some(realm) = self.realms.get_mut(realm_slot) else {
+            return Err(self.broken_group(slot, "a session outlived its realm"));
+        };
+        let after = realm.log_bytes.saturating_add(body.len() as u64);
+        if let Some(limit) = limit
+            && after > limit
+        {
+            return Err(Refusal::number(Code::LogBudgetExhausted, limit));
         }
+        realm.log_bytes = after;
         self.metrics.log_bytes.add(body.len() as u64);
         let Loaded::Warm(index) = &mut self.groups[slot as usize].handshakes else {
-            return Ok(());
+            return Err(self.broken_group(slot, "a loaded index is gone"));
         };
         let seq = index.next_seq();
         index.push(seq, &id);
@@ -472,12 +430,7 @@ impl Weald {
     }
 
     /// Charges a per-connection frame budget.
-    pub(super) fn charge_frame(
-        &mut self,
-        conn: ConnId,
-        pick: fn(&mut crate::weald::session::Budgets) -> &mut crate::core::budget::Window,
-        limit: u32,
-    ) -> Result<(), Refusal> {
+    pub(super) fn charge_frame(&mut self, conn: ConnId, pick: Budget, limit: u32) -> Result<(), Refusal> {
         let wall_ms = self.now.wall_ms;
         if self
             .session(conn)
@@ -491,9 +444,9 @@ impl Weald {
 }
 
 /// Numbers the envelope and appends its framed PUSH to the group's run; returns the number.
-fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: ConnId) -> u64 {
+fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: ConnId) -> Option<u64> {
     let Loaded::Warm(index) = &mut group.envelopes else {
-        return 0;
+        return None;
     };
     let seq = index.next_seq();
     index.push(seq, &envelope.hash);
@@ -522,5 +475,5 @@ fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: 
     if !run.writers.contains(&writer) {
         run.writers.push(writer);
     }
-    seq
+    Some(seq)
 }

@@ -38,19 +38,6 @@ impl Weald {
         ct: &[u8],
         message: &Bytes,
         fx: &mut dyn Effects,
-    ) {
-        if let Err(refusal) = self.forward_live(conn, group, ct, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
-    fn forward_live(
-        &mut self,
-        conn: ConnId,
-        group: GroupId,
-        ct: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
         if !self.config.live {
             return Err(Code::ProtocolUnsupported.into());

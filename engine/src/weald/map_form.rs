@@ -4,7 +4,7 @@ use super::{Pending, Weald};
 use crate::core::effects::{CloseReason, Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::weald::message;
-use crate::weald::session::{Allowed, Queued, State, Waiting, allowed};
+use crate::weald::session::{Allowed, Queued, State, Waiting, allowed, gates};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{Record, StreamId, StreamKind};
@@ -52,6 +52,9 @@ impl Weald {
         if first_time {
             self.metrics.frames_in[usize::from(counterpart.tag())].add(1);
         }
+        if !self.passes(conn, gates(&counterpart), &message, fx) {
+            return;
+        }
         match frame {
             MapFrame::Connect { version, groups } => self.connect(conn, version, groups, true, fx),
             MapFrame::Proof {
@@ -63,9 +66,6 @@ impl Weald {
                 from_seq,
                 no_backfill,
             } => {
-                if self.waits_its_turn(conn, &message) {
-                    return;
-                }
                 let (from, none) = (from_seq.unwrap_or(0), no_backfill.unwrap_or(false));
                 if let Some(session) = self.session(conn) {
                     session.subs = groups.iter().map(|g| (GroupId(*g), from, none)).collect();
@@ -94,10 +94,8 @@ impl Weald {
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        match self.charge_send(conn, fx)? {
-            Some(seen_before) => self.accept_envelope(conn, envelope, seen_before, message, fx),
-            None => Ok(()),
-        }
+        let seen_before = self.charge_send(conn)?;
+        self.accept_envelope(conn, envelope, seen_before, message, fx)
     }
 
     /// Begins the next of a map SUB's groups; a refused one does not hold up the others.

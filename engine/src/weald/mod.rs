@@ -71,8 +71,8 @@ use drover_wire::weald::error::{Code, Refusal};
 use hashbrown::HashMap;
 use ingest::Ingest;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use stored::Pending;
 
 /// What a realm says to AUTH.
@@ -219,8 +219,10 @@ pub struct Weald {
     /// DROPs that are being done.
     drops: drops::Drops,
     /// Records being read together.
-    gathers: HashMap<u64, multi_get::Gather>,
-    next_gather: u64,
+    multi_gets: HashMap<u64, multi_get::MultiGet>,
+    next_multi_get: u64,
+    /// Key packages that a fetch holds and may still put back.
+    taken: Vec<Weak<Taken>>,
     /// Connections whose parked frame is to be handled again.
     retry: Vec<ConnId>,
     timers: Timers<ConnId>,
@@ -234,6 +236,8 @@ pub struct Weald {
     calls: Calls<ConnId>,
     /// Realms to load as soon as nothing of them is under way any more.
     deferred: Vec<u32>,
+    /// Realms to drop because an invariant does not hold.
+    broken: Vec<u32>,
     /// Counts the refusals that carry a spread interval.
     jitter: u64,
     /// Realms to load before anybody asks: those whose founder may come back after a restart.
@@ -284,8 +288,9 @@ impl Weald {
             failures: LogThrottle::default(),
             ingest: Ingest::default(),
             drops: drops::Drops::default(),
-            gathers: HashMap::new(),
-            next_gather: 0,
+            multi_gets: HashMap::new(),
+            next_multi_get: 0,
+            taken: Vec::new(),
             retry: Vec::new(),
             timers: Timers::default(),
             answering: VecDeque::new(),
@@ -294,6 +299,7 @@ impl Weald {
             collector: collector::Collector::default(),
             calls,
             deferred: Vec::new(),
+            broken: Vec::new(),
             jitter: secret,
             preload,
             next_sweep_ms: SWEEP_MS,

@@ -3,6 +3,7 @@
 use super::{Mail, Pending, Posted, RealmState, Records, Verdict, Waiter, Weald, control, control::wake};
 use crate::core::effects::{CloseReason, Effects, StoreRequest};
 use crate::core::event::ConnId;
+use crate::core::invariant;
 use crate::weald::group::Group;
 use crate::weald::realm::Realm;
 use drover_storage::{RealmId, StoreError};
@@ -18,7 +19,7 @@ pub(super) struct RealmIo {
     records: Option<Records>,
     usage: Option<u64>,
     /// Control operations that wait for the one in flight.
-    pub(super) ops: VecDeque<control::Op>,
+    pub(super) ops: VecDeque<Box<dyn control::Operation>>,
     /// It was dropped with a control operation in flight, and is not loaded before that ends.
     pub(super) is_committing: bool,
     /// It was dropped with this batch in flight, and is not loaded before that ends.
@@ -148,7 +149,7 @@ impl Weald {
             Waiter::Finish { conn } => self.fail(conn, down(), CloseReason::Protocol, fx),
             Waiter::Remote { origin, request } if is_there => self.serve_request(slot, origin, request, fx),
             Waiter::ForgetHandle(handle) if is_there => {
-                self.enqueue(slot, control::Op::Wake(wake::WakeOp::Forget(handle)), fx);
+                self.enqueue(slot, wake::WakeOp::Forget(handle), fx);
             }
             Waiter::ForgetHandle(_) => {} // the next wake finds out again
             Waiter::Wake(category) if is_there => self.wake_absent(slot, category),
@@ -157,6 +158,14 @@ impl Weald {
             Waiter::Remote { origin, request } => self.send_answer(origin, control::unread(&request), fx),
             Waiter::Operator(operator) => self.serve_operator(slot, operator, is_there, fx),
         }
+    }
+
+    /// An invariant of this group's realm does not hold. The realm is dropped once the current event has been handled;
+    /// the request is answered with what this returns.
+    pub(super) fn broken_group(&mut self, group: u32, what: &'static str) -> Refusal {
+        self.broken.push(self.groups[group as usize].realm);
+        invariant::violated(what);
+        Code::Backpressure.into()
     }
 
     /// The store's answer about this realm is unknown: forget it, end its connections, load it again on next use
@@ -190,7 +199,7 @@ impl Weald {
             io.is_committing = realm.busy;
             self.metrics.log_bytes.sub(realm.log_bytes);
             for op in std::mem::take(&mut io.ops) {
-                op.abandon(self, fx);
+                self.operation_failed(slot, op.requester(), fx);
             }
         }
         for group in self.groups.iter_mut().filter(|g| g.realm == slot) {

@@ -7,14 +7,13 @@ use super::{Pending, Weald};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::ConnId;
 use crate::weald::group::Loaded;
-use crate::weald::limits::RECON_PER_MINUTE;
 use crate::weald::message;
 use crate::weald::session::{Answer, Making, Recon, Round, Waiting};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::{Record, StreamId, StreamKind};
 use drover_wire::id::GroupId;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::map::{ListAnswering, MapFrame, Span};
 use drover_wire::weald::recon::{self, Answering, Item, item_seq};
 
@@ -27,10 +26,7 @@ impl Weald {
         message: &Bytes,
         fx: &mut dyn Effects,
     ) {
-        if self.waits_its_turn(conn, message) {
-            return;
-        }
-        let admitted = self.admit_recon(conn, &group);
+        let admitted = self.authorize(conn, &group);
         match admitted.and_then(|slot| Ok((slot, recon::decode(payload)?))) {
             Ok((slot, incoming)) => self.begin_recon(conn, slot, message, fx, |items, sends| {
                 Making::Payload(Answering::new(items, incoming, sends))
@@ -48,20 +44,12 @@ impl Weald {
         message: &Bytes,
         fx: &mut dyn Effects,
     ) {
-        if self.waits_its_turn(conn, message) {
-            return;
-        }
-        match self.admit_recon(conn, &group) {
+        match self.authorize(conn, &group) {
             Ok(slot) => self.begin_recon(conn, slot, message, fx, |items, sends| {
                 Making::List(ListAnswering::new(items, spans, sends))
             }),
             Err(refusal) => self.refuse(conn, refusal, fx),
         }
-    }
-
-    fn admit_recon(&mut self, conn: ConnId, group: &GroupId) -> Result<u32, Refusal> {
-        self.charge_frame(conn, |b| &mut b.recon, RECON_PER_MINUTE)?;
-        self.authorize(conn, group)
     }
 
     /// `begin` is given what the relay holds, and how many envelopes the connection has room for.
@@ -79,7 +67,8 @@ impl Weald {
         self.metrics.recon_rounds.add(1);
         let (sends, _) = batch_room(fx.room(conn));
         let Loaded::Warm(index) = &self.groups[slot as usize].envelopes else {
-            return;
+            let refusal = self.broken_group(slot, "a loaded index is gone");
+            return self.refuse(conn, refusal, fx);
         };
         let mut making = begin(index.durable(), sends);
         // Whoever came before is answered first; else most are answered at once.

@@ -54,23 +54,6 @@ pub(super) fn batch_len<'a>(records: impl Iterator<Item = &'a Record>, room: Roo
 }
 
 impl Weald {
-    pub(super) fn sub(
-        &mut self,
-        conn: ConnId,
-        group: GroupId,
-        from_seq: u64,
-        no_backfill: bool,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) {
-        if self.waits_its_turn(conn, message) {
-            return;
-        }
-        if let Err(refusal) = self.begin_sub(conn, group, from_seq, no_backfill, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
     /// Subscribes. `false`: the frame was parked until the group's index is in memory.
     pub(super) fn begin_sub(
         &mut self,

@@ -67,7 +67,7 @@ impl Rules for Weald {
             }
             _ => self.dispatch(conn, message.into_payload(), fx),
         }
-        if !self.retry.is_empty() {
+        if !self.retry.is_empty() || !self.broken.is_empty() {
             self.settle(fx);
         }
         match self.flow(conn) {

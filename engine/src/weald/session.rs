@@ -5,6 +5,7 @@ use crate::core::budget::Window;
 use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::Peer;
 use crate::core::outbox::Outbound;
+use crate::weald::limits;
 use bytes::Bytes;
 use drover_media::Sender;
 use drover_storage::RealmId;
@@ -75,6 +76,58 @@ pub(crate) fn allowed(state: State, frame: &Frame<'_>) -> Allowed {
     if yes { Allowed::Yes } else { Allowed::No }
 }
 
+/// Picks one of a connection's frame budgets.
+pub(crate) type Budget = fn(&mut Budgets) -> &mut Window;
+
+/// One condition that a frame must meet before its flow sees it.
+#[derive(Clone, Copy)]
+pub(crate) enum Gate {
+    /// The relay is not read-only.
+    Writable,
+    /// The grant that admitted the device has not lapsed. Otherwise the device is evicted.
+    Granted,
+    /// As `Granted`, once the workspace has an access set. A founder gets an error from the publication instead.
+    GrantedIfFounded,
+    /// The connection has sent fewer such frames in this minute.
+    Rate(Budget, u32),
+    /// Every earlier frame has been answered. Until then this one is parked.
+    InOrder,
+}
+
+/// What an [`allowed`] frame must pass, in order. A gate that depends on the body follows in the frame's flow.
+pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
+    use Gate::{Granted, GrantedIfFounded, InOrder, Rate, Writable};
+    const ACCESS: Gate = Rate(|b| &mut b.access, limits::ACCESS_PER_MINUTE);
+    const DROP: Gate = Rate(|b| &mut b.drop, limits::DROP_PER_MINUTE);
+    const HANDSHAKE: Gate = Rate(|b| &mut b.handshake, limits::HANDSHAKE_PER_MINUTE);
+    const INVITE: Gate = Rate(|b| &mut b.invite, limits::INVITE_PER_MINUTE);
+    const JOIN: Gate = Rate(|b| &mut b.join, limits::JOIN_PER_MINUTE);
+    const KEYS: Gate = Rate(|b| &mut b.keys, limits::KEYS_PER_MINUTE);
+    const RECON: Gate = Rate(|b| &mut b.recon, limits::RECON_PER_MINUTE);
+    const WRAP: Gate = Rate(|b| &mut b.wrap, limits::WRAP_PER_MINUTE);
+    match frame {
+        Frame::Send { .. } => &[Writable, Granted],
+        Frame::Handshake { .. } => &[Writable, Granted, HANDSHAKE],
+        Frame::Wrap { .. } => &[Writable, Granted, WRAP, InOrder],
+        Frame::Drop { .. } => &[Writable, Granted, DROP, InOrder],
+        Frame::Invite { .. } => &[Writable, INVITE, InOrder],
+        Frame::Join { .. } => &[JOIN, InOrder],
+        Frame::Access { body: [] } => &[ACCESS, InOrder],
+        Frame::Access { .. } => &[Writable, GrantedIfFounded, ACCESS, InOrder],
+        Frame::Keys(Keys::Publish { .. }) => &[Writable, Granted, KEYS, InOrder],
+        Frame::Keys(Keys::Fetch {
+            count: 1..=limits::KEYS_FETCH_MAX,
+            ..
+        }) => &[Granted, KEYS, InOrder],
+        Frame::Keys(_) => &[Granted],
+        Frame::Recon { .. } => &[InOrder, RECON],
+        Frame::Sub { .. } | Frame::Blob { .. } | Frame::Wake(Wake::Register { .. } | Wake::Clear) => {
+            &[InOrder]
+        }
+        _ => &[],
+    }
+}
+
 /// One answer that is owed, in request order.
 #[derive(Debug)]
 pub(crate) enum Queued {
@@ -85,7 +138,7 @@ pub(crate) enum Queued {
     /// Key packages; they go back on their shelf if this never leaves.
     Bundles {
         out: Outbound,
-        taken: Box<crate::weald::Taken>,
+        taken: std::sync::Arc<crate::weald::Taken>,
     },
 
     /// A HANDSHAKE of this group that somebody else published.

@@ -1,8 +1,10 @@
 //! What the store is asked for, and who gets its answers.
 
-use super::{Reply, Weald, collector, control};
+use super::{Reply, Weald, control};
 use crate::core::effects::{Effects, StoreRequest};
 use crate::core::event::{ConnId, StoreAnswer, Ticket};
+use crate::core::invariant;
+use crate::core::{Answer, Request};
 use crate::weald::group::Loaded;
 use crate::weald::inspect::TransparencyLog;
 use crate::weald::session::{Session, Waiting};
@@ -11,6 +13,9 @@ use drover_storage::StoreError;
 use drover_storage::log::{StreamId, StreamKind};
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
+
+/// What to do with a result once it has arrived.
+pub(super) type Then<T> = Box<dyn FnOnce(&mut Weald, T, &mut dyn Effects) + Send>;
 
 /// What a ticket stands for.
 pub(super) enum Pending {
@@ -34,14 +39,8 @@ pub(super) enum Pending {
     Claim { conn: ConnId, groups: Vec<GroupId> },
     /// A stage of a group's DROP.
     Drop { group: u32 },
-    /// A control operation's claim or commit.
-    Control { realm: u32, step: control::Step },
-    /// One of several records.
-    Gather { gather: u64, at: usize },
-    /// Served packages being deleted.
-    Forgotten,
-    /// A partition the collector looks through.
-    Sweep { realm: u32, step: collector::Sweep },
+    /// A request that carries its own continuation.
+    Then(Then<Answer>),
     /// A record or an index the collector counts by.
     Overdue,
     /// A one-time code being hashed.
@@ -49,6 +48,16 @@ pub(super) enum Pending {
 }
 
 impl Weald {
+    /// Sends a request to the store and calls `then` with the answer.
+    pub(super) fn ask(
+        &mut self,
+        request: Request,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, Answer, &mut dyn Effects) + Send + 'static,
+    ) {
+        self.pending.ask(Pending::Then(Box::new(then)), request, fx);
+    }
+
     /// Whether a stream's index is in memory; if not, it is asked for and the frame parked.
     pub(super) fn has_index(
         &mut self,
@@ -104,21 +113,10 @@ impl Weald {
                 self.groups_claimed(conn, &groups, result, fx);
             }
             (Some(Pending::Drop { group }), answer) => self.drop_stored(ticket, group, answer, fx),
-            (Some(Pending::Gather { gather, at }), StoreAnswer::Get(result)) => {
-                self.gather_read(gather, at, result, fx);
-            }
-            (Some(Pending::Sweep { realm, step }), StoreAnswer::Load(result)) => {
-                self.sweep_read(realm, step, result, fx);
-            }
             (Some(Pending::Overdue), answer) => self.overdue_read(answer, fx),
-            (Some(Pending::Forgotten), StoreAnswer::Commit(result)) => self.packages_forgotten(result),
-            (Some(Pending::Control { realm, step }), StoreAnswer::Commit(result)) => {
-                self.control_committed(realm, step, result, fx);
-            }
-            (Some(Pending::Control { realm, step }), StoreAnswer::Claim(result)) => {
-                self.control_claimed(realm, step, result, fx);
-            }
-            (pending, _) => debug_assert!(pending.is_none(), "an answer of another shape than its request"),
+            (Some(Pending::Then(then)), answer) => then(self, answer, fx),
+            (Some(_), _) => invariant::violated("an answer of another shape than its request"),
+            (None, _) => {}
         }
     }
 

@@ -15,7 +15,7 @@ mod steps;
 
 pub use report::*;
 
-pub(super) use realm::{Sweep, Swept};
+pub(super) use realm::Sweep;
 
 use super::control::operator::Reply;
 use super::{Mail, Pending, Posted, RealmState, Waiter, Weald};
@@ -181,7 +181,7 @@ impl Weald {
             return;
         };
         let in_use = self.pending.values().any(|pending| match pending {
-            Pending::Code { realm, .. } | Pending::Control { realm, .. } => *realm == slot,
+            Pending::Code { realm, .. } => *realm == slot,
             _ => false,
         });
         let place = &mut self.realms[slot];

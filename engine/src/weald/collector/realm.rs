@@ -2,10 +2,11 @@
 //! so that one that fails takes no other with it.
 
 use super::steps::{self, Change, Found};
+use crate::core::Answer;
 use crate::core::effects::{Effects, StoreRequest};
 use crate::weald::collector::report::Collected;
-use crate::weald::control::{Op, Step};
-use crate::weald::{Pending, RealmState, Weald};
+use crate::weald::control::{Commit, Operation, Requester};
+use crate::weald::{RealmState, Weald};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use std::collections::VecDeque;
@@ -65,7 +66,7 @@ impl Weald {
     /// The realm is in memory, or can't be.
     pub(in crate::weald) fn sweep_realm(&mut self, slot: u32, is_there: bool, fx: &mut dyn Effects) {
         if is_there {
-            self.enqueue(slot, Op::Sweep(Sweep::ALL[0]), fx);
+            self.enqueue(slot, Sweep::ALL[0], fx);
         } else {
             self.sweep_ended(fx);
         }
@@ -77,27 +78,6 @@ impl Weald {
         self.collect_later(fx);
     }
 
-    pub(in crate::weald) fn start_sweep(&mut self, slot: u32, first: Sweep, fx: &mut dyn Effects) {
-        let wall_ms = self.now.wall_ms;
-        let listing = self.collector.share.as_ref().is_some_and(|s| s.listing);
-        let mut next = Some(first).filter(|_| !self.draining);
-        while let Some(step) = next {
-            let Some(realm) = self.realm_mut(slot) else { return };
-            if let Some(partition) = steps::whole_partition(step, &realm.id) {
-                if listing {
-                    realm.busy = true;
-                    let ticket = self.pending.issue(Pending::Sweep { realm: slot, step });
-                    fx.store(ticket, StoreRequest::Load(partition));
-                    return;
-                }
-            } else if let Some(found) = steps::in_memory(realm, step, wall_ms) {
-                return self.commit_sweep(slot, step, found, VecDeque::new(), fx);
-            }
-            next = step.next();
-        }
-        self.collect_later(fx);
-    }
-
     /// A partition of larger values has been read; the realm's line waits.
     pub(in crate::weald) fn sweep_read(
         &mut self,
@@ -106,13 +86,10 @@ impl Weald {
         records: Result<Vec<(Vec<u8>, Bytes)>, StoreError>,
         fx: &mut dyn Effects,
     ) {
-        if self.is_given_up(slot, None, fx) {
-            return self.sweep_ended(fx);
-        }
         let wall_ms = self.now.wall_ms;
         let in_use = self.taken_packages(slot);
         let Some(realm) = self.realm_mut(slot) else { return };
-        realm.busy = false;
+
         let found = records.and_then(|records| steps::in_partition(realm, step, &records, &in_use, wall_ms));
         match found {
             Ok(mut rest) => match rest.pop_front() {
@@ -121,7 +98,6 @@ impl Weald {
             },
             Err(_) => self.sweep_failed(slot, step, fx),
         }
-        self.run_ops(slot, fx);
     }
 
     fn commit_sweep(
@@ -140,7 +116,8 @@ impl Weald {
             found: found.counts,
             rest,
         };
-        self.commit_to(slot, partition, found.batch, Step::Swept(Box::new(swept)), fx);
+        let commit = Commit::new(Requester::Collector(step), found.batch).in_partition(partition);
+        self.commit(slot, commit, fx, move |weald, fx| weald.swept(slot, swept, fx));
     }
 
     pub(in crate::weald) fn swept(&mut self, slot: u32, swept: Swept, fx: &mut dyn Effects) {
@@ -201,9 +178,9 @@ impl Weald {
 
     /// A commit of this step came to nothing. If that is certain the others have their turn; if not, the realm was
     /// given up.
-    pub(in crate::weald) fn sweep_uncommitted(&mut self, slot: u32, swept: &Swept, fx: &mut dyn Effects) {
+    pub(in crate::weald) fn sweep_uncommitted(&mut self, slot: u32, step: Sweep, fx: &mut dyn Effects) {
         match self.realms[slot].state {
-            RealmState::Ready(_) => self.sweep_failed(slot, swept.step, fx),
+            RealmState::Ready(_) => self.sweep_failed(slot, step, fx),
             _ => self.sweep_ended(fx),
         }
     }
@@ -216,8 +193,41 @@ impl Weald {
 
     fn sweep_on(&mut self, slot: u32, step: Option<Sweep>, fx: &mut dyn Effects) {
         match step {
-            Some(step) => self.enqueue(slot, Op::Sweep(step), fx),
+            Some(step) => self.enqueue(slot, step, fx),
             None => self.collect_later(fx),
         }
+    }
+}
+
+impl Operation for Sweep {
+    fn requester(&self) -> Requester {
+        Requester::Collector(*self)
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let first = *self;
+        let wall_ms = weald.now.wall_ms;
+        let listing = weald.collector.share.as_ref().is_some_and(|s| s.listing);
+        let mut next = Some(first).filter(|_| !weald.draining);
+        while let Some(step) = next {
+            let Some(realm) = weald.realm_mut(slot) else {
+                return;
+            };
+            if let Some(partition) = steps::whole_partition(step, &realm.id) {
+                if listing {
+                    let (requester, request) = (Requester::Collector(step), StoreRequest::Load(partition));
+                    return weald.await_answer(slot, requester, request, fx, move |weald, answer, fx| {
+                        match answer {
+                            Answer::Load(records) => weald.sweep_read(slot, step, records, fx),
+                            _ => weald.sweep_failed(slot, step, fx),
+                        }
+                    });
+                }
+            } else if let Some(found) = steps::in_memory(realm, step, wall_ms) {
+                return weald.commit_sweep(slot, step, found, VecDeque::new(), fx);
+            }
+            next = step.next();
+        }
+        weald.collect_later(fx);
     }
 }

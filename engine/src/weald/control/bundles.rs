@@ -1,12 +1,9 @@
 //! An invite's larger values: its record and its sealed bundles, in a partition beside the realm's (06 §7, §8).
 
 use super::{Answered, Origin, Weald};
-use crate::core::effects::{Effects, StoreRequest};
-use crate::weald::Pending;
-use crate::weald::multi_get::Then;
+use crate::core::effects::Effects;
 use crate::weald::records::{self, Invite, Refreshed};
 use bytes::Bytes;
-use drover_storage::control::ControlBatch;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::error::Code;
@@ -80,7 +77,9 @@ impl Weald {
             refreshed,
         };
         let partition = invites_partition(&realm.id);
-        self.gather(&partition, keys, Then::Bundles(read), fx);
+        self.multi_get(&partition, keys, fx, move |weald, values, fx| {
+            weald.bundles_read(&read, values, fx)
+        });
     }
 
     pub(in crate::weald) fn bundles_read(
@@ -134,7 +133,12 @@ impl Weald {
         match live {
             Some((token, invite)) if invite.record.is_empty() => {
                 let partition = invites_partition(&realm.id);
-                self.gather(&partition, vec![record_key(&token)], Then::Record(origin), fx);
+                self.multi_get(
+                    &partition,
+                    vec![record_key(&token)],
+                    fx,
+                    move |weald, values, fx| weald.record_read(origin, values, fx),
+                );
             }
             live => {
                 let record = live.map_or(&[][..], |(_, invite)| &invite.record);
@@ -179,16 +183,6 @@ impl Weald {
                 .iter()
                 .map(|r| records::remove(bundle_key(token, &r.group, r.epoch))),
         );
-        let ticket = self.pending.issue(Pending::Forgotten);
-        fx.store(
-            ticket,
-            StoreRequest::Commit(
-                partition,
-                ControlBatch {
-                    writes,
-                    ..ControlBatch::default()
-                },
-            ),
-        );
+        self.discard(partition, writes, fx);
     }
 }

@@ -1,18 +1,18 @@
 //! JOIN: redeeming an invite before authentication (06 §4 to §9). Attempts are charged before the hash; every "no" is
 //! the same answer.
 
-use super::seats::{CommitScope, seat_request};
-use super::{Answered, Op, Origin, Request, Step, Weald};
+use super::seats::{CommitScope, Park, seat_request};
+use super::{Answered, Origin, Request, Weald};
 use crate::core::effects::{CodeCheck, Effects};
 use crate::core::event::ConnId;
 use crate::weald::Pending;
-use crate::weald::limits::{
-    CODE_COOLDOWN_MS, CODE_TRIES_PER_SOURCE, CODE_TRIES_PER_TOKEN, JOIN_PER_MINUTE, RESERVATION_MS,
-};
+use crate::weald::control::{Commit, Operation, Requester};
+use crate::weald::limits::{CODE_COOLDOWN_MS, CODE_TRIES_PER_SOURCE, CODE_TRIES_PER_TOKEN, RESERVATION_MS};
 use crate::weald::realm::Realm;
 use crate::weald::records::{self, Attempt, Grant, Invite, InviteState, Seat};
+use crate::weald::session::Gate;
 use bytes::Bytes;
-use drover_storage::control::{ControlBatch, Write};
+use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
 use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::invite::canonical_code;
@@ -64,30 +64,15 @@ impl Weald {
         body: &[u8],
         message: &Bytes,
         fx: &mut dyn Effects,
-    ) {
-        if let Err(refusal) = self.begin_join(conn, body, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
-    fn begin_join(
-        &mut self,
-        conn: ConnId,
-        body: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        self.charge_frame(conn, |b| &mut b.join, JOIN_PER_MINUTE)?;
-        if self.waits_its_turn(conn, message) {
-            return Ok(());
-        }
         let request = join::Request::decode(body).ok_or(GENERIC)?;
         let durable = matches!(
             request,
             join::Request::Reserve { .. } | join::Request::Commit { .. } | join::Request::Park { .. }
         );
-        if durable && self.config.read_only {
-            return Err(Code::ServiceReadOnly.into()); // before the token is looked at (06 D9)
+        // Before the token is looked at.
+        if durable && !self.passes(conn, &[Gate::Writable], message, fx) {
+            return Ok(());
         }
         let token = match request {
             join::Request::Reserve { token, .. }
@@ -139,7 +124,7 @@ impl Weald {
                 nonce,
                 device,
             }) => match reserve(realm, origin, source, token, code, nonce, device) {
-                Some(reserve) => return self.enqueue(slot, Op::Charge(reserve), fx),
+                Some(reserve) => return self.enqueue(slot, reserve, fx),
                 None => Err(GENERIC.into()),
             },
             Some(join::Request::Bundles { token, group }) => {
@@ -153,83 +138,19 @@ impl Weald {
                 group,
             }) => match seat_request(realm, origin, token, nonce, device).zip(GroupId::from_slice(group)) {
                 Some((seat, group)) => {
-                    return self.enqueue(slot, Op::Commit(CommitScope { seat, group }), fx);
+                    return self.enqueue(slot, CommitScope { seat, group }, fx);
                 }
                 None => Err(GENERIC.into()),
             },
             Some(join::Request::Park { token, nonce, device }) => {
                 match seat_request(realm, origin, token, nonce, device) {
-                    Some(seat) => return self.enqueue(slot, Op::Park(seat), fx),
+                    Some(seat) => return self.enqueue(slot, Park(seat), fx),
                     None => Err(GENERIC.into()),
                 }
             }
             None => Err(GENERIC.into()),
         };
         self.send_answer(origin, answer, fx);
-    }
-
-    /// Steps 1 to 3 of 06 §5.
-    pub(super) fn start_charge(&mut self, slot: u32, reserve: Reserve, fx: &mut dyn Effects) {
-        let wall_ms = self.now.wall_ms;
-        let Some(realm) = self.realm_mut(slot) else { return };
-        let own = realm
-            .attempts
-            .get(&(reserve.token, reserve.source))
-            .copied()
-            .unwrap_or_default();
-        let others = tries(realm, &reserve.token, Some(&reserve.source), wall_ms);
-        let cooling = own.cooldown_until_ms > wall_ms;
-        if cooling
-            || tries(realm, &reserve.token, None, wall_ms) >= CODE_TRIES_PER_TOKEN
-            || realm.live_invite(&reserve.token, wall_ms).is_none()
-        {
-            return self.send_answer(reserve.origin, Err(GENERIC.into()), fx);
-        }
-        let swept: Vec<[u8; 32]> = realm
-            .attempts
-            .iter()
-            .filter(|((token, _), a)| *token == reserve.token && !a.is_live(wall_ms))
-            .map(|((_, source), _)| *source)
-            .collect();
-        let mut attempt = if swept.contains(&reserve.source) || own.failures == 0 {
-            Attempt {
-                failures: 0,
-                window_started_ms: wall_ms,
-                cooldown_until_ms: 0,
-            }
-        } else {
-            own
-        };
-        attempt.failures += 1;
-        if attempt.failures >= CODE_TRIES_PER_SOURCE {
-            attempt.cooldown_until_ms = wall_ms + CODE_COOLDOWN_MS;
-        }
-        let proceed =
-            attempt.failures <= CODE_TRIES_PER_SOURCE && attempt.failures + others <= CODE_TRIES_PER_TOKEN;
-        let mut writes: Vec<Write> = swept
-            .iter()
-            .filter(|s| **s != reserve.source)
-            .map(|source| records::remove(records::attempt_key(&reserve.token, source)))
-            .collect();
-        writes.push(records::put(
-            records::attempt_key(&reserve.token, &reserve.source),
-            &attempt,
-        ));
-        let batch = ControlBatch {
-            writes,
-            ..ControlBatch::default()
-        };
-        self.commit(
-            slot,
-            batch,
-            Step::Charge(Charged {
-                reserve,
-                attempt,
-                swept,
-                proceed,
-            }),
-            fx,
-        );
     }
 
     pub(super) fn charged(&mut self, slot: u32, charged: Charged, fx: &mut dyn Effects) {
@@ -261,19 +182,8 @@ impl Weald {
         });
         if !fx.offload(ticket, check) {
             self.pending.redeem(ticket);
-            self.enqueue(slot, Op::Refund(reserve), fx); // saturated: nothing was tried (06 D18)
+            self.enqueue(slot, Refund(reserve), fx); // saturated: nothing was tried (06 D18)
         }
-    }
-
-    pub(super) fn start_refund(&mut self, slot: u32, reserve: Reserve, fx: &mut dyn Effects) {
-        let Some(realm) = self.realm_mut(slot) else { return };
-        let attempt = refund(realm, &reserve);
-        let write = records::put(records::attempt_key(&reserve.token, &reserve.source), &attempt);
-        let batch = ControlBatch {
-            writes: vec![write],
-            ..ControlBatch::default()
-        };
-        self.commit(slot, batch, Step::Refund(reserve, attempt), fx);
     }
 
     pub(super) fn refunded(&mut self, slot: u32, reserve: &Reserve, attempt: Attempt, fx: &mut dyn Effects) {
@@ -291,39 +201,10 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         if matches {
-            self.enqueue(slot, Op::Seat(check.reserve), fx);
+            self.enqueue(slot, TakeSeat(check.reserve), fx);
         } else {
             self.send_answer(check.reserve.origin, Err(GENERIC.into()), fx);
         }
-    }
-
-    /// Steps 5 to 8 of 06 §5: the refund, and in the same commit the seat and its grant.
-    pub(super) fn start_seat(&mut self, slot: u32, reserve: Reserve, fx: &mut dyn Effects) {
-        let wall_ms = self.now.wall_ms;
-        let Some(realm) = self.realm_mut(slot) else { return };
-        let seated = seat(realm, reserve, wall_ms);
-        let (token, device_hash) = (seated.reserve.token, seated.reserve.device_hash);
-        let mut writes = Vec::new();
-        if let Some(attempt) = &seated.attempt {
-            writes.push(records::put(
-                records::attempt_key(&token, &seated.reserve.source),
-                attempt,
-            ));
-        }
-        if let Some(invite) = &seated.invite {
-            writes.push(records::put(records::invite_key(&token), invite));
-        }
-        for (nonce, seat) in &seated.seats {
-            writes.push(records::put(records::seat_key(&token, nonce), seat));
-        }
-        if let Some(grant) = &seated.grant {
-            writes.push(records::put(records::grant_key(&device_hash), grant));
-        }
-        let batch = ControlBatch {
-            writes,
-            ..ControlBatch::default()
-        };
-        self.commit(slot, batch, Step::Seat(Box::new(seated)), fx);
     }
 
     pub(super) fn seated(&mut self, slot: u32, seated: Seated, fx: &mut dyn Effects) {
@@ -479,5 +360,133 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
         seats,
         grant,
         answer: Ok(expires_ms),
+    }
+}
+
+impl Operation for Reserve {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    /// Steps 1 to 3 of 06 §5.
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let reserve = *self;
+        let wall_ms = weald.now.wall_ms;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+        let own = realm
+            .attempts
+            .get(&(reserve.token, reserve.source))
+            .copied()
+            .unwrap_or_default();
+        let others = tries(realm, &reserve.token, Some(&reserve.source), wall_ms);
+        let cooling = own.cooldown_until_ms > wall_ms;
+        if cooling
+            || tries(realm, &reserve.token, None, wall_ms) >= CODE_TRIES_PER_TOKEN
+            || realm.live_invite(&reserve.token, wall_ms).is_none()
+        {
+            return weald.send_answer(reserve.origin, Err(GENERIC.into()), fx);
+        }
+        let swept: Vec<[u8; 32]> = realm
+            .attempts
+            .iter()
+            .filter(|((token, _), a)| *token == reserve.token && !a.is_live(wall_ms))
+            .map(|((_, source), _)| *source)
+            .collect();
+        let mut attempt = if swept.contains(&reserve.source) || own.failures == 0 {
+            Attempt {
+                failures: 0,
+                window_started_ms: wall_ms,
+                cooldown_until_ms: 0,
+            }
+        } else {
+            own
+        };
+        attempt.failures += 1;
+        if attempt.failures >= CODE_TRIES_PER_SOURCE {
+            attempt.cooldown_until_ms = wall_ms + CODE_COOLDOWN_MS;
+        }
+        let proceed =
+            attempt.failures <= CODE_TRIES_PER_SOURCE && attempt.failures + others <= CODE_TRIES_PER_TOKEN;
+        let mut writes: Vec<Write> = swept
+            .iter()
+            .filter(|s| **s != reserve.source)
+            .map(|source| records::remove(records::attempt_key(&reserve.token, source)))
+            .collect();
+        writes.push(records::put(
+            records::attempt_key(&reserve.token, &reserve.source),
+            &attempt,
+        ));
+        let charged = Charged {
+            reserve,
+            attempt,
+            swept,
+            proceed,
+        };
+        let commit = Commit::writes(charged.reserve.origin, writes);
+        weald.commit(slot, commit, fx, move |weald, fx| {
+            weald.charged(slot, charged, fx)
+        });
+    }
+}
+
+/// Gives back the attempt of a code that was not hashed; the client retries.
+struct Refund(Reserve);
+
+impl Operation for Refund {
+    fn requester(&self) -> Requester {
+        self.0.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let reserve = self.0;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+        let attempt = refund(realm, &reserve);
+        let write = records::put(records::attempt_key(&reserve.token, &reserve.source), &attempt);
+        let commit = Commit::writes(reserve.origin, vec![write]);
+        weald.commit(slot, commit, fx, move |weald, fx| {
+            weald.refunded(slot, &reserve, attempt, fx)
+        });
+    }
+}
+
+/// Reserves a seat for a code that matched.
+struct TakeSeat(Reserve);
+
+impl Operation for TakeSeat {
+    fn requester(&self) -> Requester {
+        self.0.origin.into()
+    }
+
+    /// Steps 5 to 8 of 06 §5: the refund, and in the same commit the seat and its grant.
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let reserve = self.0;
+        let wall_ms = weald.now.wall_ms;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+        let seated = seat(realm, reserve, wall_ms);
+        let (token, device_hash) = (seated.reserve.token, seated.reserve.device_hash);
+        let mut writes = Vec::new();
+        if let Some(attempt) = &seated.attempt {
+            writes.push(records::put(
+                records::attempt_key(&token, &seated.reserve.source),
+                attempt,
+            ));
+        }
+        if let Some(invite) = &seated.invite {
+            writes.push(records::put(records::invite_key(&token), invite));
+        }
+        for (nonce, seat) in &seated.seats {
+            writes.push(records::put(records::seat_key(&token, nonce), seat));
+        }
+        if let Some(grant) = &seated.grant {
+            writes.push(records::put(records::grant_key(&device_hash), grant));
+        }
+        let commit = Commit::writes(seated.reserve.origin, writes);
+        weald.commit(slot, commit, fx, move |weald, fx| weald.seated(slot, seated, fx));
     }
 }

@@ -2,26 +2,27 @@
 //! themselves lie in a partition of their own, so that loading a realm reads none of them. The swap of the shelf
 //! record decides: an id that a swap took belongs to that fetch alone.
 
-use crate::core::effects::{Effects, StoreRequest};
+use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
-use crate::weald::control::{Op, Origin, Step};
+use crate::weald::Weald;
+use crate::weald::control::Origin;
+use crate::weald::control::{Commit, Operation, Requester};
 use crate::weald::limits::{
-    KEY_PACKAGE_BYTES_MAX, KEY_PACKAGE_LIFE_MS, KEY_PACKAGES_PER_SHELF, KEYS_FETCH_MAX, KEYS_PER_MINUTE,
+    KEY_PACKAGE_BYTES_MAX, KEY_PACKAGE_LIFE_MS, KEY_PACKAGES_PER_SHELF, KEYS_FETCH_MAX,
 };
 use crate::weald::message;
-use crate::weald::multi_get::Then;
 use crate::weald::realm::Admission;
 use crate::weald::records::{self, Shelf, ShelfEntry};
 use crate::weald::session::{Queued, Waiting};
-use crate::weald::{Pending, Weald};
 use bytes::Bytes;
-use drover_storage::control::{ControlBatch, Outcome, Write};
+use drover_storage::control::Write;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{Hash, PublicKey};
 use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 use hashbrown::HashSet;
+use std::sync::{Arc, Weak};
 
 /// Packages taken off a shelf, until the frame that carries them is queued.
 #[derive(Debug)]
@@ -29,76 +30,6 @@ pub(crate) struct Taken {
     realm: u32,
     shelf: Hash,
     entries: Vec<ShelfEntry>,
-}
-
-/// A publication or fetch in line.
-#[derive(Debug)]
-pub(crate) enum KeysOp {
-    Publish {
-        origin: Origin,
-        shelf: Hash,
-        packages: Vec<Bytes>,
-    },
-    Fetch {
-        origin: Origin,
-        shelf: Hash,
-        count: usize,
-    },
-    Restore(Taken),
-}
-
-impl KeysOp {
-    /// Who waits for it; a restoration answers nobody.
-    pub(crate) fn origin(&self) -> Option<Origin> {
-        match self {
-            Self::Publish { origin, .. } | Self::Fetch { origin, .. } => Some(*origin),
-            Self::Restore(_) => None,
-        }
-    }
-}
-
-/// A keys operation on its way to the store.
-#[derive(Debug)]
-pub(crate) enum KeysStep {
-    /// The packages are being written; the shelf follows.
-    Values {
-        origin: Origin,
-        shelf: Hash,
-        ids: Vec<u64>,
-    },
-    /// The shelf with the new packages is being written.
-    Published {
-        origin: Origin,
-        shelf: Hash,
-        record: Shelf,
-    },
-    /// The shelf without the taken packages is being written.
-    Fetched {
-        origin: Origin,
-        shelf: Hash,
-        record: Shelf,
-        taken: Vec<ShelfEntry>,
-    },
-    /// The shelf with packages put back is being written.
-    Restored { shelf: Hash, record: Shelf },
-}
-
-impl KeysStep {
-    pub(crate) fn origin(&self) -> Option<Origin> {
-        match self {
-            Self::Values { origin, .. } | Self::Published { origin, .. } | Self::Fetched { origin, .. } => {
-                Some(*origin)
-            }
-            Self::Restored { .. } => None,
-        }
-    }
-}
-
-/// A fetch whose packages are being read.
-#[derive(Debug)]
-pub(crate) struct Fetch {
-    conn: ConnId,
-    taken: Taken,
 }
 
 /// The shelf a device's packages lie on.
@@ -127,36 +58,13 @@ impl Weald {
         keys: &Keys<'_>,
         message: &Bytes,
         fx: &mut dyn Effects,
-    ) {
-        if let Err(refusal) = self.begin_keys(conn, keys, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
-    fn begin_keys(
-        &mut self,
-        conn: ConnId,
-        keys: &Keys<'_>,
-        message: &Bytes,
-        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        let publish = matches!(keys, Keys::Publish { .. });
-        if publish && self.config.read_only {
-            return Err(Code::ServiceReadOnly.into());
-        }
-        if self.has_lapsed(conn) {
-            self.evict(conn, fx); // 05 D11: a fetch takes packages off a shelf, too
-            return Ok(());
-        }
         if let Keys::Fetch { count, .. } = keys
             && !(1..=KEYS_FETCH_MAX).contains(count)
         {
             return Err(Refusal::number(Code::EnvelopeTooLarge, u64::from(KEYS_FETCH_MAX)));
         }
-        self.charge_frame(conn, |b| &mut b.keys, KEYS_PER_MINUTE)?;
-        if self.waits_its_turn(conn, message) {
-            return Ok(());
-        }
+
         let wall_ms = self.now.wall_ms;
         let session = self.session(conn);
         let (slot, device) = session
@@ -166,7 +74,7 @@ impl Weald {
             shard: self.index,
             conn,
         };
-        let op = match keys {
+        match keys {
             Keys::Publish { packages } => {
                 if packages.iter().any(|p| p.len() > KEY_PACKAGE_BYTES_MAX) {
                     return Err(Refusal::number(
@@ -181,11 +89,12 @@ impl Weald {
                     ));
                 }
                 let packages = packages.iter().map(|p| message.slice_ref(p)).collect();
-                KeysOp::Publish {
+                let publish = Publish {
                     origin,
                     shelf: shelf_of(&device),
                     packages,
-                }
+                };
+                self.begin_operation(conn, slot, publish, fx);
             }
             Keys::Fetch { device, count } => {
                 let realm = self.realm_mut(slot).ok_or(Code::Backpressure)?;
@@ -193,195 +102,50 @@ impl Weald {
                 if !matches!(admission, Admission::InSet | Admission::Provisional) {
                     return Err(Code::WriterNotInAccessSet.into());
                 }
-                KeysOp::Fetch {
+                let fetch = Fetch {
                     origin,
                     shelf: shelf_of(device),
                     count: usize::from(*count),
-                }
+                };
+                self.begin_operation(conn, slot, fetch, fx);
             }
             // Kept off by the state × frame table.
-            Keys::Published { .. } | Keys::Bundles { .. } | Keys::None => return Ok(()),
-        };
-        if let Some(session) = self.session(conn) {
-            session.waiting = Waiting::Working;
+            Keys::Published { .. } | Keys::Bundles { .. } | Keys::None => {}
         }
-        self.enqueue(slot, Op::Keys(op), fx);
         Ok(())
     }
 
-    pub(in crate::weald) fn start_keys(&mut self, slot: u32, op: KeysOp, fx: &mut dyn Effects) {
-        let wall_ms = self.now.wall_ms;
-        let Some(realm) = self.realm_mut(slot) else { return };
-        match op {
-            KeysOp::Publish {
-                origin,
-                shelf,
-                packages,
-            } => {
-                let record = realm.shelves.get(&shelf).cloned().unwrap_or_default();
-                if record.live(wall_ms) + packages.len() > KEY_PACKAGES_PER_SHELF {
-                    let refusal = Refusal::number(Code::SeatsExhausted, KEY_PACKAGES_PER_SHELF as u64);
-                    return self.answered_refusal(origin.conn, refusal, fx);
-                }
-                if packages.is_empty() {
-                    let remaining = record.live(wall_ms) as u32;
-                    let out = message::frame(&Frame::Keys(Keys::Published { remaining }));
-                    return self.answered(origin.conn, out, fx);
-                }
-                let ids: Vec<u64> = (record.next_id..).take(packages.len()).collect();
-                let writes = ids
-                    .iter()
-                    .zip(packages)
-                    .map(|(&id, package)| records::put_raw(package_key(&shelf, id), package))
-                    .collect();
-                let partition = packages_partition(&realm.id);
-                let batch = ControlBatch {
-                    writes,
-                    ..ControlBatch::default()
-                };
-                self.commit_to(
-                    slot,
-                    partition,
-                    batch,
-                    Step::Keys(KeysStep::Values { origin, shelf, ids }),
-                    fx,
-                );
-            }
-            KeysOp::Fetch { origin, shelf, count } => {
-                let record = realm.shelves.get(&shelf).cloned().unwrap_or_default();
-                let (mut taken, mut kept) = (Vec::new(), Vec::new());
-                for entry in record.entries {
-                    // Expired ones stay listed until the sweep deletes them.
-                    if taken.len() < count && wall_ms < entry.expires_ms {
-                        taken.push(entry)
-                    } else {
-                        kept.push(entry)
-                    }
-                }
-                if taken.is_empty() {
-                    return self.answered(origin.conn, message::frame(&Frame::Keys(Keys::None)), fx);
-                }
-                let record = Shelf {
-                    next_id: record.next_id,
-                    entries: kept,
-                };
-                self.commit_shelf(
-                    slot,
-                    KeysStep::Fetched {
-                        origin,
-                        shelf,
-                        record,
-                        taken,
-                    },
-                    fx,
-                );
-            }
-            KeysOp::Restore(mut taken) => {
-                let shelf = taken.shelf;
-                let mut record = realm.shelves.get(&shelf).cloned().unwrap_or_default();
-                // Whole seconds of life are left, or the package is gone (07 A3).
-                let left_s = |e: &ShelfEntry| e.expires_ms.saturating_sub(wall_ms) / 1000;
-                record.entries.extend(
-                    taken
-                        .entries
-                        .iter()
-                        .filter(|e| left_s(e) > 0)
-                        .map(|e| ShelfEntry {
-                            expires_ms: wall_ms + left_s(e) * 1000,
-                            ..*e
-                        }),
-                );
-                taken.entries.retain(|e| left_s(e) == 0);
-                if !taken.entries.is_empty() {
-                    self.forget_packages(&taken, fx);
-                }
-                self.commit_shelf(slot, KeysStep::Restored { shelf, record }, fx);
-            }
-        }
+    fn shelf(&self, slot: u32, shelf: &Hash) -> Shelf {
+        let stored = self.realms.get(slot).and_then(|realm| realm.shelves.get(shelf));
+        stored.cloned().unwrap_or_default()
     }
 
-    fn commit_shelf(&mut self, slot: u32, step: KeysStep, fx: &mut dyn Effects) {
-        let (KeysStep::Published { shelf, record, .. }
-        | KeysStep::Fetched { shelf, record, .. }
-        | KeysStep::Restored { shelf, record }) = &step
-        else {
-            return;
-        };
-        let batch = ControlBatch {
-            writes: vec![shelf_write(shelf, record)],
-            ..ControlBatch::default()
-        };
-        self.commit(slot, batch, Step::Keys(step), fx);
-    }
-
-    pub(in crate::weald) fn keys_committed(&mut self, slot: u32, step: KeysStep, fx: &mut dyn Effects) {
-        let wall_ms = self.now.wall_ms;
-        let Some(realm) = self.realm_mut(slot) else { return };
-        match step {
-            KeysStep::Values { origin, shelf, ids } => {
-                let mut record = realm.shelves.get(&shelf).cloned().unwrap_or_default();
-                record.next_id = ids.last().map_or(record.next_id, |last| last + 1);
-                let expires_ms = wall_ms + KEY_PACKAGE_LIFE_MS;
-                record
-                    .entries
-                    .extend(ids.into_iter().map(|id| ShelfEntry { id, expires_ms }));
-                self.commit_shelf(
-                    slot,
-                    KeysStep::Published {
-                        origin,
-                        shelf,
-                        record,
-                    },
-                    fx,
-                );
-            }
-            KeysStep::Published {
-                origin,
-                shelf,
-                record,
-            } => {
-                let remaining = record.live(wall_ms) as u32;
-                realm.shelves.insert(shelf, record);
-                let out = message::frame(&Frame::Keys(Keys::Published { remaining }));
-                self.answered(origin.conn, out, fx);
-            }
-            KeysStep::Fetched {
-                origin,
-                shelf,
-                record,
-                taken,
-            } => {
-                realm.shelves.insert(shelf, record);
-                let partition = packages_partition(&realm.id);
-                let keys = taken.iter().map(|e| package_key(&shelf, e.id)).collect();
-                let taken = Taken {
-                    realm: slot,
-                    shelf,
-                    entries: taken,
-                };
-                self.gather(
-                    &partition,
-                    keys,
-                    Then::Packages(Fetch {
-                        conn: origin.conn,
-                        taken,
-                    }),
-                    fx,
-                );
-            }
-            KeysStep::Restored { shelf, record } => {
+    /// Replaces a shelf in the store, then in memory, then calls `answer`.
+    fn commit_shelf(
+        &mut self,
+        slot: u32,
+        requester: Requester,
+        shelf: Hash,
+        record: Shelf,
+        fx: &mut dyn Effects,
+        answer: impl FnOnce(&mut Self, &mut dyn Effects) + Send + 'static,
+    ) {
+        let commit = Commit::writes(requester, vec![shelf_write(&shelf, &record)]);
+        self.commit(slot, commit, fx, move |weald, fx| {
+            if let Some(realm) = weald.realm_mut(slot) {
                 realm.shelves.insert(shelf, record);
             }
-        }
+            answer(weald, fx);
+        });
     }
 
     pub(in crate::weald) fn packages_read(
         &mut self,
-        fetch: Fetch,
+        conn: ConnId,
+        taken: Arc<Taken>,
         values: Result<Vec<Option<Bytes>>, StoreError>,
         fx: &mut dyn Effects,
     ) {
-        let Fetch { conn, taken } = fetch;
         match values {
             Ok(values) => {
                 let packages: BytesListBuf = values.iter().flatten().map(|v| v.as_ref()).collect();
@@ -398,15 +162,12 @@ impl Weald {
     }
 
     /// Queues the packages; they are gone from the store once they are.
-    fn owe_bundles(&mut self, conn: ConnId, out: Outbound, taken: Taken, fx: &mut dyn Effects) {
+    fn owe_bundles(&mut self, conn: ConnId, out: Outbound, taken: Arc<Taken>, fx: &mut dyn Effects) {
         let Some(session) = self.session(conn) else {
             return self.put_back(taken, fx);
         };
         session.waiting = Waiting::No;
-        session.replies.push(Queued::Bundles {
-            out,
-            taken: Box::new(taken),
-        });
+        session.replies.push(Queued::Bundles { out, taken });
         self.flush_replies(conn, fx);
     }
 
@@ -429,50 +190,27 @@ impl Weald {
             .iter()
             .map(|(shelf, id)| records::remove(package_key(shelf, *id)))
             .collect();
-        let ticket = self.pending.issue(Pending::Forgotten);
-        let batch = ControlBatch {
-            writes,
-            ..ControlBatch::default()
-        };
-        fx.store(ticket, StoreRequest::Commit(partition, batch));
+        self.discard(partition, writes, fx);
     }
 
     /// Packages of a realm that are on no shelf because a fetch has them, and that may come back to it.
     pub(in crate::weald) fn taken_packages(&self, slot: u32) -> HashSet<(Hash, u64)> {
-        let owed = self
-            .sessions
+        let mut packages = HashSet::new();
+        for taken in self
+            .taken
             .iter()
-            .flat_map(|(_, session)| session.replies.iter());
-        let owed = owed.filter_map(|owed| match owed {
-            Queued::Bundles { taken, .. } => Some(&**taken),
-            _ => None,
-        });
-        let read = self.gathers.values().filter_map(|gather| match &gather.then {
-            Then::Packages(fetch) => Some(&fetch.taken),
-            _ => None,
-        });
-        let restored = self.realm_io[slot as usize].ops.iter().filter_map(|op| match op {
-            Op::Keys(KeysOp::Restore(taken)) => Some(taken),
-            _ => None,
-        });
-        owed.chain(read)
-            .chain(restored)
+            .filter_map(Weak::upgrade)
             .filter(|taken| taken.realm == slot)
-            .flat_map(|taken| taken.entries.iter().map(|e| (taken.shelf, e.id)))
-            .collect()
+        {
+            packages.extend(taken.entries.iter().map(|entry| (taken.shelf, entry.id)));
+        }
+        packages
     }
 
     /// The frame could not be queued: exactly these packages go back on their shelf (07 A3).
-    pub(in crate::weald) fn put_back(&mut self, taken: Taken, fx: &mut dyn Effects) {
+    pub(in crate::weald) fn put_back(&mut self, taken: Arc<Taken>, fx: &mut dyn Effects) {
         let slot = taken.realm;
-        self.enqueue(slot, Op::Keys(KeysOp::Restore(taken)), fx);
-    }
-
-    /// Nothing is done about records that could not be deleted, key packages or others: nothing names them any more.
-    pub(in crate::weald) fn packages_forgotten(&mut self, result: Result<Outcome, StoreError>) {
-        if result.is_err() {
-            tracing::warn!("records that nobody needs any more could not be deleted from the store");
-        }
+        self.enqueue(slot, Restore(taken), fx);
     }
 }
 
@@ -482,5 +220,123 @@ pub(in crate::weald) fn shelf_write(shelf: &Hash, record: &Shelf) -> Write {
         records::remove(key)
     } else {
         records::put(key, record)
+    }
+}
+
+/// Stores packages, then the shelf that lists them.
+struct Publish {
+    origin: Origin,
+    shelf: Hash,
+    packages: Vec<Bytes>,
+}
+
+impl Operation for Publish {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let Self {
+            origin,
+            shelf,
+            packages,
+        } = *self;
+        let mut record = weald.shelf(slot, &shelf);
+        if record.live(weald.now.wall_ms) + packages.len() > KEY_PACKAGES_PER_SHELF {
+            let refusal = Refusal::number(Code::SeatsExhausted, KEY_PACKAGES_PER_SHELF as u64);
+            return weald.answered_refusal(origin.conn, refusal, fx);
+        }
+        let answer = move |weald: &mut Weald, fx: &mut dyn Effects| {
+            let remaining = weald.shelf(slot, &shelf).live(weald.now.wall_ms) as u32;
+            let out = message::frame(&Frame::Keys(Keys::Published { remaining }));
+            weald.answered(origin.conn, out, fx);
+        };
+        if packages.is_empty() {
+            return answer(weald, fx);
+        }
+        let ids = record.next_id..record.next_id + packages.len() as u64;
+        let writes = ids
+            .clone()
+            .zip(packages)
+            .map(|(id, package)| records::put_raw(package_key(&shelf, id), package));
+        let partition = packages_partition(&weald.realms[slot].id);
+        let commit = Commit::writes(origin, writes.collect()).in_partition(partition);
+        weald.commit(slot, commit, fx, move |weald, fx| {
+            let expires_ms = weald.now.wall_ms + KEY_PACKAGE_LIFE_MS;
+            record.next_id = ids.end;
+            record.entries.extend(ids.map(|id| ShelfEntry { id, expires_ms }));
+            weald.commit_shelf(slot, origin.into(), shelf, record, fx, answer);
+        });
+    }
+}
+
+/// Takes packages off a shelf, then reads them.
+struct Fetch {
+    origin: Origin,
+    shelf: Hash,
+    count: usize,
+}
+
+impl Operation for Fetch {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let Self { origin, shelf, count } = *self;
+        let mut record = weald.shelf(slot, &shelf);
+        // Expired ones stay listed until the collector deletes them.
+        let live = record
+            .entries
+            .extract_if(.., |entry| weald.now.wall_ms < entry.expires_ms);
+        let entries: Vec<ShelfEntry> = live.take(count).collect();
+        if entries.is_empty() {
+            return weald.answered(origin.conn, message::frame(&Frame::Keys(Keys::None)), fx);
+        }
+        weald.commit_shelf(slot, origin.into(), shelf, record, fx, move |weald, fx| {
+            let partition = packages_partition(&weald.realms[slot].id);
+            let keys = entries
+                .iter()
+                .map(|entry| package_key(&shelf, entry.id))
+                .collect();
+            let taken = Arc::new(Taken {
+                realm: slot,
+                shelf,
+                entries,
+            });
+            weald.taken.retain(|taken| taken.strong_count() > 0);
+            weald.taken.push(Arc::downgrade(&taken));
+            weald.multi_get(&partition, keys, fx, move |weald, values, fx| {
+                weald.packages_read(origin.conn, taken, values, fx)
+            });
+        });
+    }
+}
+
+/// Puts back packages that were never delivered.
+struct Restore(Arc<Taken>);
+
+impl Operation for Restore {
+    fn requester(&self) -> Requester {
+        Requester::Nobody
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let (shelf, wall_ms) = (self.0.shelf, weald.now.wall_ms);
+        let (mut record, mut expired) = (weald.shelf(slot, &shelf), Vec::new());
+        for &ShelfEntry { id, expires_ms } in &self.0.entries {
+            // A package keeps the whole seconds of its remaining life.
+            match expires_ms.saturating_sub(wall_ms) / 1000 {
+                0 => expired.push((shelf, id)),
+                left_s => record.entries.push(ShelfEntry {
+                    id,
+                    expires_ms: wall_ms + left_s * 1000,
+                }),
+            }
+        }
+        if !expired.is_empty() {
+            weald.delete_packages(slot, expired, fx);
+        }
+        weald.commit_shelf(slot, Requester::Nobody, shelf, record, fx, |_, _| {});
     }
 }

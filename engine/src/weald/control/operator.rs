@@ -1,7 +1,8 @@
 //! What an operator may ask of a workspace: to be minted, and what can be counted of it. Never content, never a
 //! second bootstrap invite.
 
-use super::{Step, Weald};
+use super::Weald;
+use crate::core::Answer;
 use crate::core::effects::{Effects, StoreRequest};
 use crate::weald::bootstrap::{Banner, Handoff, Minted};
 use crate::weald::inspect::{RealmReport, TransparencyLog};
@@ -68,14 +69,17 @@ impl Weald {
                     banner,
                     ..
                 } = *minted;
-                let step = Step::Mint(Minting {
+                let minting = Minting {
                     first,
                     handoff,
                     banner,
                     reply,
-                });
-                let ticket = self.pending.issue(Pending::Control { realm: slot, step });
-                fx.store(ticket, StoreRequest::Commit(realm.clone(), batch));
+                };
+                self.ask(
+                    StoreRequest::Commit(realm.clone(), batch),
+                    fx,
+                    move |weald, answer, fx| weald.minted(slot, minting, &answer, fx),
+                );
             }
             Operator::Log { reply } => {
                 let ticket = self.pending.issue(Pending::Log { reply });
@@ -85,13 +89,7 @@ impl Weald {
         }
     }
 
-    pub(super) fn minted(
-        &mut self,
-        slot: u32,
-        minting: Minting,
-        result: Result<Outcome, StoreError>,
-        fx: &mut dyn Effects,
-    ) {
+    pub(super) fn minted(&mut self, slot: u32, minting: Minting, answer: &Answer, fx: &mut dyn Effects) {
         let Minting {
             first,
             handoff,
@@ -99,16 +97,16 @@ impl Weald {
             reply,
         } = minting;
         let id = self.realms[slot].id.clone();
-        match result {
-            Ok(Outcome::Applied) => {
+        match answer {
+            Answer::Commit(Ok(Outcome::Applied)) => {
                 self.directory.claimed_realm(&id, first);
                 self.directory.claimed_token(banner.token, &id);
                 self.directory.set_handoff(&id, handoff);
                 self.realm_slot(&id, fx);
                 reply(MintOutcome::Minted(banner));
             }
-            Ok(Outcome::Refused) => reply(MintOutcome::Existed),
-            Err(_) => reply(MintOutcome::Failed),
+            Answer::Commit(Ok(Outcome::Refused)) => reply(MintOutcome::Existed),
+            _ => reply(MintOutcome::Failed),
         }
     }
 

@@ -1,13 +1,12 @@
 //! ACCESS: the state query and the publication of a set (05 §5, §7, §9).
 
-use super::{Answered, Op, Origin, Request, Step, Weald};
-use crate::core::effects::{Effects, StoreRequest};
+use super::{Answered, Origin, Request, Weald};
+use crate::core::effects::Effects;
 use crate::core::event::ConnId;
-use crate::weald::Pending;
 use crate::weald::auth::group_key;
 use crate::weald::chain::{Acceptance, GenesisGate, Head, Probation, Rotation};
 use crate::weald::control::wake::handle_key;
-use crate::weald::limits::ACCESS_PER_MINUTE;
+use crate::weald::control::{Commit, Operation, Requester};
 use crate::weald::realm::Realm;
 use crate::weald::records::{self, Grant, InviteState, Transparency, VoidReason};
 use crate::weald::wake::WakeHandle;
@@ -78,31 +77,7 @@ impl Weald {
         body: &[u8],
         message: &Bytes,
         fx: &mut dyn Effects,
-    ) {
-        if let Err(refusal) = self.begin_access(conn, body, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
-    fn begin_access(
-        &mut self,
-        conn: ConnId,
-        body: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        if !body.is_empty() && self.config.read_only {
-            return Err(Code::ServiceReadOnly.into());
-        }
-        // A founder whose reservation lapsed is told so by the judge (D4); a guest's socket ends (D11).
-        if !body.is_empty() && self.is_founded(conn) && self.has_lapsed(conn) {
-            self.evict(conn, fx);
-            return Ok(());
-        }
-        self.charge_frame(conn, |b| &mut b.access, ACCESS_PER_MINUTE)?;
-        if self.waits_its_turn(conn, message) {
-            return Ok(());
-        }
         let set = if body.is_empty() {
             None
         } else {
@@ -121,7 +96,7 @@ impl Weald {
         Ok(())
     }
 
-    fn is_founded(&mut self, conn: ConnId) -> bool {
+    pub(in crate::weald) fn is_founded(&mut self, conn: ConnId) -> bool {
         let bound = self.session(conn).and_then(|s| s.realm);
         bound
             .and_then(|slot| self.realm_mut(slot))
@@ -160,50 +135,16 @@ impl Weald {
         match AccessSet::decode(&body) {
             Ok(set) => self.enqueue(
                 slot,
-                Op::Publish(Box::new(Publication {
+                Publication {
                     origin,
                     body,
                     set,
                     groups,
-                })),
+                },
                 fx,
             ),
             Err(code) => self.send_answer(origin, Err(code.into()), fx),
         }
-    }
-
-    pub(super) fn start_publication(&mut self, slot: u32, publication: Publication, fx: &mut dyn Effects) {
-        let acceptance = match self.judge_publication(slot, &publication.set) {
-            Ok(acceptance) => acceptance,
-            Err(refusal) => return self.send_answer(publication.origin, Err(refusal), fx),
-        };
-        let Some(realm) = self.realm_mut(slot) else { return };
-        let genesis = realm.chain.head.is_none();
-        let id = realm.id.clone();
-        let claiming = if genesis {
-            self.unclaimed(&publication.groups, slot)
-        } else {
-            Vec::new()
-        };
-        let judged = Box::new(Judged {
-            publication,
-            acceptance,
-            claiming,
-        });
-        if judged.claiming.is_empty() {
-            return self.commit_publication(slot, judged, fx);
-        }
-        // A founder's groups exist before the set that opens them: a crash between the two leaves claims of a
-        // workspace nobody has founded, which the next attempt finds its own (05 D17).
-        if let Some(realm) = self.realm_mut(slot) {
-            realm.busy = true;
-        }
-        let keys = judged.claiming.iter().map(group_key).collect();
-        let ticket = self.pending.issue(Pending::Control {
-            realm: slot,
-            step: Step::Claim(judged),
-        });
-        fx.store(ticket, StoreRequest::Claim(id, keys));
     }
 
     pub(super) fn founding_groups_claimed(
@@ -253,7 +194,10 @@ impl Weald {
             wall_ms,
         });
         let batch = batch(realm, &committing);
-        self.commit(slot, batch, Step::Publish(committing), fx);
+        let commit = Commit::new(committing.publication.origin, batch);
+        self.commit(slot, commit, fx, move |weald, fx| {
+            weald.published(slot, *committing, fx)
+        });
     }
 
     /// The set is durable: memory follows, the publisher is answered, then the removed are cut off (decisions.md 14).
@@ -526,4 +470,47 @@ fn consume(realm: &Realm, token: &Token, nonce: &Nonce, wall_ms: u64) -> Vec<Wri
         writes.push(records::remove(records::HANDOFF.to_vec()));
     }
     writes
+}
+
+impl Operation for Publication {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let publication = *self;
+        let acceptance = match weald.judge_publication(slot, &publication.set) {
+            Ok(acceptance) => acceptance,
+            Err(refusal) => return weald.send_answer(publication.origin, Err(refusal), fx),
+        };
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+        let genesis = realm.chain.head.is_none();
+
+        let claiming = if genesis {
+            weald.unclaimed(&publication.groups, slot)
+        } else {
+            Vec::new()
+        };
+        let judged = Box::new(Judged {
+            publication,
+            acceptance,
+            claiming,
+        });
+        if judged.claiming.is_empty() {
+            return weald.commit_publication(slot, judged, fx);
+        }
+        // A founder's groups exist before the set that opens them: a crash between the two leaves claims of a
+        // workspace nobody has founded, which the next attempt finds its own (05 D17).
+
+        let keys = judged.claiming.iter().map(group_key).collect();
+        weald.claim(
+            slot,
+            judged.publication.origin,
+            keys,
+            fx,
+            move |weald, owners, fx| weald.founding_groups_claimed(slot, judged, &owners, fx),
+        );
+    }
 }

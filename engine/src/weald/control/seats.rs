@@ -1,11 +1,12 @@
 //! JOIN commit and park: what a seat's holder does after reserving it (06 §9, §10).
 
 use super::join::GENERIC;
-use super::{Answered, Op, Origin, Step, Weald};
+use super::{Answered, Origin, Weald};
 use crate::core::effects::Effects;
+use crate::weald::control::{Commit, Operation, Requester};
 use crate::weald::realm::Realm;
 use crate::weald::records::{self, Grant, Invite, InviteState, Seat};
-use drover_storage::control::{ControlBatch, Write};
+use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
 use drover_wire::weald::join::Response;
 
@@ -109,13 +110,62 @@ fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u
 }
 
 impl Weald {
-    pub(super) fn start_commit(&mut self, slot: u32, commit: CommitScope, fx: &mut dyn Effects) {
-        let wall_ms = self.now.wall_ms;
+    pub(super) fn committed(&mut self, slot: u32, committed: Committed, fx: &mut dyn Effects) {
+        let Committed { commit, consumed } = committed;
         let Some(realm) = self.realm_mut(slot) else { return };
+        let (token, nonce) = (commit.seat.token, commit.seat.nonce);
+        realm.commits.insert((token, nonce, commit.group));
+        let mut dead = None;
+        if let Some(Consumed { seat, grant, spent }) = consumed {
+            realm.seats.insert((token, nonce), seat);
+            if let Some(grant) = grant {
+                realm.grants.insert(commit.seat.device_hash, grant);
+            }
+            if let Some(invite) = spent {
+                dead = realm.invites.insert(token, invite);
+            }
+        }
+        let receipt = receipt(&commit);
+        let answer = Ok(Answered::Join(Response::Committed { receipt }.encode()));
+        self.send_answer(commit.seat.origin, answer, fx);
+        if let Some(invite) = dead {
+            self.delete_bundles(slot, &token, &invite, fx);
+        }
+    }
+
+    pub(super) fn parked(&mut self, slot: u32, parked: Parked, fx: &mut dyn Effects) {
+        let Parked { request, seat, grant } = parked;
+        let Some(realm) = self.realm_mut(slot) else { return };
+        realm.seats.insert((request.token, request.nonce), seat);
+        if let Some(grant) = grant {
+            realm.grants.insert(request.device_hash, grant);
+        }
+        self.note_founders(slot); // it may be a founder's
+        let answer = Ok(Answered::Join(
+            Response::Parked {
+                expires_at_ms: seat.expires_ms,
+            }
+            .encode(),
+        ));
+        self.send_answer(request.origin, answer, fx);
+    }
+}
+
+impl Operation for CommitScope {
+    fn requester(&self) -> Requester {
+        self.seat.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let commit = *self;
+        let wall_ms = weald.now.wall_ms;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
         let CommitScope { seat: request, group } = &commit;
         let Some((seat, invite)) = held(realm, request, wall_ms).filter(|(_, i)| i.has_scope(&group.0))
         else {
-            return self.send_answer(request.origin, Err(GENERIC.into()), fx);
+            return weald.send_answer(request.origin, Err(GENERIC.into()), fx);
         };
         let known = realm.commits.contains(&(request.token, request.nonce, *group));
         let done = invite
@@ -127,7 +177,7 @@ impl Weald {
         if known && (seat.consumed || done < invite.scope_count()) {
             let receipt = receipt(&commit);
             let answer = Ok(Answered::Join(Response::Committed { receipt }.encode()));
-            return self.send_answer(request.origin, answer, fx);
+            return weald.send_answer(request.origin, answer, fx);
         }
         let consumed = (!seat.consumed && done == invite.scope_count()).then(|| {
             let others = realm.seats.iter().any(|((token, nonce), s)| {
@@ -171,49 +221,33 @@ impl Weald {
                     .map(|i| records::put(records::invite_key(&request.token), i)),
             );
         }
-        let batch = ControlBatch {
-            writes,
-            ..ControlBatch::default()
-        };
-        self.commit(
-            slot,
-            batch,
-            Step::Committed(Box::new(Committed { commit, consumed })),
-            fx,
-        );
+        let committed = Committed { commit, consumed };
+        let commit = Commit::writes(committed.commit.seat.origin, writes);
+        weald.commit(slot, commit, fx, move |weald, fx| {
+            weald.committed(slot, committed, fx)
+        });
     }
+}
 
-    pub(super) fn committed(&mut self, slot: u32, committed: Committed, fx: &mut dyn Effects) {
-        let Committed { commit, consumed } = committed;
-        let Some(realm) = self.realm_mut(slot) else { return };
-        let (token, nonce) = (commit.seat.token, commit.seat.nonce);
-        realm.commits.insert((token, nonce, commit.group));
-        let mut dead = None;
-        if let Some(Consumed { seat, grant, spent }) = consumed {
-            realm.seats.insert((token, nonce), seat);
-            if let Some(grant) = grant {
-                realm.grants.insert(commit.seat.device_hash, grant);
-            }
-            if let Some(invite) = spent {
-                dead = realm.invites.insert(token, invite);
-            }
-        }
-        let receipt = receipt(&commit);
-        let answer = Ok(Answered::Join(Response::Committed { receipt }.encode()));
-        self.send_answer(commit.seat.origin, answer, fx);
-        if let Some(invite) = dead {
-            self.delete_bundles(slot, &token, &invite, fx);
-        }
+/// Extends a seat to the end of its invite.
+pub(super) struct Park(pub(super) SeatRequest);
+
+impl Operation for Park {
+    fn requester(&self) -> Requester {
+        self.0.origin.into()
     }
 
     /// Park (06 §10, D4): once per reservation, while the invite is live and the seat is running.
-    pub(super) fn start_park(&mut self, slot: u32, request: &SeatRequest, fx: &mut dyn Effects) {
-        let wall_ms = self.now.wall_ms;
-        let Some(realm) = self.realm_mut(slot) else { return };
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let request = &self.0;
+        let wall_ms = weald.now.wall_ms;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
         let found = held(realm, request, wall_ms)
             .filter(|(seat, invite)| seat.is_running(wall_ms) && invite.state == InviteState::Live);
         let Some((seat, invite)) = found else {
-            return self.send_answer(request.origin, Err(GENERIC.into()), fx);
+            return weald.send_answer(request.origin, Err(GENERIC.into()), fx);
         };
         if seat.extended {
             let answer = Ok(Answered::Join(
@@ -222,7 +256,7 @@ impl Weald {
                 }
                 .encode(),
             ));
-            return self.send_answer(request.origin, answer, fx);
+            return weald.send_answer(request.origin, answer, fx);
         }
         let grant = extended_grant(realm, &request.device_hash, invite.expires_ms, wall_ms);
         let seat = Seat {
@@ -239,39 +273,13 @@ impl Weald {
                 .iter()
                 .map(|g| records::put(records::grant_key(&request.device_hash), g)),
         );
-        let batch = ControlBatch {
-            writes,
-            ..ControlBatch::default()
-        };
+
         let parked = Parked {
             request: request.clone(),
             seat,
             grant,
         };
-        self.commit(slot, batch, Step::Parked(Box::new(parked)), fx);
-    }
-
-    pub(super) fn parked(&mut self, slot: u32, parked: Parked, fx: &mut dyn Effects) {
-        let Parked { request, seat, grant } = parked;
-        let Some(realm) = self.realm_mut(slot) else { return };
-        realm.seats.insert((request.token, request.nonce), seat);
-        if let Some(grant) = grant {
-            realm.grants.insert(request.device_hash, grant);
-        }
-        self.note_founders(slot); // it may be a founder's
-        let answer = Ok(Answered::Join(
-            Response::Parked {
-                expires_at_ms: seat.expires_ms,
-            }
-            .encode(),
-        ));
-        self.send_answer(request.origin, answer, fx);
-    }
-}
-
-/// Kept here so that the two operations of a seat read side by side.
-impl From<CommitScope> for Op {
-    fn from(commit: CommitScope) -> Self {
-        Op::Commit(commit)
+        let commit = Commit::writes(request.origin, writes);
+        weald.commit(slot, commit, fx, move |weald, fx| weald.parked(slot, parked, fx));
     }
 }

@@ -5,12 +5,13 @@ use crate::core::budget::Sliding;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::shard_of;
-use crate::weald::control::{Op, Origin, Step};
+use crate::weald::control::Origin;
+use crate::weald::control::{Commit, Operation, Requester};
 use crate::weald::limits::{WAKE_EXPIRY_AHEAD_MS, WAKE_REGISTRATIONS, WAKE_WINDOW_MS};
 use crate::weald::message;
 use crate::weald::realm::{Admission, Realm};
 use crate::weald::records::{self, WakeRow};
-use crate::weald::session::Waiting;
+use crate::weald::session::Gate;
 use crate::weald::wake::{Category, Wake, WakeHandle};
 use crate::weald::{Mail, Posted, Waiter, Weald};
 use bytes::Bytes;
@@ -39,16 +40,6 @@ pub(crate) enum WakeOp {
     Forget(WakeHandle),
 }
 
-impl WakeOp {
-    /// Who waits for it.
-    pub(crate) fn origin(&self) -> Option<Origin> {
-        match self {
-            Self::Register { origin, .. } | Self::Clear { origin, .. } => Some(*origin),
-            Self::Forget(_) => None,
-        }
-    }
-}
-
 /// A handle's place in the directory.
 pub(crate) fn handle_key(handle: &WakeHandle) -> DirectoryKey {
     DirectoryKey {
@@ -66,20 +57,8 @@ impl Mail {
 }
 
 impl Weald {
-    pub(in crate::weald) fn wake(
-        &mut self,
-        conn: ConnId,
-        wake: &frame::Wake<'_>,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) {
-        if let Err(refusal) = self.begin_wake(conn, wake, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
     /// The checks of 12 §3 that need no look at other registrations, in their order.
-    fn begin_wake(
+    pub(in crate::weald) fn wake(
         &mut self,
         conn: ConnId,
         wake: &frame::Wake<'_>,
@@ -97,9 +76,7 @@ impl Weald {
             self.reply(conn, message::frame(&Frame::Wake(capability)), fx);
             return Ok(());
         }
-        if self.waits_its_turn(conn, message) {
-            return Ok(());
-        }
+
         if let frame::Wake::Register { expires_at_ms, .. } = wake
             && !(wall_ms + 1..=wall_ms + WAKE_EXPIRY_AHEAD_MS).contains(expires_at_ms)
         {
@@ -111,8 +88,7 @@ impl Weald {
         let session = self.session(conn);
         let bound = session.and_then(|s| s.realm.zip(s.entry));
         let (slot, entry) = bound.ok_or(Code::WriterNotInAccessSet)?; // 6
-        if self.has_lapsed(conn) {
-            self.evict(conn, fx); // 05 D11
+        if !self.passes(conn, &[Gate::Granted], message, fx) {
             return Ok(());
         }
         let origin = Origin {
@@ -142,29 +118,8 @@ impl Weald {
             // Kept off by the state × frame table, or answered above.
             _ => return Ok(()),
         };
-        if let Some(session) = self.session(conn) {
-            session.waiting = Waiting::Working;
-        }
-        self.enqueue(slot, Op::Wake(op), fx);
+        self.begin_operation(conn, slot, op, fx);
         Ok(())
-    }
-
-    pub(in crate::weald) fn start_wake(&mut self, slot: u32, op: WakeOp, fx: &mut dyn Effects) {
-        let wall_ms = self.now.wall_ms;
-        let Some(realm) = self.realm_mut(slot) else { return };
-        let batch = match &op {
-            WakeOp::Register { origin, entry, row } => match register(realm, entry, row, wall_ms) {
-                Ok(batch) => batch,
-                Err(code) => return self.answered_refusal(origin.conn, code.into(), fx),
-            },
-            // A registration that isn't there is cleared too: the answer, and how long it takes, is the same (12 §9).
-            WakeOp::Clear { entry, .. } => removal(realm, entry),
-            WakeOp::Forget(handle) => match realm.wakes.holder(handle) {
-                Some(entry) => removal(realm, &entry),
-                None => return,
-            },
-        };
-        self.commit(slot, batch, Step::Wake(op), fx);
     }
 
     pub(in crate::weald) fn wake_committed(&mut self, slot: u32, op: WakeOp, fx: &mut dyn Effects) {
@@ -187,13 +142,6 @@ impl Weald {
             }
         };
         self.answered(origin.conn, message::frame(&Frame::Wake(answer)), fx);
-    }
-
-    /// The handle is held in another workspace (12 §3 row 9).
-    pub(in crate::weald) fn wake_refused(&mut self, op: &WakeOp, fx: &mut dyn Effects) {
-        if let Some(origin) = op.origin() {
-            self.answered_refusal(origin.conn, Code::PushHandleMalformed.into(), fx);
-        }
     }
 
     pub(in crate::weald) fn forget_handle(
@@ -267,5 +215,41 @@ fn removal(realm: &Realm, entry: &EntryHash) -> ControlBatch {
         writes: vec![records::remove(records::wake_key(entry))],
         directory: handle.iter().map(|handle| (handle_key(handle), None)).collect(),
         ..ControlBatch::default()
+    }
+}
+
+impl Operation for WakeOp {
+    fn requester(&self) -> Requester {
+        match self {
+            Self::Register { origin, .. } | Self::Clear { origin, .. } => {
+                Requester::Client(*origin, Code::PushBackpressure)
+            }
+            Self::Forget(_) => Requester::Nobody,
+        }
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let op = *self;
+        let wall_ms = weald.now.wall_ms;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+        let batch = match &op {
+            WakeOp::Register { origin, entry, row } => match register(realm, entry, row, wall_ms) {
+                Ok(batch) => batch,
+                Err(code) => return weald.answered_refusal(origin.conn, code.into(), fx),
+            },
+            // A registration that isn't there is cleared too: the answer, and how long it takes, is the same (12 §9).
+            WakeOp::Clear { entry, .. } => removal(realm, entry),
+            WakeOp::Forget(handle) => match realm.wakes.holder(handle) {
+                Some(entry) => removal(realm, &entry),
+                None => return,
+            },
+        };
+        // Another workspace may hold the handle.
+        let commit = Commit::new(op.requester(), batch).on_conflict(Code::PushHandleMalformed);
+        weald.commit(slot, commit, fx, move |weald, fx| {
+            weald.wake_committed(slot, op, fx)
+        });
     }
 }

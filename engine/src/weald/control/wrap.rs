@@ -1,17 +1,16 @@
 //! WRAP: a group's secret sealed for recovery, one slot per tag, the superseded value kept one deep (07 B).
 
-use crate::core::effects::{Effects, StoreRequest};
+use crate::core::effects::Effects;
 use crate::core::event::ConnId;
-use crate::weald::control::{Op, Origin, Step};
-use crate::weald::limits::{PRIOR_WRAP_MS, WRAP_PER_MINUTE};
+use crate::weald::Weald;
+use crate::weald::control::Origin;
+use crate::weald::control::{Commit, Operation, Requester};
+use crate::weald::limits::PRIOR_WRAP_MS;
 use crate::weald::message;
-use crate::weald::multi_get::Then;
 use crate::weald::records::{self, PriorWrap, WrapSlot};
-use crate::weald::session::Waiting;
-use crate::weald::{Pending, Weald};
 use bytes::Bytes;
-use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
-use drover_storage::{RealmId, StoreError};
+use drover_storage::RealmId;
+use drover_storage::control::{DirectoryKey, DirectoryKind};
 use drover_wire::id::{GroupId, WrapTag};
 use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::Frame;
@@ -40,32 +39,9 @@ impl Weald {
         &mut self,
         conn: ConnId,
         body: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) {
-        if let Err(refusal) = self.begin_wrap(conn, body, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
 
-    fn begin_wrap(
-        &mut self,
-        conn: ConnId,
-        body: &[u8],
-        message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        if self.config.read_only {
-            return Err(Code::ServiceReadOnly.into());
-        }
-        if self.has_lapsed(conn) {
-            self.evict(conn, fx); // 05 D11
-            return Ok(());
-        }
-        self.charge_frame(conn, |b| &mut b.wrap, WRAP_PER_MINUTE)?;
-        if self.waits_its_turn(conn, message) {
-            return Ok(());
-        }
         let Wrap {
             group,
             epoch,
@@ -90,40 +66,22 @@ impl Weald {
             tag,
             slot,
         };
-        if let Some(session) = self.session(conn) {
-            session.waiting = Waiting::Working;
-        }
-        self.enqueue(realm, Op::Wrap(Box::new(wrapping)), fx);
+        self.begin_operation(conn, realm, wrapping, fx);
         Ok(())
-    }
-
-    /// Reads the slot; no other operation of the realm runs until it is judged.
-    pub(in crate::weald) fn start_wrap(&mut self, slot: u32, wrapping: Box<Wrapping>, fx: &mut dyn Effects) {
-        let Some(realm) = self.realm_mut(slot) else { return };
-        realm.busy = true;
-        let partition = wraps_partition(&realm.id);
-        self.gather(
-            &partition,
-            vec![wrap_key(&wrapping.tag)],
-            Then::Wrap(wrapping),
-            fx,
-        );
     }
 
     pub(in crate::weald) fn wrap_read(
         &mut self,
         mut wrapping: Box<Wrapping>,
-        values: Result<Vec<Option<Bytes>>, StoreError>,
+        mut values: Vec<Option<Bytes>>,
         fx: &mut dyn Effects,
     ) {
         let (slot, wall_ms) = (wrapping.realm, self.now.wall_ms);
-        if self.is_given_up(slot, Some((wrapping.origin, Code::Backpressure)), fx) {
-            return;
-        }
-        let stored = values.and_then(|mut v| match v.pop().flatten() {
-            Some(bytes) => records::get::<WrapSlot>(&bytes).map(Some),
-            None => Ok(None),
-        });
+        let stored = values
+            .pop()
+            .flatten()
+            .map(|bytes| records::get::<WrapSlot>(&bytes))
+            .transpose();
         let judged = match stored {
             Err(_) => Err(Code::Backpressure.into()),
             Ok(None) => Ok(()),
@@ -143,19 +101,16 @@ impl Weald {
             }
         };
         match judged {
-            Err(refusal) => self.end_wrap(slot, wrapping.origin, Err(refusal), fx),
+            Err(refusal) => self.answered_refusal(wrapping.origin.conn, refusal, fx),
             Ok(()) if wrapping.slot.prior.is_some() => self.store_wrap(slot, wrapping, fx),
             Ok(()) => {
-                let id = self.realms[slot].id.clone();
                 let keys = vec![DirectoryKey {
                     kind: DirectoryKind::WrapTag,
                     name: wrapping.tag.0.to_vec(),
                 }];
-                let ticket = self.pending.issue(Pending::Control {
-                    realm: slot,
-                    step: Step::ClaimTag(wrapping),
+                self.claim(slot, wrapping.origin, keys, fx, move |weald, owners, fx| {
+                    weald.tag_claimed(slot, wrapping, &owners, fx)
                 });
-                fx.store(ticket, StoreRequest::Claim(id, keys));
             }
         }
     }
@@ -178,11 +133,8 @@ impl Weald {
     fn store_wrap(&mut self, slot: u32, wrapping: Box<Wrapping>, fx: &mut dyn Effects) {
         let partition = wraps_partition(&self.realms[slot].id);
         let writes = vec![records::put(wrap_key(&wrapping.tag), &wrapping.slot)];
-        let batch = ControlBatch {
-            writes,
-            ..ControlBatch::default()
-        };
-        self.commit_to(slot, partition, batch, Step::Wrapped(wrapping), fx);
+        let commit = Commit::writes(wrapping.origin, writes).in_partition(partition);
+        self.commit(slot, commit, fx, move |weald, fx| weald.wrapped(&wrapping, fx));
     }
 
     pub(in crate::weald) fn wrapped(&mut self, wrapping: &Wrapping, fx: &mut dyn Effects) {
@@ -191,14 +143,29 @@ impl Weald {
         });
         self.answered(wrapping.origin.conn, out, fx);
     }
+}
 
-    fn end_wrap(&mut self, slot: u32, origin: Origin, result: Result<(), Refusal>, fx: &mut dyn Effects) {
-        if let Some(realm) = self.realm_mut(slot) {
-            realm.busy = false;
-        }
-        if let Err(refusal) = result {
-            self.answered_refusal(origin.conn, refusal, fx);
-        }
-        self.run_ops(slot, fx);
+impl Operation for Wrapping {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    /// Reads the slot; no other operation of the realm runs until it is judged.
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let wrapping = self;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+
+        let partition = wraps_partition(&realm.id);
+        let keys = vec![wrap_key(&wrapping.tag)];
+        weald.read_records(
+            slot,
+            wrapping.origin,
+            &partition,
+            keys,
+            fx,
+            |weald, values, fx| weald.wrap_read(wrapping, values, fx),
+        );
     }
 }

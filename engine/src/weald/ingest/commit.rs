@@ -99,11 +99,15 @@ impl Weald {
         for handshake in &batch.handshakes {
             if let Loaded::Warm(index) = &mut self.groups[handshake.group as usize].handshakes {
                 index.committed(1);
+            } else {
+                self.broken_group(handshake.group, "a commit found no index");
             }
         }
         for run in &batch.runs {
             if let Loaded::Warm(index) = &mut self.groups[run.group as usize].envelopes {
                 index.committed(run.items.len());
+            } else {
+                self.broken_group(run.group, "a commit found no index");
             }
         }
         for handshake in &batch.handshakes {

@@ -3,7 +3,6 @@
 use super::{Ask, Change, Retaining, chains_partition, control_key};
 use crate::core::effects::Effects;
 use crate::weald::Weald;
-use crate::weald::multi_get::Then;
 use crate::weald::realm::Admission;
 use crate::weald::records;
 use crate::weald::retention::state::{Retention, Standing};
@@ -59,9 +58,16 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         let Some(realm) = self.realm_mut(slot) else { return };
-        realm.busy = true;
+
         let partition = chains_partition(&realm.id);
-        self.gather(&partition, keys, Then::Retention(retaining), fx);
+        self.read_records(
+            slot,
+            retaining.origin,
+            &partition,
+            keys,
+            fx,
+            |weald, values, fx| weald.retention_read(retaining, &values, fx),
+        );
     }
 
     pub(super) fn control_read(

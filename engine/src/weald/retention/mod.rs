@@ -9,18 +9,20 @@ mod manifest;
 pub(super) mod state;
 mod threshold;
 
-use super::control::{Op, Origin, Step};
-use super::{Pending, Weald};
-use crate::core::effects::{Effects, StoreRequest};
+use super::Weald;
+use super::control::Origin;
+use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::weald::control::{Commit, Operation, Requester};
 use crate::weald::limits::CHAIN_PER_MINUTE;
 use crate::weald::message;
 use crate::weald::records;
 use crate::weald::retention::state::{Destruction as StoredDestruction, Retention};
+use crate::weald::session::Gate;
 use crate::weald::session::Waiting;
 use bytes::Bytes;
+use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, Write};
-use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{GroupId, Hash, PublicKey};
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::error::{Code, Refusal};
@@ -97,29 +99,16 @@ fn manifest_key(group: &GroupId, sequence: u64) -> Vec<u8> {
 
 impl Weald {
     /// BLOB (08 §1).
-    pub(super) fn blob(&mut self, conn: ConnId, payload: &[u8], message: &Bytes, fx: &mut dyn Effects) {
-        if let Err(refusal) = self.begin_blob(conn, payload, message, fx) {
-            self.refuse(conn, refusal, fx);
-        }
-    }
-
-    fn begin_blob(
+    pub(in crate::weald) fn blob(
         &mut self,
         conn: ConnId,
         payload: &[u8],
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        if self.waits_its_turn(conn, message) {
-            return Ok(());
-        }
         let request = Request::decode(payload)?;
         let writes = matches!(request.form(), 1 | 3..=9 | 11);
-        if writes && self.config.read_only {
-            return Err(Code::ServiceReadOnly.into());
-        }
-        if writes && self.has_lapsed(conn) {
-            self.evict(conn, fx); // 05 D11
+        if writes && !self.passes(conn, &[Gate::Writable, Gate::Granted], message, fx) {
             return Ok(());
         }
         let (group, ask) = match request {
@@ -147,14 +136,14 @@ impl Weald {
             .and_then(|s| s.device.map(|device| (s, device)))
             .ok_or(Code::WriterNotInAccessSet)?;
         session.waiting = Waiting::Working;
-        let retaining = Box::new(Retaining {
+        let retaining = Retaining {
             origin,
             realm,
             group,
             device,
             ask,
-        });
-        self.enqueue(realm, Op::Retain(retaining), fx);
+        };
+        self.enqueue(realm, retaining, fx);
         Ok(())
     }
 
@@ -173,55 +162,33 @@ impl Weald {
         Ok(())
     }
 
-    pub(super) fn start_retaining(&mut self, slot: u32, retaining: Box<Retaining>, fx: &mut dyn Effects) {
-        match &retaining.ask {
-            Ask::Control(_) => self.start_control(slot, retaining, fx),
-            Ask::Resolution(_) => self.start_resolution(slot, retaining, fx),
-            Ask::Manifest(manifest) => self.start_manifest(slot, &retaining, manifest, fx),
-            Ask::Position => self.start_position(slot, retaining, fx),
-            Ask::Policy(policy) => self.start_policy(slot, &retaining, policy, fx),
-            Ask::Destruction(destruction) => self.start_destruction(slot, &retaining, destruction, fx),
-        }
-    }
-
     /// What the request needed of the partition beside is here.
     pub(super) fn retention_read(
         &mut self,
         retaining: Box<Retaining>,
-        values: Result<Vec<Option<Bytes>>, StoreError>,
+        values: &[Option<Bytes>],
         fx: &mut dyn Effects,
     ) {
-        let (slot, origin) = (retaining.realm, retaining.origin);
-        if self.is_given_up(slot, Some((origin, Code::Backpressure)), fx) {
-            return;
+        let slot = retaining.realm;
+        match &retaining.ask {
+            Ask::Control(control) => self.control_read(slot, &retaining, control, values, fx),
+            Ask::Resolution(resolution) => {
+                self.resolution_read(slot, &retaining, resolution, values, fx);
+            }
+            Ask::Position => self.position_read(slot, &retaining, values, fx),
+            // They need nothing but memory.
+            Ask::Manifest(_) | Ask::Policy(_) | Ask::Destruction(_) => {}
         }
-        if let Some(realm) = self.realm_mut(slot) {
-            realm.busy = false;
-        }
-        match values {
-            Err(_) => self.answered_refusal(origin.conn, Code::Backpressure.into(), fx),
-            Ok(values) => match &retaining.ask {
-                Ask::Control(control) => self.control_read(slot, &retaining, control, &values, fx),
-                Ask::Resolution(resolution) => {
-                    self.resolution_read(slot, &retaining, resolution, &values, fx);
-                }
-                Ask::Position => self.position_read(slot, &retaining, &values, fx),
-                // They need nothing but memory.
-                Ask::Manifest(_) | Ask::Policy(_) | Ask::Destruction(_) => {}
-            },
-        }
-        self.run_ops(slot, fx);
     }
 
     /// Stores a change: first what lies beside, then what decides.
     fn change(&mut self, slot: u32, mut change: Box<Change>, fx: &mut dyn Effects) {
         if let Some(write) = change.record.take() {
             let partition = chains_partition(&self.realms[slot].id);
-            let batch = ControlBatch {
-                writes: vec![write],
-                ..ControlBatch::default()
-            };
-            return self.commit_to(slot, partition, batch, Step::ChainStored(change), fx);
+            let commit = Commit::writes(change.origin, vec![write]).in_partition(partition);
+            return self.commit(slot, commit, fx, move |weald, fx| {
+                weald.commit_change(slot, change, fx)
+            });
         }
         self.commit_change(slot, change, fx);
     }
@@ -245,7 +212,10 @@ impl Weald {
             batch.checks.push(Check::Absent(key.clone()));
             batch.writes.push(records::put(key, destruction));
         }
-        self.commit(slot, batch, Step::ChainChanged(change), fx);
+        let commit = Commit::new(change.origin, batch);
+        self.commit(slot, commit, fx, move |weald, fx| {
+            weald.chain_changed(slot, *change, fx)
+        });
     }
 
     /// The change is durable: memory follows.
@@ -257,12 +227,7 @@ impl Weald {
         }
         if let Some(key) = change.stale {
             let partition = chains_partition(&realm.id);
-            let batch = ControlBatch {
-                writes: vec![records::remove(key)],
-                ..ControlBatch::default()
-            };
-            let ticket = self.pending.issue(Pending::Forgotten);
-            fx.store(ticket, StoreRequest::Commit(partition, batch));
+            self.discard(partition, vec![records::remove(key)], fx);
         }
         self.answer_blob(change.origin, change.answer, fx);
     }
@@ -278,6 +243,24 @@ impl Weald {
                 );
             }
             Err(refusal) => self.answered_refusal(origin.conn, refusal, fx),
+        }
+    }
+}
+
+impl Operation for Retaining {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let retaining = self;
+        match &retaining.ask {
+            Ask::Control(_) => weald.start_control(slot, retaining, fx),
+            Ask::Resolution(_) => weald.start_resolution(slot, retaining, fx),
+            Ask::Manifest(manifest) => weald.start_manifest(slot, &retaining, manifest, fx),
+            Ask::Position => weald.start_position(slot, retaining, fx),
+            Ask::Policy(policy) => weald.start_policy(slot, &retaining, policy, fx),
+            Ask::Destruction(destruction) => weald.start_destruction(slot, &retaining, destruction, fx),
         }
     }
 }

@@ -1,0 +1,203 @@
+//! INVITE create: stores a signed invite and claims its token.
+
+use super::bundles::{invites_partition, record_key};
+use super::{Origin, Weald};
+use crate::core::effects::Effects;
+use crate::weald::control::{Commit, Operation, Requester};
+use crate::weald::limits::RECORD_INLINE_BYTES;
+use crate::weald::records::{self, Invite, InviteState};
+use bytes::Bytes;
+use drover_storage::StoreError;
+use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
+use drover_wire::id::{GroupId, PublicKey, Token};
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::invite_admin::Response;
+
+/// An invite being created.
+#[derive(Debug)]
+pub(crate) struct Creation {
+    pub(crate) origin: Origin,
+    token: Token,
+    body: Bytes,
+    invite: Invite,
+}
+
+/// A creation under a token this workspace already has: is it the same record? (D6)
+#[derive(Debug)]
+pub(crate) struct Recreated {
+    origin: Origin,
+    token: Token,
+    body: Bytes,
+}
+
+impl Operation for Creation {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let creation = self;
+        let Creation { origin, token, .. } = *creation;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+        if let Some(existing) = realm.invites.get(&token) {
+            let recreated = Recreated {
+                origin,
+                token,
+                body: creation.body,
+            };
+            if existing.state != InviteState::Live {
+                return weald.recreated_read(recreated, Ok(Vec::new()), fx);
+            }
+            if !existing.record.is_empty() {
+                let stored = Bytes::from(existing.record.clone());
+                return weald.recreated_read(recreated, Ok(vec![Some(stored)]), fx);
+            }
+            let partition = invites_partition(&realm.id);
+            return weald.multi_get(
+                &partition,
+                vec![record_key(&token)],
+                fx,
+                move |weald, values, fx| weald.recreated_read(recreated, values, fx),
+            );
+        }
+        if weald.directory.token(&token).is_some() {
+            return weald.recreated_read(
+                Recreated {
+                    origin,
+                    token,
+                    body: creation.body,
+                },
+                Ok(Vec::new()),
+                fx,
+            );
+        }
+        if creation.invite.record.is_empty() {
+            let partition = invites_partition(&weald.realms[slot].id);
+            let writes = vec![records::put_raw(record_key(&token), creation.body.clone())];
+            let commit = Commit::writes(origin, writes).in_partition(partition);
+            return weald.commit(slot, commit, fx, move |weald, fx| {
+                weald.commit_invite(slot, creation, fx)
+            });
+        }
+        weald.commit_invite(slot, creation, fx);
+    }
+}
+
+impl Weald {
+    /// The checks of a creation, in the order of 06 §11's table, but for the token.
+    pub(super) fn creation(
+        &mut self,
+        origin: Origin,
+        slot: u32,
+        device: &PublicKey,
+        body: &[u8],
+        message: &Bytes,
+    ) -> Result<Creation, Refusal> {
+        let wall_ms = self.now.wall_ms;
+        let record = Record::decode(body)?;
+        if record.issuer != *device {
+            return Err(Code::WriterNotInAccessSet.into());
+        }
+        let id = self.realms[slot].id.clone();
+        let root = GroupId(record.workspace);
+        let foreign = std::iter::once(&root)
+            .chain(&record.scopes)
+            .any(|group| self.directory.group(group).is_some_and(|owner| owner != id));
+        if foreign {
+            return Err(Code::WriterNotInAccessSet.into());
+        }
+        record
+            .judge(false, wall_ms)
+            .map_err(|fault| Refusal::plain(fault.code()))?;
+        let invite = Invite {
+            record: if body.len() <= RECORD_INLINE_BYTES {
+                body.to_vec()
+            } else {
+                Vec::new()
+            },
+            remaining: record.uses,
+            state: InviteState::Live,
+            bootstrap: false,
+            stored_ms: wall_ms,
+            expires_ms: record.expires_ms,
+            code_hash: record.code_hash.0,
+            uses: record.uses,
+            scopes: record.scopes.iter().flat_map(|g| g.0).collect(),
+            refreshed: Vec::new(),
+            issued_epochs: record.bundles.iter().map(|(_, epoch, _)| *epoch).collect(),
+        };
+        Ok(Creation {
+            origin,
+            token: record.token,
+            body: message.slice_ref(body),
+            invite,
+        })
+    }
+
+    /// The record, if it was large, is stored: now the invite that makes it count.
+    pub(super) fn commit_invite(&mut self, slot: u32, creation: Box<Creation>, fx: &mut dyn Effects) {
+        let batch = ControlBatch {
+            writes: vec![records::put(
+                records::invite_key(&creation.token),
+                &creation.invite,
+            )],
+            directory: vec![(
+                DirectoryKey {
+                    kind: DirectoryKind::Token,
+                    name: creation.token.0.to_vec(),
+                },
+                Some(Bytes::new()),
+            )],
+            ..ControlBatch::default()
+        };
+        // Another workspace may take the token in the same moment.
+        let commit = Commit::new(creation.origin, batch).on_conflict(Code::MalformedHeader);
+        self.commit(slot, commit, fx, move |weald, fx| {
+            weald.created(slot, *creation, fx)
+        });
+    }
+
+    pub(super) fn created(&mut self, slot: u32, creation: Creation, fx: &mut dyn Effects) {
+        let id = self.realms[slot].id.clone();
+        let Some(realm) = self.realm_mut(slot) else { return };
+        realm.invites.insert(creation.token, creation.invite);
+        self.directory.claimed_token(creation.token, &id);
+        self.invite_answer(
+            creation.origin.conn,
+            &Response::Created {
+                token: &creation.token.0,
+            },
+            fx,
+        );
+    }
+
+    /// The same record again gets its token again; anything else under that token is refused (D6).
+    pub(in crate::weald) fn recreated_read(
+        &mut self,
+        recreated: Recreated,
+        values: Result<Vec<Option<Bytes>>, StoreError>,
+        fx: &mut dyn Effects,
+    ) {
+        let conn = recreated.origin.conn;
+        match values {
+            Ok(values)
+                if values
+                    .first()
+                    .is_some_and(|v| v.as_ref() == Some(&recreated.body)) =>
+            {
+                self.invite_answer(
+                    conn,
+                    &Response::Created {
+                        token: &recreated.token.0,
+                    },
+                    fx,
+                );
+            }
+            Ok(_) => self.answered_refusal(conn, Code::MalformedHeader.into(), fx),
+            Err(_) => self.answered_refusal(conn, Code::Backpressure.into(), fx),
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! The life of a control operation: it decides on memory, commits atomically, and answers once the commit is durable.
+//!
+//! A realm runs one operation at a time, so nothing changes between a decision and its answer. A new operation is a
+//! type that implements [`Operation`], and one line that passes it to [`Weald::enqueue`].
+
+use super::Origin;
+use crate::core::ConnId;
+use crate::core::{Answer, Effects, Request};
+use crate::weald::Weald;
+use crate::weald::collector::Sweep;
+use crate::weald::session::Waiting;
+use bytes::Bytes;
+use drover_storage::control::{ControlBatch, DirectoryKey, Outcome, Write};
+use drover_storage::{RealmId, StoreError};
+use drover_wire::weald::error::Code;
+
+/// One control operation.
+pub(crate) trait Operation: Send + 'static {
+    /// Who is told if it fails.
+    fn requester(&self) -> Requester;
+
+    /// Decides on the realm in `slot`. It answers at once, or calls [`Weald::commit`] with what to write and how to
+    /// answer. Memory changes in the answer, never before.
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects);
+}
+
+/// Who waits for an operation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Requester {
+    /// A connection, and the error it gets if the store fails.
+    Client(Origin, Code),
+    /// This step of the collector.
+    Collector(Sweep),
+    /// Housekeeping.
+    Nobody,
+}
+
+impl From<Origin> for Requester {
+    fn from(origin: Origin) -> Self {
+        Self::Client(origin, Code::Backpressure)
+    }
+}
+
+/// One atomic write of an operation.
+pub(crate) struct Commit {
+    requester: Requester,
+    batch: ControlBatch,
+    partition: Option<RealmId>,
+    conflict: Option<Code>,
+}
+
+impl Commit {
+    /// A commit in the realm's main partition.
+    pub(crate) fn new(requester: impl Into<Requester>, batch: ControlBatch) -> Self {
+        Self {
+            requester: requester.into(),
+            batch,
+            partition: None,
+            conflict: None,
+        }
+    }
+
+    /// The same without conditions or directory entries.
+    pub(crate) fn writes(requester: impl Into<Requester>, writes: Vec<Write>) -> Self {
+        Self::new(
+            requester,
+            ControlBatch {
+                writes,
+                ..ControlBatch::default()
+            },
+        )
+    }
+
+    /// Commits in another partition of the realm.
+    pub(crate) fn in_partition(mut self, partition: RealmId) -> Self {
+        self.partition = Some(partition);
+        self
+    }
+
+    /// Answers `code` if another realm holds a directory name. Without this, a refused commit means that memory and
+    /// store differ, and the realm is loaded again.
+    pub(crate) fn on_conflict(mut self, code: Code) -> Self {
+        self.conflict = Some(code);
+        self
+    }
+}
+
+impl Weald {
+    /// Queues a connection's operation. Its next frame waits for the answer.
+    pub(in crate::weald) fn begin_operation(
+        &mut self,
+        conn: ConnId,
+        slot: u32,
+        op: impl Operation,
+        fx: &mut dyn Effects,
+    ) {
+        if let Some(session) = self.session(conn) {
+            session.waiting = Waiting::Working;
+        }
+        self.enqueue(slot, op, fx);
+    }
+
+    /// Queues an operation behind the realm's others.
+    pub(in crate::weald) fn enqueue(&mut self, slot: u32, op: impl Operation, fx: &mut dyn Effects) {
+        if self.realms.get(slot).is_none() {
+            return self.operation_failed(slot, op.requester(), fx);
+        }
+        self.realm_io[slot as usize].ops.push_back(Box::new(op));
+        self.run_ops(slot, fx);
+    }
+
+    /// Starts operations until one waits for the store.
+    fn run_ops(&mut self, slot: u32, fx: &mut dyn Effects) {
+        while self.realms.get(slot).is_some_and(|realm| !realm.busy)
+            && let Some(op) = self.realm_io[slot as usize].ops.pop_front()
+        {
+            op.decide(self, slot, fx);
+        }
+    }
+
+    /// Calls `answer` once the commit is durable; otherwise the requester is told. `answer` may commit again, and no
+    /// other operation comes between the two.
+    pub(in crate::weald) fn commit(
+        &mut self,
+        slot: u32,
+        commit: Commit,
+        fx: &mut dyn Effects,
+        answer: impl FnOnce(&mut Self, &mut dyn Effects) + Send + 'static,
+    ) {
+        let Commit {
+            requester,
+            batch,
+            partition,
+            conflict,
+        } = commit;
+        let partition = partition.unwrap_or_else(|| self.realms[slot].id.clone());
+        self.await_answer(
+            slot,
+            requester,
+            Request::Commit(partition, batch),
+            fx,
+            move |weald, stored, fx| {
+                match (stored, conflict, requester) {
+                    (Answer::Commit(Ok(Outcome::Applied)), ..) => answer(weald, fx),
+                    (Answer::Commit(Ok(Outcome::Refused)), Some(code), _) => {
+                        if let Requester::Client(origin, _) = requester {
+                            weald.send_answer(origin, Err(code.into()), fx);
+                        }
+                    }
+                    (Answer::Commit(Err(StoreError::NotCommitted)), ..) => {
+                        weald.operation_failed(slot, requester, fx)
+                    }
+                    // The collector must find the realm gone; a client must be answered before its connection is closed.
+                    (.., Requester::Collector(_)) => {
+                        weald.drop_realm(slot, fx);
+                        weald.operation_failed(slot, requester, fx);
+                    }
+                    _ => {
+                        weald.operation_failed(slot, requester, fx);
+                        weald.drop_realm(slot, fx);
+                    }
+                }
+            },
+        );
+    }
+
+    /// Claims directory names for the realm, and calls `then` with the owner of each.
+    pub(in crate::weald) fn claim(
+        &mut self,
+        slot: u32,
+        origin: Origin,
+        keys: Vec<DirectoryKey>,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, Vec<RealmId>, &mut dyn Effects) + Send + 'static,
+    ) {
+        let request = Request::Claim(self.realms[slot].id.clone(), keys);
+        self.await_answer(
+            slot,
+            origin.into(),
+            request,
+            fx,
+            move |weald, answer, fx| match answer {
+                Answer::Claim(Ok(owners)) => then(weald, owners, fx),
+                _ => weald.operation_failed(slot, origin.into(), fx),
+            },
+        );
+    }
+
+    /// Reads records that an operation needs for its decision.
+    pub(in crate::weald) fn read_records(
+        &mut self,
+        slot: u32,
+        origin: Origin,
+        partition: &RealmId,
+        keys: Vec<Vec<u8>>,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, Vec<Option<Bytes>>, &mut dyn Effects) + Send + 'static,
+    ) {
+        self.set_busy(slot, true);
+        self.multi_get(partition, keys, fx, move |weald, values, fx| {
+            weald.resume(slot, origin.into(), fx, |weald, fx| match values {
+                Ok(values) => then(weald, values, fx),
+                Err(_) => weald.operation_failed(slot, origin.into(), fx),
+            });
+        });
+    }
+
+    /// Sends any request for the running operation; the realm's others wait for its answer.
+    pub(in crate::weald) fn await_answer(
+        &mut self,
+        slot: u32,
+        requester: Requester,
+        request: Request,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, Answer, &mut dyn Effects) + Send + 'static,
+    ) {
+        self.set_busy(slot, true);
+        self.ask(request, fx, move |weald, answer, fx| {
+            weald.resume(slot, requester, fx, |weald, fx| then(weald, answer, fx));
+        });
+    }
+
+    fn set_busy(&mut self, slot: u32, busy: bool) {
+        if let Some(realm) = self.realm_mut(slot) {
+            debug_assert_ne!(realm.busy, busy, "a realm has one operation in flight");
+            realm.busy = busy;
+        }
+    }
+
+    /// Continues the running operation, unless the realm that it decided on has been dropped meanwhile.
+    fn resume(
+        &mut self,
+        slot: u32,
+        requester: Requester,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, &mut dyn Effects),
+    ) {
+        if std::mem::take(&mut self.realm_io[slot as usize].is_committing) {
+            self.operation_failed(slot, requester, fx);
+            return self.load_deferred(fx);
+        }
+        self.set_busy(slot, false);
+        then(self, fx);
+        self.run_ops(slot, fx);
+    }
+
+    /// Tells the requester that its operation had no known effect.
+    pub(in crate::weald) fn operation_failed(
+        &mut self,
+        slot: u32,
+        requester: Requester,
+        fx: &mut dyn Effects,
+    ) {
+        match requester {
+            Requester::Client(origin, code) => self.send_answer(origin, Err(code.into()), fx),
+            Requester::Collector(step) => self.sweep_uncommitted(slot, step, fx),
+            Requester::Nobody => {}
+        }
+    }
+
+    /// Deletes records that nothing refers to any more. A failure only wastes their space.
+    pub(in crate::weald) fn discard(&mut self, partition: RealmId, writes: Vec<Write>, fx: &mut dyn Effects) {
+        let batch = ControlBatch {
+            writes,
+            ..ControlBatch::default()
+        };
+        self.ask(Request::Commit(partition, batch), fx, |_, answer, _| {
+            if !matches!(answer, Answer::Commit(Ok(_))) {
+                tracing::warn!("records that nobody needs any more could not be deleted from the store");
+            }
+        });
+    }
+}

@@ -1,0 +1,124 @@
+//! INVITE refresh: adds a newer sealed bundle to an invite.
+
+use super::bundles::{bundle_key, invites_partition};
+use super::{Origin, Weald};
+use crate::core::effects::Effects;
+use crate::weald::control::{Commit, Operation, Requester};
+use crate::weald::limits::REFRESHED_KEPT;
+use crate::weald::records::{self, Invite, Refreshed};
+use bytes::Bytes;
+use drover_wire::id::{GroupId, Token};
+use drover_wire::weald::invite_admin::Response;
+
+/// A bundle refresh in line.
+#[derive(Debug)]
+pub(crate) struct Refresh {
+    pub(crate) origin: Origin,
+    pub(super) token: Token,
+    pub(super) group: GroupId,
+    pub(super) epoch: u64,
+    pub(super) ct: Bytes,
+}
+
+/// A refresh on its way to the store: its ciphertext first, then the invite that lists it.
+#[derive(Debug)]
+pub(crate) struct Refreshing {
+    pub(crate) origin: Origin,
+    token: Token,
+    invite: Invite,
+    pruned: Vec<Refreshed>,
+}
+
+impl Operation for Refresh {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let refresh = *self;
+        let Refresh {
+            origin,
+            token,
+            group,
+            epoch,
+            ct,
+        } = refresh;
+        let wall_ms = weald.now.wall_ms;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+        let place = |invite: &Invite| invite.scopes.chunks_exact(32).position(|s| s == group.0);
+        // The bundle that came with the signed record is never overwritten.
+        let found = realm
+            .live_invite(&token, wall_ms)
+            .filter(|invite| place(invite).is_some_and(|at| invite.issued_epochs.get(at) != Some(&epoch)));
+        let Some(invite) = found else {
+            weald.invite_answer(origin.conn, &Response::Refreshed, fx);
+            return;
+        };
+        let mut invite = invite.clone();
+        invite
+            .refreshed
+            .retain(|r| r.group != group.0 || r.epoch != epoch);
+        invite.refreshed.push(Refreshed {
+            group: group.0,
+            epoch,
+            uploaded_ms: wall_ms,
+        });
+        let mut of_group = invite.refreshed.iter().filter(|r| r.group == group.0).count();
+        let mut pruned = Vec::new();
+        invite.refreshed.retain(|r| {
+            let goes = r.group == group.0 && of_group > REFRESHED_KEPT;
+            if goes {
+                of_group -= 1;
+                pruned.push(*r);
+            }
+            !goes
+        });
+        let partition = invites_partition(&realm.id);
+        let writes = vec![records::put_raw(bundle_key(&token, &group.0, epoch), ct)];
+        let refreshing = Refreshing {
+            origin,
+            token,
+            invite,
+            pruned,
+        };
+        let commit = Commit::writes(origin, writes).in_partition(partition);
+        weald.commit(slot, commit, fx, move |weald, fx| {
+            weald.commit_refresh(slot, refreshing, fx)
+        });
+    }
+}
+
+impl Weald {
+    pub(super) fn commit_refresh(&mut self, slot: u32, refreshing: Refreshing, fx: &mut dyn Effects) {
+        let writes = vec![records::put(
+            records::invite_key(&refreshing.token),
+            &refreshing.invite,
+        )];
+        let commit = Commit::writes(refreshing.origin, writes);
+        self.commit(slot, commit, fx, move |weald, fx| {
+            weald.refreshed(slot, refreshing, fx)
+        });
+    }
+
+    pub(super) fn refreshed(&mut self, slot: u32, refreshing: Refreshing, fx: &mut dyn Effects) {
+        let Refreshing {
+            origin,
+            token,
+            invite,
+            pruned,
+        } = refreshing;
+        let Some(realm) = self.realm_mut(slot) else { return };
+        realm.invites.insert(token, invite);
+        self.invite_answer(origin.conn, &Response::Refreshed, fx);
+        if !pruned.is_empty() {
+            let partition = invites_partition(&self.realms[slot].id);
+            let writes = pruned
+                .iter()
+                .map(|r| records::remove(bundle_key(&token, &r.group, r.epoch)))
+                .collect();
+            self.discard(partition, writes, fx);
+        }
+    }
+}

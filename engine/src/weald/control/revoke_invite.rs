@@ -1,0 +1,138 @@
+//! INVITE revoke: ends an invite and evicts the devices it admitted.
+
+use super::{Origin, Weald};
+use crate::core::effects::Effects;
+use crate::core::event::ConnId;
+use crate::weald::control::{Commit, Operation, Requester};
+use crate::weald::records::{self, Grant, Invite, InviteState, Seat, VoidReason};
+use drover_wire::id::{EntryHash, Nonce, Token};
+use drover_wire::weald::invite_admin::Response;
+
+/// A revocation in line.
+#[derive(Debug)]
+pub(crate) struct Revocation {
+    pub(crate) origin: Origin,
+    pub(super) token: Token,
+}
+
+/// A revocation on its way to the store.
+#[derive(Debug)]
+pub(crate) struct Revoked {
+    pub(crate) origin: Origin,
+    token: Token,
+    invite: Invite,
+    seats: Vec<(Nonce, Seat)>,
+    grants: Vec<(EntryHash, Grant)>,
+}
+
+impl Operation for Revocation {
+    fn requester(&self) -> Requester {
+        self.origin.into()
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let revocation = *self;
+        let Revocation { origin, token } = revocation;
+        let Some(realm) = weald.realm_mut(slot) else {
+            return;
+        };
+        let Some(invite) = realm
+            .invites
+            .get(&token)
+            .filter(|i| i.state != InviteState::Revoked)
+        else {
+            weald.invite_answer(origin.conn, &Response::Revoked { token: &token.0 }, fx);
+            return;
+        };
+        // What stays is the tombstone: no code, no record, no ciphertext.
+        let tombstone = Invite {
+            state: InviteState::Revoked,
+            remaining: 0,
+            record: Vec::new(),
+            code_hash: [0; 32],
+            refreshed: Vec::new(),
+            ..invite.clone()
+        };
+        let of_token = realm.seats.iter().filter(|((t, _), _)| *t == token);
+        let seats: Vec<(Nonce, Seat)> = of_token
+            .clone()
+            .filter(|(_, s)| !s.consumed && !s.released)
+            .map(|((_, nonce), seat)| {
+                (
+                    *nonce,
+                    Seat {
+                        released: true,
+                        ..*seat
+                    },
+                )
+            })
+            .collect();
+        let mut hashes: Vec<EntryHash> = of_token.map(|(_, s)| EntryHash(s.device_hash)).collect();
+        hashes.sort_unstable();
+        hashes.dedup();
+        let grants: Vec<(EntryHash, Grant)> = hashes
+            .iter()
+            .filter_map(|hash| Some((*hash, *realm.grants.get(hash)?)))
+            .map(|(hash, grant)| {
+                (
+                    hash,
+                    Grant {
+                        voided: grant.voided.or(Some(VoidReason::Revoked)),
+                        ..grant
+                    },
+                )
+            })
+            .collect();
+        let mut writes = vec![records::put(records::invite_key(&token), &tombstone)];
+        writes.extend(
+            seats
+                .iter()
+                .map(|(nonce, seat)| records::put(records::seat_key(&token, nonce), seat)),
+        );
+        writes.extend(
+            grants
+                .iter()
+                .map(|(hash, grant)| records::put(records::grant_key(hash), grant)),
+        );
+        let revoked = Revoked {
+            origin,
+            token,
+            invite: tombstone,
+            seats,
+            grants,
+        };
+        let commit = Commit::writes(origin, writes);
+        weald.commit(slot, commit, fx, move |weald, fx| {
+            weald.revoked(slot, revoked, fx)
+        });
+    }
+}
+
+impl Weald {
+    pub(super) fn revoked(&mut self, slot: u32, revoked: Revoked, fx: &mut dyn Effects) {
+        let Revoked {
+            origin,
+            token,
+            invite,
+            seats,
+            grants,
+        } = revoked;
+        let Some(realm) = self.realm_mut(slot) else { return };
+        let dead = realm.invites.insert(token, invite);
+        for (nonce, seat) in seats {
+            realm.seats.insert((token, nonce), seat);
+        }
+        let mut evicted: Vec<ConnId> = Vec::new();
+        for (hash, grant) in grants {
+            realm.grants.insert(hash, grant);
+            evicted.extend(realm.registry.get(&hash).into_iter().flatten());
+        }
+        self.invite_answer(origin.conn, &Response::Revoked { token: &token.0 }, fx);
+        if let Some(invite) = dead {
+            self.delete_bundles(slot, &token, &invite, fx);
+        }
+        for conn in evicted {
+            self.evict_or_answer(conn, origin, fx);
+        }
+    }
+}
