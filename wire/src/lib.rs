@@ -7,11 +7,13 @@
 //! | [`ws`] | WebSocket heads of whole data messages (RFC 6455) |
 //! | [`quic`] | varints, hello, stream headers and close codes of the QUIC mapping |
 //! | [`weald`] | the Weald protocol |
+//! | [`federation`] | the Federation Event Envelope |
 
 #![forbid(unsafe_code)]
 
 pub mod cbor;
 mod compat;
+pub mod federation;
 pub mod id;
 pub mod quic;
 pub mod weald;

@@ -1,0 +1,169 @@
+//! Keys, the key file, and the transcript that both sides sign when they connect.
+
+use super::CONTROL_PLANE;
+use super::json::{self, Value};
+use super::text::{hex, unhex};
+use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use std::fmt;
+
+/// What is wrong with a key file or a trust file. It never quotes a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct FileError(pub(super) String);
+
+impl From<&str> for FileError {
+    fn from(reason: &str) -> Self {
+        Self(reason.into())
+    }
+}
+
+/// Whether `text` is 1 to 64 characters of `A-Z a-z 0-9 _ . -`, as configured edge ids and agent names must be.
+pub fn is_name(text: &str) -> bool {
+    (1..=64).contains(&text.len())
+        && text
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
+}
+
+pub(super) fn edge_id(text: &str) -> Result<String, FileError> {
+    if !is_name(text) || text == CONTROL_PLANE {
+        return Err("edge_id must be 1 to 64 characters of A-Z a-z 0-9 _ . - and not `hub`".into());
+    }
+    Ok(text.into())
+}
+
+pub(super) fn parse_file(text: &str) -> Result<Value<'_>, FileError> {
+    let file = json::parse(text).ok_or("invalid JSON, or a duplicate key")?;
+    if file.unsigned("version") != Some(1) {
+        return Err("version must be 1".into());
+    }
+    Ok(file)
+}
+
+/// An Ed25519 public key that is canonically encoded and not of small order. `Display` writes hex.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PublicKey(VerifyingKey);
+
+impl PublicKey {
+    /// Reads 64 hex digits.
+    pub fn parse(text: &str) -> Option<Self> {
+        let bytes = unhex(text.as_bytes())?;
+        let key = VerifyingKey::from_bytes(&bytes).ok()?;
+        (!key.is_weak() && key.to_edwards().compress().0 == bytes).then_some(Self(key))
+    }
+
+    /// Strict verification: an unreduced `S` and a non-canonical or small-order `R` are refused.
+    pub fn verifies(&self, message: &[u8], signature: &[u8; 64]) -> bool {
+        self.0
+            .verify_strict(message, &Signature::from_bytes(signature))
+            .is_ok()
+    }
+}
+
+impl fmt::Display for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex(self.0.as_bytes()))
+    }
+}
+
+/// The id and private key of an edge or a hub. `Debug` omits the private key.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    edge_id: String,
+    key: SigningKey,
+}
+
+impl Identity {
+    /// An identity from an RFC 8032 seed.
+    ///
+    /// # Errors
+    /// If `id` is reserved or not a valid name ([`is_name`]).
+    pub fn new(id: &str, seed: &[u8; 32]) -> Result<Self, FileError> {
+        Ok(Self {
+            edge_id: edge_id(id)?,
+            key: SigningKey::from_bytes(seed),
+        })
+    }
+
+    /// Reads the text of a key file.
+    ///
+    /// # Errors
+    /// If a field is invalid or the public key does not match the seed.
+    pub fn parse(text: &str) -> Result<Self, FileError> {
+        let file = parse_file(text)?;
+        let field = |key| file.string(key).unwrap_or_default();
+        if field("alg") != "ed25519" {
+            return Err("alg must be ed25519".into());
+        }
+        let seed = unhex(field("seed").as_bytes()).ok_or("seed must be 64 hex digits")?;
+        let identity = Self::new(&field("edge_id"), &seed)?;
+        if PublicKey::parse(&field("public_key")) != Some(identity.public_key()) {
+            return Err("public_key does not match the seed".into());
+        }
+        Ok(identity)
+    }
+
+    /// The text of the key file, including the secret seed.
+    pub fn key_file(&self) -> String {
+        let file = Value::object([
+            ("version", 1.into()),
+            ("edge_id", self.edge_id().into()),
+            ("alg", "ed25519".into()),
+            ("seed", hex(self.key.as_bytes()).into()),
+            ("public_key", self.public_key().to_string().into()),
+        ]);
+        format!("{file}\n")
+    }
+
+    /// The id that peers know it by.
+    pub fn edge_id(&self) -> &str {
+        &self.edge_id
+    }
+
+    /// The key that peers put in their trust files.
+    pub fn public_key(&self) -> PublicKey {
+        PublicKey(self.key.verifying_key())
+    }
+
+    /// Signs with pure Ed25519.
+    pub fn sign(&self, message: &[u8]) -> [u8; 64] {
+        self.key.sign(message).to_bytes()
+    }
+}
+
+/// Which side signs a [`Handshake`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The client.
+    Edge,
+    /// The server.
+    Hub,
+}
+
+/// The values that mutual authentication covers.
+#[derive(Clone, Copy)]
+pub struct Handshake<'a> {
+    /// The hub's id.
+    pub hub_edge: &'a str,
+    /// The edge's id.
+    pub edge_id: &'a str,
+    /// From `hub_hello`.
+    pub hub_nonce: [u8; 32],
+    /// From `edge_hello`.
+    pub edge_nonce: [u8; 32],
+}
+
+impl Handshake<'_> {
+    /// The message that `role` signs. Its prefix separates it from envelopes, which start with `{`.
+    pub fn transcript(&self, role: Role) -> Vec<u8> {
+        let role = match role {
+            Role::Edge => "edge",
+            Role::Hub => "hub",
+        };
+        let names = format!(
+            "federation-hub-auth-v1\0{role}\0{}\0{}\0",
+            self.hub_edge, self.edge_id
+        );
+        [names.as_bytes(), &self.hub_nonce, &self.edge_nonce].concat()
+    }
+}

@@ -1,0 +1,445 @@
+//! Strict JSON and its canonical form: RFC 8785 restricted to integers.
+//!
+//! The scanner refuses whatever two parsers could read differently: duplicate keys, lone surrogates, and numbers other than
+//! integers of at most 53 bits. Strings without escapes borrow from the input.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::fmt::{self, Write};
+
+/// The nesting limit. The outermost container is level 1.
+pub const DEPTH_MAX: usize = 32;
+const INTEGER_MAX: u64 = (1 << 53) - 1;
+
+/// A JSON value. `Display` writes its canonical form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Value<'a> {
+    /// `null`.
+    Null,
+    /// `true` or `false`.
+    Bool(bool),
+    /// An integer.
+    Integer(i64),
+    /// A string, unescaped.
+    String(Cow<'a, str>),
+    /// An array.
+    Array(Vec<Value<'a>>),
+    /// An object, with its members in canonical order. [`Value::object`] sorts them.
+    Object(Vec<(Cow<'a, str>, Value<'a>)>),
+    /// JSON text that is kept and written byte for byte. See [`parse_except`].
+    Raw(&'a str),
+}
+
+impl<'a> Value<'a> {
+    /// An object of members with distinct keys, given in any order.
+    pub fn object(members: impl IntoIterator<Item = (&'a str, Value<'a>)>) -> Self {
+        let mut members: Vec<_> = members.into_iter().map(|(k, v)| (Cow::from(k), v)).collect();
+        members.sort_unstable_by(|a, b| key_order(&a.0, &b.0));
+        Self::Object(members)
+    }
+
+    /// A member of an object.
+    pub fn get(&self, key: &str) -> Option<&Self> {
+        self.as_object()?.iter().find(|(k, _)| k == key).map(|(_, v)| v)
+    }
+
+    /// A member that is a string.
+    pub fn string(&self, key: &str) -> Option<Cow<'a, str>> {
+        match self.get(key)? {
+            Self::String(text) => Some(text.clone()),
+            _ => None,
+        }
+    }
+
+    /// A member that is a non-negative integer.
+    pub fn unsigned(&self, key: &str) -> Option<u64> {
+        match self.get(key)? {
+            Self::Integer(n) => u64::try_from(*n).ok(),
+            _ => None,
+        }
+    }
+
+    /// A member that was left unparsed.
+    pub fn raw(&self, key: &str) -> Option<&'a str> {
+        match self.get(key)? {
+            Self::Raw(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// The text of a string.
+    pub fn as_str(&self) -> Option<&str> {
+        match self {
+            Self::String(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// The items of an array.
+    pub fn as_array(&self) -> Option<&[Self]> {
+        match self {
+            Self::Array(items) => Some(items),
+            _ => None,
+        }
+    }
+
+    /// The members of an object.
+    pub fn as_object(&self) -> Option<&[(Cow<'a, str>, Self)]> {
+        match self {
+            Self::Object(members) => Some(members),
+            _ => None,
+        }
+    }
+
+    /// Appends the canonical form.
+    pub fn write(&self, out: &mut String) {
+        match self {
+            Self::Null => out.push_str("null"),
+            Self::Bool(value) => _ = write!(out, "{value}"),
+            Self::Integer(n) => _ = write!(out, "{n}"),
+            Self::String(text) => write_string(text, out),
+            Self::Raw(text) => out.push_str(text),
+            Self::Array(items) => {
+                out.push('[');
+                for (i, item) in items.iter().enumerate() {
+                    if i > 0 {
+                        out.push(',');
+                    }
+                    item.write(out);
+                }
+                out.push(']');
+            }
+            Self::Object(members) => write_object(members.iter().map(|(k, v)| (&**k, v)), out),
+        }
+    }
+}
+
+impl fmt::Display for Value<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        self.write(&mut text);
+        f.write_str(&text)
+    }
+}
+
+impl<'a> From<&'a str> for Value<'a> {
+    fn from(text: &'a str) -> Self {
+        Self::String(text.into())
+    }
+}
+
+impl From<String> for Value<'_> {
+    fn from(text: String) -> Self {
+        Self::String(text.into())
+    }
+}
+
+impl From<bool> for Value<'_> {
+    fn from(value: bool) -> Self {
+        Self::Bool(value)
+    }
+}
+
+impl From<u64> for Value<'_> {
+    /// Saturates at the largest integer that the format allows.
+    fn from(n: u64) -> Self {
+        Self::Integer(n.min(INTEGER_MAX) as i64)
+    }
+}
+
+impl<'a, T: Into<Value<'a>>> FromIterator<T> for Value<'a> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        Self::Array(items.into_iter().map(Into::into).collect())
+    }
+}
+
+/// UTF-16 order differs from byte order when a character above U+FFFF meets one in U+E000..=U+FFFF.
+fn key_order(a: &str, b: &str) -> Ordering {
+    a.encode_utf16().cmp(b.encode_utf16())
+}
+
+/// Appends an object with its members in the given order.
+pub(super) fn write_object<'v>(members: impl Iterator<Item = (&'v str, &'v Value<'v>)>, out: &mut String) {
+    out.push('{');
+    for (i, (key, value)) in members.enumerate() {
+        if i > 0 {
+            out.push(',');
+        }
+        write_string(key, out);
+        out.push(':');
+        value.write(out);
+    }
+    out.push('}');
+}
+
+fn write_string(mut text: &str, out: &mut String) {
+    out.push('"');
+    loop {
+        let (plain, rest) = text.split_at(plain_len(text.as_bytes()));
+        out.push_str(plain);
+        match rest.as_bytes().first() {
+            None => return out.push('"'),
+            Some(b'"') => out.push_str("\\\""),
+            Some(b'\\') => out.push_str("\\\\"),
+            Some(0x08) => out.push_str("\\b"),
+            Some(b'\t') => out.push_str("\\t"),
+            Some(b'\n') => out.push_str("\\n"),
+            Some(0x0c) => out.push_str("\\f"),
+            Some(b'\r') => out.push_str("\\r"),
+            Some(control) => _ = write!(out, "\\u{control:04x}"),
+        }
+        text = &rest[1..];
+    }
+}
+
+/// The number of bytes before the first quote, backslash or control character. Tests eight bytes at a time.
+fn plain_len(bytes: &[u8]) -> usize {
+    const ONES: u64 = u64::MAX / 255;
+    let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & (ONES * 0x80);
+    let (words, tail) = bytes.as_chunks();
+    for (i, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
+        let hits = below(word, 0x20) | below(word ^ (ONES * 0x22), 1) | below(word ^ (ONES * 0x5c), 1);
+        if hits != 0 {
+            return i * 8 + hits.trailing_zeros() as usize / 8;
+        }
+    }
+    words.len() * 8
+        + tail
+            .iter()
+            .take_while(|b| !matches!(b, ..0x20 | b'"' | b'\\'))
+            .count()
+}
+
+/// Parses one value. `None` if the text is not JSON or breaks one of the strict rules.
+pub fn parse(text: &str) -> Option<Value<'_>> {
+    Scanner {
+        text,
+        at: 0,
+        raw_key: None,
+    }
+    .document()
+}
+
+/// As [`parse`], but the top-level member `key` is only checked for syntax and returned as [`Value::Raw`].
+///
+/// A frame is read this way, so that its envelope keeps its bytes and can be refused by size before it is parsed.
+pub fn parse_except<'a>(text: &'a str, key: &'static str) -> Option<Value<'a>> {
+    Scanner {
+        text,
+        at: 0,
+        raw_key: Some(key),
+    }
+    .document()
+}
+
+/// The first top-level member `key` if it is a string, whether or not the rest obeys the strict rules.
+pub fn peek<'a>(text: &'a str, key: &str) -> Option<Cow<'a, str>> {
+    let mut scanner = Scanner {
+        text,
+        at: 0,
+        raw_key: None,
+    };
+    scanner.token(b'{')?;
+    loop {
+        if scanner.key(false)? == key {
+            return scanner.string(true);
+        }
+        scanner.skip()?;
+        scanner.token(b',')?;
+    }
+}
+
+struct Scanner<'a> {
+    text: &'a str,
+    at: usize,
+    raw_key: Option<&'static str>,
+}
+
+impl<'a> Scanner<'a> {
+    fn document(mut self) -> Option<Value<'a>> {
+        let value = self.value(0)?;
+        self.lookahead().is_none().then_some(value)
+    }
+
+    fn rest(&self) -> &'a [u8] {
+        &self.text.as_bytes()[self.at..]
+    }
+
+    /// Skips whitespace and returns the next byte without consuming it.
+    fn lookahead(&mut self) -> Option<u8> {
+        loop {
+            match *self.rest().first()? {
+                b' ' | b'\t' | b'\n' | b'\r' => self.at += 1,
+                byte => return Some(byte),
+            }
+        }
+    }
+
+    fn token(&mut self, byte: u8) -> Option<()> {
+        (self.lookahead()? == byte).then(|| self.at += 1)
+    }
+
+    fn eat(&mut self, word: &str) -> bool {
+        self.rest()
+            .starts_with(word.as_bytes())
+            .then(|| self.at += word.len())
+            .is_some()
+    }
+
+    fn value(&mut self, depth: usize) -> Option<Value<'a>> {
+        match self.lookahead()? {
+            b'[' | b'{' if depth == DEPTH_MAX => None,
+            b'[' => self.list(b']', |s| s.value(depth + 1)).map(Value::Array),
+            b'{' => {
+                let mut members = self.list(b'}', |s| {
+                    let key = s.key(true)?;
+                    let raw = depth == 0 && s.raw_key == Some(&*key);
+                    Some((
+                        key,
+                        if raw {
+                            Value::Raw(s.skip()?)
+                        } else {
+                            s.value(depth + 1)?
+                        },
+                    ))
+                })?;
+                members.sort_unstable_by(|a, b| key_order(&a.0, &b.0));
+                let distinct = members.windows(2).all(|pair| pair[0].0 != pair[1].0);
+                distinct.then_some(Value::Object(members))
+            }
+            _ => self.scalar(true),
+        }
+    }
+
+    /// The comma-separated items between the bracket at the cursor and `close`.
+    fn list<T>(&mut self, close: u8, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        self.at += 1;
+        let mut items = Vec::new();
+        while self.token(close).is_none() {
+            if !items.is_empty() {
+                self.token(b',')?;
+            }
+            items.push(item(self)?);
+        }
+        Some(items)
+    }
+
+    /// Checks the syntax of a value of any depth, without recursion, and returns its text.
+    fn skip(&mut self) -> Option<&'a str> {
+        self.lookahead()?;
+        let start = self.at;
+        let mut closers = Vec::new();
+        loop {
+            if closers.last() == Some(&b'}') {
+                self.key(false)?;
+            }
+            if let open @ (b'[' | b'{') = self.lookahead()? {
+                self.at += 1;
+                let close = if open == b'[' { b']' } else { b'}' };
+                if self.token(close).is_none() {
+                    closers.push(close);
+                    continue;
+                }
+            } else {
+                self.scalar(false)?;
+            }
+            while closers.pop_if(|close| self.token(*close).is_some()).is_some() {}
+            if closers.is_empty() {
+                return Some(&self.text[start..self.at]);
+            }
+            self.token(b',')?;
+        }
+    }
+
+    fn key(&mut self, strict: bool) -> Option<Cow<'a, str>> {
+        let key = self.string(strict)?;
+        self.token(b':').map(|()| key)
+    }
+
+    fn scalar(&mut self, strict: bool) -> Option<Value<'a>> {
+        match self.lookahead()? {
+            b'"' => self.string(strict).map(Value::String),
+            b'n' => self.eat("null").then_some(Value::Null),
+            b't' => self.eat("true").then_some(Value::Bool(true)),
+            b'f' => self.eat("false").then_some(Value::Bool(false)),
+            _ if strict => {
+                let n: i64 = self.number().filter(|text| *text != "-0")?.parse().ok()?;
+                (n.unsigned_abs() <= INTEGER_MAX).then_some(Value::Integer(n))
+            }
+            _ => self.number().map(Value::Raw),
+        }
+    }
+
+    fn number(&mut self) -> Option<&'a str> {
+        let start = self.at;
+        self.eat("-");
+        if !self.eat("0") {
+            self.digits()?;
+        }
+        if self.eat(".") {
+            self.digits()?;
+        }
+        if self.eat("e") || self.eat("E") {
+            _ = self.eat("+") || self.eat("-");
+            self.digits()?;
+        }
+        Some(&self.text[start..self.at])
+    }
+
+    fn digits(&mut self) -> Option<()> {
+        let count = self.rest().iter().take_while(|b| b.is_ascii_digit()).count();
+        (count > 0).then(|| self.at += count)
+    }
+
+    /// Unless `strict`, escapes are only checked for syntax and stay in the result.
+    fn string(&mut self, strict: bool) -> Option<Cow<'a, str>> {
+        self.token(b'"')?;
+        let mut start = self.at;
+        let mut unescaped = String::new();
+        loop {
+            self.at += plain_len(self.rest());
+            let plain = &self.text[start..self.at];
+            if self.eat("\"") {
+                return Some(if unescaped.is_empty() {
+                    plain.into()
+                } else {
+                    (unescaped + plain).into()
+                });
+            }
+            let unit = self.escape()?;
+            if strict {
+                let low = if (0xd800..0xdc00).contains(&unit) {
+                    self.escape()?
+                } else {
+                    0
+                };
+                unescaped.push_str(plain);
+                unescaped.push(char::decode_utf16([unit, low]).next()?.ok()?);
+                start = self.at;
+            }
+        }
+    }
+
+    /// One escape sequence, as a UTF-16 code unit.
+    fn escape(&mut self) -> Option<u16> {
+        let [b'\\', letter, ..] = *self.rest() else {
+            return None;
+        };
+        self.at += 2;
+        Some(match letter {
+            b'"' | b'\\' | b'/' => letter.into(),
+            b'b' => 0x08,
+            b't' => 0x09,
+            b'n' => 0x0a,
+            b'f' => 0x0c,
+            b'r' => 0x0d,
+            b'u' => {
+                let unit = super::text::unhex(self.rest().get(..4)?)?;
+                self.at += 4;
+                u16::from_be_bytes(unit)
+            }
+            _ => return None,
+        })
+    }
+}

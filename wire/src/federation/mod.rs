@@ -1,0 +1,36 @@
+//! Federation Event Envelope v1: signed JSON events that edges exchange through a hub.
+//!
+//! | Item | Purpose |
+//! | --- | --- |
+//! | [`json`] | the strict JSON scanner and the canonical form |
+//! | [`Envelope`], [`Draft`] | validating, verifying and signing an envelope |
+//! | [`body`] | the body schema of each event type |
+//! | [`Frame`] | the messages between an edge and its hub |
+//! | [`Identity`], [`Trust`], [`Handshake`] | key files, trust files and mutual authentication |
+//! | [`Code`], [`close`] | error codes and close codes |
+//! | [`text`] | UUIDs, timestamps and hex |
+
+pub mod body;
+mod code;
+mod envelope;
+mod frame;
+mod identity;
+pub mod json;
+pub mod text;
+mod trust;
+
+pub use code::{Code, close};
+pub use envelope::{Draft, Envelope};
+pub use frame::{Cursor, Frame, FrameError, Limits};
+pub use identity::{FileError, Handshake, Identity, PublicKey, Role, is_name};
+pub use text::Uuid;
+pub use trust::{Peer, Trust};
+
+/// The path of the hub's WebSocket endpoint.
+pub const PATH: &str = "/federation/v1";
+/// The required WebSocket subprotocol.
+pub const SUBPROTOCOL: &str = "federation-envelope.v1";
+/// The ALPN name over QUIC.
+pub const ALPN: &[u8] = b"fed-env/1";
+/// The `target_edge` that addresses the hub's control plane.
+pub const CONTROL_PLANE: &str = "hub";

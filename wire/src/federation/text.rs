@@ -1,0 +1,131 @@
+//! The text forms of UUIDs, timestamps and binary values.
+
+use std::fmt;
+use std::ops::Range;
+
+const DIGITS: &[u8; 16] = b"0123456789abcdef";
+/// The value of each hex digit, and 0xff for any other byte. A table, because branches mispredict on random digits.
+const VALUES: [u8; 256] = {
+    let (mut table, mut i) = ([0xff; 256], 0);
+    while i < 16 {
+        table[DIGITS[i] as usize] = i as u8;
+        table[DIGITS[i].to_ascii_uppercase() as usize] = i as u8;
+        i += 1;
+    }
+    table
+};
+
+/// Lower-case hex.
+pub fn hex(bytes: &[u8]) -> String {
+    let nibbles = bytes.iter().flat_map(|b| [b >> 4, b & 15]);
+    nibbles.map(|n| char::from(DIGITS[usize::from(n)])).collect()
+}
+
+/// Exactly `N` bytes from hex of either case.
+pub fn unhex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
+    let (mut out, mut union) = ([0; N], 0);
+    for (byte, pair) in out.iter_mut().zip(text.as_chunks::<2>().0) {
+        let [high, low] = pair.map(|digit| VALUES[usize::from(digit)]);
+        union |= high | low;
+        *byte = high << 4 | low;
+    }
+    (text.len() == 2 * N && union < 16).then_some(out)
+}
+
+/// A version 7 UUID.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Uuid(pub [u8; 16]);
+
+impl Uuid {
+    const HYPHENS: [usize; 4] = [8, 13, 18, 23];
+
+    /// A new id from Unix milliseconds and random bytes.
+    pub fn new(unix_ms: u64, mut random: [u8; 16]) -> Self {
+        random[..6].copy_from_slice(&unix_ms.to_be_bytes()[2..]);
+        random[6] = 0x70 | random[6] & 0x0f;
+        random[8] = 0x80 | random[8] & 0x3f;
+        Self(random)
+    }
+
+    /// Accepts only the lower-case hyphenated form, so that an id has one spelling.
+    pub fn parse(text: &str) -> Option<Self> {
+        let text: &[u8; 36] = text.as_bytes().try_into().ok()?;
+        let digits: [u8; 32] = std::array::from_fn(|i| text[Self::column(i)]);
+        let id: [u8; 16] = unhex(&digits)?;
+        let spelled =
+            Self::HYPHENS.iter().all(|&at| text[at] == b'-') && !digits.iter().any(u8::is_ascii_uppercase);
+        (spelled && id[6] >> 4 == 7 && id[8] >> 6 == 2).then_some(Self(id))
+    }
+
+    /// Where a digit stands in the hyphenated form.
+    fn column(digit: usize) -> usize {
+        digit + (digit / 4).clamp(1, 5) - 1
+    }
+}
+
+impl fmt::Display for Uuid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = [b'-'; 36];
+        for (i, byte) in self.0.iter().enumerate() {
+            text[Self::column(2 * i)] = DIGITS[usize::from(byte >> 4)];
+            text[Self::column(2 * i + 1)] = DIGITS[usize::from(byte & 15)];
+        }
+        f.write_str(str::from_utf8(&text).map_err(|_| fmt::Error)?)
+    }
+}
+
+impl fmt::Debug for Uuid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Days from 1970-01-01 to the first of a month. Month 13 is January of the next year.
+fn month_start(year: i64, month: i64) -> i64 {
+    // In a year that starts in March, the leap day comes last.
+    let (year, month) = if month < 3 {
+        (year - 1, month + 9)
+    } else {
+        (year, month - 3)
+    };
+    let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
+    year * 365 + leap_days + (153 * month + 2) / 5 - 719_468
+}
+
+/// Unix milliseconds of `YYYY-MM-DDTHH:MM:SS[.fraction]Z`, with up to nine fraction digits and no leap second.
+pub fn parse_time(text: &str) -> Option<i64> {
+    const PATTERN: &[u8] = b"0000-00-00T00:00:00.000000000";
+    let text = text.strip_suffix('Z')?.as_bytes();
+    let fits = |(byte, pattern): (&u8, &u8)| byte == pattern || *pattern == b'0' && byte.is_ascii_digit();
+    if !matches!(text.len(), 19 | 21..=29) || !text.iter().zip(PATTERN).all(fits) {
+        return None;
+    }
+    let number =
+        |at: Range<usize>| at.fold(0, |n, i| n * 10 + text.get(i).map_or(0, |d| i64::from(d - b'0')));
+    let [year, month, day, hour, minute, second, ms] =
+        [0..4, 5..7, 8..10, 11..13, 14..16, 17..19, 20..23].map(number);
+    let days = month_start(year, month) + day - 1;
+    let real_date = (1..=12).contains(&month) && day >= 1 && days < month_start(year, month + 1);
+    (real_date && hour < 24 && minute < 60 && second < 60)
+        .then_some((((days * 24 + hour) * 60 + minute) * 60 + second) * 1000 + ms)
+}
+
+/// `YYYY-MM-DDTHH:MM:SS.mmmZ`.
+pub fn format_time(unix_ms: u64) -> String {
+    let days = (unix_ms / 86_400_000) as i64;
+    let mut year = 1970 + days / 366;
+    while month_start(year + 1, 1) <= days {
+        year += 1;
+    }
+    let month = (1..=12)
+        .rfind(|&month| month_start(year, month) <= days)
+        .unwrap_or(1);
+    let day = days - month_start(year, month) + 1;
+    let (s, ms) = (unix_ms / 1000, unix_ms % 1000);
+    format!(
+        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{ms:03}Z",
+        s / 3600 % 24,
+        s / 60 % 60,
+        s % 60
+    )
+}

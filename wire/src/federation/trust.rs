@@ -1,0 +1,176 @@
+//! The trust file: the peers of a hub or an edge, their keys and their permissions.
+
+use super::identity::{edge_id, parse_file};
+use super::json::Value;
+use super::text::parse_time;
+use super::{Code, FileError, Identity, PublicKey};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+const PEER_KEYS: [&str; 7] = [
+    "edge_id",
+    "public_key",
+    "not_before",
+    "not_after",
+    "status",
+    "send",
+    "receive",
+];
+
+/// One record of a trust file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Peer {
+    /// Its key.
+    pub key: PublicKey,
+    /// The key's validity period, in Unix milliseconds.
+    pub valid_ms: RangeInclusive<i64>,
+    /// A revoked peer is treated as an unknown one.
+    pub revoked: bool,
+    /// Whether it may originate envelopes.
+    pub send: bool,
+    /// Whether it may be a target.
+    pub receive: bool,
+}
+
+impl From<PublicKey> for Peer {
+    /// A peer without restrictions.
+    fn from(key: PublicKey) -> Self {
+        Self {
+            key,
+            valid_ms: i64::MIN..=i64::MAX,
+            revoked: false,
+            send: true,
+            receive: true,
+        }
+    }
+}
+
+impl Peer {
+    /// Whether the key is within its validity period.
+    pub fn is_current(&self, unix_ms: u64) -> bool {
+        self.valid_ms.contains(&(unix_ms as i64))
+    }
+
+    fn parse(record: &Value, extra_keys: &[&str]) -> Result<(String, Self), FileError> {
+        only_keys(record, &[&PEER_KEYS, extra_keys].concat())?;
+        let time = |key, default| {
+            let time = record
+                .get(key)
+                .map_or(Some(default), |value| parse_time(value.as_str()?));
+            time.ok_or_else(|| FileError(format!("{key} must be a UTC time such as 2030-01-31T00:00:00Z")))
+        };
+        let flag = |key| match record.get(key) {
+            None => Ok(true),
+            Some(Value::Bool(value)) => Ok(*value),
+            Some(_) => Err(FileError(format!("{key} must be true or false"))),
+        };
+        let key = PublicKey::parse(&record.string("public_key").unwrap_or_default());
+        let peer = Self {
+            key: key
+                .ok_or("public_key must be 64 hex digits of an Ed25519 key that is not of small order")?,
+            valid_ms: time("not_before", i64::MIN)?..=time("not_after", i64::MAX)?,
+            revoked: match record.get("status").map(Value::as_str) {
+                None | Some(Some("active")) => false,
+                Some(Some("revoked")) => true,
+                _ => return Err("status must be active or revoked".into()),
+            },
+            send: flag("send")?,
+            receive: flag("receive")?,
+        };
+        Ok((edge_id(&record.string("edge_id").unwrap_or_default())?, peer))
+    }
+}
+
+fn only_keys(object: &Value, known: &[&str]) -> Result<(), FileError> {
+    let members = object.as_object().ok_or("expected an object")?;
+    match members.iter().find(|(key, _)| !known.contains(&&**key)) {
+        Some((key, _)) => Err(FileError(format!("unknown key `{key:.32}`"))),
+        None => Ok(()),
+    }
+}
+
+/// A trust set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Trust {
+    /// The peers by id. On an edge, its hub is one of them.
+    pub peers: BTreeMap<String, Peer>,
+    hub: Option<(String, String)>,
+}
+
+impl Trust {
+    /// A set that trusts these identities without restrictions.
+    pub fn of<'a>(identities: impl IntoIterator<Item = &'a Identity>) -> Self {
+        let peers = identities
+            .into_iter()
+            .map(|peer| (peer.edge_id().into(), peer.public_key().into()));
+        Self {
+            peers: peers.collect(),
+            hub: None,
+        }
+    }
+
+    /// Adds the hub that an edge connects to.
+    #[must_use]
+    pub fn with_hub(mut self, id: &str, key: PublicKey, url: &str) -> Self {
+        self.peers.insert(id.into(), key.into());
+        self.hub = Some((id.into(), url.into()));
+        self
+    }
+
+    /// Reads the text of a trust file.
+    ///
+    /// # Errors
+    /// The first invalid record or unknown key.
+    pub fn parse(text: &str) -> Result<Self, FileError> {
+        let file = parse_file(text)?;
+        only_keys(&file, &["version", "hub", "edges"])?;
+        let edges = file.get("edges").map_or(Some(&[][..]), Value::as_array);
+        let mut trust = Self::default();
+        for (i, record) in edges.ok_or("edges must be an array")?.iter().enumerate() {
+            let (id, peer) = Peer::parse(record, &[]).map_err(|e| FileError(format!("edges[{i}]: {e}")))?;
+            if trust.peers.insert(id, peer).is_some() {
+                return Err(FileError(format!("edges[{i}]: duplicate edge_id")));
+            }
+        }
+        if let Some(record) = file.get("hub") {
+            let (id, peer) = Peer::parse(record, &["url"]).map_err(|e| FileError(format!("hub: {e}")))?;
+            let url = record.string("url").ok_or("hub: url is required")?;
+            if *trust.peers.entry(id.clone()).or_insert(peer.clone()) != peer {
+                return Err("hub: edges has a different record with the same edge_id".into());
+            }
+            trust.hub = Some((id, url.into()));
+        }
+        Ok(trust)
+    }
+
+    /// The id and URL of the hub, in an edge's trust set.
+    pub fn hub(&self) -> Option<(&str, &str)> {
+        self.hub.as_ref().map(|(id, url)| (&**id, &**url))
+    }
+
+    /// A peer that is listed and not revoked.
+    pub fn active(&self, id: &str) -> Option<&Peer> {
+        self.peers.get(id).filter(|peer| !peer.revoked)
+    }
+
+    /// The key that verifies envelopes from `origin` at this time.
+    ///
+    /// # Errors
+    /// [`Code::UntrustedOrigin`] or [`Code::ExpiredKey`].
+    pub fn origin_key(&self, origin: &str, unix_ms: u64) -> Result<&PublicKey, Code> {
+        let peer = self
+            .active(origin)
+            .filter(|peer| peer.send)
+            .ok_or(Code::UntrustedOrigin)?;
+        peer.is_current(unix_ms)
+            .then_some(&peer.key)
+            .ok_or(Code::ExpiredKey)
+    }
+
+    /// Whether an active peer with a current key signed this handshake transcript.
+    pub fn authenticates(&self, id: &str, unix_ms: u64, transcript: &[u8], signature: &[u8; 64]) -> bool {
+        self.active(id)
+            .is_some_and(|peer| peer.is_current(unix_ms) && peer.key.verifies(transcript, signature))
+    }
+}
