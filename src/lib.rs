@@ -10,6 +10,7 @@
 //! | [`limits`] | what the system allows the process |
 //! | [`logging`] | log lines and what they never say |
 //! | [`serve`] | starting and stopping |
+//! | [`service`] | how the other protocols join the process |
 //! | [`running`] | the relay while it runs, as the operator's surface sees it |
 //! | [`ringer`] | wakes on their way to the ringer |
 //! | [`private`] | the private listener: readiness, metrics, operator routes |
@@ -42,6 +43,7 @@ mod private_client;
 mod ringer;
 mod running;
 mod serve;
+mod service;
 mod store_check;
 mod workspace;
 

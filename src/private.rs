@@ -10,7 +10,7 @@
 //! | [`process`] | what the system says about this process, for `/metrics` |
 
 pub(crate) mod listener;
-mod metrics;
+pub(crate) mod metrics;
 mod process;
 mod ready;
 mod sweep;

@@ -4,6 +4,7 @@
 use crate::config::{Config, Key, Storage};
 use crate::inspect::{self, Question};
 use crate::ringer::Ringer;
+use crate::service::Service;
 use crate::store_check;
 use crate::workspace::{self, Banner};
 use drover_engine::collector::Collected;
@@ -18,7 +19,7 @@ use drover_transport::{IoDriver, Relay, Snapshot};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
@@ -37,6 +38,7 @@ pub(crate) struct Running {
     pub(crate) started: SystemTime,
     /// `None` before it starts and once it drains.
     relay: RwLock<Option<Relay>>,
+    services: OnceLock<Vec<Box<dyn Service>>>,
     stopping: AtomicBool,
     store: Embedded,
     /// A copy of the store is being made.
@@ -82,6 +84,7 @@ impl Running {
             digest,
             started: SystemTime::now(),
             relay: RwLock::new(None),
+            services: OnceLock::new(),
             stopping: AtomicBool::new(false),
             store,
             copying: Arc::default(),
@@ -91,8 +94,16 @@ impl Running {
         }
     }
 
+    /// The protocols served besides Weald.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &dyn Service> {
+        self.services.get().into_iter().flatten().map(Box::as_ref)
+    }
+
     /// The shards serve.
-    pub(crate) fn set_relay(&self, relay: Relay) {
+    pub(crate) fn set_relay(&self, relay: Relay, services: Vec<Box<dyn Service>>) {
+        for service in self.services.get_or_init(|| services) {
+            service.started(&relay);
+        }
         *self.relay.write().unwrap_or_else(PoisonError::into_inner) = Some(relay);
     }
 

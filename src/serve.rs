@@ -2,13 +2,14 @@
 //! process that is about to serve. On a signal readiness goes first, then the shards finish what is under way.
 
 use crate::cli::Failure;
-use crate::config::{Config, Key, Storage};
+use crate::config::{Config, HostPort, Key, Storage};
 use crate::digest::build_digest;
 use crate::handoff::HandoffPage;
 use crate::limits;
 use crate::logging::{self, Safe};
 use crate::ringer::{Posting, Ringer};
 use crate::running::{Mint, Running, probe_folder};
+use crate::service::{Service, Setup};
 use crate::workspace::{self, Banner, Shown};
 use crate::{operator_key, private};
 use drover_engine::Directory;
@@ -49,17 +50,27 @@ const GIGABYTE: u64 = 1_000_000_000;
 /// # Errors
 /// 69 or 78 if it can't start; 69 if a listener, a shard or the store dies.
 pub(crate) fn serve(config: Config, out: &mut dyn Write) -> Result<(), Failure> {
+    run(config, None, out)
+}
+
+/// As [`serve`], for only the protocol with this switch: Weald gets no listener, no workspace and no banner.
+#[allow(dead_code)]
+pub(crate) fn alone(config: Config, switch: Key) -> Result<(), Failure> {
+    run(config, Some(switch), &mut io::sink())
+}
+
+fn run(config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Failure> {
     logging::install(&config);
     limits::raise_open_files(config.limit(Key::MaxConnections))?;
     limits::avoid_huge_pages();
     let runtime = runtime()?;
     let served = runtime.block_on(async {
         let mut signals = Signals::new()?;
-        let mut server = Server::start(config, out).await?;
+        let mut server = Server::start(config, alone, out).await?;
         let running = server.running.clone();
         let how = tokio::select! {
             how = signals.next() => how,
-            never = invite_once_there_is_room(&running, out) => never,
+            never = invite_once_there_is_room(&running, out), if alone.is_none() => never,
             error = server.failure() => {
                 // The line operators are told to look for, whichever part it was (13 §d).
                 tracing::error!(%error, "wealdrelay listener stopped while serving");
@@ -188,7 +199,11 @@ impl Server {
     ///
     /// # Errors
     /// See [`serve`].
-    pub(crate) async fn start(config: Config, out: &mut dyn Write) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        config: Config,
+        alone: Option<Key>,
+        out: &mut dyn Write,
+    ) -> Result<Self, Failure> {
         let store = open_embedded(&config)?.map_err(store_failure)?;
         open_blobs(&config)?;
         let stores = Stores {
@@ -204,14 +219,21 @@ impl Server {
             .map_err(|error| Failure::config(format!("the requests to WEALD_RELAY_PUSH_URL: {error}")))?;
         let mut relay_config = relay_config(&config, &digest, &stores, &directory, handoff);
         relay_config.wakes = ringer.as_ref().map(Ringer::sink);
-        let bound = Relay::bind(relay_config).map_err(bind_failure)?;
-        let address = config.address(Key::ObservabilityListen);
-        let busy = |error: io::Error| Failure::unavailable(format!("cannot listen on {address}: {error}"));
-        let listener =
-            TcpListener::bind((address.host.trim_matches(['[', ']']), address.port)).map_err(busy)?;
-        listener.set_nonblocking(true).map_err(busy)?;
-        let private = listener.local_addr().map_err(busy)?;
-        let listener = tokio::net::TcpListener::from_std(listener).map_err(busy)?;
+        let tls = relay_config.tls.clone();
+        let bind = if alone.is_some() {
+            Relay::unbound
+        } else {
+            Relay::bind
+        };
+        let mut bound = bind(relay_config).map_err(bind_failure)?;
+        let address = config.address(Key::ObservabilityListen).clone();
+        let (listener, private) = match listen_http(&address) {
+            // The server that this one replaces had no such port, so a taken default must not stop it.
+            Err(_) if alone.is_some() && !config.is_stated(Key::ObservabilityListen) => {
+                listen_http(&HostPort { port: 0, ..address })?
+            }
+            listening => listening?,
+        };
 
         let key = operator_key::renew(&config.data_dir());
         let key =
@@ -221,13 +243,22 @@ impl Server {
             config,
             digest,
             store,
-            stores,
+            stores.clone(),
             directory,
             ringer.clone(),
         ));
+        let setup = Setup {
+            running: &running,
+            relay: &mut bound,
+            stores: &stores,
+            tls,
+            alone,
+        };
+        let services = setup.attach_all()?;
         let relay = bound.start();
         running.set_relay(
             relay.map_err(|error| Failure::unavailable(format!("cannot start a shard: {error}")))?,
+            services,
         );
         let posting = ringer.map(|ringer| {
             let running = running.clone();
@@ -236,8 +267,12 @@ impl Server {
         let posting = posting.transpose().map_err(|error| {
             Failure::unavailable(format!("cannot start the requests to the ringer: {error}"))
         })?;
-        first_workspace(&running, out).await;
-        announce(&running, public, private);
+        if alone.is_some() {
+            tracing::info!(observability_listen = %Safe(private), "drover listening");
+        } else {
+            first_workspace(&running, out).await;
+            announce(&running, public, private);
+        }
         // Until here, who asks the private listener waits: whoever gets an answer finds the line above in the log.
         let router = private::router(running.clone(), &key);
         let (end_surface, ended) = oneshot::channel::<()>();
@@ -271,9 +306,10 @@ impl Server {
     /// Refuses readiness, finishes what is under way, ends.
     pub(crate) async fn stop(self) {
         drop(self.posting);
+        let drain = self.running.services().filter_map(Service::stopping).max();
         if let Some(relay) = self.running.stop() {
             // Joins threads.
-            let _ = tokio::task::spawn_blocking(move || relay.drain(DRAIN)).await;
+            let _ = tokio::task::spawn_blocking(move || relay.drain(drain.unwrap_or(DRAIN))).await;
         }
         drop(self.end_surface);
         // With its last request the store is let go of.
@@ -442,7 +478,16 @@ fn open_blobs(config: &Config) -> Result<(), Failure> {
     })
 }
 
-fn bind_failure(error: BindError) -> Failure {
+/// Binds an HTTP port on the runtime; 69 if it is taken.
+pub(crate) fn listen_http(address: &HostPort) -> Result<(tokio::net::TcpListener, SocketAddr), Failure> {
+    let busy = |error: io::Error| Failure::unavailable(format!("cannot listen on {address}: {error}"));
+    let listener = TcpListener::bind((address.host.trim_matches(['[', ']']), address.port)).map_err(busy)?;
+    listener.set_nonblocking(true).map_err(busy)?;
+    let local = listener.local_addr().map_err(busy)?;
+    Ok((tokio::net::TcpListener::from_std(listener).map_err(busy)?, local))
+}
+
+pub(crate) fn bind_failure(error: BindError) -> Failure {
     match error {
         BindError::Tls(error) => Failure::config(format!("WEALD_RELAY_TLS: {error}")),
         error => Failure::unavailable(error.to_string()),

@@ -46,7 +46,7 @@ const TAGS: [&str; 26] = [
 
 /// A page being written.
 #[derive(Default)]
-pub(super) struct Page(String);
+pub(crate) struct Page(String);
 
 impl Page {
     fn family(&mut self, name: &str, kind: &str, help: &str) {
@@ -67,19 +67,19 @@ impl Page {
     }
 
     /// A gauge without labels.
-    pub(super) fn gauge(&mut self, name: &str, help: &str, value: f64) {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: f64) {
         self.family(name, "gauge", help);
         self.sample(name, &[], value);
     }
 
     /// A counter without labels.
-    pub(super) fn counter(&mut self, name: &str, help: &str, value: f64) {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, value: f64) {
         self.family(name, "counter", help);
         self.sample(name, &[], value);
     }
 
     /// A family with one label.
-    fn by<'a>(
+    pub(crate) fn by<'a>(
         &mut self,
         name: &str,
         kind: &str,
@@ -148,6 +148,7 @@ pub(super) fn page(running: &Running, ready: &Readiness) -> String {
         collector(&mut page, &counters.engines);
     }
     wakes(&mut page, running);
+    running.services().for_each(|service| service.metrics(&mut page));
     process::add_store(&mut page, &running.store_dir());
     process::add(&mut page);
     page.0

@@ -26,7 +26,7 @@ async fn start(folder: &Path, settings: &[(&str, &str)]) -> (Server, String) {
     environment.extend(settings.iter().map(|(name, value)| (name.into(), value.into())));
     let config = Config::without_file(&environment).unwrap();
     let mut out = Vec::new();
-    let server = Server::start(config, &mut out).await.unwrap();
+    let server = Server::start(config, None, &mut out).await.unwrap();
     (server, String::from_utf8(out).unwrap())
 }
 
