@@ -96,7 +96,7 @@ impl Shard {
             Event::Left { conn } => self.with(self.speaks(conn), |r| r.left(now, conn, fx)),
             Event::Closed { conn } => self.with(self.speaks(conn), |r| r.closed(now, conn, fx)),
             Event::Room { conn } => self.with(self.speaks(conn), |r| r.room(now, conn, fx)),
-            Event::Stored { ticket, answer } => self.stored(now, ticket, answer, fx),
+            Event::Stored { ticket, answer } => self.stored(now, ticket, answer.into(), fx),
             Event::Offloaded { ticket, matches } => {
                 self.with(ticket.protocol(), |r| r.offloaded(now, ticket, matches, fx));
             }

@@ -2,9 +2,10 @@
 //! can be tried at will. Tests against the real engine are in `tests/`.
 
 use bytes::Bytes;
+use drover_engine::core::{Answer, Request};
 use drover_engine::core::{Opening, Protocol, Rules};
-use drover_engine::effects::{CloseHow, CloseReason, CodeCheck, Effects, StoreRequest};
-use drover_engine::event::{StoreAnswer, Ticket};
+use drover_engine::effects::{CloseHow, CloseReason, CodeCheck, Effects};
+use drover_engine::event::Ticket;
 use drover_engine::metrics::Metrics;
 use drover_engine::outbox::{Outbound, cost};
 use drover_engine::shard::Challenges;
@@ -126,7 +127,7 @@ impl Shard {
             // Answered, and the next message taken, once a store has been asked.
             ("pause", _) => {
                 let ticket = self.ticket(conn);
-                fx.store(ticket, StoreRequest::Usage(RealmId("ws:test".into())));
+                fx.request(ticket, Request::Usage(RealmId("ws:test".into())));
                 return Flow::Pause;
             }
             ("hash", _) => {
@@ -195,6 +196,13 @@ impl Shard {
         }
     }
 
+    pub(crate) fn stored(&mut self, _: Now, ticket: Ticket, answer: Answer, fx: &mut impl Effects) {
+        assert!(matches!(answer, Answer::Usage(Ok(0))));
+        if let Some(conn) = self.asked.remove(&ticket) {
+            fx.send(conn, framed(b"stored"));
+        }
+    }
+
     pub(crate) fn handle<E: Effects>(&mut self, _now: Now, event: Event, fx: &mut E) {
         match event {
             Event::Opened { conn, peer } => {
@@ -225,19 +233,12 @@ impl Shard {
                 }
                 self.flood(conn, fx);
             }
-            Event::Stored { ticket, answer } => {
-                assert!(matches!(answer, StoreAnswer::Usage(Ok(0))));
-                if let Some(conn) = self.asked.remove(&ticket) {
-                    fx.send(conn, framed(b"stored"));
-                    fx.resume(conn);
-                }
-            }
             Event::Offloaded { ticket, matches } => {
                 if let Some(conn) = self.asked.remove(&ticket) {
                     fx.send(conn, framed(if matches { b"match" } else { b"other" }));
                 }
             }
-            Event::Posted(_) | Event::Tick | Event::Answer => {}
+            Event::Stored { .. } | Event::Posted(_) | Event::Tick | Event::Answer => {}
             Event::Drain => {
                 self.draining = true;
                 for conn in self.known.keys() {

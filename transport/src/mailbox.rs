@@ -16,7 +16,8 @@
 use crate::driver::Waker;
 use crate::migration::Migrant;
 use crossbeam::queue::SegQueue;
-use drover_engine::event::{StoreAnswer, Ticket};
+use drover_engine::core::Answer;
+use drover_engine::event::Ticket;
 use drover_engine::shard::ShardMessage;
 use drover_storage::handoff::Handoff;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,7 +28,7 @@ const EVENTS_MAX: usize = 1024;
 /// What can be posted to a shard.
 pub(crate) enum ShardEvent {
     /// A store has answered.
-    Stored(Ticket, StoreAnswer),
+    Stored(Ticket, Answer),
     /// A code was checked.
     Offloaded(Ticket, bool),
     /// Another shard or the operator's surface speaks.

@@ -17,7 +17,8 @@ use crate::tls::Certificates;
 use crate::write::{self, Flush};
 use bytes::Bytes;
 use drover_engine::code;
-use drover_engine::effects::{CloseHow, CloseReason, CodeCheck, Effects, StoreRequest, Stores};
+use drover_engine::core::Request;
+use drover_engine::effects::{CloseHow, CloseReason, CodeCheck, Effects, Stores};
 use drover_engine::event::Ticket;
 use drover_engine::outbox::{Outbound, Room};
 use drover_engine::shard::{Session, ShardMessage};
@@ -456,9 +457,9 @@ impl<D: Driver> Effects for ShardIo<D> {
         self.shared.mailboxes[shard].post(ShardEvent::Posted(message));
     }
 
-    fn store(&mut self, ticket: Ticket, request: StoreRequest) {
+    fn request(&mut self, ticket: Ticket, request: Request) {
         let mailbox = self.shared.mailboxes[self.me].clone();
-        self.shared.stores.submit(request, move |answer| {
+        request.submit(&self.shared.stores.joined(), move |answer| {
             mailbox.post(ShardEvent::Stored(ticket, answer))
         });
     }

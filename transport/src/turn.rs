@@ -185,8 +185,7 @@ impl<D: Driver> Turn<D> {
         for event in events.drain(..) {
             match event {
                 ShardEvent::Stored(ticket, answer) => {
-                    self.shard
-                        .handle(now, Event::Stored { ticket, answer }, &mut self.io);
+                    self.shard.stored(now, ticket, answer, &mut self.io);
                 }
                 ShardEvent::Offloaded(ticket, matches) => {
                     self.shard

@@ -1,14 +1,12 @@
 //! What goes out of a shard. The transport implements this over real sockets and stores, the simulator over its own.
 
 use super::{Mail, Migration};
-use crate::core::event::{ConnId, StoreAnswer, Ticket};
+use crate::core::event::{ConnId, Ticket};
 use crate::core::outbox::{Outbound, Room};
 use crate::core::wake::Wake;
 use bytes::Bytes;
-use drover_storage::RealmId;
-use drover_storage::control::{ControlBatch, ControlStore, DirectoryKey};
-use drover_storage::log::{AppendBatch, LogStore, StreamId};
-use std::sync::Arc;
+use drover_storage::control::ControlStore;
+use drover_storage::log::LogStore;
 
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,84 +32,8 @@ pub enum CloseReason {
     Shutdown,
 }
 
-/// What a shard asks of a store. Answered by [`crate::Event::Stored`] with the same ticket, never within the call.
-#[derive(Debug)]
-#[allow(missing_docs)] // The fields are those of the traits in `drover_storage`.
-pub enum StoreRequest {
-    Append(AppendBatch),
-    Index(StreamId),
-    Read {
-        stream: StreamId,
-        from: u64,
-        records_max: usize,
-        bytes_max: usize,
-    },
-    ReadSeqs {
-        stream: StreamId,
-        seqs: Vec<u64>,
-        bytes_max: usize,
-    },
-    Usage(RealmId),
-    Load(RealmId),
-    Get(RealmId, Vec<u8>),
-    Commit(RealmId, ControlBatch),
-    Claim(RealmId, Vec<DirectoryKey>),
-}
-
-/// The stores a relay runs on.
-#[derive(Clone)]
-pub struct Stores {
-    /// Envelopes and handshakes.
-    pub log: Arc<dyn LogStore>,
-    /// Everything else.
-    pub control: Arc<dyn ControlStore>,
-}
-
-impl Stores {
-    /// Hands a request to the store it belongs to; `done` is called once, on any thread.
-    pub fn submit(&self, request: StoreRequest, done: impl FnOnce(StoreAnswer) + Send + 'static) {
-        match request {
-            StoreRequest::Append(batch) => self.log.append(batch, Box::new(|r| done(StoreAnswer::Append(r)))),
-            StoreRequest::Index(stream) => self.log.index(stream, Box::new(|r| done(StoreAnswer::Index(r)))),
-            StoreRequest::Read {
-                stream,
-                from,
-                records_max,
-                bytes_max,
-            } => {
-                self.log.read(
-                    stream,
-                    from,
-                    records_max,
-                    bytes_max,
-                    Box::new(|r| done(StoreAnswer::Read(r))),
-                );
-            }
-            StoreRequest::ReadSeqs {
-                stream,
-                seqs,
-                bytes_max,
-            } => {
-                self.log
-                    .read_seqs(stream, seqs, bytes_max, Box::new(|r| done(StoreAnswer::Read(r))));
-            }
-            StoreRequest::Usage(realm) => self.log.usage(realm, Box::new(|r| done(StoreAnswer::Usage(r)))),
-            StoreRequest::Load(realm) => self.control.load(realm, Box::new(|r| done(StoreAnswer::Load(r)))),
-            StoreRequest::Get(realm, key) => {
-                self.control
-                    .get(realm, key, Box::new(|r| done(StoreAnswer::Get(r))));
-            }
-            StoreRequest::Commit(realm, batch) => {
-                self.control
-                    .commit(realm, batch, Box::new(|r| done(StoreAnswer::Commit(r))));
-            }
-            StoreRequest::Claim(realm, keys) => {
-                self.control
-                    .claim(realm, keys, Box::new(|r| done(StoreAnswer::Claim(r))));
-            }
-        }
-    }
-}
+#[doc(hidden)]
+pub use super::compat::{StoreRequest, Stores};
 
 /// A computation too heavy for a shard: does this one-time code hash to that value (06 §3)?
 #[derive(Clone, Debug)]
@@ -171,11 +93,17 @@ pub trait Effects {
 
     /// Hands a request to a store. It is answered through [`crate::Shard::stored`], never within the call.
     fn request(&mut self, ticket: Ticket, request: super::Request) {
-        self.store(ticket, request);
+        match super::compat::old_request(request) {
+            Some(request) => self.store(ticket, request),
+            None => super::invariant::violated("this request needs Effects::request"),
+        }
     }
 
-    /// Hands a request to a store.
-    fn store(&mut self, ticket: Ticket, request: StoreRequest);
+    /// The earlier form of [`Effects::request`]. Implement one of the two.
+    #[doc(hidden)]
+    fn store(&mut self, _ticket: Ticket, _request: StoreRequest) {
+        super::invariant::violated("Effects::request is not implemented");
+    }
 
     /// Has absent devices woken, off this thread; never waited for. Only called with push on.
     fn wake(&mut self, wakes: Vec<Wake>);

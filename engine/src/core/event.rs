@@ -2,10 +2,6 @@
 
 use super::{Mail, Migration};
 use bytes::{Buf, Bytes};
-use drover_storage::RealmId;
-use drover_storage::StoreError;
-use drover_storage::control::Outcome;
-use drover_storage::log::{IndexEntry, Record};
 use drover_wire::ws;
 
 /// A connection on one shard: a slot and how often the slot was used before. Made by the transport.
@@ -129,19 +125,8 @@ pub enum Flow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64);
 
-/// The answer of a store, in the shape of the request ([`crate::core::effects::StoreRequest`]).
-#[derive(Debug)]
-#[allow(missing_docs)] // One for each request, by name.
-pub enum StoreAnswer {
-    Append(Result<(), StoreError>),
-    Index(Result<Vec<IndexEntry>, StoreError>),
-    Read(Result<Vec<Record>, StoreError>),
-    Usage(Result<u64, StoreError>),
-    Load(Result<Vec<(Vec<u8>, Bytes)>, StoreError>),
-    Get(Result<Option<Bytes>, StoreError>),
-    Commit(Result<Outcome, StoreError>),
-    Claim(Result<Vec<RealmId>, StoreError>),
-}
+#[doc(hidden)]
+pub use super::compat::StoreAnswer;
 
 /// What a shard is told, inbound messages aside (those have [`crate::Shard::message`] of their own).
 pub enum Event {

@@ -18,6 +18,7 @@
 
 pub mod budget;
 mod commits;
+mod compat;
 mod connections;
 mod counter;
 pub mod effects;

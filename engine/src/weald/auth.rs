@@ -3,13 +3,15 @@
 use super::PROTOCOL;
 use super::{Mail, Pending, Posted, Verdict, Waiter, Weald};
 use crate::core::Migration;
-use crate::core::effects::{CloseReason, Effects, StoreRequest};
+use crate::core::Request;
+use crate::core::effects::{CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::shard_of;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, GROUPS_PER_WORKSPACE, PROVISIONAL_CHECK_MS};
 use crate::weald::message;
 use crate::weald::realm::Admission;
 use crate::weald::session::{Judging, State, Waiting};
+use drover_storage::Partition;
 use drover_storage::control::{DirectoryKey, DirectoryKind};
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Signature};
@@ -254,7 +256,7 @@ impl Weald {
                     conn,
                     groups: unknown,
                 });
-                return fx.store(ticket, StoreRequest::Claim(id, keys));
+                return fx.request(ticket, Request::Claim(Partition::main(id), keys));
             }
         }
         let Some(realm) = self.realm_mut(slot) else { return };

@@ -8,10 +8,13 @@
 //!
 //! Anchors are stored before anything is deleted, for good, in a partition of their own for each group.
 
+use super::ingest::Parts;
 use super::{Pending, Weald};
-use crate::core::effects::{Effects, StoreRequest};
-use crate::core::event::{ConnId, StoreAnswer, Ticket};
+use crate::core::effects::Effects;
+use crate::core::event::{ConnId, Ticket};
 use crate::core::index::Index;
+use crate::core::store;
+use crate::weald::GENERATION;
 use crate::weald::group::Loaded;
 use crate::weald::limits::DELETES_PER_COMMIT;
 use crate::weald::message;
@@ -20,8 +23,12 @@ use crate::weald::records;
 use crate::weald::retention::state::destruction_name;
 use crate::weald::session::Waiting;
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::control::{ControlBatch, Outcome, Write};
-use drover_storage::log::{AppendBatch, Delete, IndexEntry, StreamId, StreamKind};
+use drover_storage::log::IndexEntry;
+use drover_storage::stream::Delete;
+use drover_storage::stream::Kind;
+use drover_storage::stream::Stream;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::drop::{Answer, Request, Verdict};
@@ -173,12 +180,12 @@ pub(super) struct Part {
     pub(super) bytes: u64,
 }
 
-pub(super) fn anchors_partition(realm: &RealmId, group: &GroupId) -> RealmId {
-    let mut name = format!("{}/anchors/", realm.0);
+pub(super) fn anchors_partition(realm: &RealmId, group: &GroupId) -> Partition {
+    let mut name = String::from("anchors/");
     for byte in group.as_bytes() {
         let _ = write!(name, "{byte:02x}"); // a String takes whatever it is given
     }
-    RealmId(name.into())
+    Partition::new(realm.clone(), name)
 }
 
 fn anchor_key(hash: &Hash) -> Vec<u8> {
@@ -276,7 +283,7 @@ impl Weald {
             self.park(conn, message);
             return Ok(());
         }
-        if !self.has_index(conn, group, StreamKind::Envelopes, message, fx) {
+        if !self.has_index(conn, group, Kind::ENVELOPES, message, fx) {
             return Ok(());
         }
         let now_s = self.now_s();
@@ -314,7 +321,7 @@ impl Weald {
             given_up: false,
         };
         self.drops.runs.insert(group, run);
-        fx.store(ticket, StoreRequest::Load(partition));
+        fx.request(ticket, store::Request::Load(partition));
         Ok(())
     }
 
@@ -323,7 +330,7 @@ impl Weald {
         &mut self,
         ticket: Ticket,
         group: u32,
-        answer: StoreAnswer,
+        answer: store::Answer,
         fx: &mut dyn Effects,
     ) {
         let Some(mut run) = self.drops.runs.remove(&group) else {
@@ -338,21 +345,21 @@ impl Weald {
         }
         let stage = std::mem::replace(&mut run.stage, Stage::Anchors);
         match (stage, answer) {
-            (Stage::Anchors, StoreAnswer::Load(result)) => {
+            (Stage::Anchors, store::Answer::Load(result)) => {
                 match result.and_then(|stored| read_anchors(&stored, &run.checkpoint)) {
                     Ok((anchors, known)) => self.anchors_read(group, run, anchors, known, fx),
                     Err(_) => self.end_run(group, run, Err(Code::Backpressure.into()), fx),
                 }
             }
-            (Stage::Listing { anchors, writes }, StoreAnswer::Index(Ok(entries))) => {
+            (Stage::Listing { anchors, writes }, store::Answer::Index(Ok(entries))) => {
                 let doomed = Doomed::below(run.known.barrier, entries, &anchors);
                 self.keep(group, run, doomed, writes, fx);
             }
-            (Stage::Keeping(doomed), StoreAnswer::Commit(Ok(Outcome::Applied))) => {
+            (Stage::Keeping(doomed), store::Answer::Commit(Ok(Outcome::Applied))) => {
                 self.begin_deleting(group, run, doomed, fx);
             }
             // The counts are true, noted or not.
-            (Stage::Noting(answer), StoreAnswer::Commit(_)) => self.end_run(group, run, Ok(answer), fx),
+            (Stage::Noting(answer), store::Answer::Commit(_)) => self.end_run(group, run, Ok(answer), fx),
             _ => self.end_run(group, run, Err(Code::Backpressure.into()), fx),
         }
     }
@@ -391,12 +398,22 @@ impl Weald {
             };
             return self.keep(group, run, doomed, writes, fx);
         }
-        let stream = StreamId {
-            kind: StreamKind::Envelopes,
-            group: self.groups[group as usize].id,
+        let stream = Stream {
+            kind: Kind::ENVELOPES,
+            key: self.groups[group as usize].id.0,
         };
         let stage = Stage::Listing { anchors, writes };
-        self.await_store(group, run, stage, StoreRequest::Index(stream), fx);
+        self.await_store(
+            group,
+            run,
+            stage,
+            store::Request::Index {
+                stream,
+                from: 0,
+                max: usize::MAX,
+            },
+            fx,
+        );
     }
 
     /// Stores what stays for good before anything goes.
@@ -425,8 +442,8 @@ impl Weald {
     }
 
     /// Adds the next deletions to a batch on its way to the store, and gives back what they counted.
-    pub(super) fn add_deletions(&mut self, request: &mut AppendBatch) -> Vec<Part> {
-        let (mut parts, mut room) = (Vec::new(), DELETES_PER_COMMIT);
+    pub(super) fn add_deletions(&mut self, parts: &mut Parts) -> Vec<Part> {
+        let (mut deletions, mut room) = (Vec::new(), DELETES_PER_COMMIT);
         while room > 0
             && let Some(slot) = self.drops.queue.pop_front()
         {
@@ -447,9 +464,9 @@ impl Weald {
             let place = &self.groups[slot as usize];
             let (realm, stream) = (
                 place.realm,
-                StreamId {
-                    kind: StreamKind::Envelopes,
-                    group: place.id,
+                Stream {
+                    kind: Kind::ENVELOPES,
+                    key: place.id.0,
                 },
             );
             let counted = entries.iter().map(|e| u64::from(e.budget_bytes)).sum();
@@ -459,15 +476,18 @@ impl Weald {
                 realm.log_bytes -= bytes;
             }
             self.metrics.log_bytes.sub(bytes);
-            parts.push(Part {
+            deletions.push(Part {
                 group: slot,
                 realm,
                 entries: entries.len(),
                 bytes,
             });
-            request.deletes.push(Delete { stream, entries });
+            parts
+                .of(realm, &self.realms[realm].id)
+                .deletes
+                .push(Delete::Entries(stream, entries));
         }
-        parts
+        deletions
     }
 
     /// A part is gone for good.
@@ -567,7 +587,13 @@ impl Weald {
             writes,
             ..ControlBatch::default()
         };
-        self.await_store(group, run, stage, StoreRequest::Commit(partition, batch), fx);
+        self.await_store(
+            group,
+            run,
+            stage,
+            store::Request::Commit(partition, GENERATION, batch),
+            fx,
+        );
     }
 
     fn await_store(
@@ -575,13 +601,13 @@ impl Weald {
         group: u32,
         mut run: Run,
         stage: Stage,
-        request: StoreRequest,
+        request: store::Request,
         fx: &mut dyn Effects,
     ) {
         let ticket = self.pending.issue(Pending::Drop { group });
         (run.stage, run.ticket) = (stage, ticket);
         self.drops.runs.insert(group, run);
-        fx.store(ticket, request);
+        fx.request(ticket, request);
     }
 
     /// Answers, and lets the group's next DROP have its turn.

@@ -3,6 +3,8 @@
 
 mod commit;
 
+pub(super) use commit::Parts;
+
 use super::Weald;
 use super::drops::Part;
 use crate::core::Commits;
@@ -16,7 +18,7 @@ use crate::weald::session::Budget;
 use crate::weald::session::Queued;
 use crate::weald::wake::Category;
 use bytes::Bytes;
-use drover_storage::log::StreamKind;
+use drover_storage::stream::Kind;
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
 use drover_wire::weald::error::{Code, Refusal};
@@ -41,8 +43,10 @@ pub(super) struct Batch {
     groups: Vec<u32>,
     runs: Vec<SealedRun>,
     handshakes: Vec<NewHandshake>,
-    /// Connections that wait for this batch.
-    waiting: Vec<ConnId>,
+    /// Connections that wait for this batch, each with its realm.
+    waiting: Vec<(ConnId, Option<u32>)>,
+    /// The realm of each part that the store was given.
+    realms: Vec<u32>,
     /// Realms whose byte count changed, and by how much, deletions aside.
     usage: Vec<(u32, u64)>,
     /// What it deletes.
@@ -53,6 +57,30 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// Takes out the share of some realms. Their connections stay listed in both halves.
+    fn split_off(&mut self, groups: &[Group], realms: &[u32]) -> Self {
+        let of_realms = |group: u32| realms.contains(&groups[group as usize].realm);
+        let waiting = self.waiting.iter().copied();
+        let share = Self {
+            groups: self.groups.extract_if(.., |group| of_realms(*group)).collect(),
+            runs: self.runs.extract_if(.., |run| of_realms(run.group)).collect(),
+            handshakes: self.handshakes.extract_if(.., |h| of_realms(h.group)).collect(),
+            parts: self.parts.extract_if(.., |part| of_realms(part.group)).collect(),
+            usage: self
+                .usage
+                .extract_if(.., |(realm, _)| realms.contains(realm))
+                .collect(),
+            waiting: waiting
+                .filter(|(_, realm)| realm.is_some_and(|r| realms.contains(&r)))
+                .collect(),
+            ..Self::default()
+        };
+        if self.is_empty() {
+            self.bytes = 0;
+        }
+        share
+    }
+
     fn is_empty(&self) -> bool {
         self.groups.is_empty() && self.handshakes.is_empty()
     }
@@ -75,32 +103,19 @@ impl Ingest {
 
     /// Takes everything of a realm that is given up out of both batches. What is under way may still become durable;
     /// nobody is left to be told, but absent devices are woken. Returns whether there was any such.
-    pub(super) fn forget(&mut self, realm: u32, is_of_realm: impl Fn(u32) -> bool) -> bool {
-        let involved = self
-            .in_flight()
-            .is_some_and(|batch| batch.usage.iter().any(|(r, _)| *r == realm));
-        if let Some(batch) = self.in_flight_mut() {
-            if batch.runs.iter().any(|run| is_of_realm(run.group)) {
-                batch.given_up.push((realm, Category::Message));
-            }
-            if batch
-                .handshakes
-                .iter()
-                .any(|handshake| is_of_realm(handshake.group))
-            {
-                batch.given_up.push((realm, Category::Handshake));
-            }
-        }
-        let forget = |batch: &mut Batch| {
-            batch.groups.retain(|group| !is_of_realm(*group));
-            batch.runs.retain(|run| !is_of_realm(run.group));
-            batch.handshakes.retain(|handshake| !is_of_realm(handshake.group));
-            batch.usage.retain(|(r, _)| *r != realm);
-            batch.parts.retain(|part| part.realm != realm);
+    pub(super) fn forget(&mut self, realm: u32, groups: &[Group]) -> bool {
+        self.open.split_off(groups, &[realm]);
+        let Some(batch) = self.in_flight_mut() else {
+            return false;
         };
-        forget(&mut self.open);
-        self.in_flight_mut().map(forget);
-        involved
+        let share = batch.split_off(groups, &[realm]);
+        if !share.runs.is_empty() {
+            batch.given_up.push((realm, Category::Message));
+        }
+        if !share.handshakes.is_empty() {
+            batch.given_up.push((realm, Category::Handshake));
+        }
+        !share.usage.is_empty()
     }
 }
 
@@ -162,7 +177,7 @@ impl Weald {
         if envelope.content_hash() != envelope.hash {
             return Err(Code::HashMismatch.into()); // 9
         }
-        if !self.has_index(conn, slot, StreamKind::Envelopes, message, fx) {
+        if !self.has_index(conn, slot, Kind::ENVELOPES, message, fx) {
             return Ok(());
         }
         let realm = self.groups[slot as usize].realm;
@@ -346,7 +361,8 @@ impl Weald {
         if batch > done {
             if session.listed_in != open {
                 session.listed_in = open;
-                self.ingest.open.waiting.push(conn);
+                let waiter = (conn, session.realm);
+                self.ingest.open.waiting.push(waiter);
             }
         } else if session.replies.len() == 1 {
             self.flush_replies(conn, fx);
@@ -372,7 +388,7 @@ impl Weald {
                 HANDSHAKE_BYTES_MAX as u64,
             ));
         }
-        if !self.has_index(conn, slot, StreamKind::Handshakes, message, fx) {
+        if !self.has_index(conn, slot, Kind::HANDSHAKES, message, fx) {
             return Ok(());
         }
         let id = Hash::of(&[&group.0, body]);

@@ -1,13 +1,16 @@
 //! The map form of a session's frames (01 §8, docs/map-form.md): decoded by its own codec, decided by the same flows.
 
 use super::{Pending, Weald};
-use crate::core::effects::{CloseReason, Effects, StoreRequest};
+use crate::core::Request;
+use crate::core::effects::{CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::weald::message;
 use crate::weald::session::{Allowed, Queued, State, Waiting, allowed, gates};
 use bytes::Bytes;
 use drover_storage::StoreError;
-use drover_storage::log::{Record, StreamId, StreamKind};
+use drover_storage::log::Record;
+use drover_storage::stream::Kind;
+use drover_storage::stream::Stream;
 use drover_wire::id::GroupId;
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::error::{Code, Refusal};
@@ -144,18 +147,18 @@ impl Weald {
         if let Some(session) = self.session(conn) {
             session.waiting = Waiting::Working;
         }
-        let stream = StreamId {
-            kind: StreamKind::Envelopes,
-            group: self.groups[slot as usize].id,
+        let stream = Stream {
+            kind: Kind::ENVELOPES,
+            key: self.groups[slot as usize].id.0,
         };
-        let ticket = self.pending.issue(Pending::Again { conn });
-        fx.store(
-            ticket,
-            StoreRequest::ReadSeqs {
+        self.pending.ask(
+            Pending::Again { conn },
+            Request::ReadSeqs {
                 stream,
                 seqs: vec![seq],
                 bytes_max: 1,
             },
+            fx,
         );
         Ok(())
     }

@@ -198,6 +198,9 @@ enum Waiter {
 /// Weald's number among the protocols of a shard.
 pub const PROTOCOL: Protocol = Protocol(0);
 
+/// The owner's generation on every commit. A single relay never hands a realm over.
+const GENERATION: drover_storage::Generation = drover_storage::Generation::FIRST;
+
 /// The Weald state of one shard.
 pub struct Weald {
     index: usize,

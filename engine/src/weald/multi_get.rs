@@ -4,7 +4,8 @@ use super::Weald;
 use super::stored::Then;
 use crate::core::{Answer, Effects, Request};
 use bytes::Bytes;
-use drover_storage::{RealmId, StoreError};
+use drover_storage::Partition;
+use drover_storage::StoreError;
 use hashbrown::hash_map::Entry;
 
 /// The records in the order asked; `None` for an absent one.
@@ -21,7 +22,7 @@ impl Weald {
     /// Calls `then` once all records have been read.
     pub(super) fn multi_get(
         &mut self,
-        partition: &RealmId,
+        partition: &Partition,
         keys: Vec<Vec<u8>>,
         fx: &mut dyn Effects,
         then: impl FnOnce(&mut Self, Values, &mut dyn Effects) + Send + 'static,

@@ -1,11 +1,13 @@
 //! Which realms are in memory: reading them, serving who waits for it, and giving one up whose state is uncertain.
 
 use super::{Mail, Pending, Posted, RealmState, Records, Verdict, Waiter, Weald, control, control::wake};
-use crate::core::effects::{CloseReason, Effects, StoreRequest};
+use crate::core::Request;
+use crate::core::effects::{CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::invariant;
 use crate::weald::group::Group;
 use crate::weald::realm::Realm;
+use drover_storage::Partition;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::weald::error::{Code, Refusal};
 use std::collections::VecDeque;
@@ -53,10 +55,13 @@ impl Weald {
         }
         io.asked = true;
         let id = self.realms[slot].id.clone();
-        let load = self.pending.issue(Pending::Load { realm: slot });
-        fx.store(load, StoreRequest::Load(id.clone()));
-        let usage = self.pending.issue(Pending::Usage { realm: slot });
-        fx.store(usage, StoreRequest::Usage(id));
+        self.pending.ask(
+            Pending::Load { realm: slot },
+            Request::Load(Partition::main(id.clone())),
+            fx,
+        );
+        self.pending
+            .ask(Pending::Usage { realm: slot }, Request::Usage(id), fx);
     }
 
     pub(super) fn load_deferred(&mut self, fx: &mut dyn Effects) {
@@ -187,9 +192,7 @@ impl Weald {
             self.fail(conn, Code::Failover.into(), CloseReason::Shutdown, fx);
         }
         let groups = &self.groups;
-        let involved = self
-            .ingest
-            .forget(slot, |group| groups[group as usize].realm == slot);
+        let involved = self.ingest.forget(slot, groups);
         self.drops.forget(|group| groups[group as usize].realm == slot);
         let io = &mut self.realm_io[slot as usize];
         if involved {

@@ -3,9 +3,14 @@
 
 use super::drops::{Doomed, anchors_of, anchors_partition};
 use crate::core::effects::Stores;
+use crate::weald::GENERATION;
 use crate::weald::limits::DELETES_PER_COMMIT;
+use drover_storage::Store;
 use drover_storage::control::DirectoryKind;
-use drover_storage::log::{AppendBatch, Delete, StreamId, StreamKind};
+use drover_storage::stream::Delete;
+use drover_storage::stream::Kind;
+use drover_storage::stream::Part;
+use drover_storage::stream::Stream;
 use drover_storage::{StoreError, wait};
 use drover_wire::id::GroupId;
 
@@ -15,35 +20,32 @@ use drover_wire::id::GroupId;
 /// # Errors
 /// What reading or writing met. What was deleted by then is deleted, and the same call does the rest.
 pub fn reapply_drops(stores: &Stores) -> Result<u64, StoreError> {
-    let mut deleted = 0;
-    for entry in stores.control.directory(DirectoryKind::Group)? {
+    let (store, mut deleted) = (stores.joined(), 0);
+    for entry in store.directory(DirectoryKind::Group)? {
         let Some(group) = GroupId::from_slice(&entry.key.name) else {
             continue;
         };
         let realm = entry.realm;
-        let stored = wait(|done| stores.control.load(anchors_partition(&realm, &group), done))?;
+        let stored = wait(|done| store.load(anchors_partition(&realm, &group), done))?;
         let (anchors, barrier) = anchors_of(&stored)?;
         let Some(barrier) = barrier else { continue };
-        let stream = StreamId {
-            kind: StreamKind::Envelopes,
-            group,
+        let stream = Stream {
+            kind: Kind::ENVELOPES,
+            key: group.0,
         };
-        let entries = wait(|done| stores.log.index(stream, done))?;
+        let entries = wait(|done| store.index(stream, 0, usize::MAX, done))?;
         let kept = entries.iter().filter(|entry| anchors.contains(&entry.id));
         let kept: Vec<u64> = kept.map(|entry| entry.seq).collect();
         let doomed = Doomed::below(barrier, entries, &kept);
         for part in doomed.entries().chunks(DELETES_PER_COMMIT) {
             let bytes: u64 = part.iter().map(|entry| u64::from(entry.budget_bytes)).sum();
-            let used = wait(|done| stores.log.usage(realm.clone(), done))?;
-            let batch = AppendBatch {
-                deletes: vec![Delete {
-                    stream,
-                    entries: part.to_vec(),
-                }],
-                usage: vec![(realm.clone(), used.saturating_sub(bytes))],
-                ..AppendBatch::default()
-            };
-            wait(|done| stores.log.append(batch, done))?;
+            let used = wait(|done| store.usage(realm.clone(), done))?;
+            let batch = vec![Part {
+                deletes: vec![Delete::Entries(stream, part.to_vec())],
+                usage: Some(used.saturating_sub(bytes)),
+                ..Part::new(realm.clone(), GENERATION)
+            }];
+            wait(|done| store.append(batch, Box::new(|outcomes| done(outcomes[0]))))?;
             deleted += part.len() as u64;
         }
     }

@@ -4,14 +4,17 @@
 
 use super::replay::{batch_len, batch_room};
 use super::{Pending, Weald};
-use crate::core::effects::{Effects, StoreRequest};
+use crate::core::Request;
+use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::weald::group::Loaded;
 use crate::weald::message;
 use crate::weald::session::{Answer, Making, Recon, Round, Waiting};
 use bytes::Bytes;
 use drover_storage::StoreError;
-use drover_storage::log::{Record, StreamId, StreamKind};
+use drover_storage::log::Record;
+use drover_storage::stream::Kind;
+use drover_storage::stream::Stream;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::map::{ListAnswering, MapFrame, Span};
@@ -61,7 +64,7 @@ impl Weald {
         fx: &mut dyn Effects,
         begin: impl FnOnce(&[Item], usize) -> Making,
     ) {
-        if !self.has_index(conn, slot, StreamKind::Envelopes, message, fx) {
+        if !self.has_index(conn, slot, Kind::ENVELOPES, message, fx) {
             return;
         }
         self.metrics.recon_rounds.add(1);
@@ -126,11 +129,11 @@ impl Weald {
         if round.asked == 0 || bytes == 0 {
             return self.finish_recon(conn, round, &[], fx);
         }
-        let stream = StreamId {
-            kind: StreamKind::Envelopes,
-            group: self.groups[slot as usize].id,
+        let stream = Stream {
+            kind: Kind::ENVELOPES,
+            key: self.groups[slot as usize].id.0,
         };
-        let request = StoreRequest::ReadSeqs {
+        let request = Request::ReadSeqs {
             stream,
             seqs: round.missing[..round.asked].to_vec(),
             bytes_max: bytes,
@@ -138,8 +141,7 @@ impl Weald {
         if let Some(session) = self.session(conn) {
             session.waiting = Waiting::Recon(Box::new(round));
         }
-        let ticket = self.pending.issue(Pending::Recon { conn });
-        fx.store(ticket, request);
+        self.pending.ask(Pending::Recon { conn }, request, fx);
     }
 
     pub(super) fn recon_read(

@@ -2,7 +2,8 @@
 //! (02 §8). Live frames of the group are held back by position until the replay ends (02 decision 4).
 
 use super::{Pending, Weald};
-use crate::core::effects::{Effects, StoreRequest};
+use crate::core::Request;
+use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::{COST_MAX, Room, cost};
 use crate::weald::group::{Loaded, Subscriber};
@@ -13,7 +14,9 @@ use crate::weald::message;
 use crate::weald::session::{Phase, Replay, Waiting};
 use bytes::Bytes;
 use drover_storage::StoreError;
-use drover_storage::log::{Record, StreamId, StreamKind};
+use drover_storage::log::Record;
+use drover_storage::stream::Kind;
+use drover_storage::stream::Stream;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::Frame;
@@ -73,8 +76,8 @@ impl Weald {
         }
         self.charge_frame(conn, |b| &mut b.sub, SUB_PER_MINUTE)?;
         let slot = self.authorize(conn, &group)?;
-        if !self.has_index(conn, slot, StreamKind::Envelopes, message, fx)
-            || !self.has_index(conn, slot, StreamKind::Handshakes, message, fx)
+        if !self.has_index(conn, slot, Kind::ENVELOPES, message, fx)
+            || !self.has_index(conn, slot, Kind::HANDSHAKES, message, fx)
         {
             return Ok(false);
         }
@@ -186,18 +189,18 @@ impl Weald {
                 replay.next_handshake = seq + 1;
                 continue;
             }
-            let stream = |kind| StreamId {
+            let stream = |kind| Stream {
                 kind,
-                group: self.groups[slot as usize].id,
+                key: self.groups[slot as usize].id.0,
             };
             if next_handshake < self.handshake_count(slot) {
-                let request = StoreRequest::Read {
-                    stream: stream(StreamKind::Handshakes),
+                let request = Request::Read {
+                    stream: stream(Kind::HANDSHAKES),
                     from: next_handshake,
                     records_max: PAGE_RECORDS,
                     bytes_max: PAGE_BYTES,
                 };
-                return self.read_for_replay(conn, StreamKind::Handshakes, request, fx);
+                return self.read_for_replay(conn, Kind::HANDSHAKES, request, fx);
             }
             let above = match phase {
                 Phase::Handshakes { from_seq, head } => {
@@ -241,33 +244,26 @@ impl Weald {
         if frames == 0 || bytes == 0 {
             return false;
         }
-        let stream = StreamId {
-            kind: StreamKind::Envelopes,
-            group: self.groups[slot as usize].id,
+        let stream = Stream {
+            kind: Kind::ENVELOPES,
+            key: self.groups[slot as usize].id.0,
         };
-        let request = StoreRequest::Read {
+        let request = Request::Read {
             stream,
             from,
             records_max: frames,
             bytes_max: bytes,
         };
-        self.read_for_replay(conn, StreamKind::Envelopes, request, fx);
+        self.read_for_replay(conn, Kind::ENVELOPES, request, fx);
         true
     }
 
-    fn read_for_replay(
-        &mut self,
-        conn: ConnId,
-        kind: StreamKind,
-        request: StoreRequest,
-        fx: &mut dyn Effects,
-    ) {
+    fn read_for_replay(&mut self, conn: ConnId, kind: Kind, request: Request, fx: &mut dyn Effects) {
         if let Some(session) = self.session(conn)
             && let Waiting::Replay(replay) = &mut session.waiting
         {
             replay.reading = Some(kind);
-            let ticket = self.pending.issue(Pending::Replay { conn });
-            fx.store(ticket, request);
+            self.pending.ask(Pending::Replay { conn }, request, fx);
         }
     }
 
@@ -289,7 +285,7 @@ impl Weald {
             return self.end_replay(conn, slot, false, fx);
         };
         let above = match phase {
-            _ if kind == Some(StreamKind::Handshakes) => {
+            _ if kind == Some(Kind::HANDSHAKES) => {
                 if records.is_empty() {
                     // The store holds fewer than it acknowledged: never pretend otherwise.
                     self.refuse(conn, Code::Backpressure, fx);

@@ -9,7 +9,8 @@ use crate::weald::limits;
 use bytes::Bytes;
 use drover_media::Sender;
 use drover_storage::RealmId;
-use drover_storage::log::{Record, StreamKind};
+use drover_storage::log::Record;
+use drover_storage::stream::Kind;
 use drover_wire::id::{EntryHash, GroupId, Hash, PublicKey};
 use drover_wire::weald::frame::{Frame, Keys, Wake};
 use drover_wire::weald::map::{ListAnswering, Span};
@@ -215,7 +216,7 @@ pub(crate) struct Replay {
     /// Handshakes read and not yet queued.
     pub(crate) read: VecDeque<Record>,
     /// The stream a page of which is being read.
-    pub(crate) reading: Option<StreamKind>,
+    pub(crate) reading: Option<Kind>,
 }
 
 /// See [`Replay`].

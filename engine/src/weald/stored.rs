@@ -1,8 +1,8 @@
 //! What the store is asked for, and who gets its answers.
 
 use super::{Reply, Weald, control};
-use crate::core::effects::{Effects, StoreRequest};
-use crate::core::event::{ConnId, StoreAnswer, Ticket};
+use crate::core::effects::Effects;
+use crate::core::event::{ConnId, Ticket};
 use crate::core::invariant;
 use crate::core::{Answer, Request};
 use crate::weald::group::Loaded;
@@ -10,7 +10,8 @@ use crate::weald::inspect::TransparencyLog;
 use crate::weald::session::{Session, Waiting};
 use bytes::Bytes;
 use drover_storage::StoreError;
-use drover_storage::log::{StreamId, StreamKind};
+use drover_storage::stream::Kind;
+use drover_storage::stream::Stream;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
 
@@ -22,7 +23,7 @@ pub(super) enum Pending {
     /// The batch under way.
     Batch,
     /// A group's index.
-    Index { group: u32, kind: StreamKind },
+    Index { group: u32, kind: Kind },
     /// A realm's records.
     Load { realm: u32 },
     /// A realm's records, for its transparency log.
@@ -63,7 +64,7 @@ impl Weald {
         &mut self,
         conn: ConnId,
         group: u32,
-        kind: StreamKind,
+        kind: Kind,
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> bool {
@@ -78,38 +79,45 @@ impl Weald {
                 let ticket = self.pending.issue(Pending::Index { group, kind });
                 let waiters = vec![conn];
                 *self.loaded(group, kind) = Loaded::Loading { ticket, waiters };
-                fx.store(ticket, StoreRequest::Index(StreamId { kind, group: id }));
+                fx.request(
+                    ticket,
+                    Request::Index {
+                        stream: Stream { kind, key: id.0 },
+                        from: 0,
+                        max: usize::MAX,
+                    },
+                );
             }
         }
         self.park(conn, message);
         false
     }
 
-    pub(super) fn loaded(&mut self, group: u32, kind: StreamKind) -> &mut Loaded {
+    pub(super) fn loaded(&mut self, group: u32, kind: Kind) -> &mut Loaded {
         let group = &mut self.groups[group as usize];
         match kind {
-            StreamKind::Envelopes => &mut group.envelopes,
-            StreamKind::Handshakes => &mut group.handshakes,
+            Kind::ENVELOPES => &mut group.envelopes,
+            _ => &mut group.handshakes,
         }
     }
 
-    pub(super) fn on_stored(&mut self, ticket: Ticket, answer: StoreAnswer, fx: &mut dyn Effects) {
+    pub(super) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         match (self.pending.redeem(ticket), answer) {
-            (Some(Pending::Batch), StoreAnswer::Append(result)) => self.batch_done(result, fx),
-            (Some(Pending::Index { group, kind }), StoreAnswer::Index(result)) => {
+            (Some(Pending::Batch), Answer::Append(result)) => self.batch_done(&result, fx),
+            (Some(Pending::Index { group, kind }), Answer::Index(result)) => {
                 self.index_read(ticket, group, kind, result, fx);
             }
-            (Some(Pending::Load { realm }), StoreAnswer::Load(result)) => {
+            (Some(Pending::Load { realm }), Answer::Load(result)) => {
                 self.realm_read(realm, result.map(|r| (Some(r), None)), fx);
             }
-            (Some(Pending::Log { reply }), StoreAnswer::Load(result)) => Self::log_read(reply, &result),
-            (Some(Pending::Usage { realm }), StoreAnswer::Usage(result)) => {
+            (Some(Pending::Log { reply }), Answer::Load(result)) => Self::log_read(reply, &result),
+            (Some(Pending::Usage { realm }), Answer::Usage(result)) => {
                 self.realm_read(realm, result.map(|u| (None, Some(u))), fx);
             }
-            (Some(Pending::Replay { conn }), StoreAnswer::Read(result)) => self.replay_read(conn, result, fx),
-            (Some(Pending::Recon { conn }), StoreAnswer::Read(result)) => self.recon_read(conn, result, fx),
-            (Some(Pending::Again { conn }), StoreAnswer::Read(result)) => self.again_read(conn, result, fx),
-            (Some(Pending::Claim { conn, groups }), StoreAnswer::Claim(result)) => {
+            (Some(Pending::Replay { conn }), Answer::Read(result)) => self.replay_read(conn, result, fx),
+            (Some(Pending::Recon { conn }), Answer::Read(result)) => self.recon_read(conn, result, fx),
+            (Some(Pending::Again { conn }), Answer::Read(result)) => self.again_read(conn, result, fx),
+            (Some(Pending::Claim { conn, groups }), Answer::Claim(result)) => {
                 self.groups_claimed(conn, &groups, result, fx);
             }
             (Some(Pending::Drop { group }), answer) => self.drop_stored(ticket, group, answer, fx),
@@ -124,7 +132,7 @@ impl Weald {
         &mut self,
         asked: Ticket,
         group: u32,
-        kind: StreamKind,
+        kind: Kind,
         result: Result<Vec<drover_storage::log::IndexEntry>, StoreError>,
         fx: &mut dyn Effects,
     ) {
@@ -140,8 +148,8 @@ impl Weald {
         match result {
             Ok(entries) => {
                 let first = match kind {
-                    StreamKind::Envelopes => first_seq,
-                    StreamKind::Handshakes => 0,
+                    Kind::ENVELOPES => first_seq,
+                    _ => 0,
                 };
                 *loaded = Loaded::Warm(crate::core::index::Index::new(&entries, first, secret));
                 self.retry.extend(waiters);

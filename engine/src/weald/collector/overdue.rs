@@ -4,11 +4,14 @@
 //! young enough costs one read of one record, and in any other the boundary is found by halving: no payload but a few
 //! single ones is read, however many are overdue.
 
-use crate::core::effects::{Effects, StoreRequest};
-use crate::core::event::StoreAnswer;
+use crate::core::Answer;
+use crate::core::Request;
+use crate::core::effects::Effects;
 use crate::weald::collector::report::Overdue;
 use crate::weald::{Pending, Weald};
-use drover_storage::log::{IndexEntry, Record, StreamId, StreamKind};
+use drover_storage::log::{IndexEntry, Record};
+use drover_storage::stream::Kind;
+use drover_storage::stream::Stream;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::GroupId;
 use drover_wire::weald::envelope::Envelope;
@@ -30,7 +33,7 @@ pub(super) struct Count {
 /// The group being looked at.
 struct At {
     realm: RealmId,
-    stream: StreamId,
+    stream: Stream,
     /// Once the oldest is known to be overdue.
     search: Option<Search>,
 }
@@ -80,24 +83,24 @@ impl Weald {
         };
         match count.groups.pop().filter(|_| !draining) {
             Some((realm, group)) => {
-                let stream = StreamId {
-                    kind: StreamKind::Envelopes,
-                    group,
+                let stream = Stream {
+                    kind: Kind::ENVELOPES,
+                    key: group.0,
                 };
                 count.at = Some(At {
                     realm,
                     stream,
                     search: None,
                 });
-                let ticket = self.pending.issue(Pending::Overdue);
-                fx.store(
-                    ticket,
-                    StoreRequest::Read {
+                self.pending.ask(
+                    Pending::Overdue,
+                    Request::Read {
                         stream,
                         from: 0,
                         records_max: 1,
                         bytes_max: 1,
                     },
+                    fx,
                 );
             }
             None => self.overdue_counted(fx),
@@ -114,19 +117,18 @@ impl Weald {
     }
 
     /// A store's answer about the group being looked at.
-    pub(in crate::weald) fn overdue_read(&mut self, answer: StoreAnswer, fx: &mut dyn Effects) {
+    pub(in crate::weald) fn overdue_read(&mut self, answer: Answer, fx: &mut dyn Effects) {
         let Some(count) = self.collector.share.as_mut().and_then(|s| s.overdue.as_mut()) else {
             return;
         };
         let next = match answer {
-            StoreAnswer::Read(records) => records.and_then(|records| count.seen(records.first())),
-            StoreAnswer::Index(entries) => entries.map(|entries| count.listed(entries)),
+            Answer::Read(records) => records.and_then(|records| count.seen(records.first())),
+            Answer::Index(entries) => entries.map(|entries| count.listed(entries)),
             _ => return,
         };
         match next {
             Ok(Some(request)) => {
-                let ticket = self.pending.issue(Pending::Overdue);
-                fx.store(ticket, request);
+                self.pending.ask(Pending::Overdue, request, fx);
             }
             Ok(None) => self.next_group(fx),
             Err(error) => {
@@ -142,7 +144,7 @@ impl Weald {
 
 impl Count {
     /// A record was read, or is not there any more: what to ask next, `None` if this group is done.
-    fn seen(&mut self, record: Option<&Record>) -> Result<Option<StoreRequest>, StoreError> {
+    fn seen(&mut self, record: Option<&Record>) -> Result<Option<Request>, StoreError> {
         let Some(at) = &mut self.at else { return Ok(None) };
         let ts_ms = match record {
             Some(record) => {
@@ -160,7 +162,11 @@ impl Count {
                         self.counted = Some(at.realm.clone());
                         self.overdue.workspaces += 1;
                     }
-                    Ok(Some(StoreRequest::Index(at.stream)))
+                    Ok(Some(Request::Index {
+                        stream: at.stream,
+                        from: 0,
+                        max: usize::MAX,
+                    }))
                 }
                 None => Ok(None),
             },
@@ -178,7 +184,7 @@ impl Count {
         }
     }
 
-    fn listed(&mut self, entries: Vec<IndexEntry>) -> Option<StoreRequest> {
+    fn listed(&mut self, entries: Vec<IndexEntry>) -> Option<Request> {
         if let Some(at) = &mut self.at {
             at.search = Some(Search {
                 // The first one is what was read.
@@ -190,11 +196,11 @@ impl Count {
         self.look_on()
     }
 
-    fn look_on(&mut self) -> Option<StoreRequest> {
+    fn look_on(&mut self) -> Option<Request> {
         let at = self.at.as_ref()?;
         let search = at.search.as_ref()?;
         match search.middle() {
-            Some((_, seq)) => Some(StoreRequest::ReadSeqs {
+            Some((_, seq)) => Some(Request::ReadSeqs {
                 stream: at.stream,
                 seqs: vec![seq],
                 bytes_max: 1,

@@ -3,11 +3,13 @@
 
 use super::steps::{self, Change, Found};
 use crate::core::Answer;
-use crate::core::effects::{Effects, StoreRequest};
+use crate::core::Request;
+use crate::core::effects::Effects;
 use crate::weald::collector::report::Collected;
 use crate::weald::control::{Commit, Operation, Requester};
 use crate::weald::{RealmState, Weald};
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::StoreError;
 use std::collections::VecDeque;
 
@@ -109,7 +111,9 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         let Some(realm) = self.realm_mut(slot) else { return };
-        let partition = found.partition.unwrap_or_else(|| realm.id.clone());
+        let partition = found
+            .partition
+            .unwrap_or_else(|| Partition::main(realm.id.clone()));
         let swept = Swept {
             step,
             change: found.change,
@@ -215,7 +219,7 @@ impl Operation for Sweep {
             };
             if let Some(partition) = steps::whole_partition(step, &realm.id) {
                 if listing {
-                    let (requester, request) = (Requester::Collector(step), StoreRequest::Load(partition));
+                    let (requester, request) = (Requester::Collector(step), Request::Load(partition));
                     return weald.await_answer(slot, requester, request, fx, move |weald, answer, fx| {
                         match answer {
                             Answer::Load(records) => weald.sweep_read(slot, step, records, fx),

@@ -10,6 +10,7 @@ use crate::weald::limits::{SWEPT_BYTES_PER_COMMIT, SWEPT_PER_COMMIT};
 use crate::weald::realm::Realm;
 use crate::weald::records::{self, Invite, InviteState, Seat, Shelf, WrapSlot};
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Write};
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{EntryHash, Hash, Nonce, Token};
@@ -40,7 +41,7 @@ pub(super) enum Change {
 #[derive(Debug)]
 pub(super) struct Found {
     /// `None`: the realm's own.
-    pub(super) partition: Option<RealmId>,
+    pub(super) partition: Option<Partition>,
     pub(super) batch: ControlBatch,
     pub(super) change: Change,
     pub(super) counts: Collected,
@@ -62,7 +63,7 @@ impl Found {
 }
 
 /// The partition a step reads whole; `None` for one that looks at memory.
-pub(super) fn whole_partition(step: Sweep, realm: &RealmId) -> Option<RealmId> {
+pub(super) fn whole_partition(step: Sweep, realm: &RealmId) -> Option<Partition> {
     match step {
         Sweep::Wraps => Some(wraps_partition(realm)),
         Sweep::Strays => Some(packages_partition(realm)),

@@ -4,6 +4,7 @@ use super::{Answered, Origin, Weald};
 use crate::core::effects::Effects;
 use crate::weald::records::{self, Invite, Refreshed};
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::error::Code;
@@ -22,8 +23,8 @@ pub(crate) struct BundleRead {
 }
 
 /// The partition of a realm's larger invite values.
-pub(super) fn invites_partition(realm: &RealmId) -> RealmId {
-    RealmId(format!("{}/invites", realm.0).into())
+pub(super) fn invites_partition(realm: &RealmId) -> Partition {
+    Partition::new(realm.clone(), "invites")
 }
 
 /// Where an invite's record lies.

@@ -16,6 +16,7 @@ use crate::weald::realm::Admission;
 use crate::weald::records::{self, Shelf, ShelfEntry};
 use crate::weald::session::{Queued, Waiting};
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::control::Write;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{Hash, PublicKey};
@@ -37,8 +38,8 @@ pub(crate) fn shelf_of(device: &PublicKey) -> Hash {
     Hash::of(&[&device.0])
 }
 
-pub(in crate::weald) fn packages_partition(realm: &RealmId) -> RealmId {
-    RealmId(format!("{}/packages", realm.0).into())
+pub(in crate::weald) fn packages_partition(realm: &RealmId) -> Partition {
+    Partition::new(realm.clone(), "packages")
 }
 
 pub(in crate::weald) fn package_key(shelf: &Hash, id: u64) -> Vec<u8> {

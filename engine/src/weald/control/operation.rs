@@ -6,10 +6,12 @@
 use super::Origin;
 use crate::core::ConnId;
 use crate::core::{Answer, Effects, Request};
+use crate::weald::GENERATION;
 use crate::weald::Weald;
 use crate::weald::collector::Sweep;
 use crate::weald::session::Waiting;
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::control::{ControlBatch, DirectoryKey, Outcome, Write};
 use drover_storage::{RealmId, StoreError};
 use drover_wire::weald::error::Code;
@@ -45,7 +47,7 @@ impl From<Origin> for Requester {
 pub(crate) struct Commit {
     requester: Requester,
     batch: ControlBatch,
-    partition: Option<RealmId>,
+    partition: Option<Partition>,
     conflict: Option<Code>,
 }
 
@@ -72,7 +74,7 @@ impl Commit {
     }
 
     /// Commits in another partition of the realm.
-    pub(crate) fn in_partition(mut self, partition: RealmId) -> Self {
+    pub(crate) fn in_partition(mut self, partition: Partition) -> Self {
         self.partition = Some(partition);
         self
     }
@@ -133,11 +135,11 @@ impl Weald {
             partition,
             conflict,
         } = commit;
-        let partition = partition.unwrap_or_else(|| self.realms[slot].id.clone());
+        let partition = partition.unwrap_or_else(|| Partition::main(self.realms[slot].id.clone()));
         self.await_answer(
             slot,
             requester,
-            Request::Commit(partition, batch),
+            Request::Commit(partition, GENERATION, batch),
             fx,
             move |weald, stored, fx| {
                 match (stored, conflict, requester) {
@@ -173,7 +175,7 @@ impl Weald {
         fx: &mut dyn Effects,
         then: impl FnOnce(&mut Self, Vec<RealmId>, &mut dyn Effects) + Send + 'static,
     ) {
-        let request = Request::Claim(self.realms[slot].id.clone(), keys);
+        let request = Request::Claim(Partition::main(self.realms[slot].id.clone()), keys);
         self.await_answer(
             slot,
             origin.into(),
@@ -191,7 +193,7 @@ impl Weald {
         &mut self,
         slot: u32,
         origin: Origin,
-        partition: &RealmId,
+        partition: &Partition,
         keys: Vec<Vec<u8>>,
         fx: &mut dyn Effects,
         then: impl FnOnce(&mut Self, Vec<Option<Bytes>>, &mut dyn Effects) + Send + 'static,
@@ -259,15 +261,24 @@ impl Weald {
     }
 
     /// Deletes records that nothing refers to any more. A failure only wastes their space.
-    pub(in crate::weald) fn discard(&mut self, partition: RealmId, writes: Vec<Write>, fx: &mut dyn Effects) {
+    pub(in crate::weald) fn discard(
+        &mut self,
+        partition: Partition,
+        writes: Vec<Write>,
+        fx: &mut dyn Effects,
+    ) {
         let batch = ControlBatch {
             writes,
             ..ControlBatch::default()
         };
-        self.ask(Request::Commit(partition, batch), fx, |_, answer, _| {
-            if !matches!(answer, Answer::Commit(Ok(_))) {
-                tracing::warn!("records that nobody needs any more could not be deleted from the store");
-            }
-        });
+        self.ask(
+            Request::Commit(partition, GENERATION, batch),
+            fx,
+            |_, answer, _| {
+                if !matches!(answer, Answer::Commit(Ok(_))) {
+                    tracing::warn!("records that nobody needs any more could not be deleted from the store");
+                }
+            },
+        );
     }
 }

@@ -3,11 +3,14 @@
 
 use super::Weald;
 use crate::core::Answer;
-use crate::core::effects::{Effects, StoreRequest};
+use crate::core::Request;
+use crate::core::effects::Effects;
+use crate::weald::GENERATION;
 use crate::weald::bootstrap::{Banner, Handoff, Minted};
 use crate::weald::inspect::{RealmReport, TransparencyLog};
 use crate::weald::{Pending, Waiter};
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::control::Outcome;
 use drover_storage::{RealmId, StoreError};
 use std::sync::Arc;
@@ -76,14 +79,17 @@ impl Weald {
                     reply,
                 };
                 self.ask(
-                    StoreRequest::Commit(realm.clone(), batch),
+                    Request::Commit(Partition::main(realm.clone()), GENERATION, batch),
                     fx,
                     move |weald, answer, fx| weald.minted(slot, minting, &answer, fx),
                 );
             }
             Operator::Log { reply } => {
-                let ticket = self.pending.issue(Pending::Log { reply });
-                fx.store(ticket, StoreRequest::Load(realm.clone()));
+                self.pending.ask(
+                    Pending::Log { reply },
+                    Request::Load(Partition::main(realm.clone())),
+                    fx,
+                );
             }
             report @ Operator::Report { .. } => self.when_loaded(realm, Waiter::Operator(report), fx),
         }

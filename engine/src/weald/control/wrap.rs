@@ -9,6 +9,7 @@ use crate::weald::limits::PRIOR_WRAP_MS;
 use crate::weald::message;
 use crate::weald::records::{self, PriorWrap, WrapSlot};
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::RealmId;
 use drover_storage::control::{DirectoryKey, DirectoryKind};
 use drover_wire::id::{GroupId, WrapTag};
@@ -26,8 +27,8 @@ pub(crate) struct Wrapping {
     slot: WrapSlot,
 }
 
-pub(in crate::weald) fn wraps_partition(realm: &RealmId) -> RealmId {
-    RealmId(format!("{}/wraps", realm.0).into())
+pub(in crate::weald) fn wraps_partition(realm: &RealmId) -> Partition {
+    Partition::new(realm.clone(), "wraps")
 }
 
 fn wrap_key(tag: &WrapTag) -> Vec<u8> {

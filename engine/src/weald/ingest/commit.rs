@@ -2,17 +2,47 @@
 //! all (architecture.md §3).
 
 use super::{Batch, charge};
-use crate::core::effects::{Effects, StoreRequest};
+use crate::core::Request;
+use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::core::invariant;
+use crate::weald::GENERATION;
 use crate::weald::group::{Loaded, Run, SealedRun};
 use crate::weald::message;
 use crate::weald::session::Queued;
 use crate::weald::wake::Category;
 use crate::weald::{Pending, Waiter, Weald};
 use bytes::Bytes;
+use drover_storage::RealmId;
 use drover_storage::StoreError;
-use drover_storage::log::{Append, AppendBatch, StreamId, StreamKind};
+use drover_storage::stream::Append;
+use drover_storage::stream::Kind;
+use drover_storage::stream::Part;
+use drover_storage::stream::Stream;
 use drover_wire::weald::error::Code;
+
+/// An append request being built: one part for each realm.
+#[derive(Default)]
+pub(in crate::weald) struct Parts {
+    realms: Vec<u32>,
+    parts: Vec<Part>,
+}
+
+impl Parts {
+    /// The part of the realm in `slot`.
+    pub(in crate::weald) fn of(&mut self, slot: u32, id: &RealmId) -> &mut Part {
+        let at = self
+            .realms
+            .iter()
+            .rposition(|realm| *realm == slot)
+            .unwrap_or_else(|| {
+                self.realms.push(slot);
+                self.parts.push(Part::new(id.clone(), GENERATION));
+                self.parts.len() - 1
+            });
+        &mut self.parts[at]
+    }
+}
 
 impl Weald {
     /// Hands the open batch to the store unless one is under way.
@@ -21,7 +51,7 @@ impl Weald {
             return;
         }
         let mut batch = std::mem::take(&mut self.ingest.open);
-        let mut request = AppendBatch::default();
+        let mut request = Parts::default();
         for &slot in &batch.groups {
             let group = &mut self.groups[slot as usize];
             let Run {
@@ -31,12 +61,13 @@ impl Weald {
             } = std::mem::take(&mut group.run);
             let (bytes, stream) = (
                 Bytes::from(buffer),
-                StreamId {
-                    kind: StreamKind::Envelopes,
-                    group: group.id,
+                Stream {
+                    kind: Kind::ENVELOPES,
+                    key: group.id.0,
                 },
             );
-            request.appends.extend(items.iter().map(|item| Append {
+            let part = request.of(group.realm, &self.realms[group.realm].id);
+            part.appends.extend(items.iter().map(|item| Append {
                 stream,
                 seq: item.seq,
                 id: item.id,
@@ -53,11 +84,12 @@ impl Weald {
             });
         }
         for handshake in &batch.handshakes {
-            let group = self.groups[handshake.group as usize].id;
-            request.appends.push(Append {
-                stream: StreamId {
-                    kind: StreamKind::Handshakes,
-                    group,
+            let group = &self.groups[handshake.group as usize];
+            let part = request.of(group.realm, &self.realms[group.realm].id);
+            part.appends.push(Append {
+                stream: Stream {
+                    kind: Kind::HANDSHAKES,
+                    key: group.id.0,
                 },
                 seq: handshake.seq,
                 id: handshake.id,
@@ -70,24 +102,60 @@ impl Weald {
             charge(&mut batch.usage, part.realm, 0);
         }
         for &(slot, _) in &batch.usage {
-            let id = self.realms[slot].id.clone();
             // What is held so far: this batch is the newest of it.
             let total = self.realm_mut(slot).map_or(0, |r| r.log_bytes);
-            request.usage.push((id, total));
+            request.of(slot, &self.realms[slot].id).usage = Some(total);
         }
+        batch.realms = request.realms;
         self.ingest.open = batch;
         self.ingest.submit();
-        let ticket = self.pending.issue(Pending::Batch);
-        fx.store(ticket, StoreRequest::Append(request));
+        self.pending
+            .ask(Pending::Batch, Request::Append(request.parts), fx);
     }
 
-    pub(in crate::weald) fn batch_done(&mut self, result: Result<(), StoreError>, fx: &mut dyn Effects) {
-        let Some(batch) = self.ingest.finish() else {
-            return;
+    /// The store has answered the batch in flight, with one outcome for each realm.
+    pub(in crate::weald) fn batch_done(&mut self, outcomes: &[Result<(), StoreError>], fx: &mut dyn Effects) {
+        let durable_to = self.ingest.done();
+        let Some(mut batch) = self.ingest.finish() else {
+            return invariant::violated("an outcome without a batch");
         };
-        match result {
-            Ok(()) => self.batch_committed(batch, fx),
-            Err(error) => self.batch_failed(batch, error, fx),
+        let Some(error) = outcomes.iter().find_map(|outcome| outcome.err()) else {
+            self.batch_committed(batch, fx);
+            return self.load_deferred(fx);
+        };
+        self.metrics.commits_failed.add(1);
+        // While the disk is full every batch comes here.
+        if let Some(suppressed) = self.failures.due(self.now.mono_ms) {
+            tracing::warn!(%error, suppressed, "a commit failed");
+        }
+        let (mut failed, mut unknown) = (Vec::new(), Vec::new());
+        // A single outcome stands for all parts.
+        for (&realm, outcome) in batch.realms.iter().zip(outcomes.iter().cycle()) {
+            if let Err(error) = outcome {
+                failed.push(realm);
+                unknown.extend((*error != StoreError::NotCommitted).then_some(realm));
+            }
+        }
+        // A full disk refuses deletions too if appends travel with them, so they are retried alone.
+        let has_appends = !(batch.runs.is_empty() && batch.handshakes.is_empty());
+        let retries_deletions =
+            unknown.is_empty() && has_appends && !batch.parts.is_empty() && !self.draining;
+        // The open batch may hold duplicates of what has failed, so it fails too.
+        if failed.len() == batch.realms.len() {
+            for lost in [batch, self.ingest.skip()] {
+                self.roll_back(lost, durable_to, retries_deletions, fx);
+            }
+        } else {
+            for lost in [&mut batch, &mut self.ingest.open].map(|b| b.split_off(&self.groups, &failed)) {
+                self.roll_back(lost, durable_to, retries_deletions, fx);
+            }
+            self.batch_committed(batch, fx);
+        }
+        for slot in unknown {
+            self.drop_realm(slot, fx);
+        }
+        if retries_deletions {
+            self.submit_batch(fx);
         }
         self.load_deferred(fx);
     }
@@ -120,12 +188,12 @@ impl Weald {
         for part in &batch.parts {
             self.part_deleted(part, fx);
         }
-        for conn in batch.waiting {
+        for (conn, _) in batch.waiting {
             self.flush_replies(conn, fx);
         }
         // Whoever waits for an open batch that holds nothing repeated what was under way: that is durable now.
         if self.ingest.open.is_empty() && !self.ingest.open.waiting.is_empty() {
-            for conn in self.ingest.skip().waiting {
+            for (conn, _) in self.ingest.skip().waiting {
                 self.flush_replies(conn, fx);
             }
         }
@@ -152,77 +220,51 @@ impl Weald {
         }
     }
 
-    /// Takes back what the store did not keep, and everything decided on top of it: the open batch may hold
-    /// duplicates of what just failed, so it fails too (decisions.md 47).
-    fn batch_failed(&mut self, failed: Batch, error: StoreError, fx: &mut dyn Effects) {
-        self.metrics.commits_failed.add(1);
-        // While the disk is full every batch comes here, as many as clients send.
-        if let Some(suppressed) = self.failures.due(self.now.mono_ms) {
-            tracing::warn!(%error, suppressed, "a commit failed");
+    /// Takes back from memory what the store did not keep, and tells those who wait for it.
+    fn roll_back(&mut self, batch: Batch, durable_to: u64, retries_deletions: bool, fx: &mut dyn Effects) {
+        for &(slot, bytes) in &batch.usage {
+            if let Some(realm) = self.realm_mut(slot) {
+                realm.log_bytes -= bytes;
+            }
+            self.metrics.log_bytes.sub(bytes);
         }
-        // A full disk refuses what takes room, and what gives it back for being in one batch with it.
-        let took_room = !(failed.runs.is_empty() && failed.handshakes.is_empty());
-        let is_again =
-            error == StoreError::NotCommitted && took_room && !failed.parts.is_empty() && !self.draining;
-        let durable_to = self.ingest.done() - 1;
-        let open = self.ingest.skip();
-        // Only what was handed to the store can have an unknown outcome.
-        let unknown: Vec<u32> = match error {
-            StoreError::NotCommitted => Vec::new(),
-            _ => failed.usage.iter().map(|(slot, _)| *slot).collect(),
-        };
-        for batch in [failed, open] {
-            for &(slot, bytes) in &batch.usage {
-                if let Some(realm) = self.realm_mut(slot) {
-                    realm.log_bytes -= bytes;
-                }
-                self.metrics.log_bytes.sub(bytes);
+        for part in &batch.parts {
+            if let Some(realm) = self.realm_mut(part.realm) {
+                realm.log_bytes += part.bytes;
             }
-            for part in &batch.parts {
-                if let Some(realm) = self.realm_mut(part.realm) {
-                    realm.log_bytes += part.bytes;
-                }
-                self.metrics.log_bytes.add(part.bytes);
+            self.metrics.log_bytes.add(part.bytes);
+        }
+        for slot in batch
+            .groups
+            .iter()
+            .copied()
+            .chain(batch.handshakes.iter().map(|h| h.group))
+        {
+            let group = &mut self.groups[slot as usize];
+            let unsealed = std::mem::take(&mut group.run);
+            for item in unsealed.items.iter().chain(
+                batch
+                    .runs
+                    .iter()
+                    .filter(|r| r.group == slot)
+                    .flat_map(|r| r.items.iter()),
+            ) {
+                group.backlog.roll_back(item.seq);
             }
-            for slot in batch
-                .groups
-                .iter()
-                .copied()
-                .chain(batch.handshakes.iter().map(|h| h.group))
-            {
-                let group = &mut self.groups[slot as usize];
-                let unsealed = std::mem::take(&mut group.run);
-                for item in unsealed.items.iter().chain(
-                    batch
-                        .runs
-                        .iter()
-                        .filter(|r| r.group == slot)
-                        .flat_map(|r| r.items.iter()),
-                ) {
-                    group.backlog.roll_back(item.seq);
+            for loaded in [&mut group.envelopes, &mut group.handshakes] {
+                if let Loaded::Warm(index) = loaded {
+                    index.roll_back();
                 }
-                for loaded in [&mut group.envelopes, &mut group.handshakes] {
-                    if let Loaded::Warm(index) = loaded {
-                        index.roll_back();
-                    }
-                }
-            }
-            for part in &batch.parts {
-                match is_again {
-                    true => self.part_again(part),
-                    false => self.part_failed(part.group, fx),
-                }
-            }
-            for conn in batch.waiting {
-                self.fail_waiting(conn, durable_to, fx);
             }
         }
-        for slot in unknown {
-            self.drop_realm(slot, fx);
+        for part in &batch.parts {
+            match retries_deletions {
+                true => self.part_again(part),
+                false => self.part_failed(part.group, fx),
+            }
         }
-        if is_again {
-            // Before anything new comes to travel with them.
-            self.submit_batch(fx);
+        for (conn, _) in batch.waiting {
+            self.fail_waiting(conn, durable_to, fx);
         }
     }
 

@@ -21,6 +21,7 @@ use crate::weald::retention::state::{Destruction as StoredDestruction, Retention
 use crate::weald::session::Gate;
 use crate::weald::session::Waiting;
 use bytes::Bytes;
+use drover_storage::Partition;
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, Write};
 use drover_wire::id::{GroupId, Hash, PublicKey};
@@ -83,8 +84,8 @@ impl Change {
 }
 
 /// The partition of a realm's whole controls and manifests.
-fn chains_partition(realm: &RealmId) -> RealmId {
-    RealmId(format!("{}/retention", realm.0).into())
+fn chains_partition(realm: &RealmId) -> Partition {
+    Partition::new(realm.clone(), "retention")
 }
 
 /// Where a control lies.
