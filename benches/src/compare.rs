@@ -5,8 +5,8 @@
 //! worse by more than the tolerance *and* the runs of both lie further apart than those of either among themselves: the
 //! rest is noise. Raw baselines are shown and not judged: they say what the machine did.
 
-use crate::args::CompareArgs;
 use crate::error::{Doing as _, Error};
+use crate::options::CompareArgs;
 use crate::report::document::{Document, RowDocument};
 use std::fmt::Write as _;
 use std::io::Write;

@@ -66,6 +66,14 @@ impl Error {
         }
     }
 
+    /// Adds the name of the scenario that failed, if [`Scenario`] has it.
+    pub(crate) fn in_scenario(self, name: &str) -> Self {
+        match clap::ValueEnum::from_str(name, false) {
+            Ok(scenario) => Error::Scenario(scenario, Box::new(self)),
+            Err(_) => self,
+        }
+    }
+
     /// Why the spawned relay does not run on the driver it was given: the line of its log that names the setting.
     pub(crate) fn about_driver(&self) -> Option<&str> {
         let Error::Spawn(said) = self else {

@@ -5,10 +5,11 @@
 //!
 //! | Module | Story |
 //! | --- | --- |
-//! | [`args`] | the options, the same in every scenario |
+//! | `options` | the command line |
+//! | `runner` | variants of a scenario, measured in alternation |
 //! | `authority` | the founder: access sets, invites |
 //! | `error` | what can go wrong, said so that one knows what to change |
-//! | `link` | a plain or TLS byte stream |
+//! | `link` | one connection over TCP, TLS or QUIC |
 //! | `wsframe` | WebSocket heads by hand: masked ones out, unmasked ones in |
 //! | `peer` | one blocking connection: upgrade, CONNECT, AUTH, and requests |
 //! | `workspace` | founding and joining a workspace, admitting devices, files of device keys |
@@ -20,7 +21,7 @@
 //! | `children` | what must not outlive the bench |
 //! | `machine` | what the figures were measured on |
 //! | `measure` | what one run measured, and medians over runs |
-//! | `scenario` | what is measured: ingest, fanout, replay, recon, idle, open, access, join, drop, hostile, media |
+//! | `scenario` | the workloads, listed in `scenario::table` |
 //! | `baseline` | the same work without a relay: echo, fan-out, append, stream, forwarding |
 //! | `peers` | the same shapes of work done by Redis |
 //! | `report` | what was measured as a table, as Markdown, as JSON, as a page with plots; figures that must be reached |
@@ -37,11 +38,16 @@ macro_rules! tell {
 }
 pub(crate) use tell;
 
-pub mod args;
+/// The command line.
+pub mod args {
+    pub use crate::compat::*;
+    pub use crate::options::{Attack, BenchCommand, CompareArgs, ForwarderArgs, Latency, Side, Tool};
+}
 mod authority;
 mod baseline;
 mod children;
 mod compare;
+mod compat;
 mod error;
 mod inflight;
 mod lane;
@@ -49,10 +55,12 @@ mod link;
 mod machine;
 mod measure;
 mod net;
+mod options;
 mod peer;
 mod peers;
 mod process;
 mod report;
+mod runner;
 mod scenario;
 mod spawn;
 mod workspace;
@@ -61,4 +69,4 @@ mod wsframe;
 pub use args::BenchCommand;
 pub use children::abandon;
 pub use error::Error;
-pub use scenario::run;
+pub use runner::run;

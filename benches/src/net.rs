@@ -12,6 +12,8 @@ use mio::{Events, Interest, Poll, Token};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -39,6 +41,8 @@ struct Conn {
     out: Vec<u8>,
     /// Bytes of `out` that were written.
     written: usize,
+    /// The connection's current entry in [`Net::deadlines`].
+    deadline: Option<Instant>,
 }
 
 /// See the module.
@@ -50,6 +54,10 @@ pub(crate) struct Net {
     epoch: Instant,
     /// Ends a wait.
     timer: OwnedFd,
+    /// QUIC timers, earliest first.
+    deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
+    /// The connections to serve in this turn, and whether to read them.
+    ready: Vec<(usize, bool)>,
 }
 
 /// The token of [`Net::timer`].
@@ -69,6 +77,8 @@ impl Net {
         Ok(Self {
             poll,
             timer,
+            deadlines: BinaryHeap::new(),
+            ready: Vec::new(),
             events: Events::with_capacity(EVENTS_MAX),
             conns: Vec::new(),
             buffer: vec![0; CARRY_BYTES_MAX + READ_BYTES],
@@ -78,23 +88,17 @@ impl Net {
 
     /// Takes a connection over; connections are numbered from 0.
     pub(crate) fn add(&mut self, peer: Peer) -> Result<usize, Error> {
-        let (link, carry) = peer.into_parts();
-        link.set_nonblocking()?;
+        let (mut link, carry) = peer.into_parts();
         let number = self.conns.len();
-        self.poll
-            .registry()
-            .register(
-                &mut SourceFd(&link.as_raw_fd()),
-                Token(number),
-                Interest::READABLE | Interest::WRITABLE,
-            )
-            .doing("watch a socket")?;
+        link.register(&self.poll, number)?;
         self.conns.push(Conn {
             link,
             carry,
             out: Vec::new(),
             written: 0,
+            deadline: None,
         });
+        self.flush(number)?;
         Ok(number)
     }
 
@@ -127,19 +131,56 @@ impl Net {
 
     /// Waits for at most this long, then serves every socket that is ready.
     pub(crate) fn turn(&mut self, timeout: Option<Duration>, load: &mut impl Load) -> Result<(), Error> {
-        match self.poll.poll(&mut self.events, timeout) {
+        let next = self
+            .deadlines
+            .peek()
+            .map(|Reverse((at, _))| at.saturating_duration_since(Instant::now()));
+        match self
+            .poll
+            .poll(&mut self.events, timeout.into_iter().chain(next).min())
+        {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             result => result.doing("wait for sockets")?,
         }
-        for event in self.events.iter().filter(|event| event.token() != TIMER) {
-            let Token(number) = event.token();
+        self.ready.clear();
+        let events = self.events.iter().filter(|event| event.token() != TIMER);
+        self.ready
+            .extend(events.map(|event| (event.token().0, event.is_readable() || event.is_read_closed())));
+        while let Some(&Reverse((at, number))) = self.deadlines.peek()
+            && at <= Instant::now()
+        {
+            self.deadlines.pop();
             let conn = &mut self.conns[number];
-            if event.is_readable() || event.is_read_closed() {
-                conn.receive(number, &mut self.buffer, load)?;
-                let now_ns = self.epoch.elapsed().as_nanos() as u64;
-                load.settle(number, now_ns, &mut conn.out)?;
+            if conn.deadline.take_if(|deadline| *deadline == at).is_some() {
+                // The link may have postponed its timer since.
+                self.ready.push((
+                    number,
+                    conn.link.deadline().is_some_and(|at| at <= Instant::now()),
+                ));
             }
-            conn.flush()?;
+        }
+        for at in 0..self.ready.len() {
+            match self.ready[at] {
+                (number, true) => self.serve(number, load)?,
+                (number, false) => self.flush(number)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self, number: usize, load: &mut impl Load) -> Result<(), Error> {
+        self.conns[number].receive(number, &mut self.buffer, load)?;
+        self.nudge(number, load)
+    }
+
+    fn flush(&mut self, number: usize) -> Result<(), Error> {
+        let conn = &mut self.conns[number];
+        conn.flush()?;
+        if let Some(at) = conn.link.deadline()
+            && conn.deadline.is_none_or(|known| at < known)
+        {
+            conn.deadline = Some(at);
+            self.deadlines.push(Reverse((at, number)));
         }
         Ok(())
     }
@@ -148,7 +189,7 @@ impl Net {
     pub(crate) fn send(&mut self, number: usize, frame: &[u8]) -> Result<(), Error> {
         let conn = &mut self.conns[number];
         wsframe::put_message(frame, &mut conn.out);
-        conn.flush()
+        self.flush(number)
     }
 
     /// Asks the load what this connection is to send now, outside of a read.
@@ -156,7 +197,7 @@ impl Net {
         let now_ns = self.now_ns();
         let conn = &mut self.conns[number];
         load.settle(number, now_ns, &mut conn.out)?;
-        conn.flush()
+        self.flush(number)
     }
 }
 

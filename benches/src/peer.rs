@@ -8,6 +8,9 @@ use drover_wire::weald::frame::{Frame, List32Buf, PROTOCOL_VERSION};
 use ed25519_dalek::SigningKey;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 /// Bytes asked for by one read.
 const READ_BYTES: usize = 16 << 10;
@@ -34,6 +37,10 @@ impl Peer {
             link: target.connect()?,
             inbound: Vec::new(),
         };
+        if let Link::Quic(quic) = &mut peer.link {
+            quic.await_hello().doing("connect")?;
+            return Ok(peer);
+        }
         peer.link
             .write_all(upgrade_request(target).as_bytes())
             .doing("send the upgrade request")?;
@@ -67,6 +74,15 @@ impl Peer {
         })?;
         self.send(&auth)?;
         self.answer(|frame| matches!(frame, Frame::AuthAck { .. }).then_some(()))
+    }
+
+    /// SUB; returns the group's head.
+    pub(crate) fn subscribe(&mut self, group: GroupId, from_seq: u64) -> Result<u64, Error> {
+        self.send(&encoded(&Frame::Sub { group, from_seq }))?;
+        self.answer(|frame| match frame {
+            Frame::SubAck { head_seq, .. } => Some(head_seq),
+            _ => None,
+        })
     }
 
     /// Sends one frame.
@@ -122,11 +138,11 @@ impl Peer {
         (self.link, self.inbound)
     }
 
-    /// The socket, if it is a plain one.
-    pub(crate) fn into_tcp(self) -> Option<std::net::TcpStream> {
-        match self.link {
-            Link::Plain(stream) => Some(stream),
-            Link::Tls(_) => None,
+    /// Answers the QUIC packets that have arrived, as the kernel does for TCP.
+    pub(crate) fn acknowledge(&mut self) -> Result<(), Error> {
+        match &mut self.link {
+            Link::Quic(quic) => quic.receive().and_then(|()| quic.flush()).doing("acknowledge"),
+            _ => Ok(()),
         }
     }
 
@@ -141,6 +157,47 @@ impl Peer {
             _ => Ok(()),
         }
     }
+}
+
+/// Opens `count` connections, several at a time, and returns them in order. Finished ones are kept responsive, so that
+/// the relay's round-trip estimates are right when the measurement starts.
+pub(crate) fn open_all(
+    count: usize,
+    open: impl Fn(usize) -> Result<Peer, Error> + Sync,
+) -> Result<Vec<Peer>, Error> {
+    const THREADS: usize = 16;
+    const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(10);
+    // Older connections have nothing left to acknowledge.
+    const RECENT: usize = 512;
+    thread::scope(|scope| {
+        let (sender, opened) = mpsc::channel();
+        for first in 0..THREADS.min(count) {
+            let (sender, open) = (sender.clone(), &open);
+            scope.spawn(move || {
+                (first..count)
+                    .step_by(THREADS)
+                    .all(|number| sender.send(open(number).map(|peer| (number, peer))).is_ok())
+            });
+        }
+        drop(sender);
+        let mut peers = Vec::new();
+        loop {
+            match opened.try_recv() {
+                Ok(peer) => peers.push(peer?),
+                Err(mpsc::TryRecvError::Disconnected) => break,
+                Err(mpsc::TryRecvError::Empty) => {
+                    peers
+                        .iter_mut()
+                        .rev()
+                        .take(RECENT)
+                        .try_for_each(|(_, peer)| peer.acknowledge())?;
+                    thread::sleep(ACKNOWLEDGE_EVERY);
+                }
+            }
+        }
+        peers.sort_by_key(|(number, _)| *number);
+        Ok(peers.into_iter().map(|(_, peer)| peer).collect())
+    })
 }
 
 /// The upgrade request; the key is of no interest to anybody.

@@ -1,8 +1,8 @@
 //! A relay of this binary on a temporary directory, with every budget opened.
 
-use crate::args::BenchArgs;
 use crate::children;
 use crate::error::{Doing, Error};
+use crate::options::{Options, Transport};
 use crate::workspace::random;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -32,8 +32,8 @@ pub(crate) struct Relay {
     /// Its program, with the environment it was started in.
     command: Command,
     dir: TempDir,
-    /// Where it listens, as it was told.
-    address: String,
+    /// `HOST:PORT` of its public listener.
+    pub(crate) address: String,
     /// Where its private listener is.
     pub(crate) private: String,
     /// What the listener tells more for.
@@ -47,8 +47,9 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Starts one, with TLS by a throw-away certificate if asked for.
-    pub(crate) fn start(args: &BenchArgs, tls: bool) -> Result<Self, Error> {
+    /// Starts one with `args.env`, and with a self-signed certificate if the transport needs TLS.
+    pub(crate) fn start(args: &Options) -> Result<Self, Error> {
+        let tls = args.transport() != Transport::Ws;
         let program = match &args.spawn_command {
             Some(program) => program.clone(),
             None => std::env::current_exe().doing("find this program")?,
@@ -242,8 +243,8 @@ fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), &'static st
     Ok(())
 }
 
-/// A loopback address nobody listens on, at this moment.
-fn free_address() -> Result<String, Error> {
+/// A loopback address that is free at this moment.
+pub(crate) fn free_address() -> Result<String, Error> {
     let listener = TcpListener::bind("127.0.0.1:0").doing("find a free port")?;
     Ok(listener.local_addr().doing("find a free port")?.to_string())
 }

@@ -1,9 +1,9 @@
 //! Founding and joining a workspace, admitting devices, files of device keys (05 §7.2, 06 §12, §13).
 
-use crate::args::BenchArgs;
 use crate::authority::Authority;
 use crate::error::Error;
 use crate::link::Target;
+use crate::options::Options;
 use crate::peer::{Peer, encoded, public_key};
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::access::{AccessState, LIST_MAX};
@@ -34,11 +34,15 @@ pub(crate) struct Workspace {
 
 impl Workspace {
     /// By invite or key file.
-    pub(crate) fn enter(args: &BenchArgs, target: &Target, devices: usize) -> Result<Self, Error> {
+    pub(crate) fn enter(args: &Options, target: &Target, devices: usize) -> Result<Self, Error> {
         if let Some(path) = &args.keys {
             return Self::load(path);
         }
-        let (Some(invite), Some(code)) = (&args.invite, &args.code) else {
+        // An invite can be redeemed only once.
+        if let Some(workspace) = args.shared.workspace.get() {
+            return Ok(workspace.members());
+        }
+        let Some((invite, code)) = args.invite() else {
             return Err(Error::Usage(
                 "--url needs --invite with --code, or --keys FILE".into(),
             ));
@@ -47,7 +51,18 @@ impl Workspace {
         if let Some(path) = &args.save_keys {
             workspace.save(path)?;
         }
+        args.shared.workspace.get_or_init(|| workspace.members());
         Ok(workspace)
+    }
+
+    /// A copy without the founder.
+    fn members(&self) -> Self {
+        Self {
+            devices: self.devices.clone(),
+            groups: self.groups.clone(),
+            creates_groups: self.creates_groups,
+            authority: None,
+        }
     }
 
     /// Redeems an invite: a bootstrap invite founds the workspace with this many devices, a member invite admits one

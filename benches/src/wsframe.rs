@@ -52,9 +52,29 @@ fn put_frame(first: u8, payload: &[u8], out: &mut Vec<u8>) {
 
 /// Masks, or unmasks, bytes that begin at this offset of their payload.
 pub(crate) fn mask(bytes: &mut [u8], offset: usize) {
-    for (index, byte) in bytes.iter_mut().enumerate() {
-        *byte ^= MASK[(offset + index) % 4];
+    let key: [u8; 4] = std::array::from_fn(|index| MASK[(offset + index) % 4]);
+    let (words, rest) = bytes.as_chunks_mut::<4>();
+    for word in words {
+        *word = (u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(key)).to_ne_bytes();
     }
+    rest.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
+}
+
+/// The masked payload of the first message that [`put_message`] wrote to `bytes`, and the bytes after it.
+pub(crate) fn split_sent(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let &[BINARY, short, ref rest @ ..] = bytes else {
+        return None;
+    };
+    let (len, rest) = match short & !MASKED {
+        126 => rest
+            .split_first_chunk()
+            .map(|(len, rest)| (u16::from_be_bytes(*len).into(), rest))?,
+        127 => rest
+            .split_first_chunk()
+            .map(|(len, rest)| (u64::from_be_bytes(*len) as usize, rest))?,
+        len => (len.into(), rest),
+    };
+    rest.get(MASK.len()..)?.split_at_checked(len)
 }
 
 /// What a server sent.

@@ -73,7 +73,8 @@ impl Tls {
         Ok(Self(Arc::new(config)))
     }
 
-    pub(crate) fn config(&self) -> Arc<ClientConfig> {
+    /// The rustls configuration, for callers that open their own sockets.
+    pub fn config(&self) -> Arc<ClientConfig> {
         self.0.clone()
     }
 }

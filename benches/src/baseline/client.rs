@@ -195,7 +195,7 @@ mod tests {
     #[derive(Parser)]
     struct Cli {
         #[command(flatten)]
-        bench: BenchArgs,
+        bench: Options,
     }
 
     #[test]

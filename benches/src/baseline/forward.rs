@@ -4,9 +4,9 @@
 //! server does and nothing else.
 
 use super::socket::Socket;
-use crate::args::ForwarderArgs;
 use crate::children;
 use crate::error::{Doing, Error};
+use crate::options::ForwarderArgs;
 use crate::process::Process;
 use mio::{Events, Poll, Token};
 use std::io::{self, BufRead, BufReader, Write};

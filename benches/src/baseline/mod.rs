@@ -16,11 +16,11 @@ pub(crate) mod forward;
 mod server;
 mod socket;
 
-use crate::args::BenchArgs;
 use crate::error::{Doing, Error};
 use crate::inflight::{latencies, record};
 use crate::lane::Lane;
 use crate::measure::{Row, Run, Window};
+use crate::options::Options;
 use crate::process::Process;
 use client::Client;
 use drover_wire::id::GroupId;
@@ -70,7 +70,7 @@ struct Plan {
 }
 
 /// Baselines of ingest.
-pub(crate) fn ingest(args: &BenchArgs) -> Result<Vec<Row>, Error> {
+pub(crate) fn ingest(args: &Options) -> Result<Vec<Row>, Error> {
     let plan = |name, work| Plan {
         name,
         work,
@@ -96,7 +96,7 @@ pub(crate) fn ingest(args: &BenchArgs) -> Result<Vec<Row>, Error> {
 }
 
 /// Baselines of fan-out, paced if that is.
-pub(crate) fn fanout(args: &BenchArgs) -> Result<Vec<Row>, Error> {
+pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     let plan = |name, batched| Plan {
         name,
         work: Work::Fanout { batched },
@@ -115,7 +115,7 @@ pub(crate) fn fanout(args: &BenchArgs) -> Result<Vec<Row>, Error> {
 }
 
 /// The baseline of replay.
-pub(crate) fn replay(args: &BenchArgs) -> Result<Vec<Row>, Error> {
+pub(crate) fn replay(args: &Options) -> Result<Vec<Row>, Error> {
     let size_bytes = args.size_or(STREAM_SIZE_BYTES);
     let plan = Plan {
         name: "raw-stream",
@@ -138,12 +138,12 @@ fn message_bytes(size_bytes: usize) -> usize {
     Lane::new(GroupId([0; 32]), size_bytes).message_bytes()
 }
 
-fn length(args: &BenchArgs) -> Duration {
+fn length(args: &Options) -> Duration {
     Duration::from_secs_f64(args.seconds.min(SECONDS_MAX))
 }
 
 /// A file that is gone when it is closed, on the disk a relay would use.
-fn log_file(args: &BenchArgs) -> Result<File, Error> {
+fn log_file(args: &Options) -> Result<File, Error> {
     match &args.dir {
         Some(dir) => tempfile::tempfile_in(dir),
         None => tempfile::tempfile(),
@@ -152,13 +152,13 @@ fn log_file(args: &BenchArgs) -> Result<File, Error> {
 }
 
 /// Appends and syncs batches of records.
-fn append(args: &BenchArgs, name: &'static str, batch: usize) -> Result<Row, Error> {
+fn append(args: &Options, name: &'static str, batch: usize) -> Result<Row, Error> {
     let record_bytes = message_bytes(args.size_or(SIZE_BYTES));
     let mut log = log_file(args)?;
     let records = vec![0x5a; batch * record_bytes];
     let process = Process::this_thread()?;
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         let mut taken = latencies();
         let mut done = 0;
         let window = Window::open(Some(&process))?;
@@ -176,7 +176,7 @@ fn append(args: &BenchArgs, name: &'static str, batch: usize) -> Result<Row, Err
 }
 
 impl Plan {
-    fn run(&self, args: &BenchArgs) -> Result<Row, Error> {
+    fn run(&self, args: &Options) -> Result<Row, Error> {
         let listener = TcpListener::bind("127.0.0.1:0").doing("listen")?;
         let address = listener.local_addr().doing("listen")?;
         let mut client = Client::new(self)?;
@@ -194,7 +194,7 @@ impl Plan {
         let process = process
             .recv()
             .map_err(|_| Error::Unexpected("the serving thread ended".into()))??;
-        let runs = (0..args.runs.max(1))
+        let runs = (0..args.runs)
             .map(|_| client.measure(&process, length(args)))
             .collect::<Result<Vec<Run>, Error>>()?;
         drop(client);

@@ -8,9 +8,9 @@
 
 mod redis;
 
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::measure::Row;
+use crate::options::Options;
 use redis::{Redis, Work};
 
 /// Connections and subscribers of the reference settings.
@@ -19,19 +19,19 @@ const SUBSCRIBERS: usize = 200;
 const SIZE_BYTES: usize = 256;
 
 /// The counterpart of durable ingest.
-pub(crate) fn ingest(args: &BenchArgs) -> Result<Vec<Row>, Error> {
+pub(crate) fn ingest(args: &Options) -> Result<Vec<Row>, Error> {
     let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
     let streams = args.groups.unwrap_or(connections).max(1);
     run(args, "redis-streams", Work::Streams { streams }, connections)
 }
 
 /// The counterpart of fan-out.
-pub(crate) fn fanout(args: &BenchArgs) -> Result<Vec<Row>, Error> {
+pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
     run(args, "redis-pubsub", Work::PubSub, 1 + subscribers)
 }
 
-fn run(args: &BenchArgs, name: &'static str, work: Work, connections: usize) -> Result<Vec<Row>, Error> {
+fn run(args: &Options, name: &'static str, work: Work, connections: usize) -> Result<Vec<Row>, Error> {
     let Some(server) = Redis::start(args)? else {
         crate::tell!(
             "NOT MEASURED: {name}; there is no redis-server here (Debian: apt-get install redis-server)"

@@ -1,10 +1,10 @@
 //! Redis: its server on a temporary directory, and a client that speaks as much of its protocol as is needed.
 
-use crate::args::BenchArgs;
 use crate::baseline::Socket;
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, latencies};
 use crate::measure::{Run, Window};
+use crate::options::Options;
 use crate::process::Process;
 use mio::{Events, Poll, Token};
 use std::io::{self, Read, Write};
@@ -39,7 +39,7 @@ pub(super) struct Redis {
 
 impl Redis {
     /// Starts one that syncs every write before it answers. `None` if it is not installed.
-    pub(super) fn start(args: &BenchArgs) -> Result<Option<Self>, Error> {
+    pub(super) fn start(args: &Options) -> Result<Option<Self>, Error> {
         let Ok(output) = Command::new("redis-server").arg("--version").output() else {
             return Ok(None);
         };
@@ -126,7 +126,7 @@ struct Client {
 /// Runs the work.
 pub(super) fn measure(
     server: &Redis,
-    args: &BenchArgs,
+    args: &Options,
     work: Work,
     connections: usize,
     size_bytes: usize,
@@ -173,7 +173,7 @@ pub(super) fn measure(
         latencies: latencies(),
     };
     let process = Process::new(server.child.id())?;
-    (0..args.runs.max(1))
+    (0..args.runs)
         .map(|_| client.run(&process, Duration::from_secs_f64(args.seconds)))
         .collect()
 }

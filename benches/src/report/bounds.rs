@@ -1,7 +1,9 @@
 //! The figures that must be reached in the reference settings, and which raw baseline does the same work as a row.
 
 use super::document::{Judged, Multiple, RowDocument};
-use crate::args::Attack;
+use crate::options::Attack;
+use crate::runner::AXES;
+use crate::scenario::table::SCENARIOS;
 
 /// A figure a release must reach in the reference settings on two cores shared with this generator.
 struct Target {
@@ -172,22 +174,6 @@ const TARGETS: [Target; 23] = [
 /// The most an attack may slow down a client beside it (issue: 3× idle).
 const HOSTILE: Bound = Bound::AtMost(3.0);
 
-/// Which row of a baseline or of a peer does the same work as a row of the relay.
-const BASELINES: [(&str, &str); 12] = [
-    ("ingest", "raw-durable"),
-    ("ingest", "raw-echo"),
-    ("ingest", "raw-echo-single"),
-    ("ingest", "raw-append-1024"),
-    ("fanout", "raw-fanout"),
-    ("fanout", "raw-fanout-single"),
-    ("fanout-paced", "raw-fanout-paced"),
-    ("replay", "raw-stream"),
-    ("ingest", "redis-streams"),
-    ("fanout", "redis-pubsub"),
-    ("media", "raw-forward"),
-    ("media", "raw-forward-turns"),
-];
-
 /// Every figure for which there is a bound.
 pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
     let hostile = Attack::ALL.iter().map(|attack| {
@@ -218,16 +204,19 @@ pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
 }
 
 impl Target {
-    /// Bounds of media are for plain WebSocket, and two differ by driver.
+    /// Each bound is stated for one transport, and two differ by driver.
     fn is_for(&self, row: &RowDocument) -> bool {
-        let is_plain = row.setting("transport").is_none_or(|transport| transport == "ws");
+        let stated_for = if self.row == "idle-tls" { "wss" } else { "ws" };
+        let is_of_transport = row
+            .setting("transport")
+            .is_none_or(|transport| transport == stated_for);
         let is_uring = row.setting("driver").is_some_and(|driver| driver == "uring");
         let is_of_driver = match self.what {
             "CPU ms per 1000 MEDIA frames" => !is_uring,
             "CPU ms per 1000 MEDIA frames, uring" => is_uring,
             _ => true,
         };
-        row.name == self.row && is_plain && is_of_driver
+        row.name == self.row && is_of_transport && is_of_driver
     }
 }
 
@@ -235,7 +224,7 @@ impl Target {
 /// the row's.
 pub(super) fn multiples(rows: &[RowDocument]) -> Vec<Multiple> {
     let mut multiples = Vec::new();
-    for (name, raw) in BASELINES {
+    for (name, raw) in SCENARIOS.iter().flat_map(|scenario| scenario.compared).copied() {
         for row in rows.iter().filter(|row| row.name == name) {
             let has_the_load = |raw: &RowDocument| {
                 let mut settings = raw.settings.iter();
@@ -247,18 +236,28 @@ pub(super) fn multiples(rows: &[RowDocument]) -> Vec<Multiple> {
             else {
                 continue;
             };
-            let ratio = |figure| {
-                let (value, base) = (row.median(figure)?, base.median(figure)?);
-                (base > 0.0).then_some(value / base)
-            };
-            multiples.push(Multiple {
-                row: row.label(),
-                baseline: raw.to_owned(),
-                rate: ratio("rate_per_s"),
-                cpu: ratio("cpu_ms_per_1000"),
-                p99: ratio("p99_ms").or_else(|| ratio("half_round_trip_p99_ms")),
-            });
+            multiples.push(Multiple::of(row, base, raw.to_owned()));
         }
+    }
+    multiples
+}
+
+/// Each row as a multiple of the first row that differs from it in exactly one of the variant axes.
+pub(super) fn variants(rows: &[RowDocument]) -> Vec<Multiple> {
+    let mut multiples = Vec::new();
+    for (axis, (at, row)) in AXES
+        .iter()
+        .flat_map(|axis| std::iter::repeat(*axis).zip(rows.iter().enumerate()))
+    {
+        let rest = |row: &RowDocument| {
+            let mut settings = row.settings.clone();
+            settings.remove(axis);
+            settings
+        };
+        let first = rows[..at]
+            .iter()
+            .find(|first| first.name == row.name && rest(first) == rest(row));
+        multiples.extend(first.and_then(|first| Some(Multiple::of(row, first, first.setting(axis)?))));
     }
     multiples
 }

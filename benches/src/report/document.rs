@@ -89,6 +89,12 @@ pub(crate) struct Document {
     pub(crate) skipped: Vec<Skipped>,
     #[serde(default)]
     pub(crate) multiples: Vec<Multiple>,
+    /// Rows as multiples of the first variant.
+    #[serde(default)]
+    pub(crate) variants: Vec<Multiple>,
+    /// The link's impairments and the relay's transport settings, by name.
+    #[serde(default)]
+    pub(crate) conditions: BTreeMap<String, String>,
     #[serde(default)]
     pub(crate) must_reach: Vec<Judged>,
 }
@@ -150,6 +156,52 @@ pub(crate) struct Multiple {
     pub(crate) rate: Option<f64>,
     pub(crate) cpu: Option<f64>,
     pub(crate) p99: Option<f64>,
+    /// Which of `rate`, `cpu` and `p99` differ by no more than the runs of either row differ among themselves.
+    #[serde(default)]
+    pub(crate) within_spread: Vec<String>,
+}
+
+impl Multiple {
+    /// Explains the mark of [`Multiple::cells`].
+    pub(crate) const LEGEND: &str =
+        "~ marks a difference within the spread of the runs, or from a single run.";
+
+    /// `row` divided by `base`, which is shown as `baseline`.
+    pub(crate) fn of(row: &RowDocument, base: &RowDocument, baseline: String) -> Self {
+        let mut within_spread = Vec::new();
+        let mut ratio = |name: &str, figures: &[&str]| {
+            let figure = figures.iter().find(|figure| row.median(figure).is_some())?;
+            let (value, divisor) = (
+                row.median(figure)?,
+                base.median(figure).filter(|median| *median > 0.0)?,
+            );
+            let covers = |row: &RowDocument| {
+                row.range(figure)
+                    .is_none_or(|range| (value - divisor).abs() <= range)
+            };
+            if covers(row) || covers(base) {
+                within_spread.push(name.to_owned());
+            }
+            Some(value / divisor)
+        };
+        Self {
+            row: row.label(),
+            baseline,
+            rate: ratio("rate", &["rate_per_s"]),
+            cpu: ratio("cpu", &["cpu_ms_per_1000"]),
+            p99: ratio("p99", &["p99_above_min_ms", "p99_ms", "half_round_trip_p99_ms"]),
+            within_spread,
+        }
+    }
+
+    /// The three ratios as text.
+    pub(crate) fn cells(&self) -> [String; 3] {
+        [("rate", self.rate), ("cpu", self.cpu), ("p99", self.p99)].map(|(name, ratio)| match ratio {
+            None => "-".to_owned(),
+            Some(ratio) if self.within_spread.iter().any(|within| within == name) => format!("~{ratio:.2}"),
+            Some(ratio) => format!("{ratio:.2}"),
+        })
+    }
 }
 
 /// A figure that must be reached in the reference settings.
@@ -188,6 +240,11 @@ impl Document {
             ));
         }
         serde_json::from_str(text).map_err(|error| error.to_string())
+    }
+
+    /// The comparisons with baselines, then those between variants.
+    pub(crate) fn ratios(&self) -> impl Iterator<Item = &Multiple> {
+        self.multiples.iter().chain(&self.variants)
     }
 
     /// Its text.
@@ -235,6 +292,18 @@ impl RowDocument {
             let (least, most) = spread.unwrap_or((value, value));
             Some((value.min(least), value.max(most)))
         })
+    }
+
+    /// The largest minus the smallest value of a figure, if there are several runs.
+    fn range(&self, figure: &str) -> Option<f64> {
+        let (least, most) = self.spread(figure).filter(|_| self.runs.len() > 1)?;
+        Some(most - least)
+    }
+
+    /// Half the range of a figure relative to its median, such as `±3%`.
+    pub(crate) fn plus_minus(&self, figure: &str) -> Option<String> {
+        let median = self.median(figure).filter(|median| *median > 0.0)?;
+        Some(format!("±{:.0}%", 50.0 * self.range(figure)? / median))
     }
 
     /// A setting as text.

@@ -1,7 +1,7 @@
 //! The report as one HTML page: tables and plots, no script, nothing fetched from anywhere. It is well-formed XML too.
 
 use super::chart::{self, Axis, Bar, Series};
-use super::document::{Document, RowDocument, SCHEMA};
+use super::document::{Document, Multiple, RowDocument, SCHEMA};
 use super::text::{columns, number, settings};
 use super::xml::Xml;
 
@@ -26,7 +26,8 @@ polyline { stroke-width: 1.8; }
 ";
 
 /// Figures that are drawn as bars, of all rows that have them.
-const BARS: [(&str, &str, usize); 8] = [
+const BARS: [(&str, &str, usize); 9] = [
+    ("p99_above_min_ms", "p99 latency above the minimum, ms", 1),
     ("cpu_ms_per_1000", "CPU of the server, ms per 1000 operations", 2),
     ("rate_per_s", "Operations per second", 0),
     ("p99_ms", "p99 latency, ms", 3),
@@ -71,6 +72,9 @@ fn body(xml: &mut Xml, document: &Document) {
         document.measured_at_ms / 1000
     );
     xml.words("p", &[], medians);
+    for (name, value) in &document.conditions {
+        xml.words("p", &[], format!("{name}: {value}"));
+    }
     for skipped in &document.skipped {
         let text = format!("Skipped: {}: {}", skipped.what, skipped.why);
         xml.words("p", &[("class", &"missed")], text);
@@ -195,18 +199,18 @@ fn saturations(xml: &mut Xml, rows: &[RowDocument]) {
 }
 
 fn multiples(xml: &mut Xml, document: &Document) {
-    if document.multiples.is_empty() {
+    if document.ratios().next().is_none() {
         return;
     }
     xml.words("h2", &[], "In multiples of baselines");
-    let titles = ["", "raw baseline", "rate", "CPU", "p99"].map(str::to_owned);
+    xml.words("p", &[], Multiple::LEGEND);
+    let titles = ["", "compared with", "rate", "CPU", "p99"].map(str::to_owned);
     plain_table(xml, &titles, |xml| {
-        for multiple in &document.multiples {
+        for multiple in document.ratios() {
             xml.element("tr", &[], |xml| {
                 xml.words("td", &[], &multiple.row);
                 xml.words("td", &[("class", &"words")], &multiple.baseline);
-                for ratio in [multiple.rate, multiple.cpu, multiple.p99] {
-                    let text = ratio.map_or_else(String::new, |ratio| number(ratio, 2));
+                for text in multiple.cells() {
                     xml.words("td", &[], text);
                 }
             });

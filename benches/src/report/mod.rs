@@ -16,11 +16,11 @@ mod html;
 mod text;
 mod xml;
 
-use crate::args::BenchArgs;
 use crate::error::{Doing as _, Error};
 use crate::machine::Machine;
 use crate::measure::Row;
-pub(crate) use document::{Document, RowDocument, Saturation, Setting, Settings, Skipped, Step};
+use crate::options::Options;
+pub(crate) use document::{Document, RowDocument, Saturation, Settings, Skipped, Step};
 use std::io::Write;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -64,7 +64,7 @@ impl Report {
     }
 
     /// Prints the tables to `out` and writes the files that are asked for, also where there is nobody to read the tables.
-    pub(crate) fn show(self, args: &BenchArgs, out: &mut dyn Write) -> Result<(), Error> {
+    pub(crate) fn show(self, args: &Options, out: &mut dyn Write) -> Result<(), Error> {
         let document = self.into_document(args);
         let tables = match args.markdown {
             _ if document.rows.is_empty() => String::new(),
@@ -81,7 +81,7 @@ impl Report {
         printed.doing("print the tables")
     }
 
-    fn into_document(self, args: &BenchArgs) -> Document {
+    fn into_document(self, args: &Options) -> Document {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Document {
             schema: document::SCHEMA.to_owned(),
@@ -90,6 +90,8 @@ impl Report {
             machine: Machine::this(),
             seconds: args.seconds,
             multiples: bounds::multiples(&self.rows),
+            variants: bounds::variants(&self.rows),
+            conditions: args.shared.conditions().clone(),
             must_reach: match self.reference {
                 true => bounds::judged(&self.rows),
                 false => Vec::new(),
@@ -114,12 +116,13 @@ fn without_secrets(words: impl Iterator<Item = String>) -> String {
     for word in words {
         let option = word.split_once('=').map_or(&*word, |(option, _)| option);
         let hides = SECRET_OPTIONS.contains(&option);
+        is_secret &= !word.starts_with("--");
         shown.push(match (is_secret, hides && word != option) {
             (true, _) => "…".to_owned(),
             (false, true) => format!("{option}=…"),
             (false, false) => word.clone(),
         });
-        is_secret = hides && word == option;
+        is_secret |= hides && word == option;
     }
     shown.join(" ")
 }
@@ -196,7 +199,7 @@ pub(crate) mod tests {
             what: "driver tokio-uring".into(),
             why: "Operation not permitted <os error 1>".into(),
         });
-        report.into_document(&crate::args::tests::parse("media --spawn").expect("arguments"))
+        report.into_document(&crate::options::tests::parse("media --spawn").expect("arguments"))
     }
 
     #[test]
@@ -207,5 +210,7 @@ pub(crate) mod tests {
             shown,
             "drover bench media --url ws://h --invite … --code=… --calls 3"
         );
+        let words = ["--invite", "link", "code", "--spawn"].map(str::to_owned);
+        assert_eq!(without_secrets(words.into_iter()), "--invite … … --spawn");
     }
 }

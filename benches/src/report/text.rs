@@ -1,6 +1,7 @@
 //! Tables as text: on a terminal, and in Markdown.
 
-use super::document::{Document, RowDocument};
+use super::document::{Document, Multiple, RowDocument};
+use crate::runner::AXES;
 use std::fmt::Write as _;
 
 /// A figure that has a column of its own in Markdown and on the page.
@@ -18,12 +19,16 @@ const fn column(figure: &'static str, title: &'static str, digits: usize) -> Col
     }
 }
 
-const COLUMNS: [Column; 23] = [
+const COLUMNS: &[Column] = &[
     column("rate_per_s", "per s", 0),
     column("cpu_ms_per_1000", "CPU ms per 1000", 2),
     column("p50_ms", "p50 ms", 3),
     column("p99_ms", "p99 ms", 3),
     column("p999_ms", "p99.9 ms", 3),
+    column("p99_above_min_ms", "p99 above minimum, ms", 1),
+    column("max_ms", "max ms", 2),
+    column("memory_mib", "memory MiB", 1),
+    column("lost_percent", "lost %", 1),
     column("round_trip_p99_ms", "round trip p99 ms", 3),
     column("half_round_trip_p50_ms", "half of it: p50 ms", 3),
     column("half_round_trip_p99_ms", "p99 ms", 3),
@@ -52,10 +57,14 @@ pub(super) fn columns(rows: &[RowDocument]) -> impl Iterator<Item = &'static Col
 }
 
 impl Column {
-    /// The median of a row, or nothing.
+    /// The median of a row with its spread, or nothing.
     pub(super) fn cell(&self, row: &RowDocument) -> String {
         let median = row.median(self.figure);
-        median.map_or_else(String::new, |value| number(value, self.digits))
+        let text = median.map_or_else(String::new, |value| number(value, self.digits));
+        match row.plus_minus(self.figure) {
+            Some(spread) if spread != "±0%" => format!("{text} {spread}"),
+            _ => text,
+        }
     }
 }
 
@@ -108,23 +117,26 @@ pub(super) fn plain(document: &Document) -> String {
             extras(row)
         );
     }
-    if !document.multiples.is_empty() {
+    if document.ratios().next().is_some() {
         let _ = writeln!(
             out,
             "\nmultiples of baselines    {:>51} {:>9} {:>9}",
             "rate", "CPU", "p99"
         );
-        for multiple in &document.multiples {
+        for multiple in document.ratios() {
+            let [rate, cpu, p99] = multiple.cells();
             let _ = writeln!(
                 out,
                 "  {:<72} {:>9} {:>9} {:>9}",
                 format!("{} / {}", multiple.row, multiple.baseline),
-                cell(multiple.rate, 2),
-                cell(multiple.cpu, 2),
-                cell(multiple.p99, 2)
+                rate,
+                cpu,
+                p99
             );
         }
+        let _ = writeln!(out, "  {}", Multiple::LEGEND);
     }
+    conditions(&mut out, document);
     if !document.must_reach.is_empty() {
         out.push_str("\nmust reach\n");
         for judged in &document.must_reach {
@@ -142,7 +154,7 @@ pub(super) fn plain(document: &Document) -> String {
     out
 }
 
-/// Figures that only some rows have, at the end of their line.
+/// The end of a row's line: its variant, the figures without a column, and the spread.
 fn extras(row: &RowDocument) -> String {
     const IN_COLUMNS: [&str; 13] = [
         "rate_per_s",
@@ -163,8 +175,18 @@ fn extras(row: &RowDocument) -> String {
         .median
         .iter()
         .filter(|(name, _)| !IN_COLUMNS.contains(&name.as_str()));
-    rest.map(|(name, value)| format!(", {name} {}", cell(Some(*value), 2)))
-        .collect()
+    let figures = rest.map(|(name, value)| format!(", {name} {}", cell(Some(*value), 2)));
+    let variant = AXES
+        .iter()
+        .filter_map(|axis| Some(format!(" [{}]", row.setting(axis)?)));
+    let spread = [
+        ("rate", "rate_per_s"),
+        ("CPU", "cpu_ms_per_1000"),
+        ("p99", "p99_ms"),
+    ]
+    .into_iter()
+    .filter_map(|(name, figure)| Some(format!(", {name} {}", row.plus_minus(figure)?)));
+    variant.chain(figures).chain(spread).collect()
 }
 
 fn cell(value: Option<f64>, digits: usize) -> String {
@@ -211,30 +233,34 @@ pub(super) fn markdown(document: &Document) -> String {
             std::iter::once(row.name.clone()).chain(settings).chain(figures),
         );
     }
-    if !document.multiples.is_empty() {
+    if document.ratios().next().is_some() {
         out.push('\n');
-        let head = ["", "raw baseline", "rate", "CPU", "p99"];
+        let head = ["", "compared with", "rate", "CPU", "p99"];
         line(&mut out, head.map(str::to_owned).into_iter());
         line(
             &mut out,
             ["---", "---", "--:", "--:", "--:"].map(str::to_owned).into_iter(),
         );
-        for multiple in &document.multiples {
-            let ratio = |ratio| cell(ratio, 2);
-            let cells = [
-                multiple.row.clone(),
-                multiple.baseline.clone(),
-                ratio(multiple.rate),
-                ratio(multiple.cpu),
-                ratio(multiple.p99),
-            ];
-            line(&mut out, cells.into_iter());
+        for multiple in document.ratios() {
+            let [rate, cpu, p99] = multiple.cells();
+            line(
+                &mut out,
+                [multiple.row.clone(), multiple.baseline.clone(), rate, cpu, p99].into_iter(),
+            );
         }
+        let _ = writeln!(out, "\n{}", Multiple::LEGEND);
     }
+    conditions(&mut out, document);
     for skipped in &document.skipped {
         let _ = writeln!(out, "\nSkipped: {}: {}", skipped.what, skipped.why);
     }
     out
+}
+
+fn conditions(out: &mut String, document: &Document) {
+    for (name, value) in &document.conditions {
+        let _ = writeln!(out, "\n{name}: {value}");
+    }
 }
 
 fn line(out: &mut String, cells: impl Iterator<Item = String>) {

@@ -2,10 +2,10 @@
 //! is one publication, with its answer and the end of every connection it drops.
 
 use super::{Bench, row};
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::measure::{Row, Run, Window};
+use crate::options::Options;
 use crate::peer::{Peer, encoded};
 use crate::workspace::{DEVICES_MAX, new_key};
 use drover_wire::id::Hash;
@@ -24,19 +24,19 @@ const SETTLE: Duration = Duration::from_millis(5);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Measures it.
-pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
+pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let dropped = args.connections.unwrap_or(DROPPED).clamp(1, DEVICES_MAX);
-    let mut bench = Bench::enter(args, DEVICES_MAX, false)?;
+    let mut bench = Bench::enter(args, DEVICES_MAX)?;
     let entries = bench.workspace.authority()?.entries();
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         runs.push(measure(args, &mut bench, dropped)?);
     }
     let what = format!("publication of {entries} entries that drops {dropped} connections");
     Ok(row("access", what, runs))
 }
 
-fn measure(args: &BenchArgs, bench: &mut Bench, dropped: usize) -> Result<Run, Error> {
+fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Error> {
     let mut publisher = bench.workspace.connect_founder(&bench.target, &[])?;
     let started = Instant::now();
     let (mut windows, mut open_max, mut late_max) = (Vec::new(), 0, Duration::ZERO);

@@ -4,11 +4,11 @@
 use super::ingest::Ingest;
 use super::steady::{self, Carries, Steady};
 use super::{Bench, RAMP, row, turn_until};
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::options::Options;
 use crate::peer::{Peer, encoded, public_key};
 use crate::workspace::new_key;
 use crate::wsframe;
@@ -32,12 +32,12 @@ const SETTLE: Duration = Duration::from_millis(200);
 const UNSIGNED: Signature = Signature([0; 64]);
 
 /// Measures it, alone and beside SENDs.
-pub(super) fn run(args: &BenchArgs) -> Result<Vec<Row>, Error> {
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let envelopes = args.envelopes.unwrap_or(ENVELOPES).max(1);
     let size_bytes = args.size_or(SIZE_BYTES);
     let (mut bench, second) = enter(args)?;
     let (mut alone, mut beside) = (Vec::new(), Vec::new());
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         let log = Log::fill(&mut bench, &second, size_bytes, envelopes, None)?;
         alone.push(log.drop_alone(&bench)?);
         let log = Log::fill(&mut bench, &second, size_bytes, envelopes, None)?;
@@ -67,11 +67,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Measures SENDs beside compactions. A compaction takes a second or two, of which a p99 is a handful of SENDs: so those of
 /// all runs are taken together, and so are those before.
-pub(super) fn compact(args: &BenchArgs) -> Result<Row, Error> {
+pub(super) fn compact(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
     let (mut bench, second) = enter(args)?;
     let (mut idle, mut windows) = (latencies(), Vec::new());
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         let kept = bench.workspace.groups(1)[0];
         let log = Log::fill(&mut bench, &second, size_bytes, COMPACT_PIECE, Some(kept))?;
         let (before, window) = log.compact_beside_sends(args, &bench)?;
@@ -94,8 +94,8 @@ pub(super) fn compact(args: &BenchArgs) -> Result<Row, Error> {
 }
 
 /// A workspace that may drop, and the second key of its policy.
-fn enter(args: &BenchArgs) -> Result<(Bench, SigningKey), Error> {
-    let mut bench = Bench::enter(args, super::LOADERS.max(steady::WRITERS), false)?;
+fn enter(args: &Options) -> Result<(Bench, SigningKey), Error> {
+    let mut bench = Bench::enter(args, super::LOADERS.max(steady::WRITERS))?;
     // A policy that is due at once takes two authorizers (08 §12).
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
     let second = bench.workspace.device(0).clone();
@@ -193,7 +193,7 @@ impl Log {
     }
 
     /// SENDs before it, and then until old segments are gone.
-    fn compact_beside_sends(self, args: &BenchArgs, bench: &Bench) -> Result<(Latencies, Run), Error> {
+    fn compact_beside_sends(self, args: &Options, bench: &Bench) -> Result<(Latencies, Run), Error> {
         let (mut net, mut load, dropper, instruction) = self.beside(bench)?;
         steady::turn_for(&mut net, &mut load, RAMP)?;
         load.steady.latencies.reset();
@@ -239,7 +239,7 @@ impl Log {
     }
 
     /// SENDs before it, for half the time, and then until it has ended.
-    fn drop_beside_sends(self, args: &BenchArgs, bench: &Bench) -> Result<Run, Error> {
+    fn drop_beside_sends(self, args: &Options, bench: &Bench) -> Result<Run, Error> {
         let envelopes = self.envelopes;
         let (mut net, mut load, dropper, instruction) = self.beside(bench)?;
         steady::turn_for(&mut net, &mut load, RAMP)?;

@@ -6,13 +6,13 @@
 use super::ingest::read_uint;
 use super::writer::send_ack;
 use super::{Bench, DRAIN_TIMEOUT, RAMP, TICK, row, turn_until};
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::lane::Lane;
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
-use crate::peer::{self, encoded};
+use crate::options::Options;
+use crate::peer;
 use drover_wire::weald::frame::Frame;
 use std::time::{Duration, Instant};
 
@@ -22,11 +22,11 @@ const SUBSCRIBERS: usize = 200;
 const SIZE_BYTES: usize = 256;
 
 /// Measures it.
-pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
+pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
     let size_bytes = args.size_or(SIZE_BYTES);
     let groups = args.groups.unwrap_or(1).clamp(1, subscribers);
-    let bench = Bench::enter(args, subscribers + groups, false)?;
+    let bench = Bench::enter(args, subscribers + groups)?;
     let ids = bench.workspace.groups(groups);
     let mut net = Net::new()?;
     let mut load = Fanout {
@@ -37,25 +37,22 @@ pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
         delivered: 0,
         latencies: latencies(),
     };
-    for (number, &id) in ids.iter().enumerate() {
-        net.add(bench.workspace.connect(&bench.target, number, id)?)?;
-        load.groups.push(Group::new(Lane::new(id, size_bytes)));
-    }
-    for number in 0..subscribers {
-        let group = number % groups;
-        let mut subscriber = bench
-            .workspace
-            .connect(&bench.target, groups + number, ids[group])?;
-        subscriber.send(&encoded(&Frame::Sub {
-            group: ids[group],
-            from_seq: 0,
-        }))?;
-        subscriber.answer(|frame| matches!(frame, Frame::SubAck { .. }).then_some(()))?;
-        net.add(subscriber)?;
-        load.subscribers.push(Subscriber::new(group));
+    let peers = peer::open_all(groups + subscribers, |number| {
+        let group = ids[number % groups];
+        let mut peer = bench.workspace.connect(&bench.target, number, group)?;
+        if number >= groups {
+            peer.subscribe(group, 0)?;
+        }
+        Ok(peer)
+    })?;
+    for peer in peers {
+        match net.add(peer)? {
+            number if number < groups => load.groups.push(Group::new(Lane::new(ids[number], size_bytes))),
+            number => load.subscribers.push(Subscriber::new(number % groups)),
+        }
     }
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         runs.push(measure(args, &bench, &mut net, &mut load)?);
     }
     let pace = match args.rate {
@@ -71,7 +68,7 @@ pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
     Ok(row(name, what, runs))
 }
 
-fn measure(args: &BenchArgs, bench: &Bench, net: &mut Net, load: &mut Fanout) -> Result<Run, Error> {
+fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> Result<Run, Error> {
     let mut pace = Pace::new(args.rate);
     load.closed_loop = args.rate.is_none();
     let started = Instant::now();
@@ -306,6 +303,7 @@ fn uint_bytes(initial: u8) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::encoded;
     use drover_wire::id::{GroupId, Hash};
     use drover_wire::weald::envelope::Envelope;
 

@@ -21,12 +21,12 @@ mod sink;
 
 use super::writer::Writer;
 use super::{Bench, DRAIN_TIMEOUT, row, turn_until};
-use crate::args::BenchArgs;
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies};
 use crate::link::Target;
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::options::Options;
 use crate::peer::Peer;
 use attack::{Attack, Scene};
 use crowd::Crowd;
@@ -52,7 +52,7 @@ const CALM: Duration = Duration::from_millis(500);
 const LOG: usize = 20_000;
 
 /// Measures the attacks named, or all.
-pub(super) fn run(args: &BenchArgs) -> Result<Vec<Row>, Error> {
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
             "hostile attacks a relay of its own only: --spawn is needed".into(),
@@ -67,8 +67,8 @@ pub(super) fn run(args: &BenchArgs) -> Result<Vec<Row>, Error> {
     all.into_iter().map(|attack| measure(&args, attack)).collect()
 }
 
-fn measure(args: &BenchArgs, attack: Attack) -> Result<Row, Error> {
-    let bench = Bench::enter(args, 2, false)?;
+fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
+    let bench = Bench::enter(args, 2)?;
     let group = bench.workspace.groups(1)[0];
     let mut client = Client::new(
         bench.workspace.connect(&bench.target, 0, group)?,
@@ -82,7 +82,7 @@ fn measure(args: &BenchArgs, attack: Attack) -> Result<Row, Error> {
     let length = Duration::from_secs_f64(args.seconds);
     let mut runs = Vec::new();
     client.work(RAMP)?;
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         if attack.is_before_upgrade() {
             wait_for_ports(&mut client)?;
         }
@@ -159,7 +159,7 @@ fn beside(
     target: &Target,
     length: Duration,
 ) -> Result<Beside, Error> {
-    let assault = Assault::begin(scene.clone(), target.clone());
+    let assault = Assault::begin(scene.clone(), target.websocket());
     client.work(RAMP)?;
     let (bytes, opened) = assault.counts();
     let (run, attacked) = window(bench, client, length)?;

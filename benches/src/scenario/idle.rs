@@ -1,10 +1,10 @@
 //! Memory of authenticated connections that do nothing, and the CPU time they cost.
 
 use super::{Bench, row};
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::inflight::latencies;
 use crate::measure::{Row, Run, Window};
+use crate::options::{Options, Transport};
 use crate::peer::Peer;
 use std::thread;
 use std::time::Duration;
@@ -14,12 +14,13 @@ const CONNECTIONS: usize = 9000;
 /// The allocator and the kernel get this long to settle.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// Measures it; `tls` has a meaning only for a relay that is spawned.
-pub(super) fn run(args: &BenchArgs, tls: bool) -> Result<Row, Error> {
+/// Measures it.
+pub(super) fn run(args: &Options) -> Result<Row, Error> {
+    let tls = args.transport() != Transport::Ws;
     let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
-        runs.push(measure(args, connections, tls)?);
+    for _ in 0..args.runs {
+        runs.push(measure(args, connections)?);
     }
     let name = if tls { "idle-tls" } else { "idle" };
     let over = if tls { "TLS" } else { "plain" };
@@ -30,9 +31,9 @@ pub(super) fn run(args: &BenchArgs, tls: bool) -> Result<Row, Error> {
     ))
 }
 
-fn measure(args: &BenchArgs, connections: usize, tls: bool) -> Result<Run, Error> {
+fn measure(args: &Options, connections: usize) -> Result<Run, Error> {
     // A relay of its own, since memory given back by the connections of a run before would be reused.
-    let bench = Bench::enter(args, connections, tls)?;
+    let bench = Bench::enter(args, connections)?;
     let server = bench
         .server
         .as_ref()

@@ -2,11 +2,12 @@
 
 use super::writer::Writer;
 use super::{Bench, DRAIN_TIMEOUT, RAMP, TICK, WARM_UP, row, turn_until};
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies};
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::options::Options;
+use crate::peer::open_all;
 use drover_wire::id::GroupId;
 use std::time::{Duration, Instant};
 
@@ -19,21 +20,22 @@ const CONNECTIONS: usize = 64;
 const SIZE_BYTES: usize = 256;
 
 /// Measures it.
-pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
+pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
     let size_bytes = args.size_or(SIZE_BYTES);
-    let bench = Bench::enter(args, connections, false)?;
+    let bench = Bench::enter(args, connections)?;
     let groups = bench.workspace.groups(args.groups.unwrap_or(connections).max(1));
     let mut net = Net::new()?;
     let mut load = Ingest::new(args.window);
-    for connection in 0..connections {
-        let group = groups[connection % groups.len()];
-        net.add(bench.workspace.connect(&bench.target, connection, group)?)?;
-        load.add_writer(group, size_bytes);
+    let group = |connection: usize| groups[connection % groups.len()];
+    for peer in open_all(connections, |number| {
+        bench.workspace.connect(&bench.target, number, group(number))
+    })? {
+        load.add_writer(group(net.add(peer)?), size_bytes);
     }
     let warm_rate = warm_up(&mut net, &mut load)?;
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         load.prepare((warm_rate * (args.seconds + RAMP.as_secs_f64()) * SPARE) as usize);
         runs.push(measure(args, &bench, &mut net, &mut load)?);
     }
@@ -57,7 +59,7 @@ fn warm_up(net: &mut Net, load: &mut Ingest) -> Result<f64, Error> {
     Ok(rate)
 }
 
-fn measure(args: &BenchArgs, bench: &Bench, net: &mut Net, load: &mut Ingest) -> Result<Run, Error> {
+fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Ingest) -> Result<Run, Error> {
     load.start(net)?;
     let started = Instant::now();
     while started.elapsed() < RAMP {

@@ -7,13 +7,13 @@
 
 use super::steady::{self, Carries, Steady};
 use super::{Bench, RAMP, row, turn_until};
-use crate::args::BenchArgs;
 use crate::authority::Invite;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::link::Target;
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::options::Options;
 use crate::peer::{Peer, encoded};
 use crate::workspace::random;
 use crate::wsframe;
@@ -39,18 +39,18 @@ const RACE_TIMEOUT: Duration = Duration::from_secs(30);
 const AGAIN: Duration = Duration::from_millis(20);
 
 /// Measures both.
-pub(super) fn run(args: &BenchArgs) -> Result<Vec<Row>, Error> {
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     args.env.push("WEALD_RELAY_TRUSTED_PROXY_HOPS=1".into());
     let racers = args.connections.unwrap_or(RACERS).max(1);
-    let mut bench = Bench::enter_as(&args, racers.max(steady::WRITERS), false, |target| {
+    let mut bench = Bench::enter_as(&args, racers.max(steady::WRITERS), |target| {
         target.forwarded_for("192.0.2.1".into())
     })?;
     let (mut races, mut hashing) = (Vec::new(), Vec::new());
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         races.push(race(&args, &mut bench, racers)?);
     }
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         hashing.push(beside_hashes(&args, &mut bench)?);
     }
     Ok(vec![
@@ -116,7 +116,7 @@ fn reservation(invite: &Invite) -> Vec<u8> {
 }
 
 /// One run of races.
-fn race(args: &BenchArgs, bench: &mut Bench, racers: usize) -> Result<Run, Error> {
+fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> {
     let root = bench.workspace.root();
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
     let mut invites = Vec::new();
@@ -193,7 +193,7 @@ impl Load for Race {
 }
 
 /// SENDs without and then with codes being hashed beside them, for half the time each.
-fn beside_hashes(args: &BenchArgs, bench: &mut Bench) -> Result<Run, Error> {
+fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
     let root = bench.workspace.root();
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
     let invite = bench

@@ -2,20 +2,18 @@
 //! CONNECT, AUTH up to AUTH_ACK, and the close after it.
 
 use super::{Bench, RAMP, TICK, row};
-use crate::args::BenchArgs;
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies, record};
 use crate::link::Link;
 use crate::measure::{Row, Window};
+use crate::options::Options;
 use crate::peer::{self, auth_frame, connect_frame, upgrade_request, upgraded};
 use crate::wsframe::{self, Inbound};
 use drover_wire::id::GroupId;
 use drover_wire::weald::frame::Frame;
 use ed25519_dalek::SigningKey;
-use mio::unix::SourceFd;
-use mio::{Events, Interest, Poll, Token};
+use mio::{Events, Poll};
 use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 /// Connections of the reference setting.
@@ -24,9 +22,9 @@ const CONNECTIONS: usize = 64;
 const READ_BYTES: usize = 4096;
 
 /// Measures it.
-pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
+pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
-    let bench = Bench::enter(args, connections, false)?;
+    let bench = Bench::enter(args, connections)?;
     let group = bench.workspace.groups(1)[0];
     let mut opener = Opener::new(&bench, group)?;
     for slot in 0..connections {
@@ -34,7 +32,7 @@ pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
         opener.attempts.push(attempt);
     }
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         opener.work(RAMP)?;
         opener.opened = 0;
         opener.latencies.reset();
@@ -81,24 +79,24 @@ impl<'a> Opener<'a> {
     /// Begins to open the connection of this slot.
     fn attempt(&self, slot: usize) -> Result<Attempt, Error> {
         let started = Instant::now();
-        let link = self.bench.target.connect()?;
-        link.set_nonblocking()?;
-        self.poll
-            .registry()
-            .register(
-                &mut SourceFd(&link.as_raw_fd()),
-                Token(slot),
-                Interest::READABLE | Interest::WRITABLE,
-            )
-            .doing("watch a socket")?;
-        Ok(Attempt {
+        let mut link = self.bench.target.connect()?;
+        link.register(&self.poll, slot)?;
+        let upgraded = matches!(link, Link::Quic(_));
+        let mut out = Vec::new();
+        match upgraded {
+            true => wsframe::put_message(&connect_frame(&self.named), &mut out),
+            false => out.extend(upgrade_request(&self.bench.target).into_bytes()),
+        }
+        let mut attempt = Attempt {
             link,
             started,
             inbound: Vec::new(),
-            out: upgrade_request(&self.bench.target).into_bytes(),
-            upgraded: false,
+            out,
+            upgraded,
             ready: false,
-        })
+        };
+        attempt.write()?;
+        Ok(attempt)
     }
 
     /// Opens one connection after another for this long.
@@ -110,8 +108,11 @@ impl<'a> Opener<'a> {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result.doing("wait for sockets")?,
             }
-            for event in &events {
-                let Token(slot) = event.token();
+            let now = Instant::now();
+            let due = (0..self.attempts.len())
+                .filter(|slot| self.attempts[*slot].link.deadline().is_some_and(|at| at <= now));
+            let slots: Vec<usize> = events.iter().map(|event| event.token().0).chain(due).collect();
+            for slot in slots {
                 let device = self.bench.workspace.device(slot);
                 let attempt = &mut self.attempts[slot];
                 attempt.advance(device, &self.named)?;

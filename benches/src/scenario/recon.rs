@@ -4,10 +4,10 @@
 
 use super::ingest::Ingest;
 use super::{Bench, row};
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::measure::{Row, Run, Window};
+use crate::options::Options;
 use crate::peer::{Peer, encoded};
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
@@ -23,15 +23,15 @@ const PER_CONNECTION: u64 = 60;
 const ROUNDS_MAX: usize = 64;
 
 /// Measures it.
-pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
+pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
-    let bench = Bench::enter(args, super::LOADERS, false)?;
+    let bench = Bench::enter(args, super::LOADERS)?;
     let group = bench.workspace.groups(1)[0];
     let items = stored(&bench, group, size_bytes, args.stored())?;
     let mut client = Client::new(group, items, args.missing);
     client.connection(&bench, Duration::ZERO, 0)?;
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         let deadline = Instant::now() + Duration::from_secs_f64(args.seconds);
         let mut windows = Vec::new();
         let mut rounds_max = 0;
@@ -64,9 +64,9 @@ const COLD_GROUPS: usize = 8;
 const COLD_SIZE_BYTES: usize = 1024;
 
 /// Measures it with groups that are not in memory: the relay is killed and started before each run.
-pub(super) fn cold(args: &BenchArgs) -> Result<Row, Error> {
+pub(super) fn cold(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(COLD_SIZE_BYTES);
-    let mut bench = Bench::enter(args, super::LOADERS, false)?;
+    let mut bench = Bench::enter(args, super::LOADERS)?;
     let groups = bench
         .workspace
         .groups(args.groups.unwrap_or(COLD_GROUPS).max(1) + 1);
@@ -82,7 +82,7 @@ pub(super) fn cold(args: &BenchArgs) -> Result<Row, Error> {
     let filling = 2 * SEGMENT_BYTES / size_bytes.max(1);
     stored(&bench, *last, size_bytes, filling)?;
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         bench.restart()?;
         let mut windows = Vec::new();
         let mut rounds_max = 0;

@@ -6,11 +6,11 @@
 use super::fanout::push_seq;
 use super::ingest::Ingest;
 use super::{Bench, row};
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::inflight::{InFlight, Latencies, latencies};
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::options::Options;
 use crate::peer::{self, Peer, encoded};
 use crate::wsframe;
 use drover_wire::id::GroupId;
@@ -29,9 +29,9 @@ const BACKFILL_BYTES: usize = 7_335_936;
 const BACKFILL_OVERHEAD_BYTES: usize = 256;
 
 /// Measures it.
-pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
+pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
-    let bench = Bench::enter(args, super::LOADERS, false)?;
+    let bench = Bench::enter(args, super::LOADERS)?;
     let group = bench.workspace.groups(1)[0];
     Ingest::fill(&bench, group, size_bytes, args.stored())?;
     let mut batch_max =
@@ -43,7 +43,7 @@ pub(super) fn run(args: &BenchArgs) -> Result<Row, Error> {
         batch_max = warm.stalled_at_max;
     }
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         let mut passes = Vec::new();
         let mut left = Duration::from_secs_f64(args.seconds);
         while left > Duration::ZERO {
@@ -78,7 +78,7 @@ struct Pass {
 }
 
 /// Fetches the whole log once.
-fn pass(args: &BenchArgs, bench: &Bench, group: GroupId, batch_max: usize) -> Result<Pass, Error> {
+fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Result<Pass, Error> {
     let mut net = Net::new()?;
     net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
     let mut load = Replay {

@@ -1,10 +1,10 @@
 //! The attackers' sockets: each says its words as fast as they are taken, and is opened anew when it is closed.
 
 use super::attack::{Opening, Scene};
-use crate::link::Target;
+use crate::link::{Link, Target};
 use crate::peer::{Peer, upgrade_request, upgraded};
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,8 +13,6 @@ use std::time::{Duration, Instant};
 const TURN_BYTES: usize = 64 << 10;
 /// Without progress anywhere, the crowd waits so long.
 const REST: Duration = Duration::from_millis(1);
-/// An attacker that isn't answered gives up.
-const ANSWER: Duration = Duration::from_secs(5);
 /// Sockets opened in a row before the others' turn.
 const OPENED_MAX: usize = 64;
 /// After a socket could not be opened none is for this long: the relay has no place for it, and without a pause this
@@ -22,7 +20,7 @@ const OPENED_MAX: usize = 64;
 const REFUSED: Duration = Duration::from_millis(20);
 
 struct Member {
-    stream: TcpStream,
+    stream: Link,
     /// Bytes said.
     said: usize,
 }
@@ -90,13 +88,13 @@ impl Crowd {
         self.refused_until.is_none_or(|until| until <= Instant::now())
     }
 
-    fn open(&self, number: usize) -> io::Result<TcpStream> {
+    fn open(&self, number: usize) -> io::Result<Link> {
         let source = Ipv4Addr::new(127, 0, 0, 10 + (number % usize::from(self.scene.sources)) as u8);
-        let stream = match self.scene.opening {
+        let mut stream = match self.scene.opening {
             Opening::Bare => self.connect(source)?,
             Opening::Upgraded => {
                 let mut stream = self.connect(source)?;
-                stream.set_read_timeout(Some(ANSWER))?;
+
                 stream.write_all(upgrade_request(&self.target).as_bytes())?;
                 let (mut head, mut byte) = (Vec::new(), [0]);
                 while upgraded(&head).map_err(io::Error::other)?.is_none() {
@@ -108,20 +106,19 @@ impl Crowd {
             Opening::Member => {
                 let (device, named) = &*self.scene.member;
                 let peer = Peer::authenticated(&self.target, device, named).map_err(io::Error::other)?;
-                peer.into_tcp()
-                    .ok_or_else(|| io::Error::other("attacks are plain"))?
+                peer.into_parts().0
             }
         };
-        stream.set_nonblocking(true)?;
+        stream.set_nonblocking().map_err(io::Error::other)?;
         Ok(stream)
     }
 
-    fn connect(&self, source: Ipv4Addr) -> io::Result<TcpStream> {
+    fn connect(&self, source: Ipv4Addr) -> io::Result<Link> {
         let to = self.target.address()?;
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
         socket.bind(&SocketAddr::new(IpAddr::V4(source), 0).into())?;
         socket.connect(&to.into())?;
-        Ok(socket.into())
+        self.target.secure(socket.into()).map_err(io::Error::other)
     }
 }
 

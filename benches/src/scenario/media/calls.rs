@@ -2,10 +2,10 @@
 
 use super::plan::{KIND_AT, Kind, MEDIA_HEAD, Plan, SEQ_AT, SEQ_BASE, Template};
 use super::replay::Replay;
-use crate::args::{Latency, Side};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::net::{Load, Net};
+use crate::options::{Latency, Side};
 use crate::peer;
 use crate::scenario::TICK;
 use crate::wsframe;
@@ -257,7 +257,7 @@ impl Load for Calls {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::tests::parse;
+    use crate::options::tests::parse;
     use crate::peer::encoded;
     use drover_wire::weald::frame::Frame;
 

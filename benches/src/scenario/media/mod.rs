@@ -24,9 +24,9 @@ mod saturate;
 
 use super::ingest::Ingest;
 use super::{Bench, LOADERS, row};
-use crate::args::{BenchArgs, Side, Transport};
 use crate::error::Error;
 use crate::measure::{Row, Run};
+use crate::options::{Options, Side};
 use crate::report::Settings;
 use crate::workspace::DEVICES_MAX;
 use plan::Plan;
@@ -37,37 +37,26 @@ use std::time::Duration;
 /// The raw forwarders: a name, and the shortest time between two turns.
 const BASELINES: [(&str, u64); 2] = [("raw-forward", 0), ("raw-forward-turns", 500)];
 
-/// Measures a relay, then the raw forwarder with and without turns under the same loads.
-pub(super) fn run(args: &BenchArgs, rows: &mut Vec<Row>) -> Result<(), Error> {
-    let plans = Plan::all(args)?;
-    for transport in transports(args) {
-        over(args, &plans, transport, rows)?;
+/// Measures the raw forwarder, with and without turns, under the same loads as the relay.
+pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
+    let mut rows = Vec::new();
+    if args.side != Side::Both || args.until_p99.is_some() {
+        return Ok(rows);
     }
-    if args.no_baselines || args.side != Side::Both || args.until_p99.is_some() {
-        return Ok(());
-    }
-    for plan in plans {
+    for plan in Plan::all(args)? {
         for (name, turn_us) in BASELINES {
             let runs = room::forwarded(args, plan, Duration::from_micros(turn_us))?;
             let what = plan.what(&format!("raw forwarding, turns of {turn_us} us"));
             rows.push(with_settings(row(name, what, runs), plan.settings()));
         }
     }
-    Ok(())
+    Ok(rows)
 }
 
-/// Both for a relay that is spawned, else what the URL says.
-fn transports(args: &BenchArgs) -> Vec<Transport> {
-    match (args.is_spawned(), &args.transports[..]) {
-        (true, []) => vec![Transport::Ws, Transport::Wss],
-        (true, stated) => stated.to_vec(),
-        (false, _) if super::is_tls(args) => vec![Transport::Wss],
-        (false, _) => vec![Transport::Ws],
-    }
-}
-
-/// Every plan on one relay.
-fn over(args: &BenchArgs, plans: &[Plan], transport: Transport, rows: &mut Vec<Row>) -> Result<(), Error> {
+/// Measures every plan on one relay.
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let (plans, transport) = (&Plan::all(args)?, args.transport());
+    let mut rows = Vec::new();
     let devices = match args.until_p99 {
         Some(_) => DEVICES_MAX,
         None => plans
@@ -76,7 +65,7 @@ fn over(args: &BenchArgs, plans: &[Plan], transport: Transport, rows: &mut Vec<R
             .max()
             .unwrap_or(1),
     };
-    let bench = Bench::enter(args, devices, transport == Transport::Wss)?;
+    let bench = Bench::enter(args, devices)?;
     let driver = bench.driver();
     let settings = |plan: &Plan| {
         let mut settings = plan.settings();
@@ -120,7 +109,7 @@ fn over(args: &BenchArgs, plans: &[Plan], transport: Transport, rows: &mut Vec<R
             rows.push(with_settings(row, settings(plan)));
             continue;
         }
-        let runs = (0..args.runs.max(1))
+        let runs = (0..args.runs)
             .map(|_| room.measure(args, plan.calls))
             .collect::<Result<_, _>>()?;
         rows.push(with_settings(
@@ -133,17 +122,17 @@ fn over(args: &BenchArgs, plans: &[Plan], transport: Transport, rows: &mut Vec<R
             rows.push(with_settings(row("media-replay", what, runs), settings(plan)));
         }
     }
-    Ok(())
+    Ok(rows)
 }
 
 /// The same while the first participant reads a log.
-fn replayed(args: &BenchArgs, bench: &Bench, room: &mut Room<'_>, mb: f64) -> Result<Vec<Run>, Error> {
+fn replayed(args: &Options, bench: &Bench, room: &mut Room<'_>, mb: f64) -> Result<Vec<Run>, Error> {
     let log = bench.workspace.groups(1)[0];
     let envelopes = (mb * 1e6 / replay::SIZE_BYTES as f64).ceil() as usize;
     Ingest::fill(bench, log, replay::SIZE_BYTES, envelopes.min(replay::ENVELOPES))?;
     let calls = room.load.plan.calls;
     let mut runs = Vec::new();
-    for _ in 0..args.runs.max(1) {
+    for _ in 0..args.runs {
         room.load.replay = Some(Replay::new(log, (mb * 1e6) as u64));
         let mut run = room.measure(args, calls)?;
         if let Some(replay) = room.load.replay.take() {

@@ -1,7 +1,7 @@
 //! What is asked for: calls, who of them is of this process, and frames as they leave.
 
-use crate::args::{BenchArgs, Latency, Side};
 use crate::error::Error;
+use crate::options::{Latency, Options, Side};
 use crate::peer::encoded;
 use crate::report::Settings;
 use crate::wsframe;
@@ -69,7 +69,7 @@ impl Plan {
     ///
     /// # Errors
     /// [`Error::Usage`] for what no relay carries.
-    pub(crate) fn all(args: &BenchArgs) -> Result<Vec<Self>, Error> {
+    pub(crate) fn all(args: &Options) -> Result<Vec<Self>, Error> {
         fn list<T: Copy>(stated: &[T], default: T) -> Vec<T> {
             match stated {
                 [] => vec![default],
@@ -251,7 +251,7 @@ impl Template {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::tests::parse;
+    use crate::options::tests::parse;
 
     const GROUP: GroupId = GroupId([7; 32]);
 

@@ -2,12 +2,12 @@
 
 use super::calls::Calls;
 use super::plan::{Plan, call_id};
-use crate::args::{BenchArgs, ForwarderArgs, Latency};
 use crate::baseline::forward::{self, Forwarder};
 use crate::error::Error;
 use crate::inflight::latencies;
 use crate::measure::{Run, Window};
 use crate::net::Net;
+use crate::options::{ForwarderArgs, Latency, Options};
 use crate::peer::{Peer, encoded};
 use crate::process::Process;
 use crate::scenario::{Bench, RAMP, TICK};
@@ -62,7 +62,7 @@ impl<'a> Room<'a> {
     }
 
     /// One run in this many of the calls.
-    pub(super) fn measure(&mut self, args: &BenchArgs, calls: usize) -> Result<Run, Error> {
+    pub(super) fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error> {
         let before = self.bench.metrics().and_then(|page| Counters::of(&page));
         let server = self.bench.server.as_ref();
         let mut run = measure(args, calls, server, &mut self.net, &mut self.load)?;
@@ -86,7 +86,7 @@ pub(super) fn join(group: GroupId, cell: u32, call: usize) -> Vec<u8> {
 }
 
 /// The same load on the raw forwarder.
-pub(super) fn forwarded(args: &BenchArgs, plan: Plan, turn: Duration) -> Result<Vec<Run>, Error> {
+pub(super) fn forwarded(args: &Options, plan: Plan, turn: Duration) -> Result<Vec<Run>, Error> {
     let forwarder = Forwarder::start(&forwarding(plan, turn))?;
     load_forwarder(args, plan, forwarder.address, &forwarder.process)
 }
@@ -107,7 +107,7 @@ fn forwarding(plan: Plan, turn: Duration) -> ForwarderArgs {
 }
 
 fn load_forwarder(
-    args: &BenchArgs,
+    args: &Options,
     plan: Plan,
     address: SocketAddr,
     process: &Process,
@@ -122,13 +122,13 @@ fn load_forwarder(
     for client in forward::connect(address, plan.connections())? {
         net.add(Peer::raw(client)?)?;
     }
-    (0..args.runs.max(1))
+    (0..args.runs)
         .map(|_| measure(args, plan.calls, Some(process), &mut net, &mut load))
         .collect()
 }
 
 fn measure(
-    args: &BenchArgs,
+    args: &Options,
     calls: usize,
     server: Option<&Process>,
     net: &mut Net,
@@ -212,7 +212,7 @@ impl Counters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::tests::parse;
+    use crate::options::tests::parse;
     use std::net::TcpListener;
     use std::thread;
 

@@ -3,9 +3,9 @@
 //! that is reported is measured as often as any other row.
 
 use super::room::Room;
-use crate::args::BenchArgs;
 use crate::error::Error;
 use crate::measure::Run;
+use crate::options::Options;
 use crate::report::{Saturation, Step};
 use crate::workspace::DEVICES_MAX;
 
@@ -52,7 +52,7 @@ impl Search {
 
 /// The highest load that held, measured `--runs` times, and the way to it.
 pub(super) fn saturate(
-    args: &BenchArgs,
+    args: &Options,
     bound_ms: f64,
     room: &mut Room<'_>,
 ) -> Result<(usize, Vec<Run>, Saturation), Error> {
@@ -91,7 +91,7 @@ pub(super) fn saturate(
         .collect();
     held.sort_unstable_by(|a, b| b.cmp(a));
     for calls in held {
-        let runs = (0..args.runs.max(1))
+        let runs = (0..args.runs)
             .map(|_| room.measure(args, calls))
             .collect::<Result<Vec<Run>, Error>>()?;
         let holding = runs.iter().filter(|run| failed_by(run, bound_ms).is_none());
@@ -123,7 +123,7 @@ fn refused(calls: usize, error: Error) -> Result<Step, Error> {
 }
 
 /// One load, said as it is known.
-fn measure(args: &BenchArgs, bound_ms: f64, calls: usize, room: &mut Room<'_>) -> Result<Step, Error> {
+fn measure(args: &Options, bound_ms: f64, calls: usize, room: &mut Room<'_>) -> Result<Step, Error> {
     let run = room.measure(args, calls)?;
     let step = Step {
         calls,

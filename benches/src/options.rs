@@ -1,96 +1,69 @@
 //! The options, the same in every scenario.
 
 use crate::error::Error;
+use crate::runner::Shared;
 pub use crate::scenario::hostile::attack::Attack;
+use crate::scenario::table::Scenario;
 use clap::{Args, Subcommand, ValueEnum};
+use drover_wire::quic::Features;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-/// What to measure.
+/// The transport between the load generator and the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Scenario {
-    /// Durable SENDs from many writers, closed loop.
-    Ingest,
-    /// One writer per group, everybody else subscribed: PUSH deliveries (`--rate` for an open loop).
-    Fanout,
-    /// Fanout at `--rate`, 100 SENDs per second unless given.
-    FanoutPaced,
-    /// One reader fetches a stored log by repeated SUB.
-    Replay,
-    /// A client that lacks a few envelopes reconciles.
-    Recon,
-    /// Memory of authenticated connections that do nothing; of a spawned relay, plain and over TLS.
-    Idle,
-    /// Idle, over TLS alone (spawned relays).
-    IdleTls,
-    /// The same with groups that are not in the relay's memory: it is killed before each run (spawned relays).
-    ReconCold,
-    /// Opening and authenticating connections.
-    Open,
-    /// A well-behaved client beside hostile ones, attack by attack (spawned relays; not part of `all`).
-    Hostile,
-    /// Publishing a full access set that drops connected devices.
-    Access,
-    /// JOINs racing for one seat, and SENDs while one-time codes are hashed.
-    Join,
-    /// DROP of a long log, and what another group's SENDs notice of it.
-    Drop,
-    /// SENDs while segments of the log are rewritten that are half dead, against those before it (spawned relays).
-    Compact,
-    /// Calls: MEDIA frames at their recipients, for every combination of the lists given.
-    Media,
-    /// The raw baselines alone, without a relay.
-    Baseline,
-    /// Ingest and fanout, and the same shapes of work done by Redis in the same run; skips aloud what is not installed.
-    Peers,
-    /// Everything, and the table of figures that must be reached.
-    All,
-}
-
-impl Scenario {
-    /// What is measured one after the other; TLS needs a relay that is spawned with it.
-    pub(crate) fn parts(self, spawned: bool) -> Vec<Scenario> {
-        match self {
-            Scenario::All => [
-                Scenario::Ingest,
-                Scenario::Fanout,
-                Scenario::FanoutPaced,
-                Scenario::Replay,
-                Scenario::Recon,
-                Scenario::Open,
-                Scenario::Access,
-                Scenario::Join,
-                Scenario::Drop,
-                Scenario::Media,
-                Scenario::Idle,
-            ]
-            .into_iter()
-            .flat_map(|part| part.parts(spawned))
-            .collect(),
-            Scenario::Recon if spawned => vec![Scenario::Recon, Scenario::ReconCold],
-            Scenario::Drop if spawned => vec![Scenario::Drop, Scenario::Compact],
-            Scenario::Idle if spawned => vec![Scenario::Idle, Scenario::IdleTls],
-            one => vec![one],
-        }
-    }
-}
-
-/// What calls are carried over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Transport {
+pub(crate) enum Transport {
     /// WebSocket.
     Ws,
     /// WebSocket over TLS.
     Wss,
+    /// QUIC with the control stream only.
+    QuicControl,
+    /// QUIC with one stream per group.
+    QuicStreams,
+    /// QUIC with one stream per group, and MEDIA and LIVE in datagrams.
+    QuicDatagrams,
 }
 
 impl Transport {
-    /// As a URL begins.
+    /// Every transport.
+    pub(crate) const ALL: &[Self] = &[
+        Self::Ws,
+        Self::Wss,
+        Self::QuicControl,
+        Self::QuicStreams,
+        Self::QuicDatagrams,
+    ];
+
+    /// The name on the command line and in reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Transport::Ws => "ws",
-            Transport::Wss => "wss",
+            Self::Ws => "ws",
+            Self::Wss => "wss",
+            Self::QuicControl => "quic-control",
+            Self::QuicStreams => "quic-streams",
+            Self::QuicDatagrams => "quic-datagrams",
+        }
+    }
+
+    /// The transport that a URL's scheme selects.
+    pub(crate) fn of_url(url: &str) -> Option<Self> {
+        match url.split_once("://")?.0 {
+            "ws" | "http" => Some(Self::Ws),
+            "wss" | "https" => Some(Self::Wss),
+            "quic" => Some(Self::QuicDatagrams),
+            _ => None,
+        }
+    }
+
+    /// The features to request, if this is QUIC.
+    pub(crate) fn quic(self) -> Option<Features> {
+        match self {
+            Self::Ws | Self::Wss => None,
+            Self::QuicControl => Some(Features::NONE),
+            Self::QuicStreams => Some(Features::GROUP_STREAMS),
+            Self::QuicDatagrams => Some(Features::ALL),
         }
     }
 }
@@ -122,7 +95,7 @@ pub enum Side {
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct BenchCommand {
     #[command(flatten)]
-    pub(crate) measure: Option<BenchArgs>,
+    pub(crate) measure: Option<Options>,
     #[command(subcommand)]
     pub(crate) tool: Option<Tool>,
 }
@@ -182,151 +155,186 @@ pub struct CompareArgs {
 
 /// Options of a measurement.
 #[derive(Clone, Debug, Args)]
-pub struct BenchArgs {
+pub(crate) struct Options {
     /// What to measure
     #[arg(value_enum)]
-    pub scenario: Scenario,
+    pub(crate) scenario: Scenario,
 
     /// Attacks to measure (hostile) [default: all]
     #[arg(value_enum)]
-    pub attacks: Vec<Attack>,
+    pub(crate) attacks: Vec<Attack>,
 
     /// Start a relay of this binary on a temporary directory, with its budgets opened
     #[arg(long, conflicts_with_all = ["url", "pid"])]
-    pub spawn: bool,
+    pub(crate) spawn: bool,
 
-    /// Where the relay is: ws://HOST:PORT/relay, or wss:// (certificates are not checked)
+    /// A running relay: ws://HOST:PORT/relay, wss://HOST:PORT/relay or quic://HOST:PORT
     #[arg(long)]
-    pub url: Option<String>,
+    pub(crate) url: Option<String>,
+
+    /// Verify the relay's certificate against this PEM file [default: the system's roots, and only a warning if that
+    /// fails]
+    #[arg(long, value_name = "FILE", requires = "url")]
+    pub(crate) ca: Option<PathBuf>,
 
     /// Charge the CPU time and memory of this process
     #[arg(long)]
-    pub pid: Option<u32>,
+    pub(crate) pid: Option<u32>,
 
     /// Invite link or its 32 hex digits: a bootstrap invite founds the workspace, a member invite joins it
-    #[arg(long, requires = "code")]
-    pub invite: Option<String>,
+    #[arg(long, num_args = 1..=2, value_names = ["LINK", "CODE"])]
+    pub(crate) invite: Vec<String>,
 
-    /// The invite's one-time code
+    /// The invite's one-time code, unless it follows the link
     #[arg(long)]
-    pub code: Option<String>,
+    pub(crate) code: Option<String>,
 
     /// File of admitted devices and their groups, as --save-keys writes it
     #[arg(long, conflicts_with = "invite")]
-    pub keys: Option<PathBuf>,
+    pub(crate) keys: Option<PathBuf>,
 
     /// Write the devices of a workspace that was founded here
     #[arg(long)]
-    pub save_keys: Option<PathBuf>,
+    pub(crate) save_keys: Option<PathBuf>,
 
     /// Length of one measured run, seconds
     #[arg(long, default_value_t = 5.0)]
-    pub seconds: f64,
+    pub(crate) seconds: f64,
 
     /// Authenticated connections under load [default: 64; fanout 200 subscribers; idle 9000; access 100 dropped]
     #[arg(long)]
-    pub connections: Option<usize>,
+    pub(crate) connections: Option<usize>,
 
     /// Groups they are spread over [default: one per connection; fanout, replay, recon 1]
     #[arg(long)]
-    pub groups: Option<usize>,
+    pub(crate) groups: Option<usize>,
 
     /// Ciphertext of one envelope or MEDIA frame, bytes; a list for media [default: 256; replay 1024; media 160]
     #[arg(long, value_delimiter = ',')]
-    pub size: Vec<usize>,
+    pub(crate) size: Vec<usize>,
 
     /// Operations a connection has under way at most
     #[arg(long, default_value_t = 64)]
-    pub window: usize,
+    pub(crate) window: usize,
 
-    /// Runs; medians are shown
+    /// Runs of each variant; medians and spread are shown
     #[arg(long, default_value_t = 3, value_parser = at_least_one)]
-    pub runs: usize,
+    pub(crate) runs: usize,
 
     /// SENDs per second in all (fanout): an open loop instead of the window
     #[arg(long)]
-    pub rate: Option<f64>,
+    pub(crate) rate: Option<f64>,
 
     /// Calls; a list (media) [default: 80]
     #[arg(long, value_delimiter = ',')]
-    pub calls: Vec<usize>,
+    pub(crate) calls: Vec<usize>,
 
     /// Participants of each call, 2 to 5; a list (media) [default: 5]
     #[arg(long, value_delimiter = ',')]
-    pub participants: Vec<usize>,
+    pub(crate) participants: Vec<usize>,
 
     /// MEDIA frames per second and participant; a list (media) [default: 50]
     #[arg(long, value_delimiter = ',')]
-    pub frames: Vec<f64>,
+    pub(crate) frames: Vec<f64>,
 
-    /// ws, wss, or both (media, spawned relays; elsewhere the URL says) [default: both]
+    /// Transports to compare; a list [default: that of --url, else ws; media ws,wss]
     #[arg(long, value_enum, value_delimiter = ',')]
-    pub transports: Vec<Transport>,
+    pub(crate) transports: Vec<Transport>,
 
-    /// Drivers of the spawned relay, one after the other, as DROVER_IO names them: epoll,uring,tokio-uring. What the
-    /// relay or the machine hasn't is skipped [default: what the relay takes by itself]
+    /// I/O drivers of the spawned relay to compare; a list of epoll, uring, tokio-uring. Unavailable ones are skipped
+    /// [default: the relay's choice]
     #[arg(long, value_delimiter = ',')]
-    pub drivers: Vec<String>,
+    pub(crate) drivers: Vec<String>,
+
+    /// Compare values of one setting of the spawned relay
+    #[arg(long, value_name = "NAME=A,B")]
+    pub(crate) vary: Option<String>,
+
+    /// Compare this build with another drover binary
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) against: Option<PathBuf>,
 
     /// Raise the number of calls, from --calls on, until the p99 passes this many ms, and report the most that held
     /// (media)
     #[arg(long, value_name = "MS", conflicts_with = "replay_mb")]
-    pub until_p99: Option<f64>,
+    pub(crate) until_p99: Option<f64>,
 
     /// How latencies are taken (media)
     #[arg(long, value_enum, default_value_t)]
-    pub latency: Latency,
+    pub(crate) latency: Latency,
 
     /// Whose participants this process is (media)
     #[arg(long, value_enum, default_value_t, conflicts_with_all = ["spawn", "pid"])]
-    pub side: Side,
+    pub(crate) side: Side,
 
     /// HOST:PORT of the relay's private listener, whose /metrics tells what was shed (media; known of a spawned relay)
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "spawn")]
-    pub metrics: Option<String>,
+    pub(crate) metrics: Option<String>,
 
     /// Measure again while one participant replays this many MB (media)
     #[arg(long)]
-    pub replay_mb: Option<f64>,
+    pub(crate) replay_mb: Option<f64>,
 
     /// Envelopes in the stored log (replay, recon, drop) [default: 20000; drop 100000]
     #[arg(long)]
-    pub envelopes: Option<usize>,
+    pub(crate) envelopes: Option<usize>,
 
     /// Envelopes the client lacks (recon)
     #[arg(long, default_value_t = 10)]
-    pub missing: usize,
+    pub(crate) missing: usize,
 
     /// Write everything measured to this file as well, for `compare` and other programs
     #[arg(long, value_name = "FILE")]
-    pub json: Option<PathBuf>,
+    pub(crate) json: Option<PathBuf>,
 
     /// Write a report with plots to this file as well, one page that needs nothing else
     #[arg(long, value_name = "FILE")]
-    pub html: Option<PathBuf>,
+    pub(crate) html: Option<PathBuf>,
 
     /// Print the tables in Markdown, with the machine's description
     #[arg(long)]
-    pub markdown: bool,
+    pub(crate) markdown: bool,
 
     /// Where a spawned relay keeps its data, and baselines their log [default: the system's temporary directory]
     #[arg(long)]
-    pub dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
 
     /// Environment of the spawned relay, beside what opens its budgets (repeatable)
     #[arg(long, value_name = "NAME=VALUE")]
-    pub env: Vec<String>,
+    pub(crate) env: Vec<String>,
 
     /// Spawn this program instead of the one that runs
     #[arg(long, hide = true)]
-    pub spawn_command: Option<PathBuf>,
+    pub(crate) spawn_command: Option<PathBuf>,
 
     /// Leave out the raw baselines, with which the figures are compared
     #[arg(long)]
-    pub no_baselines: bool,
+    pub(crate) no_baselines: bool,
+
+    /// State shared by all runs of the command.
+    #[arg(skip)]
+    pub(crate) shared: Arc<Shared>,
 }
 
-impl BenchArgs {
+impl Options {
+    /// The transport of the variant being measured.
+    pub(crate) fn transport(&self) -> Transport {
+        let of_url = self.url.as_deref().and_then(Transport::of_url);
+        self.transports
+            .first()
+            .copied()
+            .or(of_url)
+            .unwrap_or(Transport::Ws)
+    }
+
+    /// The link and code of the invite, in either spelling.
+    pub(crate) fn invite(&self) -> Option<(&str, &str)> {
+        match (&self.invite[..], &self.code) {
+            ([link, code], None) | ([link], Some(code)) => Some((link, code)),
+            _ => None,
+        }
+    }
+
     /// Whether the settings are those for which figures are stated that must be reached.
     pub(crate) fn is_reference(&self) -> bool {
         let untouched = [self.connections, self.groups, self.envelopes]
@@ -353,24 +361,38 @@ impl BenchArgs {
     /// [`Error::Usage`].
     pub(crate) fn check(&self) -> Result<(), Error> {
         let usage = |what: &str| Err(Error::Usage(what.into()));
-        let is_media = matches!(self.scenario, Scenario::Media | Scenario::All);
+
         let media_only = !self.calls.is_empty()
             || !self.participants.is_empty()
             || !self.frames.is_empty()
-            || !self.transports.is_empty()
             || self.until_p99.is_some()
             || self.replay_mb.is_some()
             || self.metrics.is_some()
             || (self.latency, self.side) != (Latency::OneWay, Side::Both)
             || self.size.len() > 1;
-        if media_only && !is_media {
+        if media_only && !self.scenario.has_calls {
             return usage(
-                "--calls, --participants, --frames, --transports, --until-p99, --latency, --side, --metrics, --replay-mb \
+                "--calls, --participants, --frames, --until-p99, --latency, --side, --metrics, --replay-mb \
                  and a list of sizes are for media",
             );
         }
-        if !self.is_spawned() && (!self.drivers.is_empty() || !self.transports.is_empty()) {
-            return usage("--drivers and --transports are for a relay that is spawned");
+        if !self.is_spawned() {
+            if !self.drivers.is_empty() || self.vary.is_some() || self.against.is_some() {
+                return usage("--drivers, --vary and --against need --spawn");
+            }
+            let is_plain = self.url.as_deref().and_then(Transport::of_url) == Some(Transport::Ws);
+            if self
+                .transports
+                .iter()
+                .any(|transport| is_plain || *transport == Transport::Ws)
+            {
+                return usage(
+                    "with --url, --transports chooses between wss and QUIC on a relay that has TLS",
+                );
+            }
+        }
+        if !self.invite.is_empty() && self.invite().is_none() {
+            return usage("--invite needs one code: --invite LINK CODE, or --invite LINK --code CODE");
         }
         if self.is_spawned() && self.side != Side::Both {
             return usage("--side is for a relay that is not spawned");
@@ -418,7 +440,7 @@ impl BenchArgs {
     }
 }
 
-fn at_least_one(text: &str) -> Result<usize, String> {
+pub(crate) fn at_least_one(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(0) => Err("at least 1 is needed".into()),
         parsed => parsed.map_err(|error| format!("{error}")),
@@ -441,7 +463,7 @@ pub(crate) mod tests {
     }
 
     /// A measurement.
-    pub(crate) fn parse(line: &str) -> Result<BenchArgs, clap::Error> {
+    pub(crate) fn parse(line: &str) -> Result<Options, clap::Error> {
         Ok(command(line)?.measure.expect("a measurement"))
     }
 
@@ -457,7 +479,7 @@ pub(crate) mod tests {
             ("a.json".into(), "b.json".into(), 5.0)
         );
         let hostile = parse("hostile recon pings --spawn").expect("a measurement");
-        assert_eq!((hostile.scenario, hostile.attacks.len()), (Scenario::Hostile, 2));
+        assert_eq!((hostile.scenario.name, hostile.attacks.len()), ("hostile", 2));
         let media =
             parse("media --spawn --calls 20,80 --size 160,1200 --drivers epoll,uring").expect("lists");
         assert_eq!((media.calls, media.size), (vec![20, 80], vec![160, 1200]));

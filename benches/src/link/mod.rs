@@ -1,0 +1,295 @@
+//! One connection over TCP, TLS or QUIC; blocking during set-up, non-blocking in the loop.
+
+mod quic;
+mod tls;
+pub(crate) mod udp;
+
+use crate::error::{Doing, Error};
+use crate::options::Transport;
+use drover_client::Tls;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::os::fd::{AsRawFd, RawFd};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+pub(crate) use tls::unchecked_tls;
+
+/// A request may take this long during set-up.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Where a relay listens.
+#[derive(Clone)]
+pub(crate) struct Target {
+    /// `HOST:PORT`.
+    authority: String,
+    /// `/relay` as a rule.
+    path: String,
+    transport: Transport,
+    tls: Arc<ClientConfig>,
+    quic: quinn_proto::ClientConfig,
+    /// What a proxy in front would say of the client.
+    forwarded_for: Option<String>,
+}
+
+impl Target {
+    /// From `ws://HOST[:PORT][/PATH]`, `wss://…` or `quic://…`; the path defaults to `/relay`.
+    pub(crate) fn parse(url: &str) -> Result<Self, Error> {
+        let (Some(transport), Some((_, rest))) = (Transport::of_url(url), url.split_once("://")) else {
+            return Err(Error::Usage(format!(
+                "--url {url}: ws://, wss:// or quic:// expected"
+            )));
+        };
+        let tls = unchecked_tls();
+        let (authority, path) = match rest.find('/') {
+            Some(at) if rest.len() > at + 1 => rest.split_at(at),
+            _ => (rest.trim_end_matches('/'), "/relay"),
+        };
+        let has_port = authority
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let authority = match (has_port, transport != Transport::Ws) {
+            (true, _) => authority.to_owned(),
+            (false, false) => format!("{authority}:80"),
+            (false, true) => format!("{authority}:443"),
+        };
+        Ok(Self {
+            authority,
+            path: path.to_owned(),
+            transport,
+            quic: quic::config(&tls),
+            tls,
+            forwarded_for: None,
+        })
+    }
+
+    /// The same address over another transport.
+    pub(crate) fn over(&self, transport: Transport) -> Self {
+        Self {
+            transport,
+            ..self.clone()
+        }
+    }
+
+    /// Verifies the relay's certificate against `ca`. Without one it tries the system's roots, and only warns if they
+    /// do not accept it.
+    pub(crate) fn verified(self, ca: Option<&Path>) -> Result<Self, Error> {
+        let trusting = |tls: Tls| Self {
+            quic: quic::config(&tls.config()),
+            tls: tls.config(),
+            ..self.clone()
+        };
+        if let Some(path) = ca {
+            let pem = std::fs::read(path).map_err(|source| Error::File {
+                path: path.to_owned(),
+                source,
+            })?;
+            let tls = Tls::ca_pem(&pem)
+                .map_err(|error| Error::Usage(format!("--ca {}: {error}", path.display())))?;
+            return Ok(trusting(tls));
+        }
+        if self.transport == Transport::Ws {
+            return Ok(self);
+        }
+        let handshake = |target: &Self| crate::peer::Peer::open(target).map(drop);
+        if let Some(target) = Tls::system()
+            .ok()
+            .map(trusting)
+            .filter(|target| handshake(target).is_ok())
+        {
+            return Ok(target);
+        }
+        handshake(&self)?;
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        WARNING.call_once(|| {
+            tell!(
+                "warning: cannot verify the certificate of {}; continuing unverified (use --ca FILE)",
+                self.authority
+            )
+        });
+        Ok(self)
+    }
+
+    /// The same, as a client at this address would reach it through a proxy.
+    pub(crate) fn forwarded_for(&self, source: String) -> Self {
+        Self {
+            forwarded_for: Some(source),
+            ..self.clone()
+        }
+    }
+
+    /// The header line a proxy would add, or nothing.
+    pub(crate) fn forwarded_line(&self) -> String {
+        let line = |source| format!("X-Forwarded-For: {source}\r\n");
+        self.forwarded_for.as_ref().map_or_else(String::new, line)
+    }
+
+    /// The value of the Host header.
+    pub(crate) fn authority(&self) -> &str {
+        &self.authority
+    }
+
+    /// Its address.
+    pub(crate) fn address(&self) -> io::Result<std::net::SocketAddr> {
+        let mut addresses = self.authority.to_socket_addrs()?;
+        addresses
+            .next()
+            .ok_or_else(|| io::Error::other("the relay has no address"))
+    }
+
+    /// The path of the upgrade request.
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Connects. The link is blocking; a TLS or QUIC handshake completes at its first use.
+    pub(crate) fn connect(&self) -> Result<Link, Error> {
+        let address = self.address().doing("resolve the relay's address")?;
+        if let Some(features) = self.transport.quic() {
+            let link = quic::Quic::connect(self, address, features).doing("connect")?;
+            return Ok(Link::Quic(Box::new(link)));
+        }
+        self.secure(TcpStream::connect(address).doing("connect")?)
+    }
+
+    /// A link over this TCP connection, with TLS if the relay has it.
+    pub(crate) fn secure(&self, stream: TcpStream) -> Result<Link, Error> {
+        stream.set_nodelay(true).doing("set TCP_NODELAY")?;
+        stream
+            .set_read_timeout(Some(SETUP_TIMEOUT))
+            .doing("set a timeout")?;
+        if self.transport == Transport::Ws {
+            return Ok(Link::Plain(stream));
+        }
+        let name = ServerName::try_from(self.host().to_owned())
+            .map_err(|_| Error::Usage(format!("{} is no server name", self.host())))?;
+        let session = ClientConnection::new(Arc::clone(&self.tls), name)
+            .map_err(|error| Error::Unexpected(format!("TLS: {error}")))?;
+        Ok(Link::Tls(Box::new(StreamOwned::new(session, stream))))
+    }
+
+    /// The relay's WebSocket listener on the same port.
+    pub(crate) fn websocket(&self) -> Self {
+        self.over(self.transport.quic().map_or(self.transport, |_| Transport::Wss))
+    }
+
+    fn host(&self) -> &str {
+        let host = self
+            .authority
+            .rsplit_once(':')
+            .map_or(&*self.authority, |(host, _)| host);
+        host.trim_matches(['[', ']'])
+    }
+}
+
+/// One connection's bytes.
+pub(crate) enum Link {
+    /// TCP.
+    Plain(TcpStream),
+    /// TLS over TCP.
+    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
+    /// QUIC, translated to and from WebSocket messages.
+    Quic(Box<quic::Quic>),
+}
+
+impl Link {
+    /// Whether a short read means that nothing is left to read.
+    pub(crate) fn short_read_is_last(&self) -> bool {
+        !matches!(self, Link::Tls(_))
+    }
+
+    /// When the link has to be read and flushed even if its socket is not ready.
+    pub(crate) fn deadline(&mut self) -> Option<Instant> {
+        match self {
+            Link::Quic(quic) => quic.deadline(),
+            _ => None,
+        }
+    }
+
+    /// Makes the link non-blocking and registers it with a poll.
+    pub(crate) fn register(&mut self, poll: &mio::Poll, token: usize) -> Result<(), Error> {
+        self.set_nonblocking()?;
+        let interest = match self {
+            Link::Quic(_) => mio::Interest::READABLE,
+            _ => mio::Interest::READABLE | mio::Interest::WRITABLE,
+        };
+        poll.registry()
+            .register(
+                &mut mio::unix::SourceFd(&self.as_raw_fd()),
+                mio::Token(token),
+                interest,
+            )
+            .doing("watch a socket")
+    }
+
+    /// Makes reads and writes return instead of waiting.
+    pub(crate) fn set_nonblocking(&mut self) -> Result<(), Error> {
+        match self {
+            Link::Plain(stream) => stream.set_nonblocking(true),
+            Link::Tls(stream) => stream.sock.set_nonblocking(true),
+            Link::Quic(quic) => {
+                quic.is_blocking = false;
+                Ok(())
+            }
+        }
+        .doing("make a socket non-blocking")
+    }
+}
+
+impl AsRawFd for Link {
+    fn as_raw_fd(&self) -> RawFd {
+        match self {
+            Link::Plain(stream) => stream.as_raw_fd(),
+            Link::Tls(stream) => stream.sock.as_raw_fd(),
+            Link::Quic(quic) => quic.udp.socket.as_raw_fd(),
+        }
+    }
+}
+
+impl Read for Link {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Link::Plain(stream) => stream.read(into),
+            Link::Tls(stream) => stream.read(into),
+            Link::Quic(quic) => quic.read(into),
+        }
+    }
+}
+
+impl Write for Link {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Link::Plain(stream) => stream.write(bytes),
+            Link::Tls(stream) => stream.write(bytes),
+            Link::Quic(quic) => quic.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self {
+            Link::Plain(_) => Ok(()),
+            Link::Tls(stream) => stream.flush(),
+            Link::Quic(quic) => quic.flush(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls() {
+        let of = |url: &str| {
+            let target = Target::parse(url).expect("a URL");
+            (target.authority, target.path, target.transport != Transport::Ws)
+        };
+        assert_eq!(of("ws://h:1/x"), ("h:1".into(), "/x".into(), false));
+        assert_eq!(of("ws://h/"), ("h:80".into(), "/relay".into(), false));
+        assert_eq!(of("wss://[::1]:7"), ("[::1]:7".into(), "/relay".into(), true));
+        assert_eq!(of("https://h"), ("h:443".into(), "/relay".into(), true));
+        assert!(Target::parse("h:1").is_err());
+    }
+}

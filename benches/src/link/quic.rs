@@ -1,0 +1,310 @@
+//! A QUIC connection that is read and written like a WebSocket, so that every scenario runs over it unchanged.
+//!
+//! Each message written goes to the control stream or into a datagram. Frames from all streams and datagrams are read
+//! as WebSocket messages, in order of arrival. Each connection has its own UDP socket, as a real client does.
+
+use super::udp::Udp;
+use super::{SETUP_TIMEOUT, Target};
+use crate::peer::encoded;
+use crate::wsframe;
+use bytes::Bytes;
+use drover_wire::id::GroupId;
+use drover_wire::quic::{self as mapping, CloseCode, Features, StreamHeader};
+use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
+use quinn_proto::crypto::rustls::QuicClientConfig;
+use quinn_proto::{
+    ClientConfig, Connection, ConnectionError, ConnectionHandle, DatagramEvent, Dir, Endpoint, Event,
+    ReadError, StreamId, TransportConfig,
+};
+use rustix::event::{PollFd, PollFlags, poll};
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The client configuration for a TLS configuration.
+pub(super) fn config(tls: &rustls::ClientConfig) -> ClientConfig {
+    let mut tls = tls.clone();
+    tls.alpn_protocols = vec![mapping::ALPN.to_vec()];
+    tls.resumption = rustls::client::Resumption::default();
+    let tls = QuicClientConfig::try_from(tls).expect("the provider has the initial cipher suite");
+    let mut transport = TransportConfig::default();
+    transport
+        .max_idle_timeout(None)
+        .max_concurrent_bidi_streams(0u8.into());
+    let mut config = ClientConfig::new(Arc::new(tls));
+    config.transport_config(Arc::new(transport));
+    config
+}
+
+/// One connection.
+pub(crate) struct Quic {
+    pub(super) udp: Udp,
+    pub(super) is_blocking: bool,
+    endpoint: Endpoint,
+    handle: ConnectionHandle,
+    connection: Connection,
+    features: Features,
+    /// The control stream, then the streams that the relay opened.
+    streams: Vec<Stream>,
+    /// The group whose stream is not being read.
+    stalled: Option<GroupId>,
+    /// Bytes waiting for the control stream.
+    outbound: Vec<u8>,
+    /// Received frames as WebSocket messages.
+    inbound: Vec<u8>,
+    lost: Option<ConnectionError>,
+}
+
+struct Stream {
+    id: StreamId,
+    /// Whether the hello or stream header has been read.
+    has_begun: bool,
+    group: Option<GroupId>,
+    partial: Vec<u8>,
+}
+
+impl Quic {
+    /// Starts the handshake.
+    pub(super) fn connect(target: &Target, address: SocketAddr, features: Features) -> io::Result<Self> {
+        let source = target
+            .forwarded_for
+            .as_deref()
+            .and_then(|source| source.parse::<Ipv4Addr>().ok());
+        let local: IpAddr = match (address.ip(), source.map(|source| source.octets())) {
+            // QUIC has no proxy header, but the loopback network has enough addresses.
+            (IpAddr::V4(relay), Some([a, _, c, d])) if relay.is_loopback() => [127, a, c, d].into(),
+            (IpAddr::V4(_), _) => Ipv4Addr::UNSPECIFIED.into(),
+            (IpAddr::V6(_), _) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        let udp = Udp::bind((local, 0).into())?;
+        udp.socket.connect(address)?;
+        let mut endpoint = Endpoint::new(Arc::default(), None, true, None);
+        let connecting = endpoint.connect(Instant::now(), target.quic.clone(), address, target.host());
+        let (handle, connection) = connecting.map_err(io::Error::other)?;
+        let mut outbound = Vec::new();
+        mapping::put_hello(features, &mut outbound);
+        Ok(Self {
+            udp,
+            is_blocking: true,
+            endpoint,
+            handle,
+            connection,
+            features,
+            streams: Vec::new(),
+            stalled: None,
+            outbound,
+            inbound: Vec::new(),
+            lost: None,
+        })
+    }
+
+    /// Blocks until the relay has answered the hello.
+    pub(crate) fn await_hello(&mut self) -> io::Result<()> {
+        self.wait_until(|quic| quic.streams.first().is_some_and(|control| control.has_begun))?;
+        self.lost.clone().map_or(Ok(()), |reason| Err(reason.into()))
+    }
+
+    /// When the next timer fires; now if frames are waiting to be read.
+    pub(super) fn deadline(&mut self) -> Option<Instant> {
+        match self.inbound.is_empty() {
+            true => self.connection.poll_timeout(),
+            false => Some(Instant::now()),
+        }
+    }
+
+    /// Processes received packets and due timers.
+    pub(crate) fn receive(&mut self) -> io::Result<()> {
+        let now = Instant::now();
+        self.udp.receive(|from, packet| {
+            let event = self
+                .endpoint
+                .handle(now, from, None, None, packet, &mut Vec::new());
+            if let Some(DatagramEvent::ConnectionEvent(_, event)) = event {
+                self.connection.handle_event(event);
+            }
+        })?;
+        self.connection.handle_timeout(now);
+        while let Some(event) = self.connection.poll_endpoint_events() {
+            if let Some(event) = self.endpoint.handle_event(self.handle, event) {
+                self.connection.handle_event(event);
+            }
+        }
+        while let Some(event) = self.connection.poll() {
+            if let Event::ConnectionLost { reason } = event {
+                self.lost = Some(reason);
+            }
+        }
+        if self.streams.is_empty() && !self.connection.is_handshaking() {
+            self.streams
+                .extend(self.connection.streams().open(Dir::Bi).map(Stream::new));
+        }
+        while let Some(id) = self.connection.streams().accept(Dir::Uni) {
+            self.streams.push(Stream::new(id));
+        }
+        let mut result = Ok(());
+        self.streams.retain_mut(|stream| {
+            if self.stalled.is_some() && stream.group == self.stalled {
+                return true;
+            }
+            let is_open = stream.fill(&mut self.connection, &mut self.inbound);
+            if let Err(error) = stream.split(self.features, &mut self.inbound) {
+                result = Err(error);
+            }
+            is_open || stream.id.dir() == Dir::Bi
+        });
+        while let Some(datagram) = self.connection.datagrams().recv() {
+            put_message(&datagram, &mut self.inbound);
+        }
+        result
+    }
+
+    fn wait_until(&mut self, done: impl Fn(&Self) -> bool) -> io::Result<()> {
+        let end = Instant::now() + SETUP_TIMEOUT;
+        loop {
+            self.flush()?;
+            if done(self) || self.lost.is_some() {
+                return Ok(());
+            }
+            let now = Instant::now();
+            if now >= end {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            let wait = self
+                .connection
+                .poll_timeout()
+                .map_or(end, |at| at.min(end))
+                .saturating_duration_since(now);
+            let wait = wait.try_into().map_err(io::Error::other)?;
+            rustix::io::retry_on_intr(|| {
+                poll(&mut [PollFd::new(&self.udp.socket, PollFlags::IN)], Some(&wait))
+            })?;
+            self.receive()?;
+        }
+    }
+}
+
+impl Stream {
+    fn new(id: StreamId) -> Self {
+        Self {
+            id,
+            has_begun: false,
+            group: None,
+            partial: Vec::new(),
+        }
+    }
+
+    /// Reads the stream's bytes, and returns whether it is still open. A reset becomes a downgrade notice.
+    fn fill(&mut self, connection: &mut Connection, inbound: &mut Vec<u8>) -> bool {
+        let mut stream = connection.recv_stream(self.id);
+        let Ok(mut chunks) = stream.read(true) else {
+            return false;
+        };
+        let end = loop {
+            match chunks.next(usize::MAX) {
+                Ok(Some(chunk)) => self.partial.extend_from_slice(&chunk.bytes),
+                end => break end,
+            }
+        };
+        let _ = chunks.finalize();
+        if let (Err(ReadError::Reset(_)), Some(group)) = (&end, self.group) {
+            put_message(&encoded(&Frame::SubAck { group, head_seq: 0 }), inbound);
+        }
+        matches!(end, Err(ReadError::Blocked))
+    }
+
+    /// Moves the complete frames to `inbound`.
+    fn split(&mut self, requested: Features, inbound: &mut Vec<u8>) -> io::Result<()> {
+        let mut at = 0;
+        if !self.has_begun {
+            (self.group, at) = match self.id.dir() {
+                Dir::Bi => match mapping::hello(&self.partial).map_err(io::Error::other)? {
+                    Some((granted, len)) if granted == requested => (None, len),
+                    Some(_) => {
+                        return Err(io::Error::other("the relay did not grant the requested features"));
+                    }
+                    None => return Ok(()),
+                },
+                Dir::Uni => match StreamHeader::decode(&self.partial).map_err(io::Error::other)? {
+                    Some((StreamHeader::Group(group), len)) => (Some(group), len),
+                    Some((StreamHeader::Media, len)) => (None, len),
+                    None => return Ok(()),
+                },
+            };
+            self.has_begun = true;
+        }
+        while let Some((frame, len)) =
+            mapping::frame(&self.partial[at..], FRAME_BYTES_MAX).map_err(io::Error::other)?
+        {
+            // A group stream repeats the SUB_ACK of the control stream.
+            if !matches!((self.group, frame), (Some(_), [0x82, 8, ..])) {
+                put_message(frame, inbound);
+            }
+            at += len;
+        }
+        self.partial.drain(..at);
+        Ok(())
+    }
+}
+
+fn put_message(frame: &[u8], out: &mut Vec<u8>) {
+    drover_wire::ws::binary_head(frame.len(), out);
+    out.extend_from_slice(frame);
+}
+
+impl Read for Quic {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.receive()?;
+        if self.is_blocking {
+            self.wait_until(|quic| !quic.inbound.is_empty())?;
+        }
+        let count = self.inbound.as_slice().read(into)?;
+        self.inbound.drain(..count);
+        match (count, &self.lost) {
+            (1.., _) | (_, Some(ConnectionError::ApplicationClosed(_))) => Ok(count),
+            (0, Some(reason)) => Err(reason.clone().into()),
+            (0, None) => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+}
+
+impl Write for Quic {
+    /// Takes the first message of `bytes`, which must be complete.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (masked, rest) = wsframe::split_sent(bytes).ok_or(io::ErrorKind::InvalidInput)?;
+        let start = self.outbound.len();
+        mapping::put_frame(masked, &mut self.outbound);
+        let frame = &mut self.outbound[start + mapping::varint_len(masked.len() as u64)..];
+        wsframe::mask(frame, 0);
+        // A frame too large for a datagram stays on the control stream.
+        if self.features.is_datagram(frame)
+            && self
+                .connection
+                .datagrams()
+                .send(Bytes::copy_from_slice(frame), true)
+                .is_ok()
+        {
+            self.outbound.truncate(start);
+        }
+        Ok(bytes.len() - rest.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if let Some(control) = self.streams.first().filter(|_| !self.outbound.is_empty())
+            && let Ok(count) = self.connection.send_stream(control.id).write(&self.outbound)
+        {
+            self.outbound.drain(..count);
+        }
+        self.udp.transmit(&mut self.connection, Instant::now());
+        Ok(())
+    }
+}
+
+impl Drop for Quic {
+    fn drop(&mut self) {
+        let now = Instant::now();
+        self.connection
+            .close(now, CloseCode::Bye.code().into(), Bytes::new());
+        self.udp.transmit(&mut self.connection, now);
+    }
+}

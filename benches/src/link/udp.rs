@@ -1,0 +1,81 @@
+//! A non-blocking UDP socket for quinn-proto, with batched reads and segmentation offload.
+
+use bytes::BytesMut;
+use quinn_proto::Connection;
+use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
+use std::cell::RefCell;
+use std::io::{self, IoSliceMut};
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Instant;
+
+/// Reads per system call.
+const BATCH: usize = 16;
+/// The most that one read returns with receive offload.
+const READ_BYTES: usize = 64 << 10;
+/// Packets per send; together they must stay below 64 KiB.
+const SEGMENTS_MAX: usize = 40;
+/// The receive buffer to ask for. The kernel caps it at `net.core.rmem_max`.
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+
+thread_local! {
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BATCH * READ_BYTES]);
+    static SEND_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The socket and its offload capabilities.
+pub(crate) struct Udp {
+    pub(crate) socket: UdpSocket,
+    state: UdpSocketState,
+}
+
+impl Udp {
+    /// Binds a socket.
+    pub(crate) fn bind(address: SocketAddr) -> io::Result<Self> {
+        let socket = UdpSocket::bind(address)?;
+        socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
+        let state = UdpSocketState::new((&socket).into())?;
+        Ok(Self { socket, state })
+    }
+
+    /// Passes every waiting packet to `handle`.
+    pub(crate) fn receive(&self, mut handle: impl FnMut(SocketAddr, BytesMut)) -> io::Result<()> {
+        READ_BUFFER.with_borrow_mut(|buffer| {
+            let mut chunks = buffer.chunks_mut(READ_BYTES);
+            let mut slices: [_; BATCH] =
+                std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
+            let mut metas = [RecvMeta::default(); BATCH];
+            loop {
+                let count = match self.state.recv((&self.socket).into(), &mut slices, &mut metas) {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                    count => count?,
+                };
+                for (meta, slice) in metas.iter().zip(&slices).take(count) {
+                    for packet in slice[..meta.len].chunks(meta.stride.max(1)) {
+                        handle(meta.addr, packet.into());
+                    }
+                }
+                if count < BATCH {
+                    return Ok(());
+                }
+            }
+        })
+    }
+
+    /// Sends all that a connection has to send. A packet that the kernel refuses is lost, and QUIC recovers.
+    pub(crate) fn transmit(&self, connection: &mut Connection, now: Instant) {
+        let segments = self.state.max_gso_segments().min(SEGMENTS_MAX);
+        SEND_BUFFER.with_borrow_mut(|buffer| {
+            while let Some(transmit) = connection.poll_transmit(now, segments, buffer) {
+                let transmit = Transmit {
+                    destination: transmit.destination,
+                    ecn: None,
+                    contents: &buffer[..transmit.size],
+                    segment_size: transmit.segment_size,
+                    src_ip: None,
+                };
+                let _ = self.state.send((&self.socket).into(), &transmit);
+                buffer.clear();
+            }
+        });
+    }
+}

@@ -1,0 +1,231 @@
+//! Runs a scenario's variants in alternation.
+//!
+//! A variant is one combination of build, setting, driver and transport. A round measures each variant once, on a fresh
+//! relay, and then the baselines. Drift of the machine therefore widens the spread instead of looking like a result.
+
+use crate::error::Error;
+use crate::measure::Row;
+use crate::options::{BenchCommand, Options, Tool};
+use crate::report::{Report, Settings};
+use crate::scenario::table::{Measure, Scenario};
+use crate::spawn::DRIVER;
+use crate::workspace::Workspace;
+use crate::{baseline, compare};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// The row settings in which variants differ.
+pub(crate) const AXES: [&str; 4] = ["build", "setting", "driver", "transport"];
+
+/// State shared by all runs of one command.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    /// The workspace that `--invite` opened.
+    pub(crate) workspace: OnceLock<Workspace>,
+    conditions: Mutex<BTreeMap<String, String>>,
+}
+
+impl Shared {
+    /// Conditions of the measurement for the report to print, by name.
+    pub(crate) fn conditions(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.conditions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs the command: measures, prints the tables to `out` and writes the report files, or compares two files.
+///
+/// # Errors
+/// See [`Error`].
+pub fn run(command: &BenchCommand, out: &mut dyn Write) -> Result<(), Error> {
+    match (&command.tool, &command.measure) {
+        (Some(Tool::Compare(args)), _) => compare::run(args, out),
+        (Some(Tool::RawForwarder(args)), _) => baseline::forward::run(args, out),
+        (None, Some(args)) => measure(args, out),
+        (None, None) => Err(Error::Usage("name a scenario".into())),
+    }
+}
+
+fn measure(args: &Options, out: &mut dyn Write) -> Result<(), Error> {
+    args.check()?;
+    args.check_outputs()?;
+    let mut report = Report::new(args.is_reference());
+    let mut errors = Vec::new();
+    for scenario in args.scenario.parts(args) {
+        let rows = rounds(args, scenario, &mut report, &mut errors)?;
+        report.add(rows);
+    }
+    let is_empty = report.is_empty();
+    let shown = report.show(args, out);
+    let last = errors.pop();
+    errors.iter().for_each(|error| tell!("{error}"));
+    match last {
+        Some(error) => Err(error),
+        None if is_empty => Err(Error::Usage(
+            "nothing was measured: every variant was skipped".into(),
+        )),
+        None => shown,
+    }
+}
+
+/// Measures one scenario. A variant that fails is left out of later rounds, and the others continue.
+fn rounds(
+    args: &Options,
+    scenario: Scenario,
+    report: &mut Report,
+    errors: &mut Vec<Error>,
+) -> Result<Vec<Row>, Error> {
+    let mut variants = variants(args, scenario, report)?;
+    let alternates =
+        (args.is_spawned() || variants.len() > 1) && !scenario.interleaves && args.until_p99.is_none();
+    let (rounds, runs) = if alternates {
+        (args.runs, 1)
+    } else {
+        (1, args.runs)
+    };
+    let mut baselines = (!args.no_baselines).then(|| Variant {
+        args: args.clone(),
+        settings: Settings::new(),
+    });
+    let mut rows = Vec::new();
+    let mut attempt = |variant: &Variant, measure: Measure| {
+        let Err(error) = variant.measure(measure, runs, &mut rows) else {
+            return true;
+        };
+        match (variant.settings.get("driver"), error.about_driver()) {
+            (Some(driver), Some(why)) => report.skip(format!("driver {driver}"), why.to_owned()),
+            _ => errors.push(error.in_scenario(scenario.name)),
+        }
+        false
+    };
+    for _ in 0..rounds {
+        variants.retain(|variant| attempt(variant, scenario.run));
+        baselines =
+            baselines.filter(|baselines| !variants.is_empty() && attempt(baselines, scenario.baselines));
+    }
+    Ok(rows)
+}
+
+#[derive(Clone)]
+struct Variant {
+    args: Options,
+    /// Its value on each of the [`AXES`] that the command line uses.
+    settings: Settings,
+}
+
+impl Variant {
+    /// Adds `runs` runs to this variant's rows.
+    fn measure(&self, measure: Measure, runs: usize, rows: &mut Vec<Row>) -> Result<(), Error> {
+        let mut measured = measure(&Options {
+            runs,
+            ..self.args.clone()
+        })?;
+        for row in measured.iter_mut().filter(|row| !row.is_baseline()) {
+            row.settings.extend(self.settings.clone());
+        }
+        merge(rows, measured);
+        Ok(())
+    }
+}
+
+/// Adds the runs of each measured row to the row with the same name and settings, or appends it.
+pub(crate) fn merge(rows: &mut Vec<Row>, measured: Vec<Row>) {
+    // Rows of one call stay apart even if only their descriptions differ.
+    let mut unmatched: Vec<usize> = (0..rows.len()).collect();
+    for row in measured {
+        match unmatched
+            .iter()
+            .position(|&at| rows[at].name == row.name && rows[at].settings == row.settings)
+        {
+            Some(found) => rows[unmatched.remove(found)].runs.extend(row.runs),
+            None => rows.push(row),
+        }
+    }
+}
+
+fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<Vec<Variant>, Error> {
+    let mut variants = vec![Variant {
+        args: args.clone(),
+        settings: Settings::new(),
+    }];
+    let mut multiply = |axis: &str, labels: Vec<String>, apply: &dyn Fn(&mut Options, usize)| {
+        for base in std::mem::take(&mut variants) {
+            for (at, label) in labels.iter().enumerate() {
+                let mut variant = base.clone();
+                variant.settings.insert(axis.to_owned(), label.as_str().into());
+                apply(&mut variant.args, at);
+                variants.push(variant);
+            }
+        }
+    };
+    if args.against.is_some() {
+        let programs = [&args.against, &args.spawn_command];
+        multiply("build", vec!["other".into(), "this".into()], &|args, at| {
+            args.spawn_command.clone_from(programs[at])
+        });
+    }
+    if let Some(vary) = &args.vary {
+        let (name, values) = vary
+            .split_once('=')
+            .ok_or_else(|| Error::Usage(format!("--vary {vary}: NAME=A,B expected")))?;
+        let pairs: Vec<String> = values.split(',').map(|value| format!("{name}={value}")).collect();
+        multiply("setting", pairs.clone(), &|args, at| {
+            args.env.push(pairs[at].clone())
+        });
+    }
+    if !args.drivers.is_empty() {
+        multiply("driver", args.drivers.clone(), &|args, at| {
+            args.env.push(format!("{DRIVER}={}", args.drivers[at]))
+        });
+    }
+    let transports = match &args.transports[..] {
+        [] if args.is_spawned() => scenario.default_transports,
+        stated => stated,
+    };
+    if !transports.is_empty() && !scenario.interleaves {
+        let (supported, others): (Vec<_>, Vec<_>) = transports
+            .iter()
+            .copied()
+            .partition(|transport| scenario.transports.contains(transport));
+        for transport in others {
+            report.skip(
+                format!("transport {}", transport.name()),
+                format!("{} does not run over it", scenario.name),
+            );
+        }
+        let labels = supported
+            .iter()
+            .map(|transport| transport.name().to_owned())
+            .collect();
+        multiply("transport", labels, &|args, at| {
+            args.transports = vec![supported[at]]
+        });
+    }
+    Ok(variants)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::tests::parse;
+    use crate::report::document::{Multiple, RowDocument};
+    use crate::report::tests::run;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    /// On a machine that slows down with every run, equal drivers are reported as equal and a real cost is not.
+    #[test]
+    fn drift_is_marked_as_spread_and_a_real_difference_is_not() {
+        static COST: AtomicU64 = AtomicU64::new(100);
+        let scenario = Scenario::new("drifting", "", |args| {
+            let extra = if args.env == ["DROVER_IO=slow"] { 500 } else { 0 };
+            let runs = (0..args.runs).map(|_| run(1000, COST.fetch_add(10, Ordering::Relaxed) + extra, 1.0));
+            Ok(vec![Row::new("row", String::new(), runs.collect())])
+        });
+        let args = parse("ingest --spawn --drivers first,same,slow --runs 3").expect("arguments");
+        let rows = rounds(&args, scenario, &mut Report::new(false), &mut Vec::new()).expect("rows");
+        let rows: Vec<_> = rows.iter().map(RowDocument::new).collect();
+        assert_eq!(rows[0].spread("cpu_ms_per_1000"), Some((100.0, 160.0)));
+        let cpu = |at: usize| Multiple::of(&rows[at], &rows[0], String::new()).cells()[1].clone();
+        assert_eq!((cpu(1), cpu(2)), ("~1.08".into(), "5.00".into()));
+    }
+}

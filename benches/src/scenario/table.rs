@@ -1,0 +1,245 @@
+//! The list of scenarios. A new one is a file in this folder and an entry in [`SCENARIOS`].
+
+use super::{access, drop, fanout, hostile, idle, ingest, join, media, open, recon, replay};
+use crate::error::Error;
+use crate::measure::Row;
+use crate::options::{Options, Transport};
+use crate::{baseline, peers};
+use clap::ValueEnum;
+use clap::builder::PossibleValue;
+
+/// Measures `args.runs` runs of each of its rows.
+pub(crate) type Measure = fn(&Options) -> Result<Vec<Row>, Error>;
+
+/// A workload that `drover bench` can run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Scenario {
+    pub(crate) name: &'static str,
+    /// One line for `--help`.
+    about: &'static str,
+    /// Measures one variant of the relay: `args.transport()`, started with `args.env`.
+    pub(crate) run: Measure,
+    /// Measures the same work without the relay, once per round.
+    pub(crate) baselines: Measure,
+    /// Pairs of row names whose ratio is reported.
+    pub(crate) compared: &'static [(&'static str, &'static str)],
+    /// The transports it supports; others are reported as skipped.
+    pub(crate) transports: &'static [Transport],
+    /// The transports of a spawned relay without `--transports`, if not just ws.
+    pub(crate) default_transports: &'static [Transport],
+    /// Whether it takes the options that describe calls.
+    pub(crate) has_calls: bool,
+    /// Whether `run` is called once with all transports and runs, and interleaves them itself.
+    pub(crate) interleaves: bool,
+}
+
+impl Scenario {
+    /// A scenario for every transport, without baselines.
+    pub(crate) const fn new(name: &'static str, about: &'static str, run: Measure) -> Self {
+        Self {
+            name,
+            about,
+            run,
+            baselines: nothing,
+            compared: &[],
+            transports: Transport::ALL,
+            default_transports: &[],
+            has_calls: false,
+            interleaves: false,
+        }
+    }
+
+    /// Adds baselines, and the pairs of rows to compare.
+    pub(crate) const fn beside(
+        self,
+        baselines: Measure,
+        compared: &'static [(&'static str, &'static str)],
+    ) -> Self {
+        Self {
+            baselines,
+            compared,
+            ..self
+        }
+    }
+
+    /// Sets the supported and the default transports.
+    pub(crate) const fn over(
+        self,
+        transports: &'static [Transport],
+        default_transports: &'static [Transport],
+    ) -> Self {
+        Self {
+            transports,
+            default_transports,
+            ..self
+        }
+    }
+
+    const fn with_calls(self) -> Self {
+        Self {
+            has_calls: true,
+            ..self
+        }
+    }
+
+    /// The scenarios that this one stands for, in order.
+    pub(crate) fn parts(self, args: &Options) -> Vec<Self> {
+        let named = |name: &str| Self::from_str(name, false).expect("a listed scenario");
+        match self.name {
+            "all" => ALL.into_iter().flat_map(|name| named(name).parts(args)).collect(),
+            "recon" if args.is_spawned() => vec![self, named("recon-cold")],
+            "drop" if args.is_spawned() => vec![self, named("compact")],
+            "idle" if args.is_spawned() && args.transports.is_empty() => vec![self, named("idle-tls")],
+            _ => vec![self],
+        }
+    }
+}
+
+impl ValueEnum for Scenario {
+    fn value_variants<'a>() -> &'a [Self] {
+        SCENARIOS
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        Some(PossibleValue::new(self.name).help(self.about))
+    }
+}
+
+/// The parts of `all`.
+const ALL: [&str; 11] = [
+    "ingest",
+    "fanout",
+    "fanout-paced",
+    "replay",
+    "recon",
+    "open",
+    "access",
+    "join",
+    "drop",
+    "media",
+    "idle",
+];
+
+/// Every scenario, in the order of `--help`.
+pub(crate) static SCENARIOS: &[Scenario] = &[
+    Scenario::new("ingest", "Durable SENDs from many writers", |args| {
+        ingest::run(args).map(one)
+    })
+    .beside(
+        baseline::ingest,
+        &[
+            ("ingest", "raw-durable"),
+            ("ingest", "raw-echo"),
+            ("ingest", "raw-echo-single"),
+            ("ingest", "raw-append-1024"),
+        ],
+    ),
+    Scenario::new("fanout", "PUSHes from one writer to many subscribers", |args| {
+        fanout::run(args).map(one)
+    })
+    .beside(
+        baseline::fanout,
+        &[("fanout", "raw-fanout"), ("fanout", "raw-fanout-single")],
+    ),
+    Scenario::new(
+        "fanout-paced",
+        "Fanout at --rate, by default 100 SENDs/s",
+        |args| fanout::run(&paced(args)).map(one),
+    )
+    .beside(
+        |args| baseline::fanout(&paced(args)),
+        &[("fanout-paced", "raw-fanout-paced")],
+    ),
+    Scenario::new("replay", "One reader fetches a stored log", |args| {
+        replay::run(args).map(one)
+    })
+    .beside(baseline::replay, &[("replay", "raw-stream")]),
+    Scenario::new(
+        "recon",
+        "A client that lacks a few envelopes reconciles",
+        |args| recon::run(args).map(one),
+    ),
+    Scenario::new("recon-cold", "Recon after a restart (needs --spawn)", |args| {
+        recon::cold(args).map(one)
+    }),
+    Scenario::new("idle", "Memory of idle connections", |args| {
+        idle::run(args).map(one)
+    }),
+    Scenario::new("idle-tls", "Idle, over TLS only", |args| idle::run(args).map(one))
+        .over(Transport::ALL, &[Transport::Wss]),
+    Scenario::new("open", "Opening and authenticating connections", |args| {
+        open::run(args).map(one)
+    }),
+    Scenario::new(
+        "hostile",
+        "A well-behaved client beside hostile ones (needs --spawn)",
+        hostile::run,
+    ),
+    Scenario::new("access", "Publishing an access set that evicts devices", |args| {
+        access::run(args).map(one)
+    }),
+    Scenario::new(
+        "join",
+        "JOINs racing for one seat, and SENDs while invite codes are hashed",
+        join::run,
+    ),
+    Scenario::new(
+        "drop",
+        "DROP of a long log, and its effect on other groups",
+        drop::run,
+    ),
+    Scenario::new("compact", "SENDs during a compaction (needs --spawn)", |args| {
+        drop::compact(args).map(one)
+    }),
+    Scenario::new("media", "Calls: MEDIA frames at their recipients", media::run)
+        .beside(
+            media::baselines,
+            &[("media", "raw-forward"), ("media", "raw-forward-turns")],
+        )
+        .over(Transport::ALL, &[Transport::Ws, Transport::Wss])
+        .with_calls(),
+    Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
+    Scenario::new("peers", "Ingest and fanout beside Redis", |args| {
+        Ok(vec![ingest::run(args)?, fanout::run(args)?])
+    })
+    .beside(
+        |args| {
+            Ok(peers::ingest(args)?
+                .into_iter()
+                .chain(peers::fanout(args)?)
+                .collect())
+        },
+        &[("ingest", "redis-streams"), ("fanout", "redis-pubsub")],
+    ),
+    Scenario::new(
+        "all",
+        "The scenarios from ingest to media, except hostile",
+        nothing,
+    )
+    .with_calls(),
+];
+
+fn one(row: Row) -> Vec<Row> {
+    vec![row]
+}
+
+fn nothing(_: &Options) -> Result<Vec<Row>, Error> {
+    Ok(Vec::new())
+}
+
+fn paced(args: &Options) -> Options {
+    Options {
+        rate: args.rate.or(Some(baseline::PACED_RATE)),
+        ..args.clone()
+    }
+}
+
+fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
+    let mut rows = baseline::ingest(args)?;
+    rows.extend(baseline::fanout(args)?);
+    if args.rate.is_none() {
+        rows.extend(baseline::fanout(&paced(args))?);
+    }
+    rows.extend(baseline::replay(args)?);
+    Ok(rows)
+}
