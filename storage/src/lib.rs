@@ -6,12 +6,16 @@
 //! | [`control`] | one partition of ordered records per realm, and the relay-wide directory |
 //! | [`embedded`] | both in one folder: the default |
 //! | `segments` | its log: segments of our own |
+//! | [`blob`] | media objects, in a directory or a bucket |
+//! | [`archive`] | a store's contents as chunks, for export and import |
 //! | [`handoff`] | a bounded lock-free queue whose consumer sleeps when it is empty |
 //! | `contract` | what every implementation must do, as a test suite (feature `contract`) |
 
 #![forbid(unsafe_code)]
 
 mod answer;
+pub mod archive;
+pub mod blob;
 #[doc(hidden)]
 pub mod compat;
 #[cfg(feature = "contract")]

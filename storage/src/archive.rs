@@ -1,0 +1,129 @@
+//! The contents of any [`Store`](crate::Store) as a sequence of chunks, independent of protocol and store.
+//!
+//! A chunk is a CBOR sequence of items. Each item is a number that gives its type, followed by its fields.
+
+mod dump;
+mod load;
+
+pub use dump::{Contents, Source, contents, dump};
+pub use load::{Loader, check};
+
+use crate::control::DirectoryKind;
+use crate::stream::{Kind, Stream};
+use drover_wire::cbor::{Reader, Writer};
+use drover_wire::id::Hash;
+use std::io;
+
+/// No chunk is larger.
+pub const CHUNK_BYTES_MAX: u64 = 32 << 20;
+
+#[derive(Clone, Copy)]
+enum Item<'a> {
+    /// [`crate::Store::first_seq`].
+    FirstSeq(u64),
+    Control {
+        partition: &'a str,
+        key: &'a [u8],
+        value: &'a [u8],
+    },
+    Name {
+        kind: DirectoryKind,
+        name: &'a [u8],
+        owner: &'a str,
+        value: &'a [u8],
+    },
+    Record {
+        stream: Stream,
+        seq: u64,
+        id: Hash,
+        budget_bytes: u32,
+        bytes: &'a [u8],
+    },
+    /// The highest number of a stream whose newest record is deleted.
+    Head(Stream, u64),
+    Usage(&'a str, u64),
+}
+
+impl<'a> Item<'a> {
+    fn write(self, out: &mut Vec<u8>) {
+        let (numbers, strings): (&[u64], &[&[u8]]) = match &self {
+            Self::FirstSeq(seq) => (&[0, *seq], &[]),
+            Self::Control {
+                partition,
+                key,
+                value,
+            } => (&[1], &[partition.as_bytes(), key, value]),
+            Self::Name {
+                kind,
+                name,
+                owner,
+                value,
+            } => (&[2, *kind as u64], &[name, owner.as_bytes(), value]),
+            Self::Record {
+                stream,
+                seq,
+                id,
+                budget_bytes,
+                bytes,
+            } => (
+                &[3, *seq, (*budget_bytes).into(), stream.kind.0.into()],
+                &[&stream.key, &id.0, bytes],
+            ),
+            Self::Head(stream, seq) => (&[4, *seq, stream.kind.0.into()], &[&stream.key]),
+            Self::Usage(realm, bytes) => (&[5, *bytes], &[realm.as_bytes()]),
+        };
+        let mut writer = Writer::new(out);
+        for number in numbers {
+            writer.uint(*number);
+        }
+        for string in strings {
+            writer.bytes(string);
+        }
+    }
+
+    fn read(r: &mut Reader<'a>) -> Option<Self> {
+        let text = |r: &mut Reader<'a>| std::str::from_utf8(r.bytes().ok()?).ok();
+        let stream = |r: &mut Reader<'a>| {
+            let kind = Kind(r.uint().ok()?.try_into().ok().filter(|kind| *kind > 0)?);
+            Some(Stream {
+                kind,
+                key: *r.fixed().ok()?,
+            })
+        };
+        let tag = r.uint().ok()?;
+        if tag == 1 {
+            return Some(Self::Control {
+                partition: text(r)?,
+                key: r.bytes().ok()?,
+                value: r.bytes().ok()?,
+            });
+        }
+        let number = r.uint().ok()?;
+        Some(match tag {
+            0 => Self::FirstSeq(number),
+            2 => Self::Name {
+                kind: DirectoryKind::ALL
+                    .into_iter()
+                    .find(|kind| *kind as u64 == number)?,
+                name: r.bytes().ok()?,
+                owner: text(r)?,
+                value: r.bytes().ok()?,
+            },
+            3 => Self::Record {
+                seq: number,
+                budget_bytes: r.u32().ok()?,
+                stream: stream(r)?,
+                id: Hash(*r.fixed().ok()?),
+                bytes: r.bytes().ok()?,
+            },
+            4 => Self::Head(stream(r)?, number),
+            5 => Self::Usage(text(r)?, number),
+            _ => return None,
+        })
+    }
+}
+
+/// [`crate::wait`] with an I/O error.
+fn ask<T: Send + 'static>(request: impl FnOnce(crate::Done<T>)) -> io::Result<T> {
+    crate::wait(request).map_err(io::Error::other)
+}

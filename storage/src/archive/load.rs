@@ -1,0 +1,127 @@
+//! Writing chunks into an empty store.
+
+use super::{Item, ask};
+use crate::control::{ControlBatch, DirectoryKey, Outcome, Write};
+use crate::stream::{Append, Delete, Part};
+use crate::{Generation, Partition, RealmId, Store};
+use bytes::Bytes;
+use drover_wire::cbor::Reader;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+
+/// Limits of one control commit, well below what a database accepts as a batch.
+const COMMIT_ITEMS: usize = 256;
+const COMMIT_BYTES: usize = 128 << 10;
+
+fn each_item<'a>(chunk: &'a [u8], mut visit: impl FnMut(Item<'a>) -> io::Result<()>) -> io::Result<()> {
+    let mut reader = Reader::new(chunk);
+    while !reader.rest().is_empty() {
+        visit(Item::read(&mut reader).ok_or(ErrorKind::InvalidData)?)?;
+    }
+    Ok(())
+}
+
+/// Whether a chunk is well-formed.
+pub fn check(chunk: &[u8]) -> bool {
+    each_item(chunk, |_| Ok(())).is_ok()
+}
+
+/// Loads the chunks of a [`dump`](super::dump()), in order.
+pub struct Loader<'a> {
+    store: &'a dyn Store,
+    first_seq: u64,
+}
+
+impl<'a> Loader<'a> {
+    /// A loader into an empty store.
+    pub fn new(store: &'a dyn Store) -> Self {
+        Self { store, first_seq: 1 }
+    }
+
+    /// The [`Store::first_seq`] of the store that was dumped.
+    pub fn first_seq(&self) -> u64 {
+        self.first_seq
+    }
+
+    /// Makes one chunk durable.
+    ///
+    /// # Errors
+    /// If the chunk is malformed or the store fails.
+    pub fn load(&mut self, chunk: &Bytes) -> io::Result<()> {
+        let part = |realm: &str| Part::new(RealmId(realm.into()), Generation::FIRST);
+        let mut parts = vec![part("import")];
+        let mut batches: BTreeMap<&str, (ControlBatch, usize)> = BTreeMap::new();
+        each_item(chunk, |item| {
+            match item {
+                Item::FirstSeq(seq) => self.first_seq = seq,
+                Item::Record {
+                    stream,
+                    seq,
+                    id,
+                    budget_bytes,
+                    bytes,
+                } => {
+                    parts[0].appends.push(Append {
+                        stream,
+                        seq,
+                        id,
+                        bytes: chunk.slice_ref(bytes),
+                        budget_bytes,
+                    });
+                }
+                Item::Head(stream, seq) => parts[0].deletes.push(Delete::Range(stream, seq..=seq)),
+                Item::Usage(realm, bytes) => parts.push(Part {
+                    usage: Some(bytes),
+                    ..part(realm)
+                }),
+                Item::Control {
+                    partition,
+                    key,
+                    value,
+                }
+                | Item::Name {
+                    owner: partition,
+                    name: key,
+                    value,
+                    ..
+                } => {
+                    let (batch, bytes) = batches.entry(partition).or_default();
+                    let items = batch.writes.len() + batch.directory.len();
+                    if items == COMMIT_ITEMS || (items > 0 && *bytes + value.len() > COMMIT_BYTES) {
+                        *bytes = 0;
+                        self.commit(partition, std::mem::take(batch))?;
+                    }
+                    *bytes += value.len();
+                    // A copy, because a store may keep the value, and with a slice the whole chunk.
+                    let (key, value) = (key.to_vec(), Some(Bytes::copy_from_slice(value)));
+                    match item {
+                        Item::Name { kind, .. } => {
+                            batch.directory.push((DirectoryKey { kind, name: key }, value))
+                        }
+                        _ => batch.writes.push(Write { key, value }),
+                    }
+                }
+            }
+            Ok(())
+        })?;
+        for (partition, (batch, _)) in batches {
+            self.commit(partition, batch)?;
+        }
+        parts.retain(|part| !part.is_empty());
+        if parts.is_empty() {
+            return Ok(());
+        }
+        ask(|done| {
+            self.store
+                .append(parts, Box::new(|outcomes| done(outcomes.into_iter().collect())))
+        })
+    }
+
+    fn commit(&self, partition: &str, batch: ControlBatch) -> io::Result<()> {
+        let partition = Partition::from_name(RealmId(partition.into()));
+        match ask(|done| self.store.commit(partition, Generation::FIRST, batch, done))? {
+            Outcome::Applied => Ok(()),
+            Outcome::Refused => Err(io::Error::other("the store refused a record: it is not empty")),
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! Streaming, resumable uploads into the directory store.
+//!
+//! An object is staged in `.incoming/` and renamed when it is synced. The parts of a multipart upload go to their final
+//! offsets in one file, `_multipart/UPLOAD/.data`, so completion is a rename and no byte is written twice. A part's own
+//! file is sparse: its length records how many bytes of the part are durable in `.data`.
+
+use super::{ObjectName, PART_BYTES, RUNTIME, UploadId, UrlSigner, location};
+use object_store::ObjectStoreExt as _;
+use object_store::local::LocalFileSystem;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+const INCOMING: &str = ".incoming";
+/// How long an interrupted upload can be resumed.
+const RESUMABLE: Duration = Duration::from_secs(86_400);
+/// Writeback starts after this many bytes, so the disk works while the rest arrives.
+const WRITEBACK_BYTES: u64 = 1 << 20;
+/// Uploads leave this much of the volume free, or a twentieth of a small one: the log may be on it too.
+const RESERVE_BYTES: u64 = 512 << 20;
+
+/// An upload's state. Whoever ends the upload takes it.
+type Shared = Arc<Mutex<Option<Staged>>>;
+
+/// The directory behind a [`super::BlobStore`].
+pub struct Directory {
+    root: PathBuf,
+    pub(super) objects: Arc<LocalFileSystem>,
+    signer: UrlSigner,
+    active: Mutex<Vec<(ObjectName, Shared)>>,
+}
+
+struct Staged {
+    key: String,
+    file: File,
+    /// For a part: the file that takes the bytes, and the part's offset in it.
+    data: Option<(File, u64)>,
+    total: u64,
+    written: u64,
+    flushed: u64,
+}
+
+impl Staged {
+    fn sync(&self) -> io::Result<()> {
+        if let Some((data, _)) = &self.data {
+            data.sync_data()?;
+        }
+        self.file.set_len(self.written)?;
+        self.file.sync_all()
+    }
+}
+
+impl Directory {
+    pub(super) fn open(root: &Path, signer: UrlSigner) -> io::Result<Self> {
+        Ok(Self {
+            root: root.canonicalize()?,
+            objects: Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)),
+            signer,
+            active: Mutex::default(),
+        })
+    }
+
+    /// The signer of its URLs.
+    pub fn signer(&self) -> &UrlSigner {
+        &self.signer
+    }
+
+    pub(super) fn probe(&self) -> io::Result<()> {
+        fs::read_dir(&self.root).map(drop)
+    }
+
+    /// Opens an object; `None` if it is known to be absent.
+    ///
+    /// # Errors
+    /// If the directory is unavailable.
+    pub fn file(&self, name: &ObjectName) -> io::Result<Option<File>> {
+        match existing(File::open(self.root.join(name.as_str())))? {
+            None => self.probe().map(|()| None),
+            file => Ok(file),
+        }
+    }
+
+    fn length(&self, key: &str) -> io::Result<Option<u64>> {
+        Ok(existing(fs::metadata(self.root.join(key)))?.map(|meta| meta.len()))
+    }
+
+    /// The offset at which an upload of `total` bytes resumes; `total` if it is complete. Interrupts uploads of this name
+    /// that are still open, since a client often notices a dead connection before the relay does.
+    ///
+    /// # Errors
+    /// If the directory is unavailable.
+    pub fn received(&self, name: &ObjectName, total: u64) -> io::Result<u64> {
+        self.probe()?;
+        let open: Vec<_> = lock(&self.active)
+            .iter()
+            .filter(|open| open.0 == *name)
+            .cloned()
+            .collect();
+        for (name, state) in open {
+            self.suspend(&name, &state);
+        }
+        match self.length(name.as_str())? {
+            Some(bytes) if bytes == total => Ok(total),
+            _ => Ok(self.length(&suspended_key(name, total))?.unwrap_or(0)),
+        }
+    }
+
+    /// Starts writing bytes `from..total`; `None` if fewer than `from` bytes were received before.
+    ///
+    /// # Errors
+    /// If the directory is unavailable or nearly full.
+    pub fn upload(&self, name: &ObjectName, from: u64, total: u64) -> io::Result<Option<Upload<'_>>> {
+        let key = self.staging_key(total.saturating_sub(from))?;
+        let (path, suspended) = (self.root.join(&key), suspended_key(name, total));
+        let create = |path: &Path| {
+            File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(path)
+        };
+        // Held so that assembly never publishes a file that is open for writing.
+        let mut active = lock(&self.active);
+        if from > 0 {
+            if self.length(&suspended)?.unwrap_or(0) < from {
+                return Ok(None);
+            }
+            fs::rename(self.root.join(suspended), &path)?;
+        }
+        let mut data = None;
+        if let Some((upload, number)) = name.as_part() {
+            fs::create_dir_all(self.root.join(upload.prefix()))?;
+            existing(fs::remove_file(self.root.join(name.as_str())))?;
+            data = Some((create(&self.root.join(data_key(upload)))?, offset(number)));
+        }
+        let staged = Staged {
+            key,
+            file: create(&path)?,
+            data,
+            total,
+            written: from,
+            flushed: from,
+        };
+        let state = Arc::new(Mutex::new(Some(staged)));
+        active.push((name.clone(), state.clone()));
+        Ok(Some(Upload {
+            directory: self,
+            name: name.clone(),
+            state,
+        }))
+    }
+
+    /// A new key in the staging directory, if the volume has room for `bytes`.
+    fn staging_key(&self, bytes: u64) -> io::Result<String> {
+        let volume = rustix::fs::statvfs(&self.root)?;
+        let reserve = RESERVE_BYTES.min(volume.f_blocks.saturating_mul(volume.f_frsize) / 20);
+        if volume.f_blocks > 0 && volume.f_bavail.saturating_mul(volume.f_frsize) < bytes + reserve {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        fs::create_dir_all(self.root.join(INCOMING))?;
+        let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(format!("{INCOMING}/.{random:016x}"))
+    }
+
+    /// Renames a synced file and syncs the directories.
+    fn publish(&self, key: &str, name: &ObjectName) -> io::Result<()> {
+        RUNTIME.block_on(self.objects.rename(&location(key)?, &name.0))?;
+        // Another upload may have created them and not synced them yet.
+        let path = self.root.join(name.as_str());
+        path.ancestors()
+            .skip(2)
+            .take(2)
+            .try_for_each(|parent| File::open(parent)?.sync_all())
+    }
+
+    /// Ends an open upload and keeps its bytes for resumption.
+    fn suspend(&self, name: &ObjectName, state: &Shared) {
+        let mut state = lock(state);
+        let Some(staged) = state.take() else { return };
+        let path = self.root.join(&staged.key);
+        let kept = (1..staged.total).contains(&staged.written)
+            && staged.sync().is_ok()
+            && fs::rename(&path, self.root.join(suspended_key(name, staged.total))).is_ok();
+        if !kept {
+            let _ = fs::remove_file(path);
+        }
+    }
+
+    /// Ends an open upload and keeps nothing.
+    fn discard(&self, state: &Shared) {
+        if let Some(staged) = lock(state).take() {
+            let _ = fs::remove_file(self.root.join(staged.key));
+        }
+    }
+
+    /// Ends the open part uploads of `upload`. No upload starts while the guard lives.
+    fn close_parts(&self, upload: UploadId) -> MutexGuard<'_, Vec<(ObjectName, Shared)>> {
+        let active = lock(&self.active);
+        for (_, state) in active.iter().filter(|open| is_part_of(&open.0, upload)) {
+            self.discard(state);
+        }
+        active
+    }
+
+    pub(super) fn is_receiving(&self, upload: UploadId) -> bool {
+        lock(&self.active).iter().any(|open| is_part_of(&open.0, upload))
+    }
+
+    pub(super) fn assemble(
+        &self,
+        upload: UploadId,
+        parts: &[(u32, u64)],
+        target: &ObjectName,
+    ) -> io::Result<()> {
+        let total = parts.iter().map(|part| part.1).sum();
+        if self.length(target.as_str())? == Some(total) {
+            // An earlier attempt got as far as the rename.
+            return self.publish(target.as_str(), target);
+        }
+        let closed = self.close_parts(upload);
+        let (mut end, mut is_contiguous) = (0, true);
+        for &(number, bytes) in parts {
+            if self.length(upload.part(number).as_str())? != Some(bytes) {
+                return Err(ErrorKind::NotFound.into());
+            }
+            is_contiguous &= offset(number) == end;
+            end += bytes;
+        }
+        let mut data = File::open(self.root.join(data_key(upload)))?;
+        if is_contiguous && data.metadata()?.len() == total {
+            return self.publish(&data_key(upload), target);
+        }
+        drop(closed);
+        let key = self.staging_key(total)?;
+        let joined = File::create(self.root.join(&key)).and_then(|mut file| {
+            for &(number, bytes) in parts {
+                data.seek(SeekFrom::Start(offset(number)))?;
+                if io::copy(&mut (&data).take(bytes), &mut file)? != bytes {
+                    return Err(ErrorKind::UnexpectedEof.into());
+                }
+            }
+            file.sync_all()?;
+            self.publish(&key, target)
+        });
+        joined.inspect_err(|_| drop(fs::remove_file(self.root.join(&key))))
+    }
+
+    pub(super) fn delete_parts(&self, upload: UploadId) -> io::Result<()> {
+        self.probe()?;
+        drop(self.close_parts(upload));
+        existing(fs::remove_dir_all(self.root.join(upload.prefix()))).map(drop)
+    }
+
+    /// Deletes staged files that nobody resumed.
+    pub(super) fn expire_staged(&self) -> io::Result<()> {
+        for entry in existing(fs::read_dir(self.root.join(INCOMING)))?
+            .into_iter()
+            .flatten()
+        {
+            let entry = entry?;
+            let modified = existing(entry.metadata().and_then(|meta| meta.modified()))?;
+            if modified.is_some_and(|at| at.elapsed().is_ok_and(|age| age > RESUMABLE)) {
+                existing(fs::remove_file(entry.path()))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An upload in progress. Dropping it keeps the bytes written so far for resumption.
+pub struct Upload<'a> {
+    directory: &'a Directory,
+    name: ObjectName,
+    state: Shared,
+}
+
+impl Upload<'_> {
+    /// Appends bytes.
+    ///
+    /// # Errors
+    /// `InvalidInput` beyond the declared length, `ResourceBusy` if another request ended this upload; disk errors.
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        let staged = state.as_mut().ok_or(ErrorKind::ResourceBusy)?;
+        if staged.written + bytes.len() as u64 > staged.total {
+            return Err(ErrorKind::InvalidInput.into());
+        }
+        let (file, base) = staged
+            .data
+            .as_ref()
+            .map_or((&staged.file, 0), |(file, base)| (file, *base));
+        file.write_all_at(bytes, base + staged.written)?;
+        staged.written += bytes.len() as u64;
+        let dirty = (staged.written - staged.flushed) / WRITEBACK_BYTES * WRITEBACK_BYTES;
+        if dirty > 0 {
+            // On dirty pages this advice starts writeback without waiting for it.
+            #[cfg(target_os = "linux")]
+            let _ = rustix::fs::fadvise(
+                file,
+                base + staged.flushed,
+                dirty.try_into().ok(),
+                rustix::fs::Advice::DontNeed,
+            );
+            staged.flushed += dirty;
+        }
+        Ok(())
+    }
+
+    /// Makes the object durable and visible.
+    ///
+    /// # Errors
+    /// `InvalidInput` if bytes are missing; otherwise as [`Upload::write`]. Nothing is kept after an error.
+    pub fn finish(self) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        let staged = state.take().ok_or(ErrorKind::ResourceBusy)?;
+        let published = match staged.written == staged.total {
+            true => staged
+                .sync()
+                .and_then(|()| self.directory.publish(&staged.key, &self.name)),
+            false => Err(ErrorKind::InvalidInput.into()),
+        };
+        for key in [suspended_key(&self.name, staged.total), staged.key] {
+            let _ = fs::remove_file(self.directory.root.join(key));
+        }
+        published
+    }
+
+    /// Ends the upload and keeps nothing.
+    pub fn discard(self) {
+        self.directory.discard(&self.state);
+    }
+}
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        self.directory.suspend(&self.name, &self.state);
+        lock(&self.directory.active).retain(|open| !Arc::ptr_eq(&open.1, &self.state));
+    }
+}
+
+fn suspended_key(name: &ObjectName, total: u64) -> String {
+    format!("{INCOMING}/.{}-{total}", blake3::hash(name.as_str().as_bytes()))
+}
+
+fn data_key(upload: UploadId) -> String {
+    format!("{}/.data", upload.prefix())
+}
+
+fn offset(part: u32) -> u64 {
+    u64::from(part.saturating_sub(1)) * PART_BYTES
+}
+
+fn is_part_of(name: &ObjectName, upload: UploadId) -> bool {
+    name.as_part().is_some_and(|part| part.0 == upload)
+}
+
+fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

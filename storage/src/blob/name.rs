@@ -1,0 +1,74 @@
+//! Object names: `REALM/SCOPE/HASH`, and `_multipart/UPLOAD/part-N` for the parts of an unfinished upload.
+
+use crate::RealmId;
+use object_store::path::Path as Location;
+
+const MULTIPART: &str = "_multipart";
+
+/// Three path components, none of which is hidden or can lead out of the store.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObjectName(pub(super) Location);
+
+impl ObjectName {
+    /// `None` unless `text` is a legal name.
+    pub fn parse(text: &str) -> Option<Self> {
+        let is_legal = |part: &str| {
+            (1..=255).contains(&part.len())
+                && !part.starts_with('.')
+                && !part.contains("..")
+                && !part.contains('\\')
+        };
+        let is_legal = text.split('/').count() == 3 && text.split('/').all(is_legal);
+        Location::parse(text).ok().filter(|_| is_legal).map(Self)
+    }
+
+    /// The name of an object; `None` if the realm's name is not a legal component.
+    pub fn new(realm: &RealmId, scope: &[u8; 32], hash: &[u8; 32]) -> Option<Self> {
+        Self::parse(&format!(
+            "{}/{}",
+            Self::prefix(realm, scope),
+            blake3::Hash::from(*hash)
+        ))
+    }
+
+    /// The components that all objects of a scope share.
+    pub fn prefix(realm: &RealmId, scope: &[u8; 32]) -> String {
+        format!("{}/{}", realm.0, blake3::Hash::from(*scope))
+    }
+
+    /// The name as text.
+    pub fn as_str(&self) -> &str {
+        self.0.as_ref()
+    }
+
+    /// The inverse of [`ObjectName::new`]: realm, scope and hash.
+    pub fn split(&self) -> Option<(&str, [u8; 32], [u8; 32])> {
+        let (realm, rest) = self.as_str().split_once('/')?;
+        let (scope, hash) = rest.split_once('/')?;
+        let bytes = |hex| blake3::Hash::from_hex(hex).ok().map(Into::into);
+        Some((realm, bytes(scope)?, bytes(hash)?))
+    }
+
+    /// The inverse of [`UploadId::part`].
+    pub fn as_part(&self) -> Option<(UploadId, u32)> {
+        let rest = self.as_str().strip_prefix(MULTIPART)?.strip_prefix('/')?;
+        let (upload, number) = rest.split_once("/part-")?;
+        let upload = UploadId(u128::from_str_radix(upload, 16).ok()?.to_be_bytes());
+        Some((upload, number.parse().ok().filter(|number| *number > 0)?))
+    }
+}
+
+/// Identifies a multipart upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct UploadId(pub [u8; 16]);
+
+impl UploadId {
+    /// The name of a part. Numbers start at 1.
+    pub fn part(self, number: u32) -> ObjectName {
+        ObjectName(format!("{}/part-{number}", self.prefix()).into())
+    }
+
+    pub(super) fn prefix(self) -> String {
+        format!("{MULTIPART}/{:032x}", u128::from_be_bytes(self.0))
+    }
+}

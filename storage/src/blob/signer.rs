@@ -1,0 +1,75 @@
+//! URLs of the directory store: `BASE/blob/NAME?exp=SECONDS[&len=BYTES]&sig=MAC`.
+
+use super::ObjectName;
+use std::sync::OnceLock;
+
+/// What a signed URL allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Reading the object.
+    Get,
+    /// Writing exactly this many bytes.
+    Put(u64),
+}
+
+/// Everything a signature covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The object.
+    pub name: ObjectName,
+    /// Method and length.
+    pub access: Access,
+    /// The last second of validity, Unix time.
+    pub expires_s: u64,
+}
+
+/// Signs and verifies URLs.
+pub struct UrlSigner {
+    key: [u8; 32],
+    base: OnceLock<String>,
+}
+
+impl UrlSigner {
+    /// A signer whose URLs are relative until [`UrlSigner::set_base`].
+    pub fn new(key: [u8; 32]) -> Self {
+        Self {
+            key,
+            base: OnceLock::new(),
+        }
+    }
+
+    /// Sets what URLs begin with, once the listener's address is known. Only the first call has an effect.
+    pub fn set_base(&self, base: &str) {
+        self.base.get_or_init(|| base.trim_end_matches('/').to_owned());
+    }
+
+    /// The URL that carries `grant`.
+    pub fn url(&self, grant: &Grant) -> String {
+        let mut url = format!("{}/blob/", self.base.get().map_or("", String::as_str));
+        for byte in grant.name.as_str().bytes() {
+            match byte.is_ascii_alphanumeric() || b"/:-._~".contains(&byte) {
+                true => url.push(byte.into()),
+                false => url += &format!("%{byte:02X}"),
+            }
+        }
+        url += &format!("?exp={}", grant.expires_s);
+        if let Access::Put(bytes) = grant.access {
+            url += &format!("&len={bytes}");
+        }
+        format!("{url}&sig={}", self.mac(grant))
+    }
+
+    /// Whether `signature` belongs to `grant` and the grant has not expired. Compares in constant time.
+    pub fn verify(&self, grant: &Grant, signature: &str, now_s: u64) -> bool {
+        blake3::Hash::from_hex(signature).is_ok_and(|mac| mac == self.mac(grant)) && now_s <= grant.expires_s
+    }
+
+    fn mac(&self, grant: &Grant) -> blake3::Hash {
+        let (method, bytes) = match grant.access {
+            Access::Get => ("GET", 0),
+            Access::Put(bytes) => ("PUT", bytes),
+        };
+        let signed = format!("{method} {bytes} {} {}", grant.expires_s, grant.name.as_str());
+        blake3::keyed_hash(&self.key, signed.as_bytes())
+    }
+}
