@@ -188,7 +188,16 @@ impl<D: Driver> Turn<D> {
     ) -> Option<(Protocol, Opening)> {
         let conn = self.io.conns.get_mut(id)?;
         let metrics = &self.io.metrics;
-        let (asked, route) = site.ask(data, seen, peer);
+        let (asked, route) = match site.ask(data, seen, peer) {
+            Ok(asked) => asked,
+            Err(bulk) => {
+                metrics.http_answers.add(1);
+                conn.framer.keep(data);
+                conn.phase = Phase::Bulk(Box::new(bulk));
+                self.io.moving.push_back(id);
+                return None;
+            }
+        };
         let answer = match asked {
             Asked::Partial => {
                 conn.framer.keep(data);

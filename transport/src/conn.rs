@@ -22,6 +22,8 @@ pub(crate) enum Phase {
     Open,
     /// On its way to another shard; the engine here has forgotten it.
     Moving(Box<Moving>),
+    /// On its way to a transfer thread.
+    Bulk(Box<crate::bulk::BulkRequest>),
     /// What is queued is still written, what comes in is dropped. The engine has been told that it is closed.
     Leaving,
     /// All is written; what comes in is dropped for a moment, so that the peer reads the end and not a reset.

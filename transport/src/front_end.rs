@@ -46,6 +46,7 @@ impl Transport for WebSocketListener {
         let site = Site {
             routes: self.routes,
             pages: self.pages,
+            bulk: None,
             is_public: false,
             certificates,
             trusted_proxy_hops: relay.config.trusted_proxy_hops,

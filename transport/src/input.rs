@@ -300,7 +300,7 @@ impl<D: Driver> Turn<D> {
                     return self.schedule.postpone(id, &mut conn.account);
                 }
                 Phase::Open if !conn.paused => {}
-                Phase::Open | Phase::Moving(_) => {
+                Phase::Open | Phase::Moving(_) | Phase::Bulk(_) => {
                     conn.framer.keep(&mut data);
                     return;
                 }

@@ -13,6 +13,7 @@
 //! | `driver`, `io` | what the loop needs of the system; which driver gives it, and why |
 //! | `epoll`, `uring`, `tokio_uring` | the drivers. Unsafe code is in `uring::ring` and nowhere else |
 //! | [`http`], [`ws`], `tls` | the request before the WebSocket, its frames, and TLS below, all without I/O |
+//! | `bulk` | HTTP requests with large bodies, served off the shards |
 //! | `pages` | what the binary adds to the pages of `http` |
 //! | `listen`, `half_open_limit`, `connection_limit` | binding and accepting; how many sockets and connections there may be |
 //! | `mailbox`, `offload`, `stop` | how other threads reach a shard, what is computed elsewhere, stopping |
@@ -23,6 +24,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod accept;
+mod bulk;
 mod chunk;
 mod clock;
 mod config;
@@ -70,6 +72,7 @@ pub(crate) use drover_engine::Shard;
 #[cfg(test)]
 pub(crate) use fake_shard::Shard;
 
+pub use bulk::{BulkService, HttpExchange, RequestHead};
 pub use config::{BindError, COPY_BELOW, RelayConfig, TURN_US_MAX, TlsError, TlsSource, WakeSink};
 pub use connection_limit::ConnectionLimit;
 pub use framing::{Framing, Handshake, NewFraming};

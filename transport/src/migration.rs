@@ -37,12 +37,14 @@ impl<D: Driver> Turn<D> {
         Some((stream, conn))
     }
 
-    /// Sends a connection to the shard the engine chose.
+    /// Sends a connection to the shard the engine chose, or to a transfer thread.
     pub(crate) fn depart(&mut self, id: ConnId) {
         let Some((stream, conn)) = self.detach(id) else {
             return;
         };
-        let Phase::Moving(moving) = conn.phase else { return };
+        let Phase::Moving(moving) = conn.phase else {
+            return crate::bulk::hand_over(stream, *conn);
+        };
         self.io.metrics.migrated.add(1);
         let migrant = Migrant {
             stream,

@@ -141,6 +141,7 @@ impl Relay {
             public: Site {
                 routes: vec![Route::new("/relay", drover_engine::weald::PROTOCOL)],
                 pages: config.public.clone(),
+                bulk: None,
                 is_public: true,
                 certificates,
                 trusted_proxy_hops: config.trusted_proxy_hops,

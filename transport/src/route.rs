@@ -1,5 +1,6 @@
 //! Routes: which protocol a WebSocket path leads to, and on which terms.
 
+use crate::bulk::{BulkRequest, BulkService};
 use crate::connection_limit::ConnectionLimit;
 use crate::http::{self, Asked};
 use crate::pages::{Page, PublicPages};
@@ -114,6 +115,7 @@ impl Route {
 pub(crate) struct Site {
     pub(crate) routes: Vec<Route>,
     pub(crate) pages: Option<Arc<dyn PublicPages>>,
+    pub(crate) bulk: Option<Arc<dyn BulkService>>,
     /// It is the relay's public listener, which also has the built-in pages of [`http`].
     pub(crate) is_public: bool,
     pub(crate) certificates: Option<Arc<Certificates>>,
@@ -122,10 +124,19 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// Like [`http::ask`]. An upgrade comes with its route.
-    pub(crate) fn ask(&self, bytes: &[u8], seen: usize, peer: SocketAddr) -> (Asked, Option<&Route>) {
-        let mut route = None;
+    /// Like [`http::ask`]. An upgrade comes with its route. A request for the bulk service is the error.
+    pub(crate) fn ask(
+        &self,
+        bytes: &[u8],
+        seen: usize,
+        peer: SocketAddr,
+    ) -> Result<(Asked, Option<&Route>), BulkRequest> {
+        let (mut route, mut bulk) = (None, None);
         let asked = http::parse(bytes, seen, |request, path, head_bytes| {
+            if let Some(service) = self.bulk.as_ref().filter(|service| service.serves(path)) {
+                bulk = Some(BulkRequest::new(service.clone(), request, head_bytes));
+                return Asked::Partial;
+            }
             route = self.routes.iter().find(|route| route.path == path);
             match route {
                 Some(route) => {
@@ -136,6 +147,6 @@ impl Site {
                 None => http::further_page(request, path, self.pages.as_deref()),
             }
         });
-        (asked, route)
+        bulk.map_or(Ok((asked, route)), Err)
     }
 }
