@@ -8,11 +8,10 @@
 //! | [`codec`] | what must hold of every decoder |
 //! | [`allocation`] | an allocator that counts |
 //! | [`random`], [`mutate`] | where inputs come from |
-//! | [`memory`], `world` | a store that answers at once, and the engine's test world on it |
+//! | `world` | the engine's test world |
 
 pub mod allocation;
 pub mod codec;
-pub mod memory;
 pub mod mutate;
 pub mod random;
 pub mod reference;

@@ -1,20 +1,14 @@
-//! The simulated store: both traits in memory, with what is on disk kept apart from what is merely asked for. Nothing
+//! The simulated store: the in-memory store, with what is on disk kept apart from what is merely asked for. Nothing
 //! happens by itself: requests wait until the world takes a step ([`SimStore::write`], [`SimStore::read`]), and a
 //! crash ([`SimStore::crash`]) leaves what was on disk, with some of what was being written.
 //!
 //! Like the embedded store it shows readers only what is durable, keeps each caller's writes in order, and lets those
 //! of different callers overtake each other.
 
-mod image;
+pub use drover_storage::memory::{Image, StoredRecord};
 
-pub use image::{Image, StoredRecord};
-
-use bytes::Bytes;
-use drover_storage::control::{
-    ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome,
-};
-use drover_storage::log::{AppendBatch, IndexEntry, LogStore, Record, Snapshot, StreamId};
-use drover_storage::{Done, RealmId, StoreError};
+use drover_storage::StoreError;
+use drover_storage::memory::{Job, Reply, Scheduler};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -31,32 +25,15 @@ pub enum Verdict {
     UnknownLost,
 }
 
-enum Write {
-    Append(AppendBatch, Done<()>),
-    Commit(RealmId, ControlBatch, Done<Outcome>),
-    Claim(RealmId, Vec<DirectoryKey>, Done<Vec<RealmId>>),
-}
-
-enum Read {
-    Index(StreamId, Done<Vec<IndexEntry>>),
-    Page(StreamId, u64, usize, usize, Done<Vec<Record>>),
-    Seqs(StreamId, Vec<u64>, usize, Done<Vec<Record>>),
-    Usage(RealmId, Done<u64>),
-    Load(RealmId, Done<Vec<(Vec<u8>, Bytes)>>),
-    Get(RealmId, Vec<u8>, Done<Option<Bytes>>),
-}
-
 #[derive(Default)]
 struct Inner {
     disk: Image,
     /// By caller, oldest first.
-    writes: BTreeMap<usize, VecDeque<Write>>,
-    reads: BTreeMap<u64, Read>,
+    writes: BTreeMap<usize, VecDeque<Job>>,
+    reads: BTreeMap<u64, Job>,
     next_read: u64,
     /// Reads the world has not been told of.
     fresh_reads: Vec<u64>,
-    /// Broken rules of the traits, by the callers.
-    complaints: Vec<String>,
 }
 
 /// See the module.
@@ -90,7 +67,7 @@ impl SimStore {
 
     /// Rules of the traits that a caller broke since the last look.
     pub fn complaints(&self) -> Vec<String> {
-        std::mem::take(&mut self.inner().complaints)
+        self.inner().disk.take_violations()
     }
 
     /// Writes of this caller that wait.
@@ -121,24 +98,7 @@ impl SimStore {
         let Some(read) = inner.reads.remove(&read) else {
             return;
         };
-        let disk = &inner.disk;
-        fn answer<T: Send + 'static>(
-            failure: Option<StoreError>,
-            value: T,
-            done: Done<T>,
-        ) -> Box<dyn FnOnce()> {
-            Box::new(move || done(failure.map_or(Ok(value), Err)))
-        }
-        let answer = match read {
-            Read::Index(stream, done) => answer(failure, disk.index(stream), done),
-            Read::Page(stream, from, records, bytes, done) => {
-                answer(failure, disk.page(stream, from, records, bytes), done)
-            }
-            Read::Seqs(stream, seqs, bytes, done) => answer(failure, disk.seqs(stream, &seqs, bytes), done),
-            Read::Usage(realm, done) => answer(failure, disk.usage(&realm), done),
-            Read::Load(realm, done) => answer(failure, disk.load(&realm), done),
-            Read::Get(realm, key, done) => answer(failure, disk.get(&realm, &key), done),
-        };
+        let answer = read.run(Some(&mut inner.disk), failure);
         drop(inner);
         answer();
     }
@@ -159,40 +119,14 @@ impl SimStore {
 }
 
 /// Does a write or doesn't; what is returned tells the caller.
-fn decide(inner: &mut Inner, write: Write, verdict: Verdict) -> Box<dyn FnOnce()> {
+fn decide(inner: &mut Inner, write: Job, verdict: Verdict) -> Reply {
     let happens = matches!(verdict, Verdict::Done | Verdict::UnknownKept);
     let failure = match verdict {
         Verdict::Done => None,
         Verdict::NotCommitted => Some(StoreError::NotCommitted),
         Verdict::UnknownKept | Verdict::UnknownLost => Some(StoreError::Unknown),
     };
-    fn answer<T: Send + 'static>(
-        failure: Option<StoreError>,
-        value: Option<T>,
-        done: Done<T>,
-    ) -> Box<dyn FnOnce()> {
-        let result = match (failure, value) {
-            (None, Some(value)) => Ok(value),
-            (failure, _) => Err(failure.unwrap_or(StoreError::Unknown)),
-        };
-        Box::new(move || done(result))
-    }
-    match write {
-        Write::Append(batch, done) => {
-            if happens && let Err(complaint) = inner.disk.append(batch) {
-                inner.complaints.push(complaint);
-            }
-            answer(failure, Some(()), done)
-        }
-        Write::Commit(realm, batch, done) => {
-            let outcome = happens.then(|| inner.disk.commit(&realm, batch));
-            answer(failure, outcome, done)
-        }
-        Write::Claim(realm, keys, done) => {
-            let owners = happens.then(|| inner.disk.claim(&realm, keys));
-            answer(failure, owners, done)
-        }
-    }
+    write.run(happens.then_some(&mut inner.disk), failure)
 }
 
 /// One caller's handle.
@@ -201,76 +135,19 @@ pub struct Caller {
     caller: usize,
 }
 
-impl Caller {
-    fn submit(&self, write: Write) {
-        self.store
-            .inner()
-            .writes
-            .entry(self.caller)
-            .or_default()
-            .push_back(write);
-    }
-
-    fn ask(&self, read: Read) {
+impl Scheduler for Caller {
+    fn schedule(&self, job: Job) {
         let mut inner = self.store.inner();
+        if job.is_write {
+            return inner.writes.entry(self.caller).or_default().push_back(job);
+        }
         let id = inner.next_read;
         inner.next_read += 1;
-        inner.reads.insert(id, read);
+        inner.reads.insert(id, job);
         inner.fresh_reads.push(id);
     }
-}
 
-impl LogStore for Caller {
-    fn append(&self, batch: AppendBatch, done: Done<()>) {
-        self.submit(Write::Append(batch, done));
-    }
-
-    fn index(&self, stream: StreamId, done: Done<Vec<IndexEntry>>) {
-        self.ask(Read::Index(stream, done));
-    }
-
-    fn read(
-        &self,
-        stream: StreamId,
-        from: u64,
-        records_max: usize,
-        bytes_max: usize,
-        done: Done<Vec<Record>>,
-    ) {
-        self.ask(Read::Page(stream, from, records_max, bytes_max, done));
-    }
-
-    fn read_seqs(&self, stream: StreamId, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>) {
-        self.ask(Read::Seqs(stream, seqs, bytes_max, done));
-    }
-
-    fn usage(&self, realm: RealmId, done: Done<u64>) {
-        self.ask(Read::Usage(realm, done));
-    }
-
-    fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
-        Ok(Box::new(self.store.on_disk(Image::held)))
-    }
-}
-
-impl ControlStore for Caller {
-    fn load(&self, realm: RealmId, done: Done<Vec<(Vec<u8>, Bytes)>>) {
-        self.ask(Read::Load(realm, done));
-    }
-
-    fn get(&self, realm: RealmId, key: Vec<u8>, done: Done<Option<Bytes>>) {
-        self.ask(Read::Get(realm, key, done));
-    }
-
-    fn commit(&self, realm: RealmId, batch: ControlBatch, done: Done<Outcome>) {
-        self.submit(Write::Commit(realm, batch, done));
-    }
-
-    fn claim(&self, realm: RealmId, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
-        self.submit(Write::Claim(realm, keys, done));
-    }
-
-    fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError> {
-        Ok(self.store.inner().disk.directory(kind))
+    fn with_image<R>(&self, f: impl FnOnce(&mut Image) -> R) -> R {
+        self.store.tamper(f)
     }
 }

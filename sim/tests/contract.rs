@@ -2,15 +2,10 @@
 //! order of its own: writes of one caller in theirs, reads at any time.
 #![allow(clippy::unwrap_used)]
 
-use bytes::Bytes;
 use drover_sim::dice::Dice;
 use drover_sim::store::{Caller, SimStore, Verdict};
 use drover_storage::contract::Subject;
-use drover_storage::control::{
-    ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome,
-};
-use drover_storage::log::{AppendBatch, IndexEntry, LogStore, Record, Snapshot, StreamId};
-use drover_storage::{Done, RealmId, StoreError};
+use drover_storage::memory::{Image, Job, Scheduler};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -71,68 +66,16 @@ impl Drop for Pumped {
     }
 }
 
-impl LogStore for Pumped {
-    fn append(&self, batch: AppendBatch, done: Done<()>) {
-        self.caller.append(batch, done);
+impl Scheduler for Pumped {
+    fn schedule(&self, job: Job) {
+        self.caller.schedule(job);
         self.wake();
     }
 
-    fn index(&self, stream: StreamId, done: Done<Vec<IndexEntry>>) {
-        self.caller.index(stream, done);
-        self.wake();
-    }
-
-    fn read(
-        &self,
-        stream: StreamId,
-        from: u64,
-        records_max: usize,
-        bytes_max: usize,
-        done: Done<Vec<Record>>,
-    ) {
-        self.caller.read(stream, from, records_max, bytes_max, done);
-        self.wake();
-    }
-
-    fn read_seqs(&self, stream: StreamId, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>) {
-        self.caller.read_seqs(stream, seqs, bytes_max, done);
-        self.wake();
-    }
-
-    fn usage(&self, realm: RealmId, done: Done<u64>) {
-        self.caller.usage(realm, done);
-        self.wake();
-    }
-
-    fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
-        self.caller.snapshot()
+    fn with_image<R>(&self, f: impl FnOnce(&mut Image) -> R) -> R {
+        self.caller.with_image(f)
     }
 }
 
-impl ControlStore for Pumped {
-    fn load(&self, realm: RealmId, done: Done<Vec<(Vec<u8>, Bytes)>>) {
-        self.caller.load(realm, done);
-        self.wake();
-    }
-
-    fn get(&self, realm: RealmId, key: Vec<u8>, done: Done<Option<Bytes>>) {
-        self.caller.get(realm, key, done);
-        self.wake();
-    }
-
-    fn commit(&self, realm: RealmId, batch: ControlBatch, done: Done<Outcome>) {
-        self.caller.commit(realm, batch, done);
-        self.wake();
-    }
-
-    fn claim(&self, realm: RealmId, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
-        self.caller.claim(realm, keys, done);
-        self.wake();
-    }
-
-    fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError> {
-        self.caller.directory(kind)
-    }
-}
-
+drover_storage::store_contract!(Disk::default);
 drover_storage::contract!(Disk::default);

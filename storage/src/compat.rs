@@ -1,13 +1,17 @@
 //! Bridges between [`Store`] and the earlier pair of traits, [`LogStore`] and [`ControlStore`].
 
 use crate::control::{ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
+use crate::embedded::{Embedded, Findings, OpenError, memory_snapshot};
 use crate::log::{self, AppendBatch, IndexEntry, LogStore, Record, Snapshot, StreamId, StreamKind};
+use crate::memory::Image;
+use crate::segments::Batch;
 use crate::store::take_bytes;
 use crate::stream::{Append, Delete, Kind, Listed, Part, Stream};
 use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, Store, StoreError};
 use bytes::Bytes;
 use drover_wire::id::GroupId;
 use std::ops::Deref;
+use std::path::Path;
 use std::sync::Arc;
 
 impl From<StreamId> for Stream {
@@ -313,5 +317,55 @@ where
 
     fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
         self.0.snapshot()
+    }
+}
+
+impl AsStore for Embedded {
+    fn as_store(&self) -> &dyn Store {
+        self
+    }
+}
+
+/// The earlier names of [`crate::wake_queue`].
+pub mod handoff {
+    pub use crate::wake_queue::{WakeQueue as Handoff, *};
+}
+
+/// Everything in a store at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Held {
+    /// The log's records, ascending in each stream.
+    pub appends: Vec<log::Append>,
+    /// Bytes each realm holds in it.
+    pub usage: Vec<(RealmId, u64)>,
+    /// Control records by realm.
+    pub records: Vec<(RealmId, Vec<u8>, Bytes)>,
+    /// The directory.
+    pub directory: Vec<DirectoryEntry>,
+}
+
+impl Snapshot for Held {
+    fn copy(&self, to: &Path) -> Result<Findings, OpenError> {
+        let log = Batch {
+            appends: self.appends.iter().cloned().map(Append::from).collect(),
+            deletes: Vec::new(),
+            usage: self.usage.clone(),
+        };
+        memory_snapshot::write(
+            to,
+            log,
+            self.records.iter().cloned(),
+            self.directory.iter().cloned(),
+        )
+    }
+}
+
+impl Image {
+    /// The envelope and handshake streams that hold a record.
+    pub fn streams(&self) -> Vec<StreamId> {
+        self.listing()
+            .filter(|it| !it.is_empty)
+            .filter_map(|it| old_stream(it.stream))
+            .collect()
     }
 }

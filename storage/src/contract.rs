@@ -9,16 +9,18 @@
 mod control;
 mod log;
 mod snapshot;
+mod store;
 
 pub use self::control::*;
 pub use self::log::*;
 pub use self::snapshot::*;
+pub use self::store::*;
 
 use crate::control::{Check, ControlBatch, ControlStore, DirectoryKey, DirectoryKind, Outcome, Write};
 use crate::log::{Append, AppendBatch, Delete, IndexEntry, LogStore, Record, StreamId, StreamKind};
 use crate::{Done, RealmId, StoreError};
 use bytes::Bytes;
-use drover_wire::id::{GroupId, Hash};
+use drover_wire::id::GroupId;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
@@ -116,14 +118,13 @@ pub fn budget_bytes(length: usize) -> u32 {
 
 /// A record whose address and bytes follow from its stream and number.
 pub fn record(stream: StreamId, seq: u64, length: usize) -> Append {
-    let seed = Hash::of(&[stream.group.as_bytes(), &[stream.kind as u8], &seq.to_be_bytes()]);
-    let bytes: Vec<u8> = seed.as_bytes().iter().copied().cycle().take(length).collect();
+    let new = sample(stream.into(), seq, length);
     Append {
         stream,
         seq,
-        id: seed,
-        bytes: bytes.into(),
-        budget_bytes: budget_bytes(length),
+        id: new.id,
+        bytes: new.bytes,
+        budget_bytes: new.budget_bytes,
     }
 }
 

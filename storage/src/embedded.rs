@@ -11,11 +11,11 @@
 //! | `tables` | which key holds what |
 //! | `committer` | the one thread that writes there |
 //! | `guard` | what fjall deletes while it opens comes back if the opening fails |
-//! | `mend` | what it does after a write failed |
+//! | `recovery` | what it does after a write failed |
 //! | `readers` | the two threads that read there |
 //! | `repair` | a new store of what is intact in a damaged one |
 //! | `snapshot` | a copy of both, made while they are in use |
-//! | `held` | such a copy of what another store has in memory |
+//! | `memory_snapshot` | such a copy of what another store has in memory |
 
 mod audit;
 mod committer;
@@ -23,10 +23,10 @@ mod contents;
 mod fjall_control;
 mod format;
 mod guard;
-mod held;
-mod mend;
+pub(crate) mod memory_snapshot;
 mod migrate;
 mod readers;
+mod recovery;
 mod repair;
 mod snapshot;
 mod synced;
@@ -35,14 +35,16 @@ mod tables;
 mod tests;
 
 use self::fjall_control::FjallControl;
-pub use self::held::Held;
+#[doc(hidden)]
+pub use crate::compat::Held;
 use crate::control::{ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
-use crate::log::{AppendBatch, IndexEntry, LogStore, Record, Snapshot, StreamId};
+use crate::log::{IndexEntry, Record, Snapshot};
 pub use crate::report::{Damage, Findings, OpenError, Saved};
 use crate::segments::disk::System;
 use crate::segments::verify::verify;
 use crate::segments::{Options, SegmentLog};
-use crate::{Done, RealmId, StoreError};
+use crate::stream::{Kind, Listed, Part, Stream};
+use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, StoreError};
 use bytes::Bytes;
 use std::fs;
 use std::path::Path;
@@ -181,27 +183,27 @@ fn create_parts(folder: &Path, store: &[u8; 16]) -> Result<(), OpenError> {
     SegmentLog::create(&System, &log, store).map_err(|e| format::io(&log, e))
 }
 
-impl LogStore for Embedded {
-    fn append(&self, batch: AppendBatch, done: Done<()>) {
-        self.inner.log.append(batch, done);
+impl crate::Store for Embedded {
+    fn append(&self, parts: Vec<Part>, done: Appended) {
+        let count = parts.len();
+        self.inner
+            .log
+            .append(parts.into(), Box::new(move |result| done(vec![result; count])));
     }
 
-    fn index(&self, stream: StreamId, done: Done<Vec<IndexEntry>>) {
-        self.inner.log.index(stream, done);
+    fn head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.inner.log.head(stream, done);
     }
 
-    fn read(
-        &self,
-        stream: StreamId,
-        from: u64,
-        records_max: usize,
-        bytes_max: usize,
-        done: Done<Vec<Record>>,
-    ) {
+    fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>) {
+        self.inner.log.index(stream, from, max, done);
+    }
+
+    fn read(&self, stream: Stream, from: u64, records_max: usize, bytes_max: usize, done: Done<Vec<Record>>) {
         self.inner.log.read(stream, from, records_max, bytes_max, done);
     }
 
-    fn read_seqs(&self, stream: StreamId, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>) {
+    fn read_seqs(&self, stream: Stream, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>) {
         self.inner.log.read_seqs(stream, seqs, bytes_max, done);
     }
 
@@ -216,23 +218,52 @@ impl LogStore for Embedded {
     fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
         snapshot::take(self)
     }
-}
 
-impl ControlStore for Embedded {
-    fn load(&self, realm: RealmId, done: Done<Vec<(Vec<u8>, Bytes)>>) {
-        self.inner.control.load(realm, done);
+    fn streams(&self, kind: Option<Kind>, after: Option<Stream>, max: usize, done: Done<Vec<Listed>>) {
+        self.inner.log.streams(kind, after, max, done);
     }
 
-    fn get(&self, realm: RealmId, key: Vec<u8>, done: Done<Option<Bytes>>) {
-        self.inner.control.get(realm, key, done);
+    fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>) {
+        self.inner.log.usages(after, max, done);
     }
 
-    fn commit(&self, realm: RealmId, batch: ControlBatch, done: Done<Outcome>) {
-        self.inner.control.commit(realm, batch, done);
+    fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>) {
+        self.inner
+            .control
+            .ask(move |db| db.scan(&partition.name(), &from, bytes_max), done);
     }
 
-    fn claim(&self, realm: RealmId, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
-        self.inner.control.claim(realm, keys, done);
+    fn get(&self, partition: Partition, key: Vec<u8>, done: Done<Option<Bytes>>) {
+        self.inner.control.get(partition.name(), key, done);
+    }
+
+    // The lock on the folder excludes a second owner, so generations need no check.
+    fn commit(&self, partition: Partition, _: Generation, batch: ControlBatch, done: Done<Outcome>) {
+        self.inner.control.commit(partition.name(), batch, done);
+    }
+
+    fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>) {
+        self.inner
+            .control
+            .ask(move |db| db.partitions(&prefix, after, max), done);
+    }
+
+    fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
+        self.inner.control.claim(owner.name(), keys, done);
+    }
+
+    fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>) {
+        self.inner
+            .control
+            .ask(|db| keys.into_iter().map(|key| db.lookup(key)).collect(), done);
+    }
+
+    fn health(&self) -> Health {
+        match self.ailment() {
+            None => Health::Ready,
+            Some(reason) if self.has_failed() => Health::Failed(reason),
+            Some(reason) => Health::Degraded(reason),
+        }
     }
 
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError> {

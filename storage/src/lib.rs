@@ -8,7 +8,7 @@
 //! | `segments` | its log: segments of our own |
 //! | [`blob`] | media objects, in a directory or a bucket |
 //! | [`archive`] | a store's contents as chunks, for export and import |
-//! | [`handoff`] | a bounded lock-free queue whose consumer sleeps when it is empty |
+//! | [`wake_queue`] | a bounded lock-free queue whose consumer sleeps when it is empty |
 //! | `contract` | what every implementation must do, as a test suite (feature `contract`) |
 
 #![forbid(unsafe_code)]
@@ -22,15 +22,18 @@ pub mod compat;
 pub mod contract;
 pub mod control;
 pub mod embedded;
-pub mod handoff;
 mod health;
 pub mod log;
+pub mod memory;
 pub mod report;
 mod segments;
 mod store;
 pub mod stream;
+pub mod wake_queue;
 
 pub use answer::wait;
+#[doc(hidden)]
+pub use compat::handoff;
 use std::fmt;
 use std::sync::Arc;
 pub use store::{Appended, Generation, Health, Partition, Records, Store};

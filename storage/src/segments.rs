@@ -1,7 +1,7 @@
 //! The envelope log: append-only segments of our own, durable at the speed of the disk.
 //!
 //! docs/storage-format.md describes the files. Everything that is asked for becomes part of a commit in the segment that
-//! is being written; a full segment gets an index file; the list of segments lies in the control store.
+//! is being written; a full segment gets an index file; the manifest lies in the control store.
 //!
 //! | Module | Story |
 //! | --- | --- |
@@ -10,13 +10,14 @@
 //! | `ranges` | sets of numbers |
 //! | `disk` | the border to the file system |
 //! | `synced` | the last commits known to be durable, kept outside the segments |
-//! | `list` | the list of segments in the control store |
-//! | `look` | what a closed log holds, and whether that is all |
+//! | `manifest` | the manifest in the control store |
+//! | `scan` | what a closed log holds, and whether that is all |
 //! | `recover` | opening |
 //! | `view` | what is visible |
 //! | `committer` | the threads that write |
-//! | `find` | reading |
-//! | `keeper` | sealing, and what else nobody waits for |
+//! | `reader` | reading |
+//! | `listing` | heads and lists of streams |
+//! | `maintenance` | sealing, and what else nobody waits for |
 //! | `compact` | getting the room of deleted records back |
 //! | `rewrite` | making segments of what others hold |
 //! | `snapshot` | a copy of it, made while it is in use |
@@ -27,17 +28,18 @@
 mod committer;
 mod compact;
 pub(crate) mod disk;
-mod find;
 mod format;
 pub(crate) mod import;
 mod index;
-mod keeper;
-mod list;
-mod look;
+mod listing;
+mod maintenance;
+mod manifest;
 mod ranges;
+mod reader;
 mod recover;
 mod rewrite;
 pub(crate) mod salvage;
+mod scan;
 pub(crate) mod snapshot;
 mod synced;
 #[cfg(test)]
@@ -47,20 +49,22 @@ mod view;
 
 use self::committer::{Committer, Open};
 use self::disk::{Disk, DiskFile};
-use self::find::Finder;
-use self::format::{Encoder, Kind, SEGMENT_HEAD, SegmentHead, batch_bytes};
+use self::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind, batch_bytes};
 use self::index::Of;
-use self::keeper::{Chore, Keeper};
-pub(crate) use self::list::{PARTITION, mark_copied};
+use self::maintenance::{Maintenance, Task};
+pub(crate) use self::manifest::{PARTITION, mark_copied};
+use self::reader::Reader;
 use self::synced::Synced;
 use self::view::Files;
 use crate::answer::{Answer, guarded};
 use crate::control::ControlStore;
-use crate::embedded::OpenError;
-use crate::handoff::{Handoff, Parked};
 use crate::health::Health;
-use crate::log::{AppendBatch, IndexEntry, Record, StreamId};
+use crate::log::{IndexEntry, Record};
+use crate::report::OpenError;
+use crate::stream::{Append, Delete, Kind, Listed, Part, Stream};
+use crate::wake_queue::{Parked, WakeQueue};
 use crate::{Done, RealmId, StoreError};
+use std::collections::BTreeMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -100,16 +104,39 @@ enum Purpose {
     Deletions,
 }
 
+/// What becomes durable together or not at all.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Batch {
+    pub(crate) appends: Vec<Append>,
+    pub(crate) deletes: Vec<Delete>,
+    pub(crate) usage: Vec<(RealmId, u64)>,
+}
+
+impl From<Vec<Part>> for Batch {
+    fn from(parts: Vec<Part>) -> Self {
+        let mut batch = Self::default();
+        for part in parts {
+            match batch.appends.is_empty() {
+                true => batch.appends = part.appends,
+                false => batch.appends.extend(part.appends),
+            }
+            batch.deletes.extend(part.deletes);
+            batch.usage.extend(part.usage.map(|bytes| (part.realm, bytes)));
+        }
+        batch
+    }
+}
+
 /// An append that waits.
 struct Request {
-    batch: AppendBatch,
+    batch: Batch,
     done: Answer<()>,
     bytes: usize,
 }
 
 /// The requests to one writer.
 struct Writer {
-    requests: Handoff<Request, Parked>,
+    requests: WakeQueue<Request, Parked>,
     waiting_bytes: AtomicUsize,
 }
 
@@ -119,8 +146,8 @@ impl Writer {
     }
 }
 
-/// A read, and where its answer goes. Without a finder it answers that it was not taken.
-type Job = Box<dyn FnOnce(Option<&Finder>) + Send>;
+/// A read, and where its answer goes. Without a reader it answers that it was not taken.
+type Job = Box<dyn FnOnce(Option<&Reader>) + Send>;
 
 /// What the threads share.
 struct Core {
@@ -131,9 +158,9 @@ struct Core {
     view: Arc<view::Shared>,
     synced: Synced,
     writers: Vec<Writer>,
-    keeper: Keeper,
-    jobs: Handoff<Job, Parked>,
-    finder: Finder,
+    maintenance: Maintenance,
+    jobs: WakeQueue<Job, Parked>,
+    reader: Reader,
     health: Health,
     /// A write failed, and none has worked since.
     is_down: AtomicBool,
@@ -142,7 +169,7 @@ struct Core {
     /// See [`SegmentLog::first_seq`].
     first_seq: u64,
     closed: AtomicBool,
-    chores_closed: AtomicBool,
+    tasks_closed: AtomicBool,
     jobs_closed: AtomicBool,
 }
 
@@ -151,8 +178,8 @@ impl Core {
         self.closed.load(Ordering::Acquire)
     }
 
-    fn chores_closed(&self) -> bool {
-        self.chores_closed.load(Ordering::Acquire)
+    fn tasks_closed(&self) -> bool {
+        self.tasks_closed.load(Ordering::Acquire)
     }
 
     fn next_lsn(&self) -> u64 {
@@ -206,7 +233,7 @@ impl Core {
     fn note_refusal(&self, error: &io::Error) {
         if !self.is_down.swap(true, Ordering::Relaxed) {
             let reserve_bytes = self.options.reserve_bytes;
-            self.keeper.retry_spares();
+            self.maintenance.retry_next_segments();
             tracing::error!(%error, reserve_bytes, "a write failed: the log takes nothing until one works again");
         }
     }
@@ -224,7 +251,7 @@ impl Core {
         let mut salt = [0; 8];
         getrandom::fill(&mut salt).map_err(io::Error::other)?;
         let head = SegmentHead {
-            kind: Kind::Written,
+            kind: SegmentKind::Written,
             store: self.store,
             number,
             writer: writer as u32,
@@ -263,7 +290,7 @@ impl Core {
 pub(crate) struct SegmentLog {
     core: Arc<Core>,
     committers: Vec<JoinHandle<()>>,
-    keeper: Option<JoinHandle<()>>,
+    maintenance: Option<JoinHandle<()>>,
     readers: Vec<JoinHandle<()>>,
 }
 
@@ -274,7 +301,7 @@ impl SegmentLog {
         disk.sync_folder(folder)
     }
 
-    /// Opens a log. `control` has its list of segments.
+    /// Opens a log. `control` has its manifest.
     ///
     /// # Errors
     /// See [`OpenError`]. Nothing that could not be read is ever deleted or rewritten.
@@ -293,24 +320,24 @@ impl SegmentLog {
             store,
             files,
             control,
-            finder: Finder::new(view.clone()),
+            reader: Reader::new(view.clone()),
             view,
             synced: recovered.synced,
             writers: (0..options.writers)
                 .map(|_| Writer {
-                    requests: Handoff::new(REQUESTS_MAX, [Parked::default()]),
+                    requests: WakeQueue::new(REQUESTS_MAX, [Parked::default()]),
                     waiting_bytes: AtomicUsize::new(0),
                 })
                 .collect(),
-            keeper: Keeper::new(options.writers),
-            jobs: Handoff::new(READS_MAX, (0..READERS).map(|_| Parked::default())),
+            maintenance: Maintenance::new(options.writers),
+            jobs: WakeQueue::new(READS_MAX, (0..READERS).map(|_| Parked::default())),
             health: Health::new(),
             is_down: AtomicBool::new(false),
             next_number: AtomicU64::new(recovered.next_number),
             next_lsn: AtomicU64::new(recovered.next_lsn),
             first_seq: recovered.first_seq,
             closed: AtomicBool::new(false),
-            chores_closed: AtomicBool::new(false),
+            tasks_closed: AtomicBool::new(false),
             jobs_closed: AtomicBool::new(false),
         });
         // What is gone on with keeps its place; everything else that is not sealed gets its index now.
@@ -322,7 +349,7 @@ impl SegmentLog {
         let kept: Vec<u64> = opened.iter().flatten().map(|open| open.of.number).collect();
         for hot in &core.view.read().hot {
             if !kept.contains(&hot.of.number) {
-                core.keeper.want(Chore::Seal(hot.of.number));
+                core.maintenance.want(Task::Seal(hot.of.number));
             }
         }
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
@@ -335,7 +362,7 @@ impl SegmentLog {
         let mut log = Self {
             core: core.clone(),
             committers: Vec::new(),
-            keeper: None,
+            maintenance: None,
             readers: Vec::new(),
         };
         for reader in 0..READERS {
@@ -343,8 +370,11 @@ impl SegmentLog {
             log.readers
                 .push(spawn("drover-read", Box::new(move || read(&core, reader)))?);
         }
-        let keeper = core.clone();
-        log.keeper = Some(spawn("drover-keeper", Box::new(move || keeper::run(&keeper)))?);
+        let maintenance = core.clone();
+        log.maintenance = Some(spawn(
+            "drover-maintain",
+            Box::new(move || maintenance::run(&maintenance)),
+        )?);
         for (writer, open) in opened.into_iter().enumerate() {
             let committer = Committer {
                 core: core.clone(),
@@ -377,15 +407,15 @@ impl SegmentLog {
         }
         if !core.has_room(Purpose::Records) {
             // Nobody sends to a relay that is not ready: what can be got back is looked for now.
-            core.keeper.want(Chore::Tidy);
+            core.maintenance.want(Task::Tidy);
             return Some("too little is free on its disk");
         }
         if is(&core.is_down) {
             // Nobody sends to a relay that is not ready, so no commit would ever find out that one works again.
-            core.keeper.want(Chore::Spare(0));
+            core.maintenance.want(Task::NextSegment(0));
             return Some("a write failed: it takes nothing until one works again");
         }
-        core.finder.is_damaged().then_some("a record is damaged")
+        core.reader.is_damaged().then_some("a record is damaged")
     }
 
     /// Whether nothing is taken until the next start: a write or a sync failed, and what was written of it is known only
@@ -396,13 +426,13 @@ impl SegmentLog {
 
     fn ask<T: 'static>(
         &self,
-        read: impl Fn(&Finder) -> Result<T, StoreError> + Send + 'static,
+        read: impl Fn(&Reader) -> Result<T, StoreError> + Send + 'static,
         done: Done<T>,
     ) {
-        let job: Job = Box::new(move |finder| {
-            let result = match finder {
-                Some(finder) => {
-                    catch_unwind(AssertUnwindSafe(|| finder.ask(&read))).unwrap_or(Err(StoreError::Damaged))
+        let job: Job = Box::new(move |reader| {
+            let result = match reader {
+                Some(reader) => {
+                    catch_unwind(AssertUnwindSafe(|| reader.ask(&read))).unwrap_or(Err(StoreError::Damaged))
                 }
                 None => Err(StoreError::NotCommitted),
             };
@@ -441,7 +471,7 @@ fn read(core: &Core, reader: usize) {
         .jobs
         .pop_wait(reader, || core.jobs_closed.load(Ordering::Acquire))
     {
-        guarded("an answer to a read", || job(Some(&core.finder)));
+        guarded("an answer to a read", || job(Some(&core.reader)));
     }
 }
 
@@ -457,18 +487,18 @@ impl Drop for SegmentLog {
         core.closed.store(true, Ordering::Release);
         core.writers.iter().for_each(|writer| writer.requests.wake_all());
         self.committers.drain(..).for_each(join);
-        core.chores_closed.store(true, Ordering::Release);
-        core.keeper.chores.wake_all();
-        self.keeper.take().into_iter().for_each(join);
+        core.tasks_closed.store(true, Ordering::Release);
+        core.maintenance.tasks.wake_all();
+        self.maintenance.take().into_iter().for_each(join);
         core.jobs_closed.store(true, Ordering::Release);
         core.jobs.wake_all();
         self.readers.drain(..).for_each(join);
     }
 }
 
-/// As in [`crate::log::LogStore`].
+/// As in [`crate::Store`].
 impl SegmentLog {
-    pub(crate) fn append(&self, batch: AppendBatch, done: Done<()>) {
+    pub(crate) fn append(&self, batch: Batch, done: Done<()>) {
         let done = Answer::new(done);
         let bytes = batch_bytes(&batch);
         // One writer for now: it commits what all shards hand over with one sync.
@@ -483,39 +513,72 @@ impl SegmentLog {
         }
     }
 
-    pub(crate) fn index(&self, stream: StreamId, done: Done<Vec<IndexEntry>>) {
-        self.ask(move |finder| finder.index(stream), done);
+    pub(crate) fn head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.ask(move |reader| reader.head(stream), done);
+    }
+
+    pub(crate) fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>) {
+        self.ask(move |reader| reader.index(stream, from, max), done);
+    }
+
+    pub(crate) fn streams(
+        &self,
+        kind: Option<Kind>,
+        after: Option<Stream>,
+        max: usize,
+        done: Done<Vec<Listed>>,
+    ) {
+        self.ask(move |reader| reader.streams(kind, after, max), done);
+    }
+
+    pub(crate) fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>) {
+        let control = self.core.control.clone();
+        let list = move |reader: &Reader| {
+            // The view first: sealing moves values from there into the manifest.
+            let recent = reader.view.read().usage.clone();
+            let all: BTreeMap<_, _> = manifest::load(&*control)?
+                .usage
+                .into_iter()
+                .chain(recent)
+                .collect();
+            let all = all.into_iter().map(|(realm, (_, bytes))| (realm, bytes));
+            Ok(all
+                .filter(|(realm, bytes)| *bytes > 0 && Some(realm) > after.as_ref())
+                .take(max)
+                .collect())
+        };
+        self.ask(list, done);
     }
 
     pub(crate) fn read(
         &self,
-        stream: StreamId,
+        stream: Stream,
         from: u64,
         records_max: usize,
         bytes_max: usize,
         done: Done<Vec<Record>>,
     ) {
         self.ask(
-            move |finder| finder.read(stream, from, records_max, bytes_max),
+            move |reader| reader.read(stream, from, records_max, bytes_max),
             done,
         );
     }
 
     pub(crate) fn read_seqs(
         &self,
-        stream: StreamId,
+        stream: Stream,
         seqs: Vec<u64>,
         bytes_max: usize,
         done: Done<Vec<Record>>,
     ) {
-        self.ask(move |finder| finder.read_seqs(stream, &seqs, bytes_max), done);
+        self.ask(move |reader| reader.read_seqs(stream, &seqs, bytes_max), done);
     }
 
     pub(crate) fn usage(&self, realm: RealmId, done: Done<u64>) {
         let known = self.core.view.read().usage.get(&realm).map(|(_, bytes)| *bytes);
         match known {
             Some(bytes) => self.ask(move |_| Ok(bytes), done),
-            None => list::usage(&*self.core.control, &realm, done),
+            None => manifest::usage(&*self.core.control, &realm, done),
         }
     }
 }

@@ -20,3 +20,22 @@ impl Subject for InFolder {
 }
 
 drover_storage::contract!(InFolder::new);
+drover_storage::store_contract!(InFolder::new);
+
+mod memory {
+    use drover_storage::memory::Memory;
+
+    #[derive(Default)]
+    struct Shared(Memory);
+
+    impl drover_storage::contract::Subject for Shared {
+        type Store = Memory;
+
+        fn open(&self) -> Memory {
+            self.0.clone()
+        }
+    }
+
+    drover_storage::contract!(Shared::default);
+    drover_storage::store_contract!(Shared::default);
+}

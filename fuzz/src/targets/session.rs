@@ -27,7 +27,7 @@ use drover_wire::weald::map::{MapFrame, is_map};
 use drover_wire::weald::recon;
 
 use crate::allocation;
-use crate::memory::{Memory, State};
+use drover_storage::memory::{Image, Memory};
 use crate::mutate::mutate;
 use crate::random::{Rng, Script};
 use crate::reference::{Shape, Verdict, frames, generate, judge, map};
@@ -57,7 +57,7 @@ const STEPS_MAX: usize = 150;
 
 /// A founded workspace of four devices and two groups, with an invite.
 struct Template {
-    state: State,
+    state: Image,
     workspace: w::Workspace,
     invite: w::Minted,
 }

@@ -12,7 +12,7 @@ use super::synced::Synced;
 use super::tables::{self, GroupMark, KEY_BYTES_MAX, Tables};
 use crate::answer::{Answer, guarded};
 use crate::control::{Check, ControlBatch, DirectoryKey, Outcome};
-use crate::handoff::{Handoff, Parked};
+use crate::wake_queue::{Parked, WakeQueue};
 use crate::{RealmId, StoreError};
 use bytes::Bytes;
 use fjall::{OwnedWriteBatch, PersistMode};
@@ -124,7 +124,7 @@ pub(super) enum Written {
 
 impl Committer<'_> {
     /// The thread's life.
-    pub(super) fn run(mut self, requests: &Handoff<Request, Parked>, closed: impl Fn() -> bool) {
+    pub(super) fn run(mut self, requests: &WakeQueue<Request, Parked>, closed: impl Fn() -> bool) {
         requests.waker(0).register();
         loop {
             if let State::Down(at, _) = self.state {

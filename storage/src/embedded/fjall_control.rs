@@ -8,7 +8,7 @@ use super::tables::{self, GroupMark, Tables};
 use super::{OpenError, RESTORE, STUCK, audit, format};
 use crate::answer::Answer;
 use crate::control::{ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
-use crate::handoff::{Handoff, Parked};
+use crate::wake_queue::{Parked, WakeQueue};
 use crate::{Done, RealmId, StoreError};
 use bytes::Bytes;
 use fjall::PersistMode;
@@ -30,9 +30,9 @@ pub(super) struct FjallControl {
 /// What the threads see.
 struct Shared {
     database: Slot,
-    requests: Handoff<Request, Parked>,
+    requests: WakeQueue<Request, Parked>,
     requests_closed: AtomicBool,
-    jobs: Handoff<Job, Parked>,
+    jobs: WakeQueue<Job, Parked>,
     jobs_closed: AtomicBool,
     health: Health,
 }
@@ -162,9 +162,9 @@ impl FjallControl {
 
         let shared = Arc::new(Shared {
             database: Slot(RwLock::new(Some(tables))),
-            requests: Handoff::new(committer::REQUESTS_MAX, [Parked::default()]),
+            requests: WakeQueue::new(committer::REQUESTS_MAX, [Parked::default()]),
             requests_closed: AtomicBool::new(false),
-            jobs: Handoff::new(
+            jobs: WakeQueue::new(
                 readers::READS_MAX,
                 std::iter::repeat_n((), readers::READERS).map(|()| Parked::default()),
             ),
@@ -236,7 +236,7 @@ impl FjallControl {
         }
     }
 
-    fn ask<T: 'static>(
+    pub(super) fn ask<T: 'static>(
         &self,
         read: impl FnOnce(&Tables) -> Result<T, StoreError> + Send + 'static,
         done: Done<T>,
@@ -352,7 +352,7 @@ impl Drop for FjallControl {
 
 impl ControlStore for FjallControl {
     fn load(&self, realm: RealmId, done: Done<Vec<(Vec<u8>, Bytes)>>) {
-        self.ask(move |tables| tables.load(&realm), done);
+        self.ask(move |tables| tables.scan(&realm, &[], usize::MAX), done);
     }
 
     fn get(&self, realm: RealmId, key: Vec<u8>, done: Done<Option<Bytes>>) {

@@ -9,11 +9,11 @@ use super::format::{self, Format, io};
 use super::synced::Synced;
 use super::tables::{self, Tables};
 use super::{CONTROL, LOG, OpenError, RESTORE, SEGMENT_BYTES, committer, create_parts};
-use crate::log::{Append, StreamId, StreamKind};
 use crate::segments::disk::System;
 use crate::segments::import::{Origin, Records, import};
+use crate::stream::{Append, Kind, Stream};
 use crate::{RealmId, StoreError};
-use drover_wire::id::{GroupId, Hash};
+use drover_wire::id::Hash;
 use fjall::config::{BlockSizePolicy, CompressionPolicy, FilterPolicy};
 use fjall::{CompressionType, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode, Readable};
 use std::fs::{self, File};
@@ -31,7 +31,7 @@ const OLD_USAGE: u8 = 1;
 const BATCH_RECORDS: usize = 1024;
 
 /// The old log's keys: kind (1) ‖ group (32) ‖ seq (8, BE) ‖ id (32) ‖ length (4, BE) ‖ budget bytes (4, BE).
-const SEQ_AT: usize = 1 + GroupId::LEN;
+const SEQ_AT: usize = 1 + 32;
 const ID_AT: usize = SEQ_AT + 8;
 const LENGTH_AT: usize = ID_AT + Hash::LEN;
 const BUDGET_AT: usize = LENGTH_AT + 4;
@@ -79,15 +79,15 @@ fn damaged(folder: &Path, error: &dyn std::fmt::Display) -> OpenError {
 fn decode(key: &[u8], value: fjall::Slice) -> Option<Append> {
     let key: &[u8; KEY_BYTES] = key.try_into().ok()?;
     let kind = match key[0] {
-        1 => StreamKind::Envelopes,
-        2 => StreamKind::Handshakes,
+        1 => Kind::ENVELOPES,
+        2 => Kind::HANDSHAKES,
         _ => return None,
     };
     let length = u32::from_be_bytes(key[LENGTH_AT..BUDGET_AT].try_into().ok()?);
     (length as usize == value.len()).then_some(Append {
-        stream: StreamId {
+        stream: Stream {
             kind,
-            group: GroupId::from_slice(&key[1..SEQ_AT])?,
+            key: key[1..SEQ_AT].try_into().ok()?,
         },
         seq: u64::from_be_bytes(key[SEQ_AT..ID_AT].try_into().ok()?),
         id: Hash::from_slice(&key[ID_AT..LENGTH_AT])?,

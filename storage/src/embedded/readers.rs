@@ -6,8 +6,8 @@ use super::fjall_control::{Health, Slot};
 use super::tables::{self, Tables, read_failed};
 use crate::answer::guarded;
 use crate::control::{DirectoryEntry, DirectoryKey, DirectoryKind};
-use crate::handoff::{Handoff, Parked};
-use crate::{Done, RealmId, StoreError};
+use crate::wake_queue::{Parked, WakeQueue};
+use crate::{Done, Partition, RealmId, Records, StoreError};
 use bytes::Bytes;
 use fjall::Readable;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,7 +43,7 @@ pub(super) fn job<T: 'static>(
 
 /// One reader's life.
 pub(super) fn run(
-    jobs: &Handoff<Job, Parked>,
+    jobs: &WakeQueue<Job, Parked>,
     reader: usize,
     database: &Slot,
     health: &Health,
@@ -56,17 +56,55 @@ pub(super) fn run(
 }
 
 impl Tables {
-    /// [`crate::control::ControlStore::load`].
-    pub(super) fn load(&self, realm: &RealmId) -> Result<Vec<(Vec<u8>, Bytes)>, StoreError> {
-        let prefix = tables::realm_prefix(realm);
+    /// [`crate::Store::scan`].
+    pub(super) fn scan(&self, name: &RealmId, from: &[u8], bytes_max: usize) -> Result<Records, StoreError> {
+        let prefix = tables::realm_prefix(name).len();
+        let range = tables::record_key(name, from)..tables::realm_end(name);
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for item in self.db.snapshot().range(&self.control, range) {
+            let (key, value) = item.into_inner().map_err(|e| read_failed(&e))?;
+            bytes += key.len() - prefix + value.len();
+            records.push((key[prefix..].to_vec(), value.into()));
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        Ok(records)
+    }
+
+    /// [`crate::Store::partitions`]: one seek for each. The log's manifest is left out.
+    pub(super) fn partitions(
+        &self,
+        prefix: &str,
+        after: Option<Partition>,
+        max: usize,
+    ) -> Result<Vec<Partition>, StoreError> {
         let snapshot = self.db.snapshot();
-        snapshot
-            .prefix(&self.control, &prefix)
-            .map(|item| {
-                let (key, value) = item.into_inner().map_err(|e| read_failed(&e))?;
-                Ok((key[prefix.len()..].to_vec(), value.into()))
-            })
-            .collect()
+        let mut from = after.map_or(vec![tables::RECORD], |after| tables::realm_end(&after.name()));
+        let mut found = Vec::new();
+        while found.len() < max
+            && let Some(item) = snapshot
+                .range(&self.control, from..vec![tables::RECORD + 1])
+                .next()
+        {
+            let key = Bytes::from(item.key().map_err(|e| read_failed(&e))?);
+            // After its first byte, a record's key is laid out like a directory value.
+            let (name, _) = tables::directory_entry(&key.slice(1..))?;
+            from = tables::realm_end(&name);
+            if name.0.starts_with(prefix) && &*name.0 != crate::segments::PARTITION {
+                found.push(Partition::from_name(name));
+            }
+        }
+        Ok(found)
+    }
+
+    /// [`crate::Store::lookup`] of one name.
+    pub(super) fn lookup(&self, key: DirectoryKey) -> Result<Option<DirectoryEntry>, StoreError> {
+        let Some(stored) = self.get(&tables::directory_key(&key))? else {
+            return Ok(None);
+        };
+        let (realm, value) = tables::directory_entry(&stored)?;
+        Ok(Some(DirectoryEntry { key, realm, value }))
     }
 
     /// [`crate::control::ControlStore::directory`].

@@ -5,7 +5,7 @@ use super::{
     CONTROL, Embedded, LOG, OLD_CONTROL, OpenError, SEGMENT_BYTES, Saved, committer, create_parts, format,
     migrate,
 };
-use crate::log::LogStore;
+use crate::Store;
 use crate::segments::disk::System;
 use crate::segments::import::import;
 use crate::segments::salvage::Salvage;

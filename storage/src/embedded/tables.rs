@@ -92,6 +92,16 @@ pub(super) fn realm_prefix(realm: &RealmId) -> Vec<u8> {
     [&[RECORD], &length.to_be_bytes()[..], realm.0.as_bytes()].concat()
 }
 
+/// The first key after all of a realm's records.
+pub(super) fn realm_end(realm: &RealmId) -> Vec<u8> {
+    let mut end = realm_prefix(realm);
+    if let Some(last) = end.last_mut() {
+        // UTF-8 has no byte 0xff.
+        *last += 1;
+    }
+    end
+}
+
 /// A control record's key.
 pub(super) fn record_key(realm: &RealmId, key: &[u8]) -> Vec<u8> {
     let mut full = realm_prefix(realm);

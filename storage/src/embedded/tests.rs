@@ -3,8 +3,10 @@
 use super::*;
 use crate::contract::{Subject, a_snapshot_is_one_moment, realm, record, stream, wait};
 use crate::control::Write;
+use crate::log::{AppendBatch, LogStore};
 use crate::log::{Delete, StreamKind};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 

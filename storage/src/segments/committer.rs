@@ -7,12 +7,12 @@
 use super::disk::DiskFile;
 use super::format::{COMMIT_OVERHEAD, Encoder, SEGMENT_HEAD, batch_bytes};
 use super::index::Of;
-use super::keeper::Chore;
+use super::maintenance::Task;
 use super::view::Hot;
 use super::{Core, Purpose, Request};
 use crate::StoreError;
 use crate::answer::{Answer, guarded};
-use crate::log::AppendBatch;
+use crate::segments::Batch;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,7 +31,7 @@ const SHORT_PART: u64 = 16;
 /// Segments that may wait for their index.
 const HOT_MAX: usize = 6;
 /// How long a commit waits for one to be sealed.
-const KEEPER_PATIENCE: Duration = Duration::from_secs(2);
+const MAINTENANCE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A segment that is being written.
 pub(super) struct Open {
@@ -123,7 +123,7 @@ impl Committer {
     }
 
     /// `is_full`: there is no room for records, and none are in it.
-    fn write(&mut self, batches: &[AppendBatch], is_full: bool) -> Result<(), StoreError> {
+    fn write(&mut self, batches: &[Batch], is_full: bool) -> Result<(), StoreError> {
         let core = self.core.clone();
         let bytes = COMMIT_OVERHEAD + batches.iter().map(batch_bytes).sum::<usize>();
         let purpose = match batches.iter().all(|batch| batch.appends.is_empty()) {
@@ -143,7 +143,7 @@ impl Committer {
         let (at, number) = (open.of.length, open.of.number);
         // A number is used once, even by a commit that fails.
         let lsn = core.next_lsn();
-        let batches: Vec<&AppendBatch> = batches.iter().collect();
+        let batches: Vec<&Batch> = batches.iter().collect();
         let (previous, salt) = (Some(self.last_lsn), open.of.salt);
         let mut contents = self.encoder.encode(&batches, Vec::new(), salt, previous, lsn, at);
         let length = at + self.encoder.bytes.len() as u64;
@@ -170,7 +170,8 @@ impl Committer {
             return Err(StoreError::Unknown);
         }
         if !contents.deletes.is_empty() {
-            core.keeper.was_deleted(std::mem::take(&mut contents.deletes));
+            core.maintenance
+                .was_deleted(std::mem::take(&mut contents.deletes));
         }
         match self.encoder.bytes.capacity() > 2 * COMMIT_BYTES_MAX {
             true => self.encoder = Encoder::default(),
@@ -188,7 +189,7 @@ impl Committer {
             open.of.length + bytes <= open.room && open.entries < ENTRIES_MAX && !ends_early
         };
         if !self.open.as_ref().is_some_and(fits) {
-            self.wait_for_keeper()?;
+            self.wait_for_maintenance()?;
             // Only a writer's last segment may have a torn end when it starts again.
             if let Some(open) = self.open.as_mut().filter(|open| open.is_torn) {
                 open.file.set_length(open.of.length)?;
@@ -200,13 +201,17 @@ impl Committer {
             }
             let needed = SEGMENT_HEAD as u64 + bytes;
             let last = self.open.as_ref().map_or(0, |open| open.of.number);
-            let new = match core.keeper.take_spare(self.writer) {
+            let new = match core.maintenance.take_next_segment(self.writer) {
                 // Numbers tell in which order segments were written.
-                Some(spare) if needed <= spare.room && last < spare.of.number => spare,
+                Some(next_segment) if needed <= next_segment.room && last < next_segment.of.number => {
+                    next_segment
+                }
                 unfit => {
                     let room = needed.max(core.options.segment_bytes);
                     let new = core.create(self.writer, needed, room, purpose)?;
-                    unfit.iter().for_each(|spare| core.files.remove(spare.of.number));
+                    unfit
+                        .iter()
+                        .for_each(|next_segment| core.files.remove(next_segment.of.number));
                     new
                 }
             };
@@ -214,10 +219,10 @@ impl Committer {
                 of: new.of,
                 writer: self.writer,
                 file: new.file.clone(),
-                held: Arc::new(core.keeper.take_held()),
+                held: Arc::new(core.maintenance.take_held()),
             });
             if let Some(old) = self.open.replace(new) {
-                core.keeper.want(Chore::Seal(old.of.number));
+                core.maintenance.want(Task::Seal(old.of.number));
             }
         }
         if let Some(open) = &mut self.open {
@@ -227,17 +232,17 @@ impl Committer {
                 open.reserved = reserved.inspect_err(|error| open.ends_at_a_limit(error))?;
             }
             if end > open.room / 2 {
-                core.keeper.want(Chore::Spare(self.writer));
+                core.maintenance.want(Task::NextSegment(self.writer));
             }
         }
         Ok(())
     }
 
     /// Holds up everybody while too many segments wait for their index: the queues fill, and senders are told.
-    fn wait_for_keeper(&self) -> io::Result<()> {
+    fn wait_for_maintenance(&self) -> io::Result<()> {
         let core = &self.core;
         let begun = Instant::now();
-        core.keeper.seal_failed.store(false, Ordering::Relaxed);
+        core.maintenance.seal_failed.store(false, Ordering::Relaxed);
         loop {
             let own = self.open.as_ref().map(|open| open.of.number);
             let full: Vec<u64> = {
@@ -248,13 +253,14 @@ impl Committer {
             if full.len() < HOT_MAX {
                 return Ok(());
             }
-            if core.keeper.seal_failed.load(Ordering::Relaxed) || begun.elapsed() > KEEPER_PATIENCE {
+            if core.maintenance.seal_failed.load(Ordering::Relaxed) || begun.elapsed() > MAINTENANCE_PATIENCE
+            {
                 return Err(io::Error::other("segments can't be sealed"));
             }
             // Some that failed before may work now.
             full.iter()
-                .for_each(|number| core.keeper.want(Chore::Seal(*number)));
-            core.keeper.wait_for_sealing();
+                .for_each(|number| core.maintenance.want(Task::Seal(*number)));
+            core.maintenance.wait_for_sealing();
         }
     }
 
@@ -273,7 +279,7 @@ impl Committer {
     }
 }
 
-fn is_empty(batch: &AppendBatch) -> bool {
+fn is_empty(batch: &Batch) -> bool {
     batch.appends.is_empty() && batch.deletes.is_empty() && batch.usage.is_empty()
 }
 

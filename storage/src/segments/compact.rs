@@ -1,21 +1,20 @@
 //! Getting room back: segments whose records are mostly deleted, and those that hold little, are rewritten as fewer ones,
-//! live records clustered by group and in order.
+//! live records clustered by key and in order.
 //!
 //! Nobody waits for this, and nobody is held up by it: it reads and writes files nobody else knows, in small steps with
 //! pauses between them. The switch from the old segments to the new is one control commit; until then the old ones are
 //! the truth, afterwards the new ones are. Readers that are at it keep the old files until they are done.
 
-use super::find::{Finder, Route, Source, Stream};
 use super::index::Row;
-use super::keeper;
-use super::list::{Change, State};
+use super::maintenance;
+use super::manifest::{Change, State};
 use super::ranges::Ranges;
+use super::reader::{Cursor, Reader, Route, Source};
 use super::rewrite::{Finished, Rewriter};
 use super::view::Sealed;
 use super::{Core, Purpose};
 use crate::StoreError;
-use crate::log::{Append, StreamId, StreamKind};
-use drover_wire::id::GroupId;
+use crate::stream::{Append, Kind, Stream};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -107,16 +106,26 @@ pub(super) fn candidates(core: &Core) -> Vec<Arc<Sealed>> {
 }
 
 /// Counts what a deletion has made worthless in the segments that are sealed.
-pub(super) fn count(finder: &Finder, stream: StreamId, ranges: &Ranges) -> Result<(), StoreError> {
-    let route = finder.current_route(stream)?;
+pub(super) fn count(reader: &Reader, stream: Stream, ranges: &Ranges) -> Result<(), StoreError> {
+    let route = reader.current_route(stream)?;
     for (sealed, row) in &route.rows {
-        let overlaps = |(from, to): &(u64, u64)| *from <= row.last && row.first <= *to;
-        if !ranges.as_slice().iter().any(overlaps) {
-            continue;
+        let dead = sealed.newly_dead(stream, ranges, row.first, row.last);
+        let Some((first, _)) = dead.first() else { continue };
+        let mut cursor = Cursor {
+            sources: vec![Source::cold(sealed, *row)],
+            deleted: Ranges::default(),
+        };
+        cursor.seek(*first)?;
+        let (mut next, mut bytes) = (cursor.next()?, 0);
+        for (from, to) in dead {
+            while let Some((_, entry)) = next.filter(|(_, entry)| entry.seq <= to) {
+                if from <= entry.seq {
+                    bytes += u64::from(entry.bytes);
+                }
+                cursor.seek(from)?;
+                next = cursor.next()?;
+            }
         }
-        let entries = sealed.look(|index| row.entries(index, 0, row.blocks()))?;
-        let dead = entries.iter().filter(|e| ranges.contains(e.seq));
-        let bytes: u64 = dead.map(|e| u64::from(e.bytes)).sum();
         sealed.dead_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
     Ok(())
@@ -128,10 +137,10 @@ pub(super) fn count_all(core: &Arc<Core>) -> Result<(), Stopped> {
     for segment in sealed.iter().filter(|segment| segment.summary.deletions > 0) {
         for page in 0..segment.summary.pages() {
             let began = Instant::now();
-            let rows = segment.look(|index| segment.summary.page(index, page))?;
+            let rows = segment.read_index(|index| segment.summary.page(index, page))?;
             for row in rows.iter().filter(|row| row.is_deletion()) {
-                let ranges = segment.look(|index| row.ranges(index))?;
-                count(&core.finder, row.stream(), &ranges)?;
+                let ranges = segment.read_index(|index| row.ranges(index))?;
+                count(&core.reader, row.stream(), &ranges)?;
             }
             pause(core, began)?;
         }
@@ -142,12 +151,12 @@ pub(super) fn count_all(core: &Arc<Core>) -> Result<(), Stopped> {
 /// Rewrites segments.
 pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), Stopped> {
     let numbers: Vec<u64> = inputs.iter().map(|segment| segment.of.number).collect();
-    let mut streams: BTreeMap<(GroupId, StreamKind), Places> = BTreeMap::new();
+    let mut streams: BTreeMap<([u8; 32], Kind), Places> = BTreeMap::new();
     for segment in inputs {
         for page in 0..segment.summary.pages() {
-            for row in segment.look(|index| segment.summary.page(index, page))? {
+            for row in segment.read_index(|index| segment.summary.page(index, page))? {
                 let stream = row.stream();
-                let rows = streams.entry((stream.group, stream.kind)).or_default();
+                let rows = streams.entry((stream.key, stream.kind)).or_default();
                 rows.push((segment.clone(), row));
             }
         }
@@ -167,13 +176,13 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
     );
     let mut outputs = Vec::new();
     let mut run = || -> Result<(), Stopped> {
-        for ((group, kind), rows) in &streams {
-            let stream = StreamId {
+        for ((key, kind), rows) in &streams {
+            let stream = Stream {
                 kind: *kind,
-                group: *group,
+                key: *key,
             };
             let (deletions, entries): (Vec<_>, Vec<_>) = rows.iter().partition(|(_, row)| row.is_deletion());
-            let route = core.finder.current_route(stream)?;
+            let route = core.reader.current_route(stream)?;
             copy(core, stream, &route, &entries, &mut rewriter, &mut outputs)?;
             keep_deletions(core, stream, &route, &deletions, &numbers, &mut rewriter)?;
         }
@@ -207,7 +216,7 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
     }
     let outputs = outputs.into_iter().map(|output| Arc::new(output.sealed));
     core.view.write().switch(&numbers, outputs);
-    core.finder.forget();
+    core.reader.forget();
     inputs.iter().for_each(|segment| segment.remove());
     Ok(())
 }
@@ -215,7 +224,7 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
 /// Copies what of a stream is not deleted.
 fn copy(
     core: &Arc<Core>,
-    stream: StreamId,
+    stream: Stream,
     route: &Route,
     rows: &[&(Arc<Sealed>, Row)],
     rewriter: &mut Rewriter<'_>,
@@ -225,9 +234,9 @@ fn copy(
     for (sealed, row) in rows {
         sources.push(Source::cold(sealed, *row));
     }
-    let mut records = Stream {
+    let mut records = Cursor {
         sources,
-        deleted: core.finder.deleted(stream, route),
+        deleted: core.reader.deleted(stream, route),
     };
     loop {
         let began = Instant::now();
@@ -260,19 +269,20 @@ fn copy(
     }
 }
 
-/// Keeps the deletions that other segments still need.
+/// Keeps the deletions that other segments still need, and the one that records the stream's head.
 fn keep_deletions(
     core: &Core,
-    stream: StreamId,
+    stream: Stream,
     route: &Route,
     rows: &[&(Arc<Sealed>, Row)],
     inputs: &[u64],
     rewriter: &mut Rewriter<'_>,
 ) -> Result<(), Stopped> {
     let mut needed = Ranges::default();
+    let head = core.reader.head(stream)?;
     for (sealed, row) in rows {
-        for (from, to) in sealed.look(|index| row.ranges(index))?.as_slice() {
-            if core.finder.has_elsewhere(stream, route, (*from, *to), inputs)? {
+        for (from, to) in sealed.read_index(|index| row.ranges(index))?.as_slice() {
+            if Some(*to) == head || core.reader.has_elsewhere(stream, route, (*from, *to), inputs)? {
                 needed.add(*from, *to);
             }
         }
@@ -286,7 +296,7 @@ fn keep_deletions(
 /// Lets others go first, and does what they are waiting for.
 fn pause(core: &Arc<Core>, began: Instant) -> Result<(), Stopped> {
     rest(core, began);
-    match core.chores_closed() {
+    match core.tasks_closed() {
         true => Err(Stopped::Closed),
         false => Ok(()),
     }
@@ -294,8 +304,8 @@ fn pause(core: &Arc<Core>, began: Instant) -> Result<(), Stopped> {
 
 fn rest(core: &Arc<Core>, began: Instant) {
     let pause = (began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
-    keeper::urgent(core);
-    if !core.chores_closed() {
+    maintenance::urgent(core);
+    if !core.tasks_closed() {
         thread::sleep(pause);
     }
 }

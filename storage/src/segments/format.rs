@@ -6,8 +6,10 @@
 
 use super::ranges::Ranges;
 use crate::RealmId;
-use crate::log::{AppendBatch, IndexEntry, StreamId, StreamKind};
-use drover_wire::id::{GroupId, Hash};
+use crate::log::IndexEntry;
+use crate::segments::Batch;
+use crate::stream::{Kind, Stream};
+use drover_wire::id::Hash;
 
 /// Of segments and of their indexes.
 pub(super) const VERSION: u32 = 1;
@@ -33,17 +35,17 @@ const ID_WITHIN: usize = 128;
 /// Who wrote a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
-pub(super) enum Kind {
+pub(super) enum SegmentKind {
     /// A writer, commit by commit as they came.
     Written = 1,
-    /// A migration or a compaction; it counts only once the list of segments names it.
+    /// A migration or a compaction; it counts only once the manifest names it.
     Rewritten = 2,
 }
 
 /// What a segment's header says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHead {
-    pub(super) kind: Kind,
+    pub(super) kind: SegmentKind,
     /// The store's id.
     pub(super) store: [u8; 16],
     pub(super) number: u64,
@@ -89,8 +91,8 @@ pub(super) struct Contents {
     pub(super) previous: Option<u64>,
     pub(super) entries: Vec<Entry>,
     /// Streams, and how many of `entries` are theirs, in order.
-    pub(super) runs: Vec<(StreamId, usize)>,
-    pub(super) deletes: Vec<(StreamId, Ranges)>,
+    pub(super) runs: Vec<(Stream, usize)>,
+    pub(super) deletes: Vec<(Stream, Ranges)>,
     pub(super) usage: Vec<(RealmId, u64)>,
 }
 
@@ -125,12 +127,8 @@ impl<'a> Rest<'a> {
     }
 
     /// A kind and three bytes that are zero.
-    pub(super) fn kind(&mut self) -> Option<StreamKind> {
-        match self.u32()? {
-            1 => Some(StreamKind::Envelopes),
-            2 => Some(StreamKind::Handshakes),
-            _ => None,
-        }
+    pub(super) fn kind(&mut self) -> Option<Kind> {
+        u8::try_from(self.u32()?).ok().map(Kind)
     }
 
     /// A field that is kept free.
@@ -164,8 +162,8 @@ impl SegmentHead {
         let mut rest = Rest(bytes);
         (&rest.array::<8>()? == SEGMENT_MAGIC && rest.u32()? == VERSION).then_some(())?;
         let kind = match rest.u32()? {
-            1 => Kind::Written,
-            2 => Kind::Rewritten,
+            1 => SegmentKind::Written,
+            2 => SegmentKind::Rewritten,
             _ => return None,
         };
         let store = rest.array()?;
@@ -185,7 +183,7 @@ impl SegmentHead {
 }
 
 /// Bytes a batch adds to a commit, at most.
-pub(super) fn batch_bytes(batch: &AppendBatch) -> usize {
+pub(super) fn batch_bytes(batch: &Batch) -> usize {
     let appends: usize = batch
         .appends
         .iter()
@@ -194,7 +192,7 @@ pub(super) fn batch_bytes(batch: &AppendBatch) -> usize {
     let deletes: usize = batch
         .deletes
         .iter()
-        .map(|d| DELETE_HEAD + 16 * d.entries.len())
+        .map(|d| DELETE_HEAD + 16 * d.ranges().count())
         .sum();
     let usage: usize = batch.usage.iter().map(|(realm, _)| 12 + realm.0.len()).sum();
     appends + deletes + usage
@@ -221,8 +219,8 @@ impl Encoder {
     /// its writer wrote before it.
     pub(super) fn encode(
         &mut self,
-        batches: &[&AppendBatch],
-        deletes: Vec<(StreamId, Ranges)>,
+        batches: &[&Batch],
+        deletes: Vec<(Stream, Ranges)>,
         salt: u64,
         previous: Option<u64>,
         lsn: u64,
@@ -286,8 +284,11 @@ impl Encoder {
             }
         }
         for delete in batches.iter().flat_map(|b| &b.deletes) {
-            let ranges: Ranges = delete.entries.iter().map(|e| e.seq).collect();
-            contents.deletes.push((delete.stream, ranges));
+            let mut ranges = Ranges::default();
+            delete
+                .ranges()
+                .for_each(|range| ranges.add(*range.start(), *range.end()));
+            contents.deletes.push((delete.stream(), ranges));
         }
         for (stream_id, ranges) in &contents.deletes {
             stream(out, *stream_id, ranges.as_slice().len());
@@ -346,10 +347,10 @@ impl Encoder {
     }
 }
 
-fn stream(out: &mut Vec<u8>, stream: StreamId, count: usize) {
-    out.extend_from_slice(&(stream.kind as u32).to_le_bytes());
+fn stream(out: &mut Vec<u8>, stream: Stream, count: usize) {
+    out.extend_from_slice(&u32::from(stream.kind.0).to_le_bytes());
     out.extend_from_slice(&(count as u32).to_le_bytes());
-    out.extend_from_slice(stream.group.as_bytes());
+    out.extend_from_slice(&stream.key);
 }
 
 /// Where an id lies in its record. An envelope holds its own (01 §4); storing it twice would be a tenth of a small one.
@@ -393,8 +394,8 @@ impl Commit {
         let mut payload = COMMIT_HEAD + metadata;
         for _ in 0..runs {
             let (kind, count) = (meta.kind()?, meta.u32()? as usize);
-            let (group, first) = (GroupId(meta.array()?), meta.u64()?);
-            let stream = StreamId { kind, group };
+            let (key, first) = (meta.array()?, meta.u64()?);
+            let stream = Stream { kind, key };
             let heads = meta.take(count.checked_mul(RECORD_HEAD)?)?;
             let mut intact = 0;
             for head in heads.chunks_exact(RECORD_HEAD) {
@@ -429,12 +430,12 @@ impl Commit {
         }
         for _ in 0..deletes {
             let (kind, count) = (meta.kind()?, meta.u32()?);
-            let group = GroupId(meta.array()?);
+            let key = meta.array()?;
             let mut ranges = Ranges::default();
             for _ in 0..count {
                 ranges.add(meta.u64()?, meta.u64()?);
             }
-            contents.deletes.push((StreamId { kind, group }, ranges));
+            contents.deletes.push((Stream { kind, key }, ranges));
         }
         for _ in 0..usages {
             let length = meta.u32()? as usize;
@@ -471,28 +472,23 @@ impl Commit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contract::{realm, record, stream};
-    use crate::log::Delete;
+    use crate::contract::{realm, sample};
+    use crate::segments::tests::stream;
+    use crate::stream::Delete;
 
-    fn batch() -> AppendBatch {
-        let (one, two) = (
-            stream(StreamKind::Envelopes, 1),
-            stream(StreamKind::Handshakes, 2),
-        );
-        let mut appends: Vec<_> = (1..5).map(|n| record(one, n, 40 * n as usize)).collect();
-        appends.extend([record(two, 0, 0), record(two, 1 << 40, 33)]);
+    fn batch() -> Batch {
+        let (one, two) = (stream(Kind::ENVELOPES, 1), stream(Kind::HANDSHAKES, 2));
+        let mut appends: Vec<_> = (1..5).map(|n| sample(one, n, 40 * n as usize)).collect();
+        appends.extend([sample(two, 0, 0), sample(two, 1 << 40, 33)]);
         let entries = (7..12).chain([20]).map(|seq| IndexEntry {
             seq,
             id: Hash([0; 32]),
             bytes: 1,
             budget_bytes: 1,
         });
-        AppendBatch {
+        Batch {
             appends,
-            deletes: vec![Delete {
-                stream: one,
-                entries: entries.collect(),
-            }],
+            deletes: vec![Delete::Entries(one, entries.collect())],
             usage: vec![(realm("ws:a"), 77)],
         }
     }
@@ -528,7 +524,7 @@ mod tests {
     #[test]
     fn a_header_says_what_was_put_into_it_and_no_flipped_bit_passes() {
         let head = SegmentHead {
-            kind: Kind::Rewritten,
+            kind: SegmentKind::Rewritten,
             store: [7; 16],
             number: 99,
             writer: 1,

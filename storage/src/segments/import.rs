@@ -1,14 +1,14 @@
 //! Filling an empty log from another store, in parts that are kept when it is interrupted.
 
 use super::disk::Disk;
-use super::list::{self, Change, State};
+use super::manifest::{self, Change, State};
 use super::recover::{damaged, io_error, number_of};
 use super::rewrite::{Finished, Rewriter};
 use super::view::Files;
 use crate::RealmId;
 use crate::control::ControlStore;
-use crate::embedded::OpenError;
-use crate::log::Append;
+use crate::report::OpenError;
+use crate::stream::Append;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::io;
@@ -51,7 +51,7 @@ pub(crate) fn import(
 ) -> Result<(), OpenError> {
     let files = Arc::new(Files::new(disk, folder));
     let failed = |error: io::Error| io_error(folder, error);
-    let listed = list::load(control).map_err(|error| {
+    let listed = manifest::load(control).map_err(|error| {
         damaged(
             folder.into(),
             format_args!("the list of segments can't be read ({error})"),

@@ -1,4 +1,4 @@
-//! The index of a sealed segment, in a file beside it: what each stream has there, sorted by group, kind and number, and
+//! The index of a sealed segment, in a file beside it: what each stream has there, sorted by key, kind and number, and
 //! what was deleted. It can always be made again from the segment.
 //!
 //! Nothing of it stays in memory but eight bytes for every 63 rows: a lookup reads one page of rows, then the blocks of
@@ -8,8 +8,8 @@ use super::disk::{self, Disk, DiskFile};
 use super::format::{Contents, Entry, Rest, VERSION};
 use super::ranges::Ranges;
 use crate::StoreError;
-use crate::log::{StreamId, StreamKind};
-use drover_wire::id::{GroupId, Hash};
+use crate::stream::{Kind, Stream};
+use drover_wire::id::Hash;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::io;
@@ -36,10 +36,10 @@ const PAGE_ROWS: usize = 63;
 
 /// What a segment holds, in memory: of open segments all the time, of others while their index is made.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Held {
+pub(super) struct MemoryIndex {
     /// Ascending by number within each stream.
-    pub(super) streams: HashMap<StreamId, Vec<Entry>>,
-    pub(super) deletes: HashMap<StreamId, Ranges>,
+    pub(super) streams: HashMap<Stream, Vec<Entry>>,
+    pub(super) deletes: HashMap<Stream, Ranges>,
     /// Of all streams together.
     pub(super) entries: usize,
     /// Of all records together.
@@ -48,7 +48,7 @@ pub(super) struct Held {
     pub(super) last_lsn: u64,
 }
 
-impl Held {
+impl MemoryIndex {
     /// Takes a commit in.
     pub(super) fn add(&mut self, contents: &Contents) {
         let mut entries = &contents.entries[..];
@@ -96,7 +96,7 @@ pub(super) struct Of {
 /// One stream's entries, or its deletions, in one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row {
-    stream: StreamId,
+    stream: Stream,
     is_deletion: bool,
     /// Entries or ranges.
     pub(super) count: u32,
@@ -107,16 +107,16 @@ pub(super) struct Row {
 }
 
 /// As rows are sorted.
-type RowKey = (GroupId, StreamKind, bool);
+type RowKey = ([u8; 32], Kind, bool);
 
 impl Row {
     fn key(&self) -> RowKey {
-        (self.stream.group, self.stream.kind, self.is_deletion)
+        (self.stream.key, self.stream.kind, self.is_deletion)
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        let kind = self.stream.kind as u32 | u32::from(self.is_deletion) << 8;
-        out.extend_from_slice(self.stream.group.as_bytes());
+        let kind = u32::from(self.stream.kind.0) | u32::from(self.is_deletion) << 8;
+        out.extend_from_slice(&self.stream.key);
         out.extend_from_slice(&kind.to_le_bytes());
         out.extend_from_slice(&self.count.to_le_bytes());
         for number in [self.first, self.last, self.offset] {
@@ -126,20 +126,16 @@ impl Row {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = Rest(bytes);
-        let group = GroupId(rest.array()?);
+        let key = rest.array()?;
         let kind = rest.u32()?;
         let is_deletion = match kind >> 8 {
             0 => false,
             1 => true,
             _ => return None,
         };
-        let kind = match kind & 0xff {
-            1 => StreamKind::Envelopes,
-            2 => StreamKind::Handshakes,
-            _ => return None,
-        };
+        let kind = Kind(kind as u8);
         Some(Self {
-            stream: StreamId { kind, group },
+            stream: Stream { kind, key },
             is_deletion,
             count: rest.u32()?,
             first: rest.u64()?,
@@ -154,19 +150,19 @@ impl Row {
     }
 }
 
-fn fence(group: &GroupId) -> u64 {
-    u64::from_be_bytes(group.as_bytes()[..8].try_into().unwrap_or_default())
+fn fence(key: &[u8; 32]) -> u64 {
+    u64::from_be_bytes(key[..8].try_into().unwrap_or_default())
 }
 
 /// In the order of the file, so that a segment has one index and no other.
-fn sorted<T>(streams: &HashMap<StreamId, T>) -> Vec<(&StreamId, &T)> {
+fn sorted<T>(streams: &HashMap<Stream, T>) -> Vec<(&Stream, &T)> {
     let mut sorted: Vec<_> = streams.iter().collect();
-    sorted.sort_unstable_by_key(|(stream, _)| (stream.group, stream.kind));
+    sorted.sort_unstable_by_key(|(stream, _)| (stream.key, stream.kind));
     sorted
 }
 
 /// The whole file for what a segment holds.
-pub(super) fn encode(held: &Held, of: &Of) -> Vec<u8> {
+pub(super) fn encode(held: &MemoryIndex, of: &Of) -> Vec<u8> {
     let mut out = Vec::new();
     encode_into(&mut out, held, of, &|_| {});
     out
@@ -174,7 +170,7 @@ pub(super) fn encode(held: &Held, of: &Of) -> Vec<u8> {
 
 /// The same in memory that is there already; `rest_a_while` is called every now and then, to let others
 /// go first.
-pub(super) fn encode_into(out: &mut Vec<u8>, held: &Held, of: &Of, rest_a_while: &dyn Fn(Instant)) {
+pub(super) fn encode_into(out: &mut Vec<u8>, held: &MemoryIndex, of: &Of, rest_a_while: &dyn Fn(Instant)) {
     out.clear();
     out.reserve(
         held.entries * (ENTRY_BYTES + 1) + held.streams.len() * (ROW_BYTES + CRC_BYTES) + HEAD + PAGE,
@@ -243,7 +239,7 @@ pub(super) fn encode_into(out: &mut Vec<u8>, held: &Held, of: &Of, rest_a_while:
     let rows_at = out.len() as u64;
     let mut fences = Vec::with_capacity(rows.len().div_ceil(PAGE_ROWS) * 8);
     for page in rows.chunks(PAGE_ROWS) {
-        fences.extend_from_slice(&fence(&page[0].stream.group).to_le_bytes());
+        fences.extend_from_slice(&fence(&page[0].stream.key).to_le_bytes());
         let begin = out.len();
         page.iter().for_each(|row| row.encode(out));
         out.resize(begin + PAGE - 8, 0);
@@ -289,7 +285,7 @@ pub(super) struct Summary {
     pub(super) deletions: u32,
     rows_at: u64,
     rows: u32,
-    /// The beginning of each page's first group.
+    /// The beginning of each page's first key.
     fences: Box<[u64]>,
 }
 
@@ -352,6 +348,11 @@ impl Summary {
         self.fences.len()
     }
 
+    /// The first page that may hold a row with this key: the last that begins before it.
+    pub(super) fn first_page(&self, key: &[u8; 32]) -> usize {
+        self.fences.partition_point(|f| *f < fence(key)).saturating_sub(1)
+    }
+
     /// The rows of a page.
     pub(super) fn page(&self, file: &dyn DiskFile, page: usize) -> Result<Vec<Row>, StoreError> {
         let mut bytes = [0; PAGE];
@@ -368,15 +369,14 @@ impl Summary {
     }
 
     /// The rows of a stream: its entries, ascending, and its deletions.
-    pub(super) fn lookup(&self, file: &dyn DiskFile, stream: StreamId) -> Result<Vec<Row>, StoreError> {
-        let mark = fence(&stream.group);
-        // Its first row may lie in the last page that begins before it.
-        let mut page = self.fences.partition_point(|f| *f < mark).saturating_sub(1);
+    pub(super) fn lookup(&self, file: &dyn DiskFile, stream: Stream) -> Result<Vec<Row>, StoreError> {
+        let mark = fence(&stream.key);
+        let mut page = self.first_page(&stream.key);
         let mut found = Vec::new();
-        let wanted = (stream.group, stream.kind);
+        let wanted = (stream.key, stream.kind);
         while page < self.fences.len() && self.fences[page] <= mark {
             let rows = self.page(file, page)?;
-            let begin = rows.partition_point(|r| (r.stream.group, r.stream.kind) < wanted);
+            let begin = rows.partition_point(|r| (r.stream.key, r.stream.kind) < wanted);
             let of_stream = rows[begin..].iter().take_while(|r| r.stream == stream);
             let before = found.len();
             found.extend(of_stream.copied());
@@ -390,7 +390,7 @@ impl Summary {
 }
 
 impl Row {
-    pub(super) fn stream(&self) -> StreamId {
+    pub(super) fn stream(&self) -> Stream {
         self.stream
     }
 

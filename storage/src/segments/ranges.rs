@@ -13,9 +13,36 @@ impl Ranges {
         self.0.is_empty()
     }
 
+    pub(super) fn last(&self) -> Option<u64> {
+        self.0.last().map(|(_, to)| *to)
+    }
+
     pub(super) fn contains(&self, n: u64) -> bool {
-        let after = self.0.partition_point(|(from, _)| *from <= n);
-        after > 0 && n <= self.0[after - 1].1
+        self.end_of(n).is_some()
+    }
+
+    /// The end of the range that contains `n`.
+    pub(super) fn end_of(&self, n: u64) -> Option<u64> {
+        let before = self.0.partition_point(|(from, _)| *from <= n).checked_sub(1)?;
+        Some(self.0[before].1).filter(|to| n <= *to)
+    }
+
+    /// The pieces of `from..=to` that are not in the set.
+    pub(super) fn gaps(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
+        let mut ranges = self.0[self.0.partition_point(|r| r.1 < from)..].iter();
+        let mut next = Some(from);
+        std::iter::from_fn(move || {
+            loop {
+                let from = next.take().filter(|from| *from <= to)?;
+                let Some(range) = ranges.next() else {
+                    return Some((from, to));
+                };
+                next = range.1.checked_add(1);
+                if from < range.0 {
+                    return Some((from, to.min(range.0 - 1)));
+                }
+            }
+        })
     }
 
     /// Adds every number `from..=to`.
@@ -47,20 +74,6 @@ impl Ranges {
     }
 }
 
-impl FromIterator<u64> for Ranges {
-    fn from_iter<I: IntoIterator<Item = u64>>(numbers: I) -> Self {
-        let mut ranges = Self::default();
-        for n in numbers {
-            match ranges.0.last_mut() {
-                // What ascends, as a DROP's numbers do, is not searched for.
-                Some(last) if last.1.checked_add(1) == Some(n) => last.1 = n,
-                _ => ranges.add(n, n),
-            }
-        }
-        ranges
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -85,7 +98,9 @@ mod tests {
             for n in 0..80 {
                 assert_eq!(ranges.contains(n), set.contains(&n), "{n} {ranges:?}");
             }
-            assert_eq!(set.iter().copied().collect::<Ranges>(), ranges);
+            let (from, to) = (next(70), next(70));
+            let gaps = ranges.gaps(from, to).flat_map(|(from, to)| from..=to);
+            assert!(gaps.eq((from..=to).filter(|n| !set.contains(n))));
         }
         let mut ranges = Ranges::default();
         ranges.add(u64::MAX, u64::MAX);

@@ -3,14 +3,14 @@
 
 use super::disk::DiskFile;
 use super::format::{Commit, Contents, SEGMENT_HEAD, SegmentHead};
-use super::index::{self, Held, Of, Summary};
-use super::list;
-use super::look::{Looked, Unsure, look};
+use super::index::{self, MemoryIndex, Of, Summary};
+use super::manifest;
+use super::scan::{Scanned, Unsure, scan_log};
 use super::synced::{Synced, WRITERS_MAX};
 use super::view::{Files, Sealed, View};
 use crate::RealmId;
 use crate::control::ControlStore;
-use crate::embedded::OpenError;
+use crate::report::OpenError;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -62,7 +62,7 @@ pub(super) fn io_error(file: &Path, error: io::Error) -> OpenError {
 
 /// What reading a segment from end to end found.
 pub(super) struct Scan {
-    pub(super) held: Held,
+    pub(super) held: MemoryIndex,
     pub(super) usage: Vec<(u64, RealmId, u64)>,
     /// Number and place of each commit.
     pub(super) commits: Vec<(u64, usize)>,
@@ -79,7 +79,7 @@ pub(super) struct Scan {
 /// Reads a segment's commits.
 pub(super) fn scan(bytes: &[u8], salt: u64) -> Scan {
     let mut scan = Scan {
-        held: Held::default(),
+        held: MemoryIndex::default(),
         usage: Vec::new(),
         commits: Vec::new(),
         previous: None,
@@ -162,16 +162,16 @@ pub(super) fn number_of(path: &Path) -> Option<u64> {
 /// Reads what is there and makes it whole.
 ///
 /// # Errors
-/// As [`look`], and then nothing is changed; what writing met.
+/// As [`scan`], and then nothing is changed; what writing met.
 pub(super) fn recover(
     files: &Arc<Files>,
     control: &dyn ControlStore,
     store: [u8; 16],
 ) -> Result<Recovered, OpenError> {
-    look(files, control, store)?.make_whole(control)
+    scan_log(files, control, store)?.make_whole(control)
 }
 
-impl Looked {
+impl Scanned {
     fn make_whole(mut self, control: &dyn ControlStore) -> Result<Recovered, OpenError> {
         let files = self.files.clone();
         let (disk, folder) = (&*files.disk, &*files.folder);
@@ -206,7 +206,7 @@ impl Looked {
             files.remove(*number);
         }
         if self.is_copied {
-            self.first_seq = list::beyond(self.first_seq, SystemTime::now());
+            self.first_seq = manifest::beyond(self.first_seq, SystemTime::now());
             self.change.goes_on_from(self.first_seq);
         }
         for path in &self.leftovers {

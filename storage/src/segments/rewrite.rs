@@ -1,13 +1,14 @@
-//! Writing segments that hold what others hold already: a migration, a compaction. They count once the list of segments
+//! Writing segments that hold what others hold already: a migration, a compaction. They count once the manifest
 //! names them, so until then nothing of them needs to be durable, and what a crash leaves of them is removed.
 
 use super::disk::{DiskFile, write_paced};
-use super::format::{Encoder, Kind, SEGMENT_HEAD, SegmentHead};
-use super::index::{self, Held, Of, Summary};
-use super::list::{REWRITTEN, State};
+use super::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind};
+use super::index::{self, MemoryIndex, Of, Summary};
+use super::manifest::{REWRITTEN, State};
 use super::ranges::Ranges;
 use super::view::{Files, Sealed};
-use crate::log::{Append, AppendBatch, StreamId};
+use crate::segments::Batch;
+use crate::stream::{Append, Stream};
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -27,8 +28,8 @@ pub(super) struct Rewriter<'a> {
     next_number: &'a dyn Fn() -> u64,
     next_lsn: &'a dyn Fn() -> u64,
     open: Option<Part>,
-    pending: AppendBatch,
-    pending_deletes: Vec<(StreamId, Ranges)>,
+    pending: Batch,
+    pending_deletes: Vec<(Stream, Ranges)>,
     pending_bytes: usize,
     encoder: Encoder,
     /// Called with the beginning of each piece that was made durable, to let others go first. Without it nothing is made
@@ -40,7 +41,7 @@ pub(super) struct Rewriter<'a> {
 struct Part {
     of: Of,
     file: Arc<dyn DiskFile>,
-    held: Held,
+    held: MemoryIndex,
 }
 
 /// One that is complete and durable, with its index.
@@ -65,7 +66,7 @@ impl<'a> Rewriter<'a> {
             next_number,
             next_lsn,
             open: None,
-            pending: AppendBatch::default(),
+            pending: Batch::default(),
             pending_deletes: Vec::new(),
             pending_bytes: 0,
             encoder: Encoder::default(),
@@ -88,7 +89,7 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Adds deletions of records that lie elsewhere.
-    pub(super) fn delete(&mut self, stream: StreamId, ranges: Ranges) {
+    pub(super) fn delete(&mut self, stream: Stream, ranges: Ranges) {
         self.pending_deletes.push((stream, ranges));
     }
 
@@ -166,7 +167,7 @@ fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<Part> {
     let mut salt = [0; 8];
     getrandom::fill(&mut salt).map_err(io::Error::other)?;
     let head = SegmentHead {
-        kind: Kind::Rewritten,
+        kind: SegmentKind::Rewritten,
         store,
         number,
         writer: REWRITTEN as u32,
@@ -185,6 +186,6 @@ fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<Part> {
             length: SEGMENT_HEAD as u64,
         },
         file,
-        held: Held::default(),
+        held: MemoryIndex::default(),
     })
 }

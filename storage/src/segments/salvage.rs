@@ -1,29 +1,31 @@
 //! Saving what is intact of a damaged log. It only reads.
 
 use super::disk::Disk;
-use super::format::{Commit, Entry, Kind, SEGMENT_HEAD, SegmentHead};
+use super::format::{Commit, Entry, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::import::{Origin, Records};
-use super::list::{self, State};
+use super::manifest::{self, State};
 use super::ranges::Ranges;
 use super::recover::{io_error, read_all, segment_paths};
 use super::view::Files;
 use crate::RealmId;
 use crate::control::{ControlStore, DirectoryKind};
-use crate::embedded::OpenError;
-use crate::log::{Append, StreamId, StreamKind};
+use crate::report::OpenError;
+use crate::stream::{Append, Kind, Stream};
 use bytes::Bytes;
-use drover_wire::id::GroupId;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What is intact of a log, whatever its list of segments says.
+/// Segment and entry by sequence number.
+type Locations = BTreeMap<u64, (u64, Entry)>;
+
+/// What is intact of a log, whatever its manifest says.
 pub(crate) struct Salvage {
     files: Arc<Files>,
     /// Segment and place of each record.
-    streams: BTreeMap<(GroupId, StreamKind), BTreeMap<u64, (u64, Entry)>>,
-    /// What realms hold of that.
-    usage: Vec<(RealmId, u64)>,
+    streams: BTreeMap<([u8; 32], Kind), Locations>,
+    /// Usage by realm, after the number of the commit that stated it.
+    usage: HashMap<RealmId, (u64, u64)>,
     /// Commits, or parts of them, that were not intact.
     pub(crate) lost: u64,
     pub(crate) records: u64,
@@ -43,17 +45,17 @@ impl Salvage {
         store: &[u8; 16],
     ) -> Result<Self, OpenError> {
         let files = Arc::new(Files::new(disk, folder));
-        let list = list::load(control).unwrap_or_default();
+        let list = manifest::load(control).unwrap_or_default();
         let listed: BTreeMap<u64, State> = list.segments.into_iter().collect();
         let mut salvage = Self {
             files: files.clone(),
             streams: BTreeMap::new(),
-            usage: Vec::new(),
+            usage: list.usage,
             lost: 0,
             records: 0,
             first_seq: list.first_seq,
         };
-        let mut deleted: HashMap<StreamId, Ranges> = HashMap::new();
+        let mut deleted: HashMap<Stream, Ranges> = HashMap::new();
         for (number, path) in segment_paths(&files).map_err(|e| io_error(folder, e))? {
             let bytes = match files.disk.open(&path).and_then(|file| read_all(&*file)) {
                 Ok(bytes) => bytes,
@@ -67,17 +69,17 @@ impl Salvage {
             let salt = match (SegmentHead::decode(&bytes), listed) {
                 (Some(head), Some(State::Sealed { .. })) if head.store == *store => head.salt,
                 // Written by a writer and not sealed, or made by a compaction that did not come to its end.
-                (Some(head), None) if head.store == *store && head.kind == Kind::Written => head.salt,
+                (Some(head), None) if head.store == *store && head.kind == SegmentKind::Written => head.salt,
                 // The list knows it, whatever its header says.
                 (_, Some(State::Sealed { salt, .. })) => *salt,
                 _ => continue,
             };
             salvage.look_through(number, &bytes, salt, &mut deleted);
         }
-        for ((group, kind), records) in &mut salvage.streams {
-            let stream = StreamId {
+        for ((key, kind), records) in &mut salvage.streams {
+            let stream = Stream {
                 kind: *kind,
-                group: *group,
+                key: *key,
             };
             if let Some(ranges) = deleted.get(&stream) {
                 records.retain(|seq, _| !ranges.contains(*seq));
@@ -88,13 +90,7 @@ impl Salvage {
         Ok(salvage)
     }
 
-    fn look_through(
-        &mut self,
-        number: u64,
-        bytes: &[u8],
-        salt: u64,
-        deleted: &mut HashMap<StreamId, Ranges>,
-    ) {
+    fn look_through(&mut self, number: u64, bytes: &[u8], salt: u64, deleted: &mut HashMap<Stream, Ranges>) {
         let (mut at, mut is_lost) = (SEGMENT_HEAD, false);
         while at < bytes.len() {
             let Some((commit, is_whole)) = Commit::parse_any(bytes, at, salt) else {
@@ -106,12 +102,18 @@ impl Salvage {
             self.lost += u64::from(std::mem::take(&mut is_lost)) + u64::from(!is_whole);
             let mut entries = commit.contents.entries.iter();
             for (stream, count) in &commit.contents.runs {
-                let records = self.streams.entry((stream.group, stream.kind)).or_default();
+                let records = self.streams.entry((stream.key, stream.kind)).or_default();
                 let run = entries.by_ref().take(*count);
                 records.extend(run.map(|entry| (entry.seq, (number, *entry))));
             }
             for (stream, ranges) in &commit.contents.deletes {
                 deleted.entry(*stream).or_default().add_all(ranges);
+            }
+            for (realm, bytes) in commit.contents.usage {
+                let known = self.usage.entry(realm).or_default();
+                if known.0 <= commit.contents.lsn {
+                    *known = (commit.contents.lsn, bytes);
+                }
             }
             at += commit.bytes.max(8);
         }
@@ -124,36 +126,37 @@ impl Salvage {
         let mut usage: HashMap<RealmId, u64> = HashMap::new();
         let mut counted = BTreeSet::new();
         for entry in groups {
-            let Some(group) = GroupId::from_slice(&entry.key.name) else {
+            let Ok(key) = <[u8; 32]>::try_from(entry.key.name) else {
                 continue;
             };
             let used = usage.entry(entry.realm).or_default();
-            for kind in [StreamKind::Envelopes, StreamKind::Handshakes] {
-                let records = self.streams.get(&(group, kind)).into_iter().flatten();
+            for kind in [Kind::ENVELOPES, Kind::HANDSHAKES] {
+                let records = self.streams.get(&(key, kind)).into_iter().flatten();
                 *used += records.map(|(_, (_, e))| u64::from(e.budget_bytes)).sum::<u64>();
-                counted.insert((group, kind));
+                counted.insert((key, kind));
             }
         }
         let strangers = self
             .streams
             .keys()
-            .filter(|stream| !counted.contains(stream))
+            .filter(|stream| stream.1 <= Kind::HANDSHAKES && !counted.contains(stream))
             .count();
         if strangers > 0 {
             tracing::warn!(strangers, "there are records of groups that no workspace has");
         }
-        self.usage = usage.into_iter().collect();
+        self.usage
+            .extend(usage.into_iter().map(|(realm, bytes)| (realm, (u64::MAX, bytes))));
     }
 }
 
 impl Origin for Salvage {
     fn records(&self, cursor: Option<&[u8]>) -> Records<'_> {
         let streams = self.streams.iter();
-        let all = streams.flat_map(|((group, kind), records)| {
+        let all = streams.flat_map(|((key, kind), records)| {
             records.values().map(move |place| {
-                let stream = StreamId {
+                let stream = Stream {
                     kind: *kind,
-                    group: *group,
+                    key: *key,
                 };
                 (stream, place)
             })
@@ -178,7 +181,11 @@ impl Origin for Salvage {
     }
 
     fn usage(&self) -> Result<Vec<(RealmId, u64)>, OpenError> {
-        Ok(self.usage.clone())
+        Ok(self
+            .usage
+            .iter()
+            .map(|(realm, (_, bytes))| (realm.clone(), *bytes))
+            .collect())
     }
 
     fn lost_from(&self) -> Option<u64> {

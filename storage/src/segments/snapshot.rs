@@ -11,13 +11,13 @@ use super::SegmentLog;
 use super::disk::{Disk, DiskFile};
 use super::format::SEGMENT_HEAD;
 use super::index::Of;
-use super::list::{self, Change, REWRITTEN, State};
+use super::manifest::{self, Change, REWRITTEN, State};
 use super::recover::io_error;
 use super::synced::Synced;
 use super::view::{Files, Sealed};
 use crate::RealmId;
 use crate::control::ControlStore;
-use crate::embedded::OpenError;
+use crate::report::OpenError;
 use std::collections::HashMap;
 use std::io;
 use std::path::Path;
@@ -90,7 +90,7 @@ impl LogSnapshot {
         sealed.chain(prefixes).sum()
     }
 
-    /// Writes it into an empty log, made by [`SegmentLog::create`]. `control` gets its list of segments; what that says
+    /// Writes it into an empty log, made by [`SegmentLog::create`]. `control` gets its manifest; what that says
     /// of realms must be of the same moment.
     ///
     /// # Errors
@@ -109,7 +109,7 @@ impl LogSnapshot {
             copy(&*files.disk, &*index, length, &files.index_path(number))
         };
         let mut change = Change::default();
-        let list = list::load(control).map_err(unlisted)?;
+        let list = manifest::load(control).map_err(unlisted)?;
         // A list that is being changed may be ahead of what was visible.
         let listed: HashMap<u64, State> = list.segments.into_iter().collect();
         let is_sealed = |number| matches!(listed.get(&number), Some(State::Sealed { .. }));
@@ -132,7 +132,7 @@ impl LogSnapshot {
                 &files.segment_path(number),
             )?;
             let index = segment.index().or_else(|_| {
-                segment.mend_index();
+                segment.rebuild_index();
                 segment.index()
             });
             copy_index(number, index.map_err(unlisted)?)?;

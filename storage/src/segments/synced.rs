@@ -5,7 +5,7 @@
 //! exactly. After a power cut it may be behind, never ahead, and then only tells less. A clean close syncs it.
 
 use super::disk::{Disk, DiskFile};
-use crate::embedded::OpenError;
+use crate::report::OpenError;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -9,7 +9,8 @@ mod world;
 
 use self::sim::Sim;
 use super::{Options, SegmentLog};
-use crate::embedded::OpenError;
+use crate::report::OpenError;
+use crate::stream::{Kind, Stream};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,4 +20,8 @@ const STORE: [u8; 16] = [7; 16];
 fn open(sim: &Sim, options: Options) -> Result<SegmentLog, OpenError> {
     let control = Arc::new(sim.clone());
     SegmentLog::open(Arc::new(sim.clone()), Path::new(FOLDER), STORE, control, options)
+}
+
+pub(super) fn stream(kind: Kind, key: u8) -> Stream {
+    Stream { kind, key: [key; 32] }
 }

@@ -1,14 +1,14 @@
 //! Looking at all of a log, byte by byte. It only reads.
 
 use super::disk::Disk;
-use super::format::{Commit, Kind, SEGMENT_HEAD, SegmentHead};
+use super::format::{Commit, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::index::{self, Of};
-use super::list::{self, List, State};
-use super::look::{Looked, look};
+use super::manifest::{self, Manifest, State};
 use super::recover::{Scan, read_all, scan, segment_paths, without_advice};
+use super::scan::{Scanned, scan_log};
 use super::view::Files;
 use crate::control::ControlStore;
-use crate::embedded::{Damage, Findings, OpenError};
+use crate::report::{Damage, Findings, OpenError};
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(crate) fn verify(
     store: &[u8; 16],
 ) -> Findings {
     let files = Arc::new(Files::new(disk, folder));
-    let looked = look(&files, control, *store);
+    let looked = scan_log(&files, control, *store);
     let mut verification = Verification {
         files: &files,
         store: *store,
@@ -34,7 +34,7 @@ pub(crate) fn verify(
         last: HashMap::new(),
         findings: Findings::default(),
     };
-    if let Ok(list) = list::load(control) {
+    if let Ok(list) = manifest::load(control) {
         verification.segments(list);
     }
     let mut findings = verification.findings;
@@ -57,7 +57,7 @@ struct Verification<'a> {
     files: &'a Files,
     store: [u8; 16],
     /// If the log can be opened: what an opening finds.
-    looked: Option<&'a Looked>,
+    looked: Option<&'a Scanned>,
     /// Segments whose index the next opening makes again.
     unindexed: Vec<u64>,
     /// By writer: its last commit in the segments before.
@@ -82,7 +82,7 @@ impl Verification<'_> {
         });
     }
 
-    fn segments(&mut self, list: List) {
+    fn segments(&mut self, list: Manifest) {
         self.last
             .extend(list.writers.iter().map(|(writer, (_, lsn))| (*writer, *lsn)));
         let listed: BTreeMap<u64, State> = list.segments.into_iter().collect();
@@ -119,7 +119,7 @@ impl Verification<'_> {
                 _ => self.damaged(path, 0, "the header is damaged"),
             };
         };
-        if head.kind == Kind::Rewritten && state.is_none() {
+        if head.kind == SegmentKind::Rewritten && state.is_none() {
             return; // what an interrupted compaction left
         }
         let scan = scan(&bytes, head.salt);

@@ -3,9 +3,10 @@
 
 use super::disk::{Disk, DiskFile};
 use super::format::Contents;
-use super::index::{Held, Of, Summary};
-use crate::embedded::OpenError;
-use crate::log::StreamId;
+use super::index::{MemoryIndex, Of, Summary};
+use super::ranges::Ranges;
+use crate::report::OpenError;
+use crate::stream::Stream;
 use crate::{RealmId, StoreError};
 use std::collections::HashMap;
 use std::io;
@@ -23,7 +24,7 @@ pub(super) struct Hot {
     pub(super) writer: usize,
     pub(super) file: Arc<dyn DiskFile>,
     /// Shared while its index file is made; nothing is added then.
-    pub(super) held: Arc<Held>,
+    pub(super) held: Arc<MemoryIndex>,
 }
 
 /// Nothing is known to be wrong with an index.
@@ -40,6 +41,8 @@ pub(super) struct Sealed {
     files: Arc<Files>,
     /// Bytes of records that were deleted since, as far as they were counted.
     pub(super) dead_bytes: AtomicU64,
+    /// The numbers counted in `dead_bytes`. Trims of a queue overlap, and must not count twice.
+    counted: Mutex<HashMap<Stream, Ranges>>,
     /// It could not be rewritten, and is not tried again.
     pub(super) is_unfit: AtomicBool,
     /// [`FINE`], [`DAMAGED`] or [`LOST`].
@@ -55,10 +58,33 @@ impl Sealed {
             summary,
             files,
             dead_bytes: AtomicU64::new(0),
+            counted: Mutex::default(),
             is_unfit: AtomicBool::new(false),
             index: AtomicU8::new(FINE),
             removed: AtomicBool::new(false),
         }
+    }
+
+    /// Marks the deleted numbers within `first..=last` as counted, and returns those that were not yet.
+    pub(super) fn newly_dead(
+        &self,
+        stream: Stream,
+        deleted: &Ranges,
+        first: u64,
+        last: u64,
+    ) -> Vec<(u64, u64)> {
+        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut new = Vec::new();
+        let clipped = deleted
+            .as_slice()
+            .iter()
+            .map(|(from, to)| (first.max(*from), last.min(*to)));
+        for (from, to) in clipped.filter(|(from, to)| from <= to) {
+            let counted = counted.entry(stream).or_default();
+            new.extend(counted.gaps(from, to));
+            counted.add(from, to);
+        }
+        new
     }
 
     pub(super) fn segment(&self) -> Result<Arc<dyn DiskFile>, StoreError> {
@@ -72,8 +98,8 @@ impl Sealed {
         self.files.open(&path).map_err(super::index::read_failed)
     }
 
-    /// Reads something in the index. Damage is remembered, for [`Sealed::mend_index`].
-    pub(super) fn look<T>(
+    /// Reads something in the index. Damage is remembered, for [`Sealed::rebuild_index`].
+    pub(super) fn read_index<T>(
         &self,
         read: impl FnOnce(&dyn DiskFile) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -93,7 +119,7 @@ impl Sealed {
 
     /// Makes the index again from the segment; whether that worked. If the segment is damaged as well it is not tried
     /// again, and its records stay out of reach; if there is no room, say, it is, by the next read.
-    pub(super) fn mend_index(&self) -> bool {
+    pub(super) fn rebuild_index(&self) -> bool {
         let made = super::recover::reindex(&self.files, &self.of);
         self.files.close(&self.files.index_path(self.of.number));
         let state = match &made {
@@ -251,7 +277,7 @@ impl Shared {
 
 /// Whether a stream has anything to do with a hot segment.
 impl Hot {
-    pub(super) fn concerns(&self, stream: StreamId) -> bool {
+    pub(super) fn concerns(&self, stream: Stream) -> bool {
         self.held.streams.contains_key(&stream) || self.held.deletes.contains_key(&stream)
     }
 }

@@ -7,10 +7,10 @@ use super::world::{
 };
 use super::{FOLDER, STORE, open};
 use crate::RealmId;
-use crate::contract::{realm, record};
-use crate::log::Append;
+use crate::contract::{realm, sample};
 use crate::segments::import::{Origin, Records, import};
 use crate::segments::{Options, SegmentLog};
+use crate::stream::Append;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,10 +27,10 @@ fn a_thousand_crashes_while_sealing_and_compacting_lose_nothing() {
     );
     assert!(tally.rewritten > 0, "nothing was ever compacted");
     let of = |work| tally.deaths.get(&work).copied().unwrap_or_default();
-    let of_keeper = of(Work::Sealing) + of(Work::Rewriting) + of(Work::Listing);
+    let of_maintenance = of(Work::Sealing) + of(Work::Rewriting) + of(Work::Listing);
     assert!(
-        std::env::var("DROVER_SEED").is_ok() || of_keeper >= 1_000,
-        "{of_keeper}"
+        std::env::var("DROVER_SEED").is_ok() || of_maintenance >= 1_000,
+        "{of_maintenance}"
     );
 }
 
@@ -48,7 +48,7 @@ fn a_start_may_die_at_any_step() {
         let mut states = vec![Model::default()];
         for life in 0..LIVES {
             let log = open(&base, small()).expect("opens");
-            log.core.chores_closed.store(true, Ordering::Release);
+            log.core.tasks_closed.store(true, Ordering::Release);
             let begin = found(&log, &states, &format!("seed {seed} life {life}"))[0].clone();
             base.state().left = Some(3 + random.below(8));
             states = run(&log, &base, begin, &mut random);
@@ -109,7 +109,7 @@ impl Origin for Others {
         Box::new(records.map(|(n, append)| Ok((append.clone(), (n as u64).to_be_bytes().to_vec()))))
     }
 
-    fn usage(&self) -> Result<Vec<(RealmId, u64)>, crate::embedded::OpenError> {
+    fn usage(&self) -> Result<Vec<(RealmId, u64)>, crate::report::OpenError> {
         Ok(vec![(realm("ws:a"), self.records.len() as u64)])
     }
 }
@@ -124,7 +124,7 @@ fn a_migration_may_be_interrupted_anywhere() {
         for stream in streams() {
             // Long enough for several commits.
             for seq in 1..=120 {
-                let append = record(stream, seq, random.below(40_000) as usize);
+                let append = sample(stream, seq, random.below(40_000) as usize);
                 model
                     .streams
                     .entry(stream)

@@ -3,22 +3,21 @@
 use super::sim::Sim;
 use super::{FOLDER, STORE, open};
 use crate::StoreError;
-use crate::contract::{realm, record, stream, wait};
-use crate::embedded::{Findings, OpenError};
-use crate::log::{Append, AppendBatch, Delete, StreamId, StreamKind};
+use crate::contract::{realm, sample, wait};
+use crate::report::{Findings, OpenError};
+use crate::segments::Batch;
 use crate::segments::import::Origin;
 use crate::segments::salvage::Salvage;
+use crate::segments::tests::stream;
 use crate::segments::verify;
 use crate::segments::{Options, SegmentLog};
+use crate::stream::{Append, Delete, Kind, Stream};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-fn streams() -> [StreamId; 2] {
-    [
-        stream(StreamKind::Envelopes, 1),
-        stream(StreamKind::Handshakes, 2),
-    ]
+fn streams() -> [Stream; 2] {
+    [stream(Kind::ENVELOPES, 1), stream(Kind::HANDSHAKES, 2)]
 }
 
 fn options() -> Options {
@@ -32,16 +31,13 @@ fn options() -> Options {
 fn fill(log: &SegmentLog, batches: std::ops::Range<u64>) {
     for n in batches {
         let [one, two] = streams();
-        let index = wait(|done| log.index(one, done)).expect("reads");
+        let index = wait(|done| log.index(one, 0, usize::MAX, done)).expect("reads");
         let deletes = match n % 4 {
-            3 => vec![Delete {
-                stream: one,
-                entries: index[1..2].to_vec(),
-            }],
+            3 => vec![Delete::Entries(one, index[1..2].to_vec())],
             _ => Vec::new(),
         };
-        let batch = AppendBatch {
-            appends: vec![record(one, n + 1, 90), record(two, n, 50)],
+        let batch = Batch {
+            appends: vec![sample(one, n + 1, 90), sample(two, n, 50)],
             deletes,
             usage: vec![(realm("ws:a"), n)],
         };
@@ -53,7 +49,7 @@ fn fill(log: &SegmentLog, batches: std::ops::Range<u64>) {
 fn everything(log: &SegmentLog) -> Result<String, StoreError> {
     let mut text = String::new();
     for stream in streams() {
-        let index = wait(|done| log.index(stream, done))?;
+        let index = wait(|done| log.index(stream, 0, usize::MAX, done))?;
         text += &format!("{index:?}");
         let mut from = 0;
         // What lies before a damaged record is read; the next read meets it.
@@ -79,7 +75,7 @@ fn filled() -> (Sim, String) {
     }
     let expected = everything(&log).expect("reads");
     drop(log);
-    // A spare that was made too late to be taken back.
+    // A next segment that was made too late to be taken back.
     for path in sim.paths("seg") {
         if sim.read(&path)[64..].iter().all(|b| *b == 0) {
             sim.remove_now(&path);
@@ -156,7 +152,7 @@ fn a_missing_segment_between_others_is_refused() {
     let log = open(&sim, options()).expect("opens");
     // Nothing is sealed, and what is written is only in its segment.
     log.core
-        .chores_closed
+        .tasks_closed
         .store(true, std::sync::atomic::Ordering::Release);
     fill(&log, 0..30);
     let written = sim.killed();
@@ -201,7 +197,7 @@ fn what_is_intact_of_a_damaged_log_is_saved() {
 }
 
 fn record_of(append: &Append, length: usize) -> Bytes {
-    record(append.stream, append.seq, length).bytes
+    sample(append.stream, append.seq, length).bytes
 }
 
 /// One damaged record costs that one: what lies before it and behind it is read, and the relay says so.
@@ -209,7 +205,7 @@ fn record_of(append: &Append, length: usize) -> Bytes {
 fn the_neighbours_of_a_damaged_record_are_read() {
     let (sim, _) = filled();
     let [one, _] = streams();
-    let all = |log: &SegmentLog| wait(|done| log.index(one, done)).expect("reads");
+    let all = |log: &SegmentLog| wait(|done| log.index(one, 0, usize::MAX, done)).expect("reads");
     let seqs: Vec<u64> = all(&open(&sim, options()).expect("opens"))
         .iter()
         .map(|e| e.seq)
@@ -217,7 +213,7 @@ fn the_neighbours_of_a_damaged_record_are_read() {
     for (n, seq) in seqs.iter().enumerate() {
         let case = sim.killed();
         // Its bytes are where the contract's records have their own number.
-        let marked = record(one, *seq, 90).bytes;
+        let marked = sample(one, *seq, 90).bytes;
         let path = case.paths("seg").into_iter().find_map(|path| {
             let bytes = case.read(&path);
             let at = bytes.windows(marked.len()).position(|window| window == marked)?;

@@ -4,10 +4,12 @@ use super::sim::{Random, Sim};
 use super::world::{small, streams, usage};
 use super::{FOLDER, STORE, open};
 use crate::StoreError;
-use crate::contract::{realm, record, wait};
-use crate::log::{AppendBatch, Delete, IndexEntry, StreamId};
+use crate::contract::{realm, sample, wait};
+use crate::log::IndexEntry;
+use crate::segments::Batch;
 use crate::segments::disk::Disk;
 use crate::segments::{Options, SegmentLog};
+use crate::stream::{Delete, Stream};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -18,10 +20,10 @@ fn nothing_is_acknowledged_after_a_failed_sync_until_the_next_start() {
     SegmentLog::create(&sim, Path::new(FOLDER), &STORE).expect("creates");
     let stream = streams()[0];
     let append = |log: &SegmentLog, seq| {
-        let batch = AppendBatch {
-            appends: vec![record(stream, seq, 100)],
+        let batch = Batch {
+            appends: vec![sample(stream, seq, 100)],
             usage: vec![(realm("ws:a"), seq)],
-            ..AppendBatch::default()
+            ..Batch::default()
         };
         wait(|done| log.append(batch, done))
     };
@@ -54,10 +56,10 @@ fn a_full_disk_takes_nothing_and_heals() {
     };
     let stream = streams()[0];
     let append = |log: &SegmentLog, seq| {
-        let batch = AppendBatch {
-            appends: vec![record(stream, seq, 100)],
+        let batch = Batch {
+            appends: vec![sample(stream, seq, 100)],
             usage: vec![(realm("ws:a"), seq)],
-            ..AppendBatch::default()
+            ..Batch::default()
         };
         wait(|done| log.append(batch, done))
     };
@@ -80,7 +82,7 @@ fn a_full_disk_takes_nothing_and_heals() {
         append(&log, seq).expect("appends");
     }
     assert_eq!(usage(&log), seq + 29);
-    // Less than what is kept free, at some moment: the keeper gives some back meanwhile.
+    // Less than what is kept free, at some moment: the maintenance gives some back meanwhile.
     let mut next = seq + 30;
     loop {
         sim.state().capacity = Some(100_000);
@@ -97,22 +99,19 @@ fn a_full_disk_takes_nothing_and_heals() {
     assert_eq!(log.ailment(), None);
 }
 
-fn deleting(stream: StreamId, entries: &[IndexEntry]) -> AppendBatch {
-    AppendBatch {
-        deletes: vec![Delete {
-            stream,
-            entries: entries.to_vec(),
-        }],
+fn deleting(stream: Stream, entries: &[IndexEntry]) -> Batch {
+    Batch {
+        deletes: vec![Delete::Entries(stream, entries.to_vec())],
         usage: vec![(realm("ws:a"), 7)],
-        ..AppendBatch::default()
+        ..Batch::default()
     }
 }
 
-fn adding(stream: StreamId, seq: u64) -> AppendBatch {
-    AppendBatch {
-        appends: vec![record(stream, seq, 400)],
+fn adding(stream: Stream, seq: u64) -> Batch {
+    Batch {
+        appends: vec![sample(stream, seq, 400)],
         usage: vec![(realm("ws:a"), seq)],
-        ..AppendBatch::default()
+        ..Batch::default()
     }
 }
 
@@ -128,7 +127,7 @@ fn half_of_what_is_kept_free_is_for_deletions() {
     };
     let log = open(&sim, options).expect("opens");
     // Nothing changes by itself what is free.
-    log.core.chores_closed.store(true, Ordering::Release);
+    log.core.tasks_closed.store(true, Ordering::Release);
     let (stream, commit) = (streams()[0], |batch| wait(|done| log.append(batch, done)));
     for seq in 1..=5 {
         commit(adding(stream, seq)).expect("appends");
@@ -138,15 +137,15 @@ fn half_of_what_is_kept_free_is_for_deletions() {
         let used = (1 << 30) - sim.free_bytes(Path::new(FOLDER)).expect("limited");
         sim.state().capacity = Some(used + bytes);
     };
-    let index = wait(|done| log.index(stream, done)).expect("an index");
+    let index = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("an index");
     leave(reserve_bytes - 1);
     assert_eq!(commit(adding(stream, 6)), Err(StoreError::NotCommitted));
-    let mixed = AppendBatch {
+    let mixed = Batch {
         deletes: deleting(stream, &index[..1]).deletes,
         ..adding(stream, 6)
     };
     assert_eq!(commit(mixed), Err(StoreError::NotCommitted));
-    let unchanged = wait(|done| log.index(stream, done)).expect("an index");
+    let unchanged = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("an index");
     assert_eq!(unchanged, index);
     commit(deleting(stream, &index[..2])).expect("deletes");
     assert_eq!(usage(&log), 7);
@@ -157,7 +156,7 @@ fn half_of_what_is_kept_free_is_for_deletions() {
     );
     leave(reserve_bytes);
     commit(adding(stream, 6)).expect("appends");
-    let left = wait(|done| log.index(stream, done)).expect("an index");
+    let left = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("an index");
     assert_eq!(left.iter().map(|e| e.seq).collect::<Vec<_>>(), [3, 4, 5, 6]);
 }
 
@@ -179,10 +178,10 @@ fn a_log_that_filled_its_disk_gets_room_by_deletions() {
     }
     assert!(seq > 30, "{seq}");
     assert!(!log.has_failed());
-    let index = wait(|done| log.index(stream, done)).expect("an index");
+    let index = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("an index");
     let (newest, old) = index.split_last().expect("records");
-    // The keeper may be at it.
-    let patiently = |batch: &dyn Fn() -> AppendBatch| {
+    // The maintenance may be at it.
+    let patiently = |batch: &dyn Fn() -> Batch| {
         while commit(batch()) == Err(StoreError::NotCommitted) {
             std::thread::yield_now();
         }
@@ -191,7 +190,7 @@ fn a_log_that_filled_its_disk_gets_room_by_deletions() {
     for seq in seq..seq + 10 {
         patiently(&|| adding(stream, seq));
     }
-    let left = wait(|done| log.index(stream, done)).expect("an index");
+    let left = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("an index");
     assert_eq!((left.len(), left[0].seq), (11, newest.seq));
 }
 
@@ -204,14 +203,14 @@ fn a_failed_write_is_no_commit_and_no_damage() {
         SegmentLog::create(&sim, Path::new(FOLDER), &STORE).expect("creates");
         let log = open(&sim, small()).expect("opens");
         let append = |seq, bytes| {
-            let batch = AppendBatch {
-                appends: vec![record(stream, seq, bytes)],
-                ..AppendBatch::default()
+            let batch = Batch {
+                appends: vec![sample(stream, seq, bytes)],
+                ..Batch::default()
             };
             wait(|done| log.append(batch, done))
         };
-        // The keeper does nothing.
-        log.core.chores_closed.store(true, Ordering::Release);
+        // The maintenance does nothing.
+        log.core.tasks_closed.store(true, Ordering::Release);
         append(1, 100).expect("appends");
         sim.state().write_fails = true;
         assert_eq!(append(2, 4_000), Err(StoreError::NotCommitted));
@@ -240,10 +239,10 @@ fn deletions_make_room_on_a_full_disk() {
         };
         let stream = streams()[0];
         let append = |log: &SegmentLog, seq| {
-            let batch = AppendBatch {
-                appends: vec![record(stream, seq, 300)],
+            let batch = Batch {
+                appends: vec![sample(stream, seq, 300)],
                 usage: vec![(realm("ws:a"), seq)],
-                ..AppendBatch::default()
+                ..Batch::default()
             };
             wait(|done| log.append(batch, done))
         };
@@ -256,17 +255,14 @@ fn deletions_make_room_on_a_full_disk() {
         assert!(last > 600, "{lives}: {last}");
         assert!(log.ailment().is_some() && !log.has_failed(), "{lives}");
         let is_kept = |seq: u64| seq.is_multiple_of(kept_of) || seq == last;
-        let index = wait(|done| log.index(stream, done)).expect("reads");
+        let index = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("reads");
         assert_eq!(index.len() as u64, last);
         let entries: Vec<_> = index.into_iter().filter(|e| !is_kept(e.seq)).collect();
         for part in entries.chunks(100) {
-            let batch = AppendBatch {
-                deletes: vec![Delete {
-                    stream,
-                    entries: part.to_vec(),
-                }],
+            let batch = Batch {
+                deletes: vec![Delete::Entries(stream, part.to_vec())],
                 usage: vec![(realm("ws:a"), last)],
-                ..AppendBatch::default()
+                ..Batch::default()
             };
             assert_eq!(wait(|done| log.append(batch, done)), Ok(()), "{lives}");
         }

@@ -5,10 +5,11 @@ use super::STORE;
 use super::sim::Sim;
 use super::world::{Tally, lives};
 use crate::control::ControlBatch;
-use crate::log::{Append, AppendBatch};
-use crate::segments::format::{Commit, Encoder, Kind, SEGMENT_HEAD, SegmentHead};
-use crate::segments::index::{self, Held, Of};
+use crate::segments::Batch;
+use crate::segments::format::{Commit, Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind};
+use crate::segments::index::{self, MemoryIndex, Of};
 use crate::segments::recover::{number_of, scan};
+use crate::stream::Append;
 use bytes::Bytes;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -18,14 +19,14 @@ use std::path::Path;
 pub(super) enum Sabotage {
     /// What is intact of a torn commit is made one.
     TornTailServed,
-    /// The list of segments says that a compaction's switch was made, and forgets it.
+    /// The manifest says that a compaction's switch was made, and forgets it.
     LostSegmentSwitch,
     /// A segment gets an index that was made before the last commit in it, and says otherwise.
     IndexOlderThanSegment,
 }
 
 impl Sabotage {
-    /// Whether a change of the list of segments is kept: those that put segments in place of others are not.
+    /// Whether a change of the manifest is kept: those that put segments in place of others are not.
     pub(super) fn keeps(self, batch: &ControlBatch) -> bool {
         let removed = |value: &Bytes| value[..] == [0];
         let is_switch = batch
@@ -41,14 +42,14 @@ impl Sabotage {
             return;
         }
         let mut bytes = sim.read(path);
-        let Some(head) = SegmentHead::decode(&bytes).filter(|head| head.kind == Kind::Written) else {
+        let Some(head) = SegmentHead::decode(&bytes).filter(|head| head.kind == SegmentKind::Written) else {
             return;
         };
         let end = scan(&bytes, head.salt).end;
         let Some((commit, _)) = Commit::parse_any(&bytes, end, head.salt) else {
             return;
         };
-        let (mut batch, mut entries) = (AppendBatch::default(), commit.contents.entries.iter());
+        let (mut batch, mut entries) = (Batch::default(), commit.contents.entries.iter());
         for (stream, count) in &commit.contents.runs {
             batch
                 .appends
@@ -87,7 +88,7 @@ impl Sabotage {
         else {
             return;
         };
-        let held: Held = scan(&segment[..(*last).max(SEGMENT_HEAD)], head.salt).held;
+        let held: MemoryIndex = scan(&segment[..(*last).max(SEGMENT_HEAD)], head.salt).held;
         let of = Of {
             store: STORE,
             number,

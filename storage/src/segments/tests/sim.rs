@@ -4,7 +4,7 @@
 use super::sabotage::Sabotage;
 use crate::control::{ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
 use crate::segments::disk::{Disk, DiskFile};
-use crate::segments::format::{Kind, SegmentHead};
+use crate::segments::format::{SegmentHead, SegmentKind};
 use crate::{Done, RealmId, StoreError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
@@ -114,7 +114,7 @@ pub(super) enum Work {
     Sealing,
     /// Segments are rewritten, or those they replace removed.
     Rewriting,
-    /// The list of segments is changed: one was sealed, or the switch of a compaction.
+    /// The manifest is changed: one was sealed, or the switch of a compaction.
     Listing,
 }
 
@@ -274,7 +274,7 @@ impl Sim {
         let segment = state.names.get(&path.with_extension("").with_extension("seg"));
         let head = segment.and_then(|number| SegmentHead::decode(&state.files[number].current));
         match head {
-            Some(head) if head.kind == Kind::Rewritten => Work::Rewriting,
+            Some(head) if head.kind == SegmentKind::Rewritten => Work::Rewriting,
             Some(_) if is("new") || is("idx") => Work::Sealing,
             _ => otherwise,
         }

@@ -3,11 +3,14 @@
 use super::sabotage::Sabotage;
 use super::sim::{Random, Sim, Work};
 use super::{FOLDER, STORE, open};
-use crate::contract::{realm, record, stream, wait};
-use crate::log::{Append, AppendBatch, Delete, IndexEntry, StreamId, StreamKind};
+use crate::contract::{realm, sample, wait};
+use crate::log::IndexEntry;
+use crate::segments::Batch;
 use crate::segments::compact::candidates;
+use crate::segments::tests::stream;
 use crate::segments::verify::verify;
-use crate::segments::{Options, SegmentLog, list};
+use crate::segments::{Options, SegmentLog, manifest};
+use crate::stream::{Append, Delete, Kind, Stream};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,9 +22,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Commits under way at once.
 const WINDOW: usize = 3;
 
-pub(super) fn streams() -> Vec<StreamId> {
-    let envelopes = (0..4).map(|group| stream(StreamKind::Envelopes, group));
-    envelopes.chain([stream(StreamKind::Handshakes, 0)]).collect()
+pub(super) fn streams() -> Vec<Stream> {
+    let envelopes = (0..4).map(|group| stream(Kind::ENVELOPES, group));
+    envelopes.chain([stream(Kind::QUEUE, 0)]).collect()
 }
 
 pub(super) fn small() -> Options {
@@ -36,30 +39,32 @@ pub(super) fn small() -> Options {
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Model {
     pub(super) batches: u64,
-    pub(super) streams: BTreeMap<StreamId, BTreeMap<u64, usize>>,
-    next: BTreeMap<StreamId, u64>,
+    pub(super) streams: BTreeMap<Stream, BTreeMap<u64, usize>>,
+    heads: BTreeMap<Stream, u64>,
+    next: BTreeMap<Stream, u64>,
 }
 
 impl Model {
-    fn apply(&mut self, batch: &AppendBatch) {
+    fn apply(&mut self, batch: &Batch) {
         self.batches += 1;
         for append in &batch.appends {
             let records = self.streams.entry(append.stream).or_default();
             records.insert(append.seq, append.bytes.len());
+            self.heads.insert(append.stream, append.seq);
         }
         for delete in &batch.deletes {
-            let records = self.streams.entry(delete.stream).or_default();
-            delete.entries.iter().for_each(|e| {
-                records.remove(&e.seq);
-            });
+            let records = self.streams.entry(delete.stream()).or_default();
+            for range in delete.ranges() {
+                records.retain(|seq, _| !range.contains(seq));
+            }
         }
     }
 
     /// The next batch, after `durable` of them: what is deleted must be durable already.
-    fn next_batch(&mut self, durable: &Self, random: &mut Random) -> AppendBatch {
-        let mut batch = AppendBatch {
+    fn next_batch(&mut self, durable: &Self, random: &mut Random) -> Batch {
+        let mut batch = Batch {
             usage: vec![(realm("ws:a"), self.batches + 1)],
-            ..AppendBatch::default()
+            ..Batch::default()
         };
         for stream in streams() {
             if random.below(2) == 0 {
@@ -69,7 +74,7 @@ impl Model {
             for _ in 0..=random.below(3) {
                 batch
                     .appends
-                    .push(record(stream, *next, random.below(700) as usize));
+                    .push(sample(stream, *next, random.below(700) as usize));
                 *next += 1 + random.below(5) / 4;
             }
         }
@@ -81,13 +86,15 @@ impl Model {
                 .filter(|(seq, _)| Some(**seq) != newest && random.below(8) != 0)
                 .map(|(seq, length)| IndexEntry {
                     seq: *seq,
-                    id: record(stream, *seq, 1).id,
+                    id: sample(stream, *seq, 1).id,
                     bytes: *length as u32,
                     budget_bytes: 0,
                 })
                 .collect();
-            if !entries.is_empty() {
-                batch.deletes.push(Delete { stream, entries });
+            if let Some(newest) = newest.filter(|_| random.below(2) == 0) {
+                batch.deletes.push(Delete::Range(stream, 0..=newest));
+            } else if !entries.is_empty() {
+                batch.deletes.push(Delete::Entries(stream, entries));
             }
         }
         batch
@@ -96,13 +103,20 @@ impl Model {
 
 /// Whether the log holds exactly this.
 pub(super) fn check(log: &SegmentLog, model: &Model, what: &str) {
+    let listed = wait(|done| log.streams(None, None, 9, done)).expect(what);
+    for (stream, head) in &model.heads {
+        assert!(
+            listed.iter().any(|it| (it.stream, it.head) == (*stream, *head)),
+            "{what}: head of {stream:?}"
+        );
+    }
     for stream in streams() {
         let expected: Vec<_> = model
             .streams
             .get(&stream)
             .into_iter()
             .flatten()
-            .map(|(seq, length)| record(stream, *seq, *length))
+            .map(|(seq, length)| sample(stream, *seq, *length))
             .collect();
         let records = wait(|done| log.read(stream, 0, usize::MAX, usize::MAX, done)).expect(what);
         let found: Vec<_> = records.iter().map(|r| r.seq).collect();
@@ -115,7 +129,7 @@ pub(super) fn check(log: &SegmentLog, model: &Model, what: &str) {
             records.iter().zip(&expected).all(|(r, a)| r.bytes == a.bytes),
             "{what}"
         );
-        let index = wait(|done| log.index(stream, done)).expect(what);
+        let index = wait(|done| log.index(stream, 0, usize::MAX, done)).expect(what);
         let found: Vec<_> = index
             .iter()
             .map(|e| (e.seq, e.id, e.bytes, e.budget_bytes))
@@ -257,7 +271,7 @@ pub(super) fn lives(seed: u64, sabotage: Option<Sabotage>, tally: &mut Tally) {
     }
     let log = open_intact(&sim, &format!("seed {seed}"));
     check(&log, &model, &format!("seed {seed} in the end"));
-    let listed = list::load(&sim).expect("reads");
+    let listed = manifest::load(&sim).expect("reads");
     tally.rewritten += listed
         .segments
         .iter()

@@ -7,22 +7,22 @@
 //! off. Everything else is damage, and the log does not open.
 
 use super::disk::DiskFile;
-use super::format::{Kind, SEGMENT_HEAD};
+use super::format::{SEGMENT_HEAD, SegmentKind};
 use super::index::{Of, Summary};
-use super::list::{self, Change, State};
+use super::manifest::{self, Change, State};
 use super::recover::{damaged, head_of, io_error, number_of, read_all, scan};
 use super::synced::{Synced, WRITERS_MAX};
 use super::view::{Files, Hot, View};
 use crate::RealmId;
 use crate::control::ControlStore;
-use crate::embedded::OpenError;
+use crate::report::OpenError;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// What a log holds and what has to be done before it can be gone on with. Nothing of that is done yet.
-pub(super) struct Looked {
+pub(super) struct Scanned {
     pub(super) files: Arc<Files>,
     pub(super) store: [u8; 16],
     pub(super) synced: Synced,
@@ -68,14 +68,14 @@ type Last = BTreeMap<usize, (u64, PathBuf, Option<usize>)>;
 ///
 /// # Errors
 /// [`OpenError::Unusable`] if anything is damaged or missing that can't be made again.
-pub(super) fn look(
+pub(super) fn scan_log(
     files: &Arc<Files>,
     control: &dyn ControlStore,
     store: [u8; 16],
-) -> Result<Looked, OpenError> {
+) -> Result<Scanned, OpenError> {
     let (disk, folder) = (&*files.disk, &*files.folder);
     let (synced, acknowledged) = Synced::open(disk, folder, &store)?;
-    let listed = list::load(control).map_err(|error| {
+    let listed = manifest::load(control).map_err(|error| {
         damaged(
             folder.into(),
             format_args!("the list of segments can't be read ({error})"),
@@ -83,7 +83,7 @@ pub(super) fn look(
     })?;
     let mut paths = disk.list(folder).map_err(|e| io_error(folder, e))?;
     paths.sort();
-    let mut looked = Looked {
+    let mut looked = Scanned {
         files: files.clone(),
         store,
         synced,
@@ -159,7 +159,7 @@ fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|e| e == extension)
 }
 
-impl Looked {
+impl Scanned {
     /// Segments whose index will be made again.
     pub(super) fn unindexed(&self) -> impl Iterator<Item = u64> {
         let missing = self.sealed.iter().filter(|(_, summary)| summary.is_none());
@@ -209,7 +209,7 @@ impl Looked {
                 continue;
             };
             let writer = head.writer as usize;
-            if head.kind == Kind::Rewritten {
+            if head.kind == SegmentKind::Rewritten {
                 // What an interrupted compaction had written.
                 self.needless.push(number);
                 continue;

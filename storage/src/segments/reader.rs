@@ -9,7 +9,8 @@ use super::index::{Row, read_failed};
 use super::ranges::Ranges;
 use super::view::{Sealed, Shared, View};
 use crate::StoreError;
-use crate::log::{IndexEntry, Record, StreamId};
+use crate::log::{IndexEntry, Record};
+use crate::stream::Stream;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +28,7 @@ const ROUTE_ROWS_MAX: usize = 256 * 1024;
 /// Where a stream lies in the sealed segments.
 pub(super) struct Route {
     pub(super) rows: Vec<(Arc<Sealed>, Row)>,
-    deleted: Ranges,
+    pub(super) deleted: Ranges,
 }
 
 /// Routes of streams that were read lately. All are of one generation.
@@ -35,13 +36,13 @@ pub(super) struct Route {
 struct Routes {
     generation: u64,
     rows: usize,
-    routes: HashMap<StreamId, Arc<Route>>,
+    routes: HashMap<Stream, Arc<Route>>,
 }
 
 /// What reads go through.
 #[derive(Default)]
-pub(super) struct Finder {
-    view: Arc<Shared>,
+pub(super) struct Reader {
+    pub(super) view: Arc<Shared>,
     routes: Mutex<Routes>,
     /// Indexes that were made again; held while one is.
     mended: Mutex<u64>,
@@ -130,14 +131,14 @@ impl Source {
                 let (mut low, mut high) = (*next_block, row.blocks());
                 while high - low > 1 {
                     let middle = low + (high - low) / 2;
-                    let block = sealed.look(|index| row.entries(index, middle, middle + 1))?;
+                    let block = sealed.read_index(|index| row.entries(index, middle, middle + 1))?;
                     match block.first() {
                         Some(first) if first.seq <= seq => low = middle,
                         _ => high = middle,
                     }
                 }
                 let to = (low + BLOCKS_AHEAD).min(row.blocks());
-                *entries = sealed.look(|index| row.entries(index, low, to))?;
+                *entries = sealed.read_index(|index| row.entries(index, low, to))?;
                 (*at, *next_block) = (entries.partition_point(|e| e.seq < seq), to);
                 if *at == entries.len() {
                     // It lies between two blocks.
@@ -161,7 +162,7 @@ impl Source {
             && *next_block < row.blocks()
         {
             let to = (*next_block + BLOCKS_AHEAD).min(row.blocks());
-            *entries = sealed.look(|index| row.entries(index, *next_block, to))?;
+            *entries = sealed.read_index(|index| row.entries(index, *next_block, to))?;
             (*at, *next_block) = (0, to);
         }
         Ok(())
@@ -198,13 +199,13 @@ enum Wanted<'a> {
 }
 
 /// A stream as it was at one moment.
-pub(super) struct Stream {
+pub(super) struct Cursor {
     pub(super) sources: Vec<Source>,
     pub(super) deleted: Ranges,
 }
 
-impl Stream {
-    fn seek(&mut self, seq: u64) -> Result<(), StoreError> {
+impl Cursor {
+    pub(super) fn seek(&mut self, seq: u64) -> Result<(), StoreError> {
         self.sources.iter_mut().try_for_each(|source| source.seek(seq))
     }
 
@@ -219,16 +220,14 @@ impl Stream {
                 .min();
             let Some((_, n)) = nearest else { return Ok(None) };
             let source = &mut self.sources[n];
-            let known = source.peek();
-            if known.is_none() {
+            let Some(entry) = source.peek() else {
                 source.fill()?;
                 continue;
-            }
+            };
             source.advance();
-            if let Some(entry) = known
-                && !self.deleted.contains(entry.seq)
-            {
-                return Ok(Some((n, entry)));
+            match self.deleted.end_of(entry.seq) {
+                None => return Ok(Some((n, entry))),
+                Some(last) => source.seek(last.saturating_add(1))?,
             }
         }
     }
@@ -320,7 +319,7 @@ fn tell_damage(segment: u64, offset: u32) {
     }
 }
 
-impl Finder {
+impl Reader {
     pub(super) fn new(view: Arc<Shared>) -> Self {
         Self {
             view,
@@ -340,7 +339,7 @@ impl Finder {
         let mut before = *self.mended.lock().unwrap_or_else(PoisonError::into_inner);
         let mut result = read(self);
         while matches!(result, Err(StoreError::Damaged)) {
-            let mended = self.mend_indexes();
+            let mended = self.rebuild_indexes();
             if mended == before {
                 break;
             }
@@ -354,11 +353,11 @@ impl Finder {
     }
 
     /// Makes the indexes again that reads found damaged. Answers how many that were since the start, by whichever thread.
-    pub(super) fn mend_indexes(&self) -> u64 {
+    pub(super) fn rebuild_indexes(&self) -> u64 {
         let mut mended = self.mended.lock().unwrap_or_else(PoisonError::into_inner);
         let sealed = self.view.read().sealed.clone();
         for segment in sealed.iter().filter(|segment| segment.wants_index()) {
-            *mended += u64::from(segment.mend_index());
+            *mended += u64::from(segment.rebuild_index());
         }
         *mended
     }
@@ -379,31 +378,34 @@ impl Finder {
         }
     }
 
-    /// [`crate::log::LogStore::index`].
-    pub(super) fn index(&self, stream: StreamId) -> Result<Vec<IndexEntry>, StoreError> {
-        let found = self.open(stream, Wanted::From(0, usize::MAX))?;
-        let mut all = Vec::new();
-        for source in &found.sources {
-            match source {
-                Source::Hot { entries, .. } => all.extend_from_slice(entries),
-                Source::Cold { sealed, row, .. } => {
-                    all.extend(sealed.look(|index| row.entries(index, 0, row.blocks()))?);
-                }
+    /// [`crate::Store::index`].
+    pub(super) fn index(&self, stream: Stream, from: u64, max: usize) -> Result<Vec<IndexEntry>, StoreError> {
+        let mut cursor = self.open(stream, Wanted::From(from, max))?;
+        cursor.seek(from)?;
+        let mut page = Vec::new();
+        while page.len() < max
+            && let Some((source, mut entry)) = cursor.next()?
+        {
+            page.push(entry.index_entry());
+            // No other source can come between consecutive numbers.
+            let source = &mut cursor.sources[source];
+            while page.len() < max
+                && let Some(next) = source.peek()
+                && next.seq - 1 == entry.seq
+                && !cursor.deleted.contains(next.seq)
+            {
+                source.advance();
+                entry = next;
+                page.push(entry.index_entry());
             }
         }
-        if !found.deleted.is_empty() {
-            all.retain(|e| !found.deleted.contains(e.seq));
-        }
-        if !all.is_sorted_by_key(|e| e.seq) {
-            all.sort_unstable_by_key(|e| e.seq);
-        }
-        Ok(all.iter().map(Entry::index_entry).collect())
+        Ok(page)
     }
 
-    /// [`crate::log::LogStore::read`].
+    /// [`crate::Store::read`].
     pub(super) fn read(
         &self,
-        stream: StreamId,
+        stream: Stream,
         from: u64,
         records_max: usize,
         bytes_max: usize,
@@ -423,10 +425,10 @@ impl Finder {
         self.intact(stream.fetch_each(&found)?, true)
     }
 
-    /// [`crate::log::LogStore::read_seqs`].
+    /// [`crate::Store::read_seqs`].
     pub(super) fn read_seqs(
         &self,
-        stream: StreamId,
+        stream: Stream,
         seqs: &[u64],
         bytes_max: usize,
     ) -> Result<Vec<Record>, StoreError> {
@@ -468,36 +470,42 @@ impl Finder {
     }
 
     /// The stream as it is now; at least what is wanted of it.
-    fn open(&self, stream: StreamId, wanted: Wanted<'_>) -> Result<Stream, StoreError> {
+    fn open(&self, stream: Stream, wanted: Wanted<'_>) -> Result<Cursor, StoreError> {
         let from = match wanted {
             Wanted::From(from, _) => from,
             Wanted::Exactly(seqs) => seqs.first().copied().unwrap_or_default(),
         };
+        self.with_route(stream, |route, view| {
+            let rows = route.rows.iter().filter(|(_, row)| row.last >= from);
+            let mut sources = rows.map(|(sealed, row)| Source::cold(sealed, *row)).collect();
+            let deleted = add_hot(view, stream, wanted, &route.deleted, &mut sources);
+            Cursor { sources, deleted }
+        })
+    }
+
+    /// Lends the stream's route together with the view it belongs to.
+    pub(super) fn with_route<T>(
+        &self,
+        stream: Stream,
+        f: impl FnOnce(&Route, &View) -> T,
+    ) -> Result<T, StoreError> {
         loop {
             let (generation, sealed) = {
                 let view = self.view.read();
                 (view.generation, view.sealed.clone())
             };
             let route = self.route(stream, generation, &sealed)?;
-            let mut sources = Vec::with_capacity(route.rows.len() + 2);
-            for (sealed, row) in &route.rows {
-                if row.last >= from {
-                    sources.push(Source::cold(sealed, *row));
-                }
-            }
             let view = self.view.read();
-            // A segment was sealed or rewritten meanwhile: what was hot may be neither here nor there.
-            if view.generation != generation {
-                continue;
+            // Otherwise a segment was sealed or rewritten meanwhile, and may be in neither.
+            if view.generation == generation {
+                return Ok(f(&route, &view));
             }
-            let deleted = add_hot(&view, stream, wanted, &route.deleted, &mut sources);
-            return Ok(Stream { sources, deleted });
         }
     }
 
     fn route(
         &self,
-        stream: StreamId,
+        stream: Stream,
         generation: u64,
         sealed: &[Arc<Sealed>],
     ) -> Result<Arc<Route>, StoreError> {
@@ -514,9 +522,11 @@ impl Finder {
             deleted: Ranges::default(),
         };
         for segment in sealed {
-            for row in segment.look(|index| segment.summary.lookup(index, stream))? {
+            for row in segment.read_index(|index| segment.summary.lookup(index, stream))? {
                 match row.is_deletion() {
-                    true => route.deleted.add_all(&segment.look(|index| row.ranges(index))?),
+                    true => route
+                        .deleted
+                        .add_all(&segment.read_index(|index| row.ranges(index))?),
                     false => route.rows.push((segment.clone(), row)),
                 }
             }
@@ -537,7 +547,7 @@ impl Finder {
     }
 
     /// Where a stream lies in the sealed segments now.
-    pub(super) fn current_route(&self, stream: StreamId) -> Result<Arc<Route>, StoreError> {
+    pub(super) fn current_route(&self, stream: Stream) -> Result<Arc<Route>, StoreError> {
         let (generation, sealed) = {
             let view = self.view.read();
             (view.generation, view.sealed.clone())
@@ -546,7 +556,7 @@ impl Finder {
     }
 
     /// All that was deleted of a stream.
-    pub(super) fn deleted(&self, stream: StreamId, route: &Route) -> Ranges {
+    pub(super) fn deleted(&self, stream: Stream, route: &Route) -> Ranges {
         let mut deleted = route.deleted.clone();
         for hot in &self.view.read().hot {
             if let Some(ranges) = hot.held.deletes.get(&stream) {
@@ -559,7 +569,7 @@ impl Finder {
     /// Whether a segment other than these has records with numbers in this range, deleted or not.
     pub(super) fn has_elsewhere(
         &self,
-        stream: StreamId,
+        stream: Stream,
         route: &Route,
         (from, to): (u64, u64),
         except: &[u64],
@@ -594,7 +604,7 @@ impl Finder {
 /// Adds what is in memory, and answers all that was deleted.
 fn add_hot(
     view: &View,
-    stream: StreamId,
+    stream: Stream,
     wanted: Wanted<'_>,
     deleted: &Ranges,
     sources: &mut Vec<Source>,
@@ -608,8 +618,7 @@ fn add_hot(
         if let Some(entries) = hot.held.streams.get(&stream) {
             let entries = match wanted {
                 Wanted::From(from, count) => {
-                    let begin = entries.partition_point(|e| e.seq < from);
-                    let kept = entries[begin..].iter().filter(|e| !deleted.contains(e.seq));
+                    let kept = deleted.gaps(from, u64::MAX).flat_map(|gap| within(entries, gap));
                     kept.take(count).copied().collect()
                 }
                 Wanted::Exactly(seqs) => {
@@ -628,4 +637,9 @@ fn add_hot(
         }
     }
     deleted
+}
+
+/// The entries with numbers in `from..=to`.
+pub(super) fn within(entries: &[Entry], (from, to): (u64, u64)) -> &[Entry] {
+    &entries[entries.partition_point(|e| e.seq < from)..entries.partition_point(|e| e.seq <= to)]
 }

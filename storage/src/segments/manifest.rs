@@ -1,4 +1,4 @@
-//! The list of segments, in a partition of the control store: which segments are sealed, which are gone, and what realms
+//! The manifest, in a partition of the control store: which segments are sealed, which are gone, and what realms
 //! held when that was last written. A change of it is one control commit, and so is the switch from old segments to new.
 
 use super::format::Rest;
@@ -212,7 +212,7 @@ pub(crate) fn mark_copied(first: u64, control: &dyn ControlStore) -> Result<(), 
 
 /// The list as it is.
 #[derive(Default)]
-pub(super) struct List {
+pub(super) struct Manifest {
     /// By number, ascending.
     pub(super) segments: Vec<(u64, State)>,
     /// By writer: the number of its newest sealed segment, and that of the last commit in it.
@@ -228,8 +228,8 @@ pub(super) struct List {
 }
 
 /// Reads it.
-pub(super) fn load(control: &dyn ControlStore) -> Result<List, StoreError> {
-    let mut list = List::default();
+pub(super) fn load(control: &dyn ControlStore) -> Result<Manifest, StoreError> {
+    let mut list = Manifest::default();
     for (key, value) in wait(|done| control.load(partition(), done))? {
         if let Some(number) = key.strip_prefix(SEGMENT) {
             let number = number.try_into().map_err(|_| StoreError::Damaged)?;

@@ -18,7 +18,7 @@
 //!
 //! How a consumer sleeps is up to [`Wake`]: [`Parked`] for a thread of its own, an eventfd for one that polls.
 //! The protocol is checked under every interleaving of one producer and one consumer, and with more of them under
-//! those with two or three interruptions: `RUSTFLAGS="--cfg loom" cargo test -p drover-storage --release --lib handoff`
+//! those with two or three interruptions: `RUSTFLAGS="--cfg loom" cargo test -p drover-storage --release --lib wake_queue`
 //! (two minutes).
 
 #![allow(unexpected_cfgs)] // cfg(loom)
@@ -52,7 +52,7 @@ pub struct Parked {
 }
 
 impl Parked {
-    /// Names the calling thread as the consumer. To be called before its first [`Handoff::sleep_begin`].
+    /// Names the calling thread as the consumer. To be called before its first [`WakeQueue::sleep_begin`].
     pub fn register(&self) {
         // A second call would come from the same thread, so the value is the same.
         let _ = self.thread.set(thread::current());
@@ -73,12 +73,12 @@ struct Sleeper<W> {
 }
 
 /// The queue. Any number of producers; as many consumers as it was given [`Wake`]s.
-pub struct Handoff<T, W> {
+pub struct WakeQueue<T, W> {
     queue: ArrayQueue<T>,
     sleepers: Box<[Sleeper<W>]>,
 }
 
-impl<T, W: Wake> Handoff<T, W> {
+impl<T, W: Wake> WakeQueue<T, W> {
     /// A queue for `items_max` items and one consumer for each of `wakes`.
     pub fn new(items_max: usize, wakes: impl IntoIterator<Item = W>) -> Self {
         Self {
@@ -169,7 +169,7 @@ impl<W: Wake> Sleeper<W> {
     }
 }
 
-impl<T> Handoff<T, Parked> {
+impl<T> WakeQueue<T, Parked> {
     /// Takes the oldest item, sleeping until there is one. `None` once `closed` says so and the queue is empty;
     /// whoever makes `closed` true calls [`Self::wake_all`] afterwards.
     pub fn pop_wait(&self, consumer: usize, closed: impl Fn() -> bool) -> Option<T> {
@@ -291,7 +291,7 @@ mod tests {
     }
 
     fn with_producers<const N: usize>(items: [&'static [i32]; N]) {
-        let queue = Arc::new(Handoff::new(4, [Parked::default()]));
+        let queue = Arc::new(WakeQueue::new(4, [Parked::default()]));
         let producers = items.map(|items| {
             let queue = queue.clone();
             spawn(move || items.iter().for_each(|&n| queue.push(n).expect("room")))
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn two_consumers_and_a_close_leave_nothing_behind() {
         bounded(2, || {
-            let queue = Arc::new(Handoff::new(4, [Parked::default(), Parked::default()]));
+            let queue = Arc::new(WakeQueue::new(4, [Parked::default(), Parked::default()]));
             let closed = Arc::new(AtomicBool::new(false));
             let consumers = [0, 1].map(|n| {
                 let (queue, closed) = (queue.clone(), closed.clone());
@@ -346,7 +346,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_gives_the_item_back() {
-        let queue = Handoff::new(1, [Parked::default()]);
+        let queue = WakeQueue::new(1, [Parked::default()]);
         assert_eq!(queue.push(1), Ok(()));
         assert_eq!(queue.push(2), Err(2));
         assert_eq!(queue.pop(), Some(1));
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn many_producers_lose_nothing() {
-        let queue = Arc::new(Handoff::new(64, [Parked::default()]));
+        let queue = Arc::new(WakeQueue::new(64, [Parked::default()]));
         let producers: Vec<_> = (0..4)
             .map(|_| {
                 let queue = queue.clone();

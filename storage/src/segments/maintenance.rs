@@ -3,14 +3,15 @@
 
 use super::committer::Open;
 use super::compact;
-use super::index::{self, Held, Summary};
-use super::list::{Change, State};
+use super::index::{self, MemoryIndex, Summary};
+use super::manifest::{Change, State};
 use super::ranges::Ranges;
+use super::reader::within;
 use super::view::{Hot, Sealed};
 use super::{Core, Purpose};
 use crate::StoreError;
-use crate::handoff::{Handoff, Parked};
-use crate::log::StreamId;
+use crate::stream::Stream;
+use crate::wake_queue::{Parked, WakeQueue};
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +29,7 @@ const NO_ROOM: [ErrorKind; 3] = [
     ErrorKind::QuotaExceeded,
     ErrorKind::FileTooLarge,
 ];
-/// A spare has this much set aside at least, so that its making tells whether a commit would find room.
+/// A next segment has this much set aside at least, so that its making tells whether a commit would find room.
 const PROBE_BYTES: u64 = 1 << 20;
 /// Of the memory indexes are made in, what is kept.
 const INDEX_BYTES_KEPT: usize = 32 << 20;
@@ -39,41 +40,41 @@ const REST_MAX: Duration = Duration::from_millis(5);
 
 /// Something to be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Chore {
+pub(super) enum Task {
     /// A segment is full: it gets its index.
     Seal(u64),
     /// A writer will soon need another segment.
-    Spare(usize),
+    NextSegment(usize),
     /// Records were deleted: some segments may not be worth their room any more.
     Tidy,
 }
 
-/// What the keeper is asked for.
-pub(super) struct Keeper {
-    pub(super) chores: Handoff<Chore, Parked>,
-    spares: Mutex<HashMap<usize, Open>>,
-    /// By writer: a spare is asked for.
-    spare_wanted: Vec<AtomicBool>,
+/// What the maintenance thread is asked for.
+pub(super) struct Maintenance {
+    pub(super) tasks: WakeQueue<Task, Parked>,
+    next_segments: Mutex<HashMap<usize, Open>>,
+    /// By writer: a next segment is asked for.
+    next_segment_wanted: Vec<AtomicBool>,
     tidy_wanted: AtomicBool,
     /// One that was tried since this was last set to false failed.
     pub(super) seal_failed: AtomicBool,
     /// Told of each sealing that was tried.
     sealed: (Mutex<()>, Condvar),
     /// What was deleted and not counted yet.
-    deleted: Mutex<Vec<(StreamId, Ranges)>>,
+    deleted: Mutex<Vec<(Stream, Ranges)>>,
     /// Lists of sealed segments, emptied, for the segments to come.
-    held: Mutex<Vec<Held>>,
+    held: Mutex<Vec<MemoryIndex>>,
     /// In which indexes are made.
     index: Mutex<Vec<u8>>,
 }
 
-impl Keeper {
+impl Maintenance {
     pub(super) fn new(writers: usize) -> Self {
         Self {
-            // Each writer asks for one spare and one sealing at a time or so; tidying is asked for once.
-            chores: Handoff::new(64 + 16 * writers, [Parked::default()]),
-            spares: Mutex::default(),
-            spare_wanted: (0..writers).map(|_| AtomicBool::new(false)).collect(),
+            // Each writer asks for one next segment and one sealing at a time or so; tidying is asked for once.
+            tasks: WakeQueue::new(64 + 16 * writers, [Parked::default()]),
+            next_segments: Mutex::default(),
+            next_segment_wanted: (0..writers).map(|_| AtomicBool::new(false)).collect(),
             tidy_wanted: AtomicBool::new(false),
             seal_failed: AtomicBool::new(false),
             sealed: Default::default(),
@@ -85,16 +86,16 @@ impl Keeper {
 
     /// Asks for something. What can't be taken now is asked for again sooner or later: by the next commit, or at the
     /// next start.
-    pub(super) fn want(&self, chore: Chore) {
-        let flag = match chore {
-            Chore::Seal(_) => None,
-            Chore::Spare(writer) => self.spare_wanted.get(writer),
-            Chore::Tidy => Some(&self.tidy_wanted),
+    pub(super) fn want(&self, task: Task) {
+        let flag = match task {
+            Task::Seal(_) => None,
+            Task::NextSegment(writer) => self.next_segment_wanted.get(writer),
+            Task::Tidy => Some(&self.tidy_wanted),
         };
         if flag.is_some_and(|flag| flag.load(Ordering::Relaxed) || flag.swap(true, Ordering::Relaxed)) {
             return;
         }
-        if self.chores.push(chore).is_err()
+        if self.tasks.push(task).is_err()
             && let Some(flag) = flag
         {
             flag.store(false, Ordering::Relaxed);
@@ -109,66 +110,72 @@ impl Keeper {
     }
 
     /// Deletions that were committed.
-    pub(super) fn was_deleted(&self, deletes: Vec<(StreamId, Ranges)>) {
+    pub(super) fn was_deleted(&self, deletes: Vec<(Stream, Ranges)>) {
         let mut deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
         deleted.extend(deletes);
         drop(deleted);
-        self.want(Chore::Tidy);
+        self.want(Task::Tidy);
     }
 
-    /// A write failed: a spare may be asked for again, to find out whether one works.
-    pub(super) fn retry_spares(&self) {
-        let flags = self.spare_wanted.iter();
+    /// A write failed: a next segment may be asked for again, to find out whether one works.
+    pub(super) fn retry_next_segments(&self) {
+        let flags = self.next_segment_wanted.iter();
         flags.for_each(|flag| flag.store(false, Ordering::Relaxed));
     }
 
     /// An empty list for a new segment.
-    pub(super) fn take_held(&self) -> Held {
+    pub(super) fn take_held(&self) -> MemoryIndex {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.pop().unwrap_or_default()
     }
 
     /// Takes the list of a sealed segment back, unless somebody still reads it.
-    fn give_held(&self, held: Arc<Held>) {
+    fn give_held(&self, held: Arc<MemoryIndex>) {
         let Ok(held) = Arc::try_unwrap(held) else { return };
         let emptied = held.emptied();
         let mut kept = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         // One for each writer: more are never open.
-        if kept.len() < self.spare_wanted.len() {
+        if kept.len() < self.next_segment_wanted.len() {
             kept.push(emptied);
         }
     }
 
     /// The segment that was made for a writer.
-    pub(super) fn take_spare(&self, writer: usize) -> Option<Open> {
-        let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
-        let spare = spares.remove(&writer);
-        if let Some(flag) = self.spare_wanted.get(writer) {
+    pub(super) fn take_next_segment(&self, writer: usize) -> Option<Open> {
+        let mut next_segments = self.next_segments.lock().unwrap_or_else(PoisonError::into_inner);
+        let next_segment = next_segments.remove(&writer);
+        if let Some(flag) = self.next_segment_wanted.get(writer) {
             flag.store(false, Ordering::Relaxed);
         }
-        spare
+        next_segment
     }
 }
 
 /// The thread's life.
 pub(super) fn run(core: &Arc<Core>) {
-    let chores = &core.keeper.chores;
-    chores.waker(0).register();
+    let tasks = &core.maintenance.tasks;
+    tasks.waker(0).register();
     step_back();
     if let Err(stopped) = compact::count_all(core) {
         report(&stopped, "what was deleted could not be counted");
     }
     tidy(core);
-    while let Some(chore) = chores.pop_wait(0, || core.chores_closed()) {
+    while let Some(task) = tasks.pop_wait(0, || core.tasks_closed()) {
         // What is not done, the next start finds undone, and does it.
-        if !core.chores_closed() && perform(core, chore) {
+        if !core.tasks_closed() && perform(core, task) {
             tidy(core);
         }
     }
-    // Nobody was told of a spare.
-    let spares = std::mem::take(&mut *core.keeper.spares.lock().unwrap_or_else(PoisonError::into_inner));
-    for spare in spares.into_values() {
-        core.files.remove(spare.of.number);
+    // Nobody was told of a next segment.
+    let next_segments = std::mem::take(
+        &mut *core
+            .maintenance
+            .next_segments
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner),
+    );
+    for next_segment in next_segments.into_values() {
+        core.files.remove(next_segment.of.number);
     }
 }
 
@@ -182,35 +189,35 @@ fn step_back() {
 /// What writers wait for, in the middle of something that takes long.
 pub(super) fn urgent(core: &Arc<Core>) {
     let mut is_untidy = false;
-    while !core.chores_closed()
-        && let Some(chore) = core.keeper.chores.pop()
+    while !core.tasks_closed()
+        && let Some(task) = core.maintenance.tasks.pop()
     {
-        is_untidy |= perform(core, chore);
+        is_untidy |= perform(core, task);
     }
     if is_untidy {
-        core.keeper.want(Chore::Tidy);
+        core.maintenance.want(Task::Tidy);
     }
 }
 
 /// Does one thing. Answers whether there may be something to be compacted now.
-fn perform(core: &Arc<Core>, chore: Chore) -> bool {
-    match chore {
-        Chore::Seal(number) => {
+fn perform(core: &Arc<Core>, task: Task) -> bool {
+    match task {
+        Task::Seal(number) => {
             let sealed = seal_up_to(core, number);
             if sealed.is_err() {
-                core.keeper.seal_failed.store(true, Ordering::Relaxed);
+                core.maintenance.seal_failed.store(true, Ordering::Relaxed);
             }
-            core.keeper.sealed.1.notify_all();
+            core.maintenance.sealed.1.notify_all();
             if let Err(error) = sealed {
                 tracing::error!(%error, "a segment could not be sealed; it is tried again at the next start");
             }
             sealed.is_ok()
         }
-        Chore::Spare(writer) => {
+        Task::NextSegment(writer) => {
             // One that is there is made anew: whether a write works shall be known.
             let old = core
-                .keeper
-                .spares
+                .maintenance
+                .next_segments
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .remove(&writer);
@@ -219,26 +226,30 @@ fn perform(core: &Arc<Core>, chore: Chore) -> bool {
             }
             let room = core.options.segment_bytes;
             match core.create(writer, PROBE_BYTES.min(room), room, Purpose::Records) {
-                Ok(spare) => {
+                Ok(next_segment) => {
                     core.note_success();
-                    let mut spares = core.keeper.spares.lock().unwrap_or_else(PoisonError::into_inner);
-                    spares.insert(writer, spare);
+                    let mut next_segments = core
+                        .maintenance
+                        .next_segments
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner);
+                    next_segments.insert(writer, next_segment);
                 }
                 Err(error) => {
                     // Its writer tries itself, and says so, when it needs one.
                     tracing::warn!(%error, "the next segment could not be made yet");
-                    core.keeper.spare_wanted[writer].store(false, Ordering::Relaxed);
+                    core.maintenance.next_segment_wanted[writer].store(false, Ordering::Relaxed);
                 }
             }
             false
         }
-        Chore::Tidy => {
-            core.keeper.tidy_wanted.store(false, Ordering::Relaxed);
+        Task::Tidy => {
+            core.maintenance.tidy_wanted.store(false, Ordering::Relaxed);
             // What failed for want of room may work now, and gives room back.
-            if core.keeper.seal_failed.swap(false, Ordering::Relaxed) {
+            if core.maintenance.seal_failed.swap(false, Ordering::Relaxed) {
                 complete(core)
                     .into_iter()
-                    .for_each(|number| core.keeper.want(Chore::Seal(number)));
+                    .for_each(|number| core.maintenance.want(Task::Seal(number)));
             }
             true
         }
@@ -261,20 +272,26 @@ fn complete(core: &Core) -> Vec<u64> {
 
 /// Counts what was deleted lately, and rewrites what is not worth its room any more.
 fn tidy(core: &Arc<Core>) {
-    let deleted = std::mem::take(&mut *core.keeper.deleted.lock().unwrap_or_else(PoisonError::into_inner));
+    let deleted = std::mem::take(
+        &mut *core
+            .maintenance
+            .deleted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner),
+    );
     for (stream, ranges) in deleted {
-        if let Err(error) = compact::count(&core.finder, stream, &ranges) {
+        if let Err(error) = compact::count(&core.reader, stream, &ranges) {
             tracing::error!(%error, "what was deleted could not be counted");
         }
     }
-    let mut mended = core.finder.mend_indexes();
+    let mut mended = core.reader.rebuild_indexes();
     loop {
         let inputs = compact::candidates(core);
-        if inputs.is_empty() || core.chores_closed() {
+        if inputs.is_empty() || core.tasks_closed() {
             return;
         }
         let compacted = compact::compact(core, &inputs);
-        let before = std::mem::replace(&mut mended, core.finder.mend_indexes());
+        let before = std::mem::replace(&mut mended, core.reader.rebuild_indexes());
         match compacted {
             Ok(()) => tracing::debug!(segments = inputs.len(), "rewrote segments"),
             // It met an index that is whole again now.
@@ -316,7 +333,7 @@ fn seal_up_to(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     numbers.into_iter().try_for_each(|number| seal(core, number))
 }
 
-/// Gives a segment that is full its index, and puts it into the list of segments.
+/// Gives a segment that is full its index, and puts it into the manifest.
 fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     let io = |error: std::io::Error| {
         tracing::error!(%error, number, "sealing a segment failed");
@@ -339,7 +356,11 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     let path = core.files.index_path(number);
     {
         let rest = |began| rest(core, began);
-        let mut bytes = core.keeper.index.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bytes = core
+            .maintenance
+            .index
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         index::encode_into(&mut bytes, &held, &of, &rest);
         index::write_paced(&*core.files.disk, &path, &bytes, index::SYNC_BYTES, &rest).map_err(io)?;
         if bytes.capacity() > INDEX_BYTES_KEPT {
@@ -377,7 +398,7 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     let sealed = Arc::new(Sealed::new(of, summary, core.files.clone()));
     sealed
         .dead_bytes
-        .store(dead_bytes(core, &held), Ordering::Relaxed);
+        .store(dead_bytes(core, &sealed, &held), Ordering::Relaxed);
     let mut view = core.view.write();
     view.switch(&[number], [sealed]);
     for (realm, (lsn, _)) in usage {
@@ -386,7 +407,7 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
         }
     }
     drop(view);
-    core.keeper.give_held(held);
+    core.maintenance.give_held(held);
     Ok(())
 }
 
@@ -400,13 +421,13 @@ fn rest(core: &Core, began: Instant) {
 }
 
 /// Bytes of its records that were deleted while it was hot.
-fn dead_bytes(core: &Core, held: &Held) -> u64 {
+fn dead_bytes(core: &Core, sealed: &Sealed, held: &MemoryIndex) -> u64 {
     let view = core.view.read();
     let deletes = view.hot.iter().flat_map(|hot| &hot.held.deletes);
-    let dead = deletes.map(|(stream, ranges)| {
-        let entries = held.streams.get(stream).into_iter().flatten();
-        let dead = entries.filter(|e| ranges.contains(e.seq));
-        dead.map(|e| u64::from(e.bytes)).sum::<u64>()
+    let dead = deletes.filter_map(|(stream, ranges)| {
+        let entries = held.streams.get(stream)?;
+        let dead = sealed.newly_dead(*stream, ranges, entries.first()?.seq, entries.last()?.seq);
+        Some(dead.into_iter().flat_map(|range| within(entries, range)))
     });
-    dead.sum()
+    dead.flatten().map(|e| u64::from(e.bytes)).sum()
 }

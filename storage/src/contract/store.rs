@@ -1,0 +1,253 @@
+//! Rules for heads, range deletions, pages, partitions and listings.
+
+use super::{Subject, budget_bytes, put, realm, token, wait};
+use crate::control::{ControlBatch, Outcome, Write};
+use crate::stream::{Append, Delete, Kind, Listed, Part, Stream};
+use crate::{Done, Generation, Partition, Store, StoreError};
+use drover_wire::id::Hash;
+use std::collections::BTreeMap;
+
+/// One `#[test]` for each rule that a [`Store`] must keep in addition to those of [`contract!`](crate::contract!).
+#[macro_export]
+macro_rules! store_contract {
+    ($fresh:expr) => {
+        $crate::contract!(
+            $fresh;
+            a_head_outlives_its_records,
+            pages_agree_with_a_model,
+            listings_are_complete_in_any_page_size,
+            a_partition_is_scanned_in_pages,
+            lookup_finds_each_owner,
+        );
+    };
+}
+
+/// A record whose id and payload follow from its stream and number.
+pub fn sample(stream: Stream, seq: u64, length: usize) -> Append {
+    let id = Hash::of(&[&stream.key, &[stream.kind.0], &seq.to_be_bytes()]);
+    let mut bytes = id.0.repeat(length.div_ceil(Hash::LEN));
+    bytes.truncate(length);
+    Append {
+        stream,
+        seq,
+        id,
+        bytes: bytes.into(),
+        budget_bytes: budget_bytes(length),
+    }
+}
+
+/// A queue for tests.
+pub fn queue(key: u8) -> Stream {
+    Stream {
+        kind: Kind::QUEUE,
+        key: [key; 32],
+    }
+}
+
+/// A part of the first generation.
+pub fn part(name: &str, appends: Vec<Append>, deletes: Vec<Delete>) -> Part {
+    Part {
+        appends,
+        deletes,
+        ..Part::new(realm(name), Generation::FIRST)
+    }
+}
+
+/// Appends and waits for the outcomes.
+pub fn outcomes(store: &dyn Store, parts: Vec<Part>) -> Vec<Result<(), StoreError>> {
+    wait(|done| store.append(parts, Box::new(|all| done(Ok(all))))).expect("answers")
+}
+
+fn opened(subject: &impl Subject, run: impl FnOnce(&dyn Store)) {
+    run(crate::log::LogStore::backing_store(&subject.open()).expect("implements Store"));
+}
+
+fn write(store: &dyn Store, partition: &Partition, writes: Vec<Write>) {
+    let batch = ControlBatch {
+        writes,
+        ..ControlBatch::default()
+    };
+    let outcome = wait(|done| store.commit(partition.clone(), Generation::FIRST, batch, done));
+    assert_eq!(outcome, Ok(Outcome::Applied));
+}
+
+/// A stream can be emptied, and a deletion above the head raises it.
+pub fn a_head_outlives_its_records(subject: &impl Subject) {
+    let check = |store: &dyn Store| {
+        for (key, head) in [(1, Some(4)), (2, Some(1 << 50)), (3, None)] {
+            assert_eq!(wait(|done| store.head(queue(key), done)), Ok(head));
+            assert_eq!(wait(|done| store.index(queue(key), 0, 9, done)), Ok(vec![]));
+        }
+    };
+    opened(subject, |store| {
+        let appends = (0..5).map(|seq| sample(queue(1), seq, 10)).collect();
+        let parts = vec![
+            part("a", appends, vec![Delete::Range(queue(1), 0..=4)]),
+            part("b", vec![], vec![Delete::Range(queue(2), 1 << 50..=1 << 50)]),
+        ];
+        assert_eq!(outcomes(store, parts), [Ok(()), Ok(())]);
+        check(store);
+    });
+    opened(subject, check);
+}
+
+/// Random appends, gaps, trims and holes, across reopenings.
+pub fn pages_agree_with_a_model(subject: &impl Subject) {
+    let mut state = 7_u64;
+    let mut below = move |n: u64| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) % n
+    };
+    let (stream, mut model, mut head) = (queue(1), BTreeMap::new(), 0);
+    for _ in 0..3 {
+        opened(subject, |store| {
+            for _ in 0..40 {
+                let mut part = part("a", vec![], vec![]);
+                for _ in 0..=below(30) {
+                    head += 1 + below(8) / 7;
+                    let record = sample(stream, head, below(200) as usize);
+                    model.insert(head, record.clone());
+                    part.appends.push(record);
+                }
+                let at = head.saturating_sub(below(200));
+                let gone = if below(9) == 0 {
+                    0..=at
+                } else {
+                    at..=head.min(at + below(20))
+                };
+                model.retain(|seq, _| !gone.contains(seq));
+                part.deletes.push(Delete::Range(stream, gone));
+                assert_eq!(outcomes(store, vec![part]), [Ok(())]);
+
+                let (from, max) = (head.saturating_sub(below(400)), below(150) as usize);
+                let expected = || model.range(from..).take(max).map(|(_, record)| record);
+                let index = wait(|done| store.index(stream, from, max, done)).expect("reads");
+                assert!(
+                    index
+                        .iter()
+                        .map(|e| (e.seq, e.id))
+                        .eq(expected().map(|r| (r.seq, r.id)))
+                );
+                let records = wait(|done| store.read(stream, from, max, usize::MAX, done)).expect("reads");
+                assert!(records.iter().map(|r| &r.bytes).eq(expected().map(|r| &r.bytes)));
+                assert_eq!(wait(|done| store.head(stream, done)), Ok(Some(head)));
+            }
+        });
+    }
+}
+
+fn list<T: Send + 'static>(max: usize, page: impl Fn(Option<&T>, Done<Vec<T>>)) -> Vec<T> {
+    let mut all = Vec::new();
+    loop {
+        let items = wait(|done| page(all.last(), done)).expect("lists");
+        let count = items.len();
+        all.extend(items);
+        assert!(count <= max && all.len() < 100);
+        if count < max {
+            return all;
+        }
+    }
+}
+
+/// Each stream, usage and partition is listed once; emptied partitions and zero usages are not.
+pub fn listings_are_complete_in_any_page_size(subject: &impl Subject) {
+    opened(subject, |store| {
+        let partition = |n| Partition::new(realm(&format!("a:{n}")), if n < 4 { "" } else { "part" });
+        for n in 0..7 {
+            let inbox = Stream {
+                kind: Kind::INBOX,
+                ..queue(n)
+            };
+            let appends = vec![sample(queue(n), 5, 1), sample(inbox, 1, 1)];
+            let mut part = part(
+                &format!("a:{n}"),
+                appends,
+                vec![Delete::Range(queue(n), 0..=n.into())],
+            );
+            part.usage = Some(n.into());
+            assert_eq!(outcomes(store, vec![part]), [Ok(())]);
+            write(store, &partition(n), vec![put("k", "v")]);
+        }
+        write(store, &Partition::main(realm("b")), vec![put("k", "v")]);
+        write(
+            store,
+            &partition(0),
+            vec![Write {
+                value: None,
+                ..put("k", "")
+            }],
+        );
+        for max in [1, 3, 50] {
+            let streams = |kind| {
+                list::<Listed>(max, |last, done| {
+                    store.streams(kind, last.map(|it| it.stream), max, done)
+                })
+            };
+            let mut queues = streams(Some(Kind::QUEUE));
+            queues.sort_by_key(|it| it.stream);
+            let expected = (0..7).map(|n| Listed {
+                stream: queue(n),
+                head: n.max(5).into(),
+                is_empty: n >= 5,
+            });
+            assert_eq!(queues, expected.collect::<Vec<_>>());
+            assert_eq!(streams(None).len(), 14);
+
+            let mut usages = list::<(_, u64)>(max, |last, done| {
+                store.usages(last.cloned().map(|it| it.0), max, done)
+            });
+            usages.sort();
+            assert_eq!(
+                usages,
+                (1..7).map(|n| (realm(&format!("a:{n}")), n)).collect::<Vec<_>>()
+            );
+
+            let partitions = |prefix: &str| {
+                list(max, |last, done| {
+                    store.partitions(prefix.into(), last.cloned(), max, done)
+                })
+            };
+            let mut found = partitions("a:");
+            found.sort();
+            assert_eq!(found, (1..7).map(partition).collect::<Vec<_>>());
+            assert_eq!(partitions("").len(), 7);
+        }
+    });
+}
+
+/// A scan starts at its key and stops at its size, within one partition.
+pub fn a_partition_is_scanned_in_pages(subject: &impl Subject) {
+    opened(subject, |store| {
+        let main = Partition::main(realm("a"));
+        write(
+            store,
+            &main,
+            ["", "b", "c", "d"].map(|key| put(key, "1234")).into(),
+        );
+        write(store, &Partition::new(realm("a"), "other"), vec![put("e", "")]);
+        for (from, bytes_max, keys) in [
+            ("", 0, &[""][..]),
+            ("b", 10, &["b", "c"]),
+            ("bb", 99, &["c", "d"]),
+            ("e", 99, &[]),
+        ] {
+            let page = wait(|done| store.scan(main.clone(), from.into(), bytes_max, done)).expect("scans");
+            assert!(
+                page.iter()
+                    .map(|(key, _)| &key[..])
+                    .eq(keys.iter().map(|key| key.as_bytes())),
+                "{from}"
+            );
+        }
+    });
+}
+
+/// A look-up answers in the order asked.
+pub fn lookup_finds_each_owner(subject: &impl Subject) {
+    opened(subject, |store| {
+        wait(|done| store.claim(Partition::main(realm("a")), vec![token("x")], done)).expect("claims");
+        let found = wait(|done| store.lookup(vec![token("y"), token("x")], done)).expect("looks up");
+        let owners: Vec<_> = found.into_iter().map(|entry| Some(entry?.realm)).collect();
+        assert_eq!(owners, [None, Some(realm("a"))]);
+    });
+}

@@ -1,0 +1,44 @@
+//! Writes data that is held in memory to a folder, as a copy of a store.
+
+use super::{Embedded, Findings, OpenError, create_parts, format};
+use crate::control::{ControlBatch, DirectoryEntry, Write};
+use crate::segments::{Batch, mark_copied};
+use crate::{Generation, Partition, RealmId, Store, StoreError, wait};
+use bytes::Bytes;
+use std::io;
+use std::path::Path;
+
+/// [`crate::log::Snapshot::copy`] of a log, control records by partition name, and a directory.
+pub(crate) fn write(
+    to: &Path,
+    log: Batch,
+    records: impl Iterator<Item = (RealmId, Vec<u8>, Bytes)>,
+    directory: impl Iterator<Item = DirectoryEntry>,
+) -> Result<Findings, OpenError> {
+    let failed = |error: StoreError| format::io(to, io::Error::other(error));
+    {
+        let new = format::enter_new(to)?;
+        create_parts(to, &new.format.store)?;
+        format::finish(to, &new.format)?;
+    }
+    let store = Embedded::open(to)?;
+    wait(|done| store.inner.log.append(log, done)).map_err(failed)?;
+    let commit = |name, writes, directory| {
+        let batch = ControlBatch {
+            checks: Vec::new(),
+            writes,
+            directory,
+        };
+        wait(|done| store.commit(Partition::from_name(name), Generation::FIRST, batch, done)).map_err(failed)
+    };
+    for (name, key, value) in records {
+        let value = Some(value);
+        commit(name, vec![Write { key, value }], Vec::new())?;
+    }
+    for entry in directory {
+        commit(entry.realm, Vec::new(), vec![(entry.key, Some(entry.value))])?;
+    }
+    mark_copied(store.first_seq(), &store).map_err(failed)?;
+    drop(store);
+    Embedded::verify(to)
+}

@@ -1,0 +1,304 @@
+//! The content of an in-memory store: plain data, changed in whole steps.
+
+use crate::control::{Check, ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
+use crate::embedded::memory_snapshot;
+use crate::log::{IndexEntry, Record, Snapshot};
+use crate::report::{Findings, OpenError};
+use crate::segments::Batch;
+use crate::store::take_bytes;
+use crate::stream::{Append, Delete, Kind, Listed, Part, Stream};
+use crate::{Partition, RealmId, Records};
+use bytes::Bytes;
+use drover_wire::id::{GroupId, Hash};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// One record of a stream.
+#[derive(Clone, Debug)]
+pub struct StoredRecord {
+    /// Its content address.
+    pub id: Hash,
+    /// What was appended.
+    pub bytes: Bytes,
+    /// What it counts in the log budget.
+    pub budget_bytes: u32,
+}
+
+/// Streams, control records and the directory.
+#[derive(Clone, Debug, Default)]
+pub struct Image {
+    streams: BTreeMap<Stream, BTreeMap<u64, StoredRecord>>,
+    /// The highest number deleted from each stream.
+    deleted_max: BTreeMap<Stream, u64>,
+    /// The latest number of each id, in streams whose ids are content addresses.
+    addresses: BTreeMap<(Stream, Hash), u64>,
+    violations: Vec<String>,
+    usage: BTreeMap<RealmId, u64>,
+    control: BTreeMap<RealmId, BTreeMap<Vec<u8>, Bytes>>,
+    directory: BTreeMap<DirectoryKey, (RealmId, Bytes)>,
+}
+
+impl Image {
+    /// A stream's records, ascending.
+    pub fn stream(&self, stream: impl Into<Stream>) -> impl DoubleEndedIterator<Item = (u64, &StoredRecord)> {
+        let records = self.streams.get(&stream.into()).into_iter().flatten();
+        records.map(|(seq, record)| (*seq, record))
+    }
+
+    /// The record of this number.
+    pub fn record(&self, stream: impl Into<Stream>, seq: u64) -> Option<&StoredRecord> {
+        self.streams.get(&stream.into())?.get(&seq)
+    }
+
+    /// The numbers after `above` and below `upto` with their content addresses.
+    pub fn records_between(
+        &self,
+        stream: impl Into<Stream>,
+        above: u64,
+        upto: u64,
+    ) -> impl Iterator<Item = (u64, Hash)> {
+        let records = self.streams.get(&stream.into());
+        let from = above.saturating_add(1);
+        let records = records.filter(|_| from < upto).map(|r| r.range(from..upto));
+        records
+            .into_iter()
+            .flatten()
+            .map(|(seq, record)| (*seq, record.id))
+    }
+
+    /// The highest number the stream has used.
+    pub fn head(&self, stream: impl Into<Stream>) -> Option<u64> {
+        let stream = stream.into();
+        let newest = self.stream(stream).next_back().map(|(seq, _)| seq);
+        newest.max(self.deleted_max.get(&stream).copied())
+    }
+
+    /// Every stream that has a head.
+    pub fn listing(&self) -> impl Iterator<Item = Listed> {
+        self.streams.iter().filter_map(|(&stream, records)| {
+            Some(Listed {
+                stream,
+                head: self.head(stream)?,
+                is_empty: records.is_empty(),
+            })
+        })
+    }
+
+    /// The rules of the contract that callers broke since the last call.
+    pub fn take_violations(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.violations)
+    }
+
+    /// Whether the directory names this realm.
+    pub fn is_minted(&self, realm: &RealmId) -> bool {
+        let of_realm = |(key, (owner, _)): (&DirectoryKey, &(RealmId, Bytes))| {
+            key.kind == DirectoryKind::Realm && owner == realm
+        };
+        self.directory.iter().any(of_realm)
+    }
+
+    /// Groups of a realm, by the directory.
+    pub fn groups_of(&self, realm: &RealmId) -> Vec<GroupId> {
+        let groups = self
+            .directory
+            .iter()
+            .filter(|(key, (owner, _))| key.kind == DirectoryKind::Group && owner == realm);
+        groups
+            .filter_map(|(key, _)| GroupId::from_slice(&key.name))
+            .collect()
+    }
+
+    /// Takes a record out, as no honest store would.
+    pub fn forget(&mut self, stream: impl Into<Stream>, seq: u64) {
+        if let Some(records) = self.streams.get_mut(&stream.into()) {
+            records.remove(&seq);
+        }
+    }
+
+    pub(super) fn append(&mut self, part: Part) {
+        for Append {
+            stream,
+            seq,
+            id,
+            bytes,
+            budget_bytes,
+        } in part.appends
+        {
+            if let Some(head) = self.head(stream).filter(|head| *head >= seq) {
+                self.violations
+                    .push(format!("{stream:?}: number {seq} appended after {head}"));
+            }
+            if matches!(stream.kind, Kind::ENVELOPES | Kind::HANDSHAKES)
+                && let Some(first) = self.addresses.insert((stream, id), seq)
+                && self.record(stream, first).is_some()
+            {
+                self.violations
+                    .push(format!("{stream:?}: {id:?} appended as {first} and as {seq}"));
+            }
+            self.streams.entry(stream).or_default().insert(
+                seq,
+                StoredRecord {
+                    id,
+                    bytes,
+                    budget_bytes,
+                },
+            );
+        }
+        for delete in part.deletes {
+            let records = self.streams.entry(delete.stream()).or_default();
+            for range in delete.ranges() {
+                let highest = self.deleted_max.entry(delete.stream()).or_default();
+                *highest = (*highest).max(*range.end());
+                while let Some((&seq, _)) = records.range(range.clone()).next() {
+                    records.remove(&seq);
+                }
+            }
+        }
+        self.usage.extend(part.usage.map(|bytes| (part.realm, bytes)));
+    }
+
+    pub(super) fn commit(&mut self, realm: &RealmId, batch: ControlBatch) -> Outcome {
+        let empty = BTreeMap::new();
+        let records = self.control.get(realm).unwrap_or(&empty);
+        let holds = batch.checks.iter().all(|check| match check {
+            Check::Absent(key) => !records.contains_key(key),
+            Check::Equals(key, value) => records.get(key) == Some(value),
+        });
+        let ours = batch
+            .directory
+            .iter()
+            .all(|(key, _)| self.directory.get(key).is_none_or(|(owner, _)| owner == realm));
+        if !holds || !ours {
+            return Outcome::Refused;
+        }
+        let records = self.control.entry(realm.clone()).or_default();
+        for write in batch.writes {
+            match write.value {
+                Some(value) => records.insert(write.key, value),
+                None => records.remove(&write.key),
+            };
+        }
+        for (key, value) in batch.directory {
+            match value {
+                Some(value) => self.directory.insert(key, (realm.clone(), value)),
+                None => self.directory.remove(&key),
+            };
+        }
+        Outcome::Applied
+    }
+
+    pub(super) fn claim(&mut self, realm: &RealmId, keys: Vec<DirectoryKey>) -> Vec<RealmId> {
+        keys.into_iter()
+            .map(|key| {
+                let entry = self.directory.entry(key);
+                entry.or_insert((realm.clone(), Bytes::new())).0.clone()
+            })
+            .collect()
+    }
+
+    fn records_from(&self, stream: Stream, from: u64) -> impl Iterator<Item = (u64, &StoredRecord)> {
+        let records = self.streams.get(&stream).map(|records| records.range(from..));
+        records.into_iter().flatten().map(|(seq, record)| (*seq, record))
+    }
+
+    pub(super) fn index(&self, stream: Stream, from: u64, max: usize) -> Vec<IndexEntry> {
+        let entries = self.records_from(stream, from).map(|(seq, record)| IndexEntry {
+            seq,
+            id: record.id,
+            bytes: record.bytes.len() as u32,
+            budget_bytes: record.budget_bytes,
+        });
+        entries.take(max).collect()
+    }
+
+    pub(super) fn page(&self, stream: Stream, from: u64, max: usize, bytes_max: usize) -> Vec<Record> {
+        cut(self.records_from(stream, from).take(max), bytes_max)
+    }
+
+    pub(super) fn seqs(&self, stream: Stream, seqs: &[u64], bytes_max: usize) -> Vec<Record> {
+        cut(
+            seqs.iter()
+                .filter_map(|seq| Some((*seq, self.record(stream, *seq)?))),
+            bytes_max,
+        )
+    }
+
+    /// Bytes this realm holds, as it was last said.
+    pub fn usage(&self, realm: &RealmId) -> u64 {
+        self.usage.get(realm).copied().unwrap_or_default()
+    }
+
+    pub(super) fn usages(&self, after: Option<&RealmId>, max: usize) -> Vec<(RealmId, u64)> {
+        let rest = self
+            .usage
+            .iter()
+            .filter(|(realm, bytes)| **bytes > 0 && Some(*realm) > after);
+        rest.take(max)
+            .map(|(realm, bytes)| (realm.clone(), *bytes))
+            .collect()
+    }
+
+    /// As [`crate::Store::scan`].
+    pub fn scan(&self, partition: &Partition, from: Vec<u8>, bytes_max: usize) -> Records {
+        let records = self.control.get(&partition.name()).map(|all| all.range(from..));
+        let records = records.into_iter().flatten().map(|(k, v)| (k.clone(), v.clone()));
+        take_bytes(records, bytes_max, |(key, value)| key.len() + value.len())
+    }
+
+    /// One control record.
+    pub fn get(&self, partition: &Partition, key: &[u8]) -> Option<Bytes> {
+        self.control.get(&partition.name())?.get(key).cloned()
+    }
+
+    pub(super) fn partitions(&self, prefix: &str, after: Option<Partition>, max: usize) -> Vec<Partition> {
+        let after = after.map(|partition| partition.name());
+        let names = self.control.iter().filter(|it| !it.1.is_empty()).map(|it| it.0);
+        let names = names.filter(|name| name.0.starts_with(prefix) && Some(*name) > after.as_ref());
+        names.take(max).cloned().map(Partition::from_name).collect()
+    }
+
+    pub(super) fn lookup(&self, key: &DirectoryKey) -> Option<DirectoryEntry> {
+        self.directory.get_key_value(key).map(DirectoryEntry::from)
+    }
+
+    pub(super) fn directory(&self, kind: DirectoryKind) -> Vec<DirectoryEntry> {
+        let entries = self.directory.iter().filter(|(key, _)| key.kind == kind);
+        entries.map(DirectoryEntry::from).collect()
+    }
+}
+
+/// At least one, and no further one once `bytes_max` is reached.
+fn cut<'a>(records: impl Iterator<Item = (u64, &'a StoredRecord)>, bytes_max: usize) -> Vec<Record> {
+    let records = records.map(|(seq, record)| Record {
+        seq,
+        bytes: record.bytes.clone(),
+    });
+    take_bytes(records, bytes_max, |record| record.bytes.len())
+}
+
+impl Snapshot for Image {
+    fn copy(&self, to: &Path) -> Result<Findings, OpenError> {
+        let mut log = Batch::default();
+        for &stream in self.streams.keys() {
+            log.appends
+                .extend(self.stream(stream).map(|(seq, record)| Append {
+                    stream,
+                    seq,
+                    id: record.id,
+                    bytes: record.bytes.clone(),
+                    budget_bytes: record.budget_bytes,
+                }));
+        }
+        log.deletes.extend(
+            self.deleted_max
+                .iter()
+                .map(|(&stream, &seq)| Delete::Range(stream, seq..=seq)),
+        );
+        log.usage.extend(self.usage.clone());
+        let records = self
+            .control
+            .iter()
+            .flat_map(|(name, all)| all.iter().map(|(k, v)| (name.clone(), k.clone(), v.clone())));
+        memory_snapshot::write(to, log, records, self.directory.iter().map(DirectoryEntry::from))
+    }
+}
