@@ -13,9 +13,9 @@ pub(crate) use crate::failure::Failure;
 
 use crate::config::{self, Config, Environment};
 use crate::output::Output;
-use crate::serve;
+use crate::{logging, serve};
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -32,7 +32,7 @@ macro_rules! commands {
         impl Command {
             fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
                 match self {
-                    Self::Serve => serve::serve(context.config()?, out.inner()),
+                    Self::Serve => serve::serve(context.config()?, &mut logging::Console),
                     $(Self::$group(command) => command.run(context, out),)*
                 }
             }
@@ -64,12 +64,12 @@ impl Context<'_> {
 
 /// A relay server for sealed (end-to-end encrypted) traffic.
 #[derive(Debug, Parser)]
-#[command(name = "drover", disable_help_subcommand = true, disable_version_flag = true, after_help = AFTER_HELP)]
+#[command(name = "drover", disable_version_flag = true, after_help = AFTER_HELP)]
 struct Cli {
     /// Read settings from PATH instead of relay.toml in the working directory
     #[arg(long, value_name = "PATH", global = true)]
     config: Option<PathBuf>,
-    /// Check the settings, print each with its source, and open nothing
+    /// Check the settings and print each with its source, without starting
     #[arg(long)]
     check_config: bool,
     /// Print name and version
@@ -80,21 +80,27 @@ struct Cli {
 }
 
 const AFTER_HELP: &str = "\
-Without a command, drover serves. Settings come from the environment (WEALD_RELAY_*, DROVER_*), then
-relay.toml; see docs/configuration.md.
+Without a command, drover runs the relay. Settings come from the environment (WEALD_RELAY_*, DROVER_*) and
+from relay.toml; see docs/configuration.md.
 
-Exit codes: 0 done; 1 a check (conform, bench compare, healthcheck, status) found something wrong; 64 bad arguments;
-69 something it depends on did not answer; 74 its output could not be written; 75 the relay that was
-checked went away before the end; 78 settings or store unusable.";
+Exit codes:
+   0  success
+   1  a check failed (conform, bench compare, healthcheck, status)
+  64  bad arguments
+  69  the relay, the store or an address is unavailable; retrying may help
+  74  the output could not be written
+  75  the relay under test stopped or was full before the end
+  78  the settings or the store are unusable; retrying will not help";
 
 /// Runs the program and says how it ended.
 pub fn main(args: &[OsString]) -> ExitCode {
     let environment = std::env::vars_os().collect();
-    match run(args, &environment, &mut std::io::stdout()) {
+    let ended = run(args, &environment, &mut std::io::stdout());
+    logging::flush();
+    match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // Nothing is left to tell it to if stderr is closed.
-            let _ = writeln!(std::io::stderr(), "drover: {}", failure.message);
+            logging::complain(&failure);
             ExitCode::from(failure.code)
         }
     }
@@ -112,14 +118,22 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         let _ = out.print(text);
         Ok(())
     };
-    let load = |file: Option<&Path>| Config::load(environment, file);
-    // These three ignore what follows, so the parser does not get to see it.
-    match args.get(1).and_then(|first| first.to_str()) {
-        Some("--version" | "-V") => return print(VERSION),
-        Some("--help" | "-h") => return print(&Cli::command().render_help().to_string()),
-        Some("--check-config") => {
-            return print(&config::report(&load(config_argument(&args[2..]).as_deref())?));
+    let check = |file: Option<&Path>| -> Result<String, Failure> {
+        let config = Config::load(environment, file)?;
+        for warning in serve::preflight::dry_run(&config)? {
+            logging::complain(format_args!("warning: {warning}"));
         }
+        Ok(config::report(&config))
+    };
+    // `drover -- demo` is what remains of `cargo run -- demo`.
+    if args.len() > 2 && args[1] == "--" {
+        return command(&[&args[..1], &args[2..]].concat(), environment, out);
+    }
+    // These ignore what follows, so the parser does not get to see it.
+    match args.get(1).and_then(|first| first.to_str()) {
+        Some("--version" | "-V" | "version") => return print(VERSION),
+        Some("--help" | "-h") => return print(&Cli::command().render_help().to_string()),
+        Some("--check-config") => return print(&check(config_argument(&args[2..]).as_deref())?),
         _ => {}
     }
     let cli = match Cli::try_parse_from(args) {
@@ -135,7 +149,7 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         file: cli.config.as_deref(),
     };
     if cli.check_config {
-        return print(&config::report(&context.config()?));
+        return print(&check(context.file)?);
     }
     cli.command.unwrap_or(Command::Serve).run(&context, out)
 }
@@ -152,13 +166,20 @@ fn usage(error: &clap::Error) -> Failure {
     Failure::usage(text.trim_end())
 }
 
-/// The value of `--config` among arguments that are otherwise ignored.
+/// The value of `--config`. Other arguments are ignored with a warning.
 fn config_argument(args: &[OsString]) -> Option<PathBuf> {
-    let at = args.iter().position(|arg| {
-        arg == OsStr::new("--config") || arg.to_str().is_some_and(|text| text.starts_with("--config="))
-    })?;
-    match args[at].to_str().and_then(|text| text.strip_prefix("--config=")) {
-        Some(path) => Some(path.into()),
-        None => args.get(at + 1).map(PathBuf::from),
+    let (mut args, mut file) = (args.iter(), None);
+    while let Some(arg) = args.next() {
+        let text = arg.to_string_lossy();
+        match text.split_once('=') {
+            Some(("--config", path)) => file = file.or(Some(path.into())),
+            None if text == "--config" && args.len() > 0 => file = file.or(args.next().map(PathBuf::from)),
+            // What follows `=` may be a secret.
+            pair => logging::complain(format_args!(
+                "warning: ignoring the argument {:?}; name a settings file with --config PATH",
+                pair.map_or(&*text, |(name, _)| name)
+            )),
+        }
     }
+    file
 }

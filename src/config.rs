@@ -6,6 +6,7 @@
 //! | [`table`] | how a feature declares its settings |
 //! | [`relay`] | the settings of the process and of Weald |
 //! | [`kind`] | what a value may look like |
+//! | [`typed`] | quotes, blanks and comments around a value |
 //! | [`environment`] | names in the process environment |
 //! | [`mod@file`] | relay.toml |
 //! | [`rules`] | what may not stand together |
@@ -22,6 +23,7 @@ mod rules;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
+mod typed;
 
 pub use environment::Environment;
 pub(crate) use kind::{Database, HostPort, Storage};
@@ -90,6 +92,9 @@ pub(crate) struct Config {
     /// What each `[TABLE.profile.NAME]` overrides, by table and name.
     profiles: BTreeMap<(&'static str, String), Values>,
     environment: Environment,
+    /// The argument of `--config`.
+    file: Option<PathBuf>,
+    warnings: Vec<String>,
     image_digest: Option<String>,
 }
 
@@ -108,7 +113,8 @@ impl Config {
     /// # Errors
     /// The first thing that is wrong, in the order of 13 §a.3.
     pub(crate) fn load(environment: &Environment, file: Option<&Path>) -> Result<Self, ConfigError> {
-        let config = Self::resolve(environment, file::read(file)?)?;
+        let mut config = Self::resolve(environment, file::read(file)?)?;
+        config.file = file.map(Path::to_owned);
         for section in SECTIONS.iter().filter(|section| config.serves(section)) {
             (section.check_files)(&config)?;
         }
@@ -130,12 +136,13 @@ impl Config {
             values: Values::new(),
             profiles: BTreeMap::new(),
             environment: environment.clone(),
+            file: None,
+            warnings: Vec::new(),
             image_digest: stated.image_digest,
         };
-        let parse = |key: Key, name: &str, text: &str| {
-            key.kind
-                .parse(text)
-                .map_err(|what| ConfigError::of_name(name, &what))
+        let mut warnings = Vec::new();
+        let mut parse = |key, name: &str, text: &str, source| {
+            typed::parse(key, text, source, &mut warnings).map_err(|what| ConfigError::of_name(name, &what))
         };
         for section in SECTIONS {
             // Errors in these three are reported first, and the switch decides whether aliases are read.
@@ -156,7 +163,7 @@ impl Config {
                 .or_else(|| Some((key.name, &**file.values.get(key.name)?, Source::File)))
                 .or_else(|| Some((key.name, key.default?, Source::Default)));
                 if let Some((name, text, source)) = found {
-                    let value = parse(key, name, text)?;
+                    let value = parse(key, name, text, source)?;
                     config.values.insert(key.name, (value, source));
                 }
             }
@@ -165,10 +172,11 @@ impl Config {
             let mut values = Values::new();
             for (key, text) in stated {
                 let name = format!("{} in [{table}.profile.{profile}]", key.name);
-                values.insert(key.name, (parse(key, &name, &text)?, Source::File));
+                values.insert(key.name, (parse(key, &name, &text, Source::File)?, Source::File));
             }
             config.profiles.insert((table, profile), values);
         }
+        config.warnings = warnings;
         for section in SECTIONS {
             (section.check)(&config)?;
             if config.serves(section) {
@@ -176,6 +184,34 @@ impl Config {
             }
         }
         Ok(config)
+    }
+
+    /// Loads the settings again. Returns them, and those whose value differs from ours.
+    pub(crate) fn reload(&self) -> Result<(Self, Vec<Key>), ConfigError> {
+        let new = Self::resolve(&self.environment, file::read(self.file.as_deref())?)?;
+        let changed = table::keys()
+            .filter(|key| self.value(*key) != new.value(*key))
+            .collect();
+        Ok((new, changed))
+    }
+
+    /// What is accepted but probably not meant.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.warnings.clone();
+        if !self.is_stated(Key::Hostname) {
+            warnings.push("WEALD_RELAY_HOSTNAME is not set: invite links point to localhost (systemd ignores the first line of an \
+                 environment file that starts with a byte order mark)".to_owned());
+        }
+        warnings
+    }
+
+    /// The hostname and the configured paths, which log lines may show.
+    pub(crate) fn public_names(&self) -> Vec<String> {
+        let keys = table::keys().filter(|key| matches!(key.kind, kind::Kind::Path | kind::Kind::Host));
+        let folders = [self.data_dir(), self.store_dir()].map(|folder| folder.display().to_string());
+        keys.filter_map(|key| self.text(key).map(str::to_owned))
+            .chain(folders)
+            .collect()
     }
 
     fn serves(&self, section: &Section) -> bool {
@@ -299,6 +335,14 @@ impl Config {
             Value::Database(Database::Embedded(path)) => path.clone(),
             _ => self.data_dir().join("store"),
         }
+    }
+
+    /// Whether the store is the embedded one.
+    pub(crate) fn is_embedded(&self) -> bool {
+        matches!(
+            self.value(Key::DatabaseUrl),
+            Value::Unset | Value::Database(Database::Embedded(_))
+        )
     }
 
     /// Where blobs go.

@@ -13,6 +13,7 @@
 //! | [`service`] | how the other protocols join the process |
 //! | [`running`] | the relay while it runs, as the operator's surface sees it |
 //! | [`ringer`] | wakes on their way to the ringer |
+//! | [`gateway`] | the HTTP client for push gateways |
 //! | [`private`] | the private listener: readiness, metrics, operator routes |
 //! | [`private_client`] | its other end, for the commands that ask a running relay |
 //! | [`operator_key`] | the file that lets them |
@@ -32,6 +33,7 @@ mod conform;
 mod demo;
 mod digest;
 mod failure;
+mod gateway;
 mod handoff;
 mod inspect;
 mod limits;

@@ -1,17 +1,22 @@
-//! Log lines (13 §d): one JSON object or one text line each, on stdout, through the scrubber. What the scrubber would
-//! eat and operators need is marked with [`Safe`] by the code that logs it.
+//! Log lines: JSON or text on stdout, through a scrubber that redacts anything resembling a secret. [`Safe`] exempts a
+//! field. Logging never blocks: lines go through a bounded queue, and are dropped and counted when it is full.
 
+mod queue;
 mod scrub;
 
 use crate::config::{Config, Key};
+use queue::Queue;
 use std::cell::RefCell;
 use std::fmt;
 use std::io::{self, Write};
+use std::sync::{LazyLock, OnceLock};
+use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Registry, reload};
 
 thread_local! {
     /// Texts marked safe in the line this thread is formatting. A line is formatted and written by one thread.
@@ -30,11 +35,81 @@ impl<T: fmt::Display> fmt::Display for Safe<T> {
     }
 }
 
+/// The longest wait for an output that nobody reads.
+const FLUSH: Duration = Duration::from_secs(1);
+
+static STDOUT: LazyLock<Queue> = LazyLock::new(|| {
+    Queue::start(io::stdout(), |lines| {
+        tracing::error!(lines, "log lines were lost because the output was blocked")
+    })
+});
+/// The configured paths and hostname, which are safe in every line. Set once logging is installed.
+static CONFIGURED: OnceLock<Vec<String>> = OnceLock::new();
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+
+/// Standard output of a serving process: in order with the log, not scrubbed. Only `flush` waits, for at most a second.
+pub(crate) struct Console;
+
+impl Write for Console {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        STDOUT.push(bytes);
+        Ok(bytes.len())
+    }
+
+    /// In one piece, so that no log line gets in between.
+    fn write_fmt(&mut self, text: fmt::Arguments<'_>) -> io::Result<()> {
+        self.write_all(text.to_string().as_bytes())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        STDOUT.flush(FLUSH)
+    }
+}
+
+/// Gives queued lines a moment to be written.
+pub(crate) fn flush() {
+    if CONFIGURED.get().is_some() {
+        let _ = Console.flush();
+    }
+}
+
+/// Prints a message on standard error. A serving process does not wait long for it.
+pub(crate) fn complain(message: impl fmt::Display) {
+    let line = format!("drover: {message}\n");
+    if CONFIGURED.get().is_none() {
+        let _ = io::stderr().write_all(line.as_bytes());
+        return;
+    }
+    let queue = Queue::start(io::stderr(), |_| ());
+    queue.push(line.as_bytes());
+    let _ = queue.flush(FLUSH);
+}
+
+/// Lines dropped since the start.
+pub(crate) fn lost() -> u64 {
+    STDOUT.lost()
+}
+
+fn level(config: &Config) -> LevelFilter {
+    config.word(Key::LogLevel).parse().unwrap_or(LevelFilter::INFO)
+}
+
+/// Applies the configured log level to the running process.
+pub(crate) fn set_level(config: &Config) {
+    if let Some(handle) = FILTER.get() {
+        let _ = handle.reload(filter(level(config)));
+    }
+}
+
 /// Installs the log writer for the process.
 pub(crate) fn install(config: &Config) {
-    // A level our list of words has and the parser lacks does not exist.
-    let level = config.word(Key::LogLevel).parse().unwrap_or(LevelFilter::INFO);
-    let _ = subscriber(level, config.word(Key::LogFormat) == "json", Scrubbed(io::stdout)).try_init();
+    let _ = CONFIGURED.set(config.public_names());
+    let _ = subscriber(
+        level(config),
+        config.word(Key::LogFormat) == "json",
+        Scrubbed(|| Console),
+    )
+    .try_init();
     if log::set_logger(&StoreErrors).is_ok() {
         log::set_max_level(log::LevelFilter::Error);
     }
@@ -61,14 +136,19 @@ impl log::Log for StoreErrors {
     fn flush(&self) {}
 }
 
-/// Other people's crates never speak below info: they don't know what must not be logged (13 §d.1).
+/// Other crates never log below info: they don't know what must stay out of the log.
+fn filter(level: LevelFilter) -> Targets {
+    Targets::new()
+        .with_default(level.min(LevelFilter::INFO))
+        .with_target("drover", level)
+}
+
 fn subscriber<W>(level: LevelFilter, json: bool, writer: W) -> Box<dyn tracing::Subscriber + Send + Sync>
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    let filter = Targets::new()
-        .with_default(level.min(LevelFilter::INFO))
-        .with_target("drover", level);
+    let (filter, handle) = reload::Layer::new(filter(level));
+    let _ = FILTER.set(handle);
     let registry = tracing_subscriber::registry().with(filter);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(false)
@@ -101,7 +181,8 @@ struct Line<W>(W);
 
 impl<W: Write> Write for Line<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let safe = SAFE.take();
+        let mut safe = SAFE.take();
+        safe.extend(CONFIGURED.get().into_iter().flatten().cloned());
         self.0.write_all(&scrub::scrub(line, &safe))?;
         Ok(line.len())
     }

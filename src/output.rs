@@ -23,11 +23,6 @@ impl<'a> Output<'a> {
         self.flush()
     }
 
-    /// For who tells of a failure in another way.
-    pub(crate) fn inner(&mut self) -> &mut dyn Write {
-        self.inner
-    }
-
     /// Whether nothing more can be printed, hence a command that only prints may stop.
     pub(crate) fn is_closed(&self) -> bool {
         self.failed.is_some()

@@ -95,7 +95,11 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
     router.with_state(surface)
 }
 
-const UNAUTHORIZED: (StatusCode, &str) = (StatusCode::UNAUTHORIZED, "operator token required\n");
+const UNAUTHORIZED: (StatusCode, [(&str, &str); 1], &str) = (
+    StatusCode::UNAUTHORIZED,
+    [("www-authenticate", "Bearer")],
+    "operator token required\n",
+);
 
 async fn operator_only(State(surface): State<Arc<Surface>>, request: Request, next: Next) -> Response {
     match surface.is_operator(request.headers()) {

@@ -1,6 +1,5 @@
-//! The way to the ringer (12 §6, §7): wakes come from the shards into a bounded queue and leave it as HTTPS requests, on
-//! a runtime of its own, so that a ringer that hangs or a name that does not resolve keeps nobody else waiting. Nothing is
-//! kept or tried again. No handle is logged, counted by or shown.
+//! Weald's push notifications. The shards put wakes in a bounded queue, and a runtime of its own posts them to the push
+//! gateway (the "ringer"), so that a slow gateway delays nothing else. Handles never appear in logs or metrics.
 //!
 //! | Module | Story |
 //! | --- | --- |
@@ -11,16 +10,12 @@ mod queue;
 mod tests;
 
 use crate::config::{Config, Key};
-use axum::body::{Body, to_bytes};
+use crate::gateway::{self, BodyLost, Gateway};
 use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
 use drover_engine::wake::{Wake, WakeHandle};
 use drover_storage::RealmId;
 use drover_transport::WakeSink;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{Client, connect::HttpConnector};
-use hyper_util::rt::TokioExecutor;
 use queue::Queue;
-use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
 use std::fmt::Write as _;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,7 +24,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 /// From the request to the answer's headers, and again to the end of its body.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -39,8 +34,6 @@ const UNDER_WAY_MAX: usize = 8;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// What it means if it names none.
 const PAUSE_DEFAULT: Duration = Duration::from_secs(1);
-/// An answer's body is read up to here; of a longer one the connection is given up.
-const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// What became of wakes.
 #[derive(Debug, Default)]
@@ -86,7 +79,7 @@ struct Address {
     deadline: Duration,
 }
 
-/// See the module.
+/// The queue of wakes and the client that posts them.
 pub(crate) struct Ringer {
     queue: Mutex<Queue>,
     /// The next wake is due sooner than was known.
@@ -94,7 +87,7 @@ pub(crate) struct Ringer {
     /// What the queue's clock counts from.
     began: Instant,
     address: Address,
-    client: Client<HttpsConnector<HttpConnector>, Body>,
+    gateway: Gateway,
     counts: Counts,
     /// The last attempt got no answer.
     is_silent: AtomicBool,
@@ -129,7 +122,7 @@ impl Ringer {
             queue: Mutex::new(queue),
             sooner: Notify::new(),
             began: Instant::now(),
-            client: client(&address.url)?,
+            gateway: Gateway::new(gateway::Options::default())?,
             address,
             counts: Counts::default(),
             is_silent: AtomicBool::new(false),
@@ -233,7 +226,11 @@ impl Ringer {
         };
         count.fetch_add(1, Ordering::Relaxed);
         if let Answer::Gone(..) = answer {
-            self.counts.gone.fetch_add(1, Ordering::Relaxed);
+            let total = self.counts.gone.fetch_add(1, Ordering::Relaxed) + 1;
+            tracing::info!(
+                total,
+                "the push gateway no longer knows a device: its registration is removed"
+            );
         }
         let is_silent = matches!(answer, Answer::None);
         match (self.is_silent.swap(is_silent, Ordering::Relaxed), is_silent) {
@@ -250,20 +247,23 @@ impl Ringer {
         if let Some(bearer) = &self.address.bearer {
             request = request.header(header::AUTHORIZATION, bearer);
         }
-        let Ok(request) = request.body(Body::from(body(&wake))) else {
+        let Ok(request) = request.body(body(&wake).into()) else {
             return Answer::None;
         };
-        let answer = timeout(self.address.deadline, self.client.request(request)).await;
-        let Ok(Ok(response)) = answer else {
+        let Ok(response) = self.gateway.post(request, self.address.deadline).await else {
             return Answer::None;
         };
-        let (head, rest) = response.into_parts();
-        // Read to its end, the connection serves the next wake.
-        let _ = timeout(self.address.deadline, to_bytes(Body::new(rest), BODY_BYTES_MAX)).await;
+        let (head, body) = response.into_parts();
+        let is_empty = body.is_empty() && head.extensions.get::<BodyLost>().is_none();
         match head.status {
             status if status.is_success() => Answer::Taken,
-            StatusCode::NOT_FOUND => Answer::Gone(wake.realm, wake.handle),
+            // A 404 with a body is the error page of a proxy.
+            StatusCode::NOT_FOUND if is_empty => Answer::Gone(wake.realm, wake.handle),
+            StatusCode::GONE => Answer::Gone(wake.realm, wake.handle),
             StatusCode::TOO_MANY_REQUESTS => Answer::Pause(pause(&head.headers)),
+            StatusCode::SERVICE_UNAVAILABLE if head.headers.contains_key(header::RETRY_AFTER) => {
+                Answer::Pause(pause(&head.headers))
+            }
             _ => Answer::Refused,
         }
     }
@@ -280,34 +280,11 @@ fn body(wake: &Wake) -> String {
     body
 }
 
-/// How long an answer 429 asks to wait.
+/// How long a response asks us to wait.
 fn pause(headers: &HeaderMap) -> Duration {
-    let stated = headers
-        .get(header::RETRY_AFTER)
-        .and_then(|value| value.to_str().ok());
-    let seconds = stated.and_then(|text| text.trim().parse().ok());
-    seconds.map_or(PAUSE_DEFAULT, Duration::from_secs).min(PAUSE_MAX)
-}
-
-/// HTTP/1.1 or HTTP/2 over TLS with the system's roots; plain only where the configuration lets a plain address pass.
-fn client(url: &Uri) -> anyhow::Result<Client<HttpsConnector<HttpConnector>, Body>> {
-    let mut roots = RootCertStore::empty();
-    if url.scheme_str() == Some("https") {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        if roots.is_empty() {
-            tracing::warn!("this system has no root certificates: no ringer can be trusted");
-        }
-    }
-    let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let connector = HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_or_http()
-        .enable_all_versions()
-        .build();
-    Ok(Client::builder(TokioExecutor::new()).build(connector))
+    gateway::retry_after(headers)
+        .unwrap_or(PAUSE_DEFAULT)
+        .min(PAUSE_MAX)
 }
 
 /// The thread that posts. Dropped, it ends at once: what waits is discarded.

@@ -1,9 +1,14 @@
 //! Starting and stopping (13 §f). The store is opened before a port is bound, and the one-time code is printed only by a
 //! process that is about to serve. On a signal readiness goes first, then the shards finish what is under way.
 
-use crate::cli::Failure;
+pub(crate) mod preflight;
+mod signals;
+
+pub(crate) use signals::{Signals, on_interruption};
+
 use crate::config::{Config, HostPort, Key, Storage};
 use crate::digest::build_digest;
+use crate::failure::Failure;
 use crate::handoff::HandoffPage;
 use crate::limits;
 use crate::logging::{self, Safe};
@@ -26,7 +31,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -63,9 +67,11 @@ fn run(config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Fa
     logging::install(&config);
     limits::raise_open_files(config.limit(Key::MaxConnections))?;
     limits::avoid_huge_pages();
+    preflight::before_start(&config)?;
     let runtime = runtime()?;
     let served = runtime.block_on(async {
         let mut signals = Signals::new()?;
+        signals::reload_on_hangup(config.clone())?;
         let mut server = Server::start(config, alone, out).await?;
         let running = server.running.clone();
         let how = tokio::select! {
@@ -113,69 +119,6 @@ pub(crate) fn runtime() -> Result<Runtime, Failure> {
         .enable_all()
         .build();
     runtime.map_err(|error| Failure::unavailable(format!("cannot start the runtime: {error}")))
-}
-
-/// Has a command that is told to end clean up first, and end as if it hadn't.
-///
-/// # Errors
-/// 69 if the system refuses.
-pub(crate) fn on_interruption(clean_up: fn()) -> Result<(), Failure> {
-    let runtime = runtime()?;
-    thread::spawn(move || {
-        runtime.block_on(async {
-            let kinds = [
-                SignalKind::interrupt(),
-                SignalKind::terminate(),
-                SignalKind::hangup(),
-            ];
-            let wait = |kind: SignalKind| async move {
-                match signal(kind) {
-                    Ok(mut signal) => drop(signal.recv().await),
-                    Err(_) => std::future::pending().await,
-                }
-                kind.as_raw_value()
-            };
-            let number = tokio::select! {
-                number = wait(kinds[0]) => number,
-                number = wait(kinds[1]) => number,
-                number = wait(kinds[2]) => number,
-            };
-            clean_up();
-            std::process::exit(128 + number);
-        })
-    });
-    Ok(())
-}
-
-/// SIGXFSZ, the same number on Linux, macOS and the BSDs.
-const SIGXFSZ: i32 = 25;
-
-/// The two signals that stop it, and one that must not.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-    /// Taken so that it does not kill: a file at the process's size limit then is a failed write, which is reported.
-    _file_size: Signal,
-}
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let listen = |kind| {
-            signal(kind).map_err(|error| Failure::unavailable(format!("cannot take signals: {error}")))
-        };
-        Ok(Self {
-            terminate: listen(SignalKind::terminate())?,
-            interrupt: listen(SignalKind::interrupt())?,
-            _file_size: listen(SignalKind::from_raw(SIGXFSZ))?,
-        })
-    }
-
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "terminate",
-            _ = self.interrupt.recv() => "interrupt",
-        }
-    }
 }
 
 /// A relay with both its listeners.
@@ -272,6 +215,7 @@ impl Server {
         } else {
             first_workspace(&running, out).await;
             announce(&running, public, private);
+            logging::flush();
         }
         // Until here, who asks the private listener waits: whoever gets an answer finds the line above in the log.
         let router = private::router(running.clone(), &key);
@@ -336,10 +280,9 @@ async fn first_workspace(running: &Running, out: &mut dyn Write) {
         && let Err(error) = write!(out, "{banner}").and_then(|()| out.flush())
     {
         // The log goes where the invite went. Serving goes on: nobody's traffic should wait for a reader.
-        let _ = writeln!(
-            io::stderr(),
-            "drover: the invite could not be printed ({error}); drover workspace new makes another"
-        );
+        logging::complain(format_args!(
+            "the invite could not be printed ({error}); drover workspace new makes another"
+        ));
     }
 }
 

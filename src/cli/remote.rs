@@ -83,3 +83,15 @@ pub(crate) fn ask_patiently(
         ))
     })
 }
+
+/// The failure of a command that needs a store and finds none.
+pub(crate) fn no_store(config: &Config) -> Failure {
+    Failure::config(match refuse_beside_a_relay(config) {
+        Ok(()) => format!(
+            "there is no store yet in {}: check {}",
+            config.store_dir().display(),
+            Key::DataDir.name()
+        ),
+        Err(elsewhere) => elsewhere.message,
+    })
+}

@@ -1,12 +1,12 @@
 //! Commands on the embedded store: `verify`, `snapshot` and `repair`.
 
 use super::Context;
-use super::remote::{ask_patiently_as_operator, unexpected};
+use super::remote::{ask_patiently_as_operator, no_store, refuse_beside_a_relay, unexpected};
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::{serve, store_check};
-use drover_storage::embedded::OpenError;
+use drover_storage::embedded::{Embedded, OpenError};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -43,11 +43,12 @@ impl Command {
 /// Copies the store, by the relay that has it or on our own.
 fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Failure> {
     if !config.store_dir().exists() {
-        return Err(Failure::config("there is no store yet: no relay ever ran here"));
+        return Err(no_store(config));
     }
     // The relay's working directory is another one.
     let folder =
         std::path::absolute(folder).map_err(|error| Failure::usage(format!("{folder:?}: {error}")))?;
+    let existed = Embedded::is_in(&folder);
     let copied = match serve::open_embedded(config)? {
         Err(OpenError::Locked(_)) => {
             let body = serde_json::json!({ "folder": folder }).to_string();
@@ -59,8 +60,17 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
         }
         opened => {
             let store = opened.map_err(serve::store_failure)?;
+            refuse_beside_a_relay(config)?;
             store_check::snapshot(&store, &folder).map_err(serve::store_failure)?
         }
     };
+    if existed || !Embedded::is_in(&folder) {
+        return Err(Failure::output(format!(
+            "the relay wrote the copy, but it is not visible at {}: the relay has its own view of the file system \
+             (PrivateTmp, a container). Choose a folder that both see, such as {}",
+            folder.display(),
+            config.data_dir().join("snapshots/NAME").display()
+        )));
+    }
     store_check::tell_snapshot(&copied, &folder, out)
 }

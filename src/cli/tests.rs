@@ -37,6 +37,8 @@ fn version_and_help_work_beside_a_broken_file() {
     for args in [
         &["--version"][..],
         &["-V"],
+        &["version"],
+        &["--", "--version"],
         &["--version", "--frobnicate"],
         &["--config", &path, "--version"],
     ] {
@@ -49,6 +51,8 @@ fn version_and_help_work_beside_a_broken_file() {
     for args in [
         &["--help"][..],
         &["-h"],
+        &["help"],
+        &["help", "workspace", "new"],
         &["--help", "--frobnicate"],
         &["serve", "--help"],
     ] {

@@ -1,7 +1,7 @@
 //! `drover workspace`: creating and inspecting workspaces, on a running relay or a stopped store.
 
 use super::Context;
-use super::remote::{ask_as_operator, refuse_beside_a_relay, unexpected};
+use super::remote::{ask_as_operator, no_store, refuse_beside_a_relay, unexpected};
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::inspect::{NO_SUCH, Question};
@@ -112,12 +112,13 @@ fn mint_running(config: &Config, name: &str) -> Result<Option<workspace::Banner>
 /// Answers a question about workspaces. Changes nothing: where there is no store, none is made.
 fn see(config: &Config, question: &Question, out: &mut Output<'_>) -> Result<(), Failure> {
     if !config.store_dir().exists() {
-        return Err(Failure::config("there is no store yet: no relay ever ran here"));
+        return Err(no_store(config));
     }
     let answer = match serve::open_embedded(config)? {
         Err(OpenError::Locked(_)) => see_running(config, question)?,
         opened => {
             let store = opened.map_err(serve::store_failure)?;
+            refuse_beside_a_relay(config)?;
             question.ask_stopped(&store).map_err(|error| match error {
                 StoreError::Damaged => Failure::config(format!("the store: {error}")),
                 error => Failure::unavailable(format!("the store: {error}")),

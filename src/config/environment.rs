@@ -25,7 +25,7 @@ pub(crate) struct Stated {
 pub(crate) fn read(environment: &Environment) -> Result<Stated, ConfigError> {
     let mut stated = Stated::default();
     for (name, value) in environment {
-        let name = name.to_string_lossy();
+        let name = name.to_string_lossy().replace('\u{feff}', "");
         let ours = PREFIXES.iter().any(|p| name.starts_with(p));
         if !ours || is_service_link(&name, &value.to_string_lossy()) {
             continue;

@@ -44,10 +44,18 @@ pub(super) fn parse(bytes: &[u8], refuse: &dyn Fn(&str) -> ConfigError) -> Resul
         // The error's own text quotes the line, which may hold a secret.
         let at = error.span().map_or(0, |span| span.start.min(text.len()));
         let line = 1 + text.as_bytes()[..at].iter().filter(|b| **b == b'\n').count();
-        refuse(&format!(
-            "is not TOML, see line {line}: {}",
-            error.message().replace(char::is_control, " ")
-        ))
+        let mut cause = error.message().replace(char::is_control, " ");
+        if cause.starts_with("duplicate key")
+            && let Some(name) = error.span().and_then(|span| text.get(span))
+        {
+            cause = format!("{} is stated twice", name.escape_debug());
+        } else if ["quoted", "float", "number", "boolean"]
+            .iter()
+            .any(|word| cause.contains(word))
+        {
+            cause.push_str(" (text needs quotes)");
+        }
+        refuse(&format!("is not TOML, see line {line}: {cause}"))
     })?;
     let mut stated = Stated::default();
     for (name, value) in &table {
@@ -199,6 +207,13 @@ mod tests {
             ("[relay.min_enc]\nx = 1\n", "WEALD_RELAY_MIN_ENC"),
             ("[relay]\nmax_log_gb = 1.5\n", "WEALD_RELAY_MAX_LOG_GB"),
             ("[relay]\nhostname = 2024-01-01\n", "WEALD_RELAY_HOSTNAME"),
+            ("[relay]\nhostname = relay.example\n", "needs quotes"),
+            ("[relay]\nlisten = 0.0.0.0:1\n", "needs quotes"),
+            (
+                "[relay]\nlive = 'on'\nlive = 'on'\n",
+                "line 3: live is stated twice",
+            ),
+            ("[relay]\nDROVER_IO = 'auto'\n", "write io under [relay]"),
             ("relay = 3\n", "relay as a table"),
             ("[other]\n", "other"),
             (

@@ -80,13 +80,14 @@ impl HostPort {
     /// Whether only one socket could listen on both: the same port of the same host, or of all addresses of its family.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let [ours, theirs] = [self, other].map(|it| it.host.trim_matches(['[', ']']));
+        let is_local = |host: &str| ["localhost", "127.0.0.1", "::1", "0.0.0.0", "::"].contains(&host);
         let same = match (ours.parse::<IpAddr>(), theirs.parse::<IpAddr>()) {
             (Ok(ours), Ok(theirs)) => {
                 ours == theirs
                     || (ours.is_ipv4() == theirs.is_ipv4()
                         && (ours.is_unspecified() || theirs.is_unspecified()))
             }
-            _ => ours.eq_ignore_ascii_case(theirs),
+            _ => ours.eq_ignore_ascii_case(theirs) || (is_local(ours) && is_local(theirs)),
         };
         // The system gives port 0 away only once.
         same && self.port == other.port && self.port != 0
@@ -183,6 +184,9 @@ impl Kind {
             Self::Host if text.contains('/') => Err(
                 "must be a host name alone, without https:// and without a slash: relay.example".to_owned(),
             ),
+            Self::Host if !text.chars().all(|c| c.is_alphanumeric() || "-._:[]".contains(c)) => {
+                Err("must be one host name, without blanks, quotes or variables: relay.example".to_owned())
+            }
             Self::Host => Ok(Value::Text(text.to_owned())),
             Self::Word(words) => match words.iter().find(|word| **word == text) {
                 Some(word) => Ok(Value::Word(word)),
@@ -266,6 +270,9 @@ fn parse_host_port(text: &str) -> Result<HostPort, String> {
     };
     let digits = port.bytes().all(|b| b.is_ascii_digit());
     match port.parse() {
+        Ok(_) if !host.is_empty() && !is_host(host) => {
+            Err("must be one IP address or host name and a port, without a scheme: 0.0.0.0:8443".to_owned())
+        }
         Ok(port) if digits && !host.trim().is_empty() => Ok(HostPort {
             host: host.to_owned(),
             port,
@@ -273,6 +280,24 @@ fn parse_host_port(text: &str) -> Result<HostPort, String> {
         Ok(_) if digits => Err("must be host:port, and its host is empty".to_owned()),
         _ => Err("must be host:port with a port from 0 to 65535".to_owned()),
     }
+}
+
+/// Whether `host` has the form of an IP address or a DNS name.
+fn is_host(host: &str) -> bool {
+    let bare = host
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .unwrap_or(host);
+    let address = bare.split_once('%').map_or(bare, |(address, _zone)| address);
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    let is_name = host.trim_end_matches('.').split('.').all(is_label) && host.contains(char::is_alphabetic);
+    // The resolver accepts these two abbreviations.
+    is_name || address.parse::<IpAddr>().is_ok() || matches!(host, "0" | "127.1")
 }
 
 fn parse_database(text: &str) -> Result<Database, String> {
@@ -322,7 +347,7 @@ fn parse_storage(text: &str) -> Result<Storage, String> {
 }
 
 /// The path of a `file://` address, `%41` and its like decoded.
-fn absolute(path: &str) -> Result<PathBuf, String> {
+pub(super) fn absolute(path: &str) -> Result<PathBuf, String> {
     if !path.starts_with('/') {
         return Err("must hold an absolute path: file:///absolute/path".to_owned());
     }

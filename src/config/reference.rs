@@ -7,28 +7,29 @@ use std::fmt::Write as _;
 const HEAD: &str = "\
 # Settings
 
-Made from the table in src/config/table.rs; a test keeps this page true (`UPDATE_DOCS=1 cargo test -p drover` writes it).
-
-A value is looked for in the process environment, then in `relay.toml`, then here. `relay.toml` is read from the working
-directory, or from the file that `--config PATH` names. It may use the full names at top level, or lower-case names
-without the prefix under `[relay]`:
+<!-- Generated from the settings tables: UPDATE_DOCS=1 cargo test -p drover --lib page_of_settings -->
 
 ```toml
-WEALD_RELAY_HOSTNAME = \"relay.example\"
-
+# relay.toml
 [relay]
+hostname = \"relay.example\"      # or WEALD_RELAY_HOSTNAME in the environment
+data_dir = \"/var/lib/drover\"    # or DROVER_DATA_DIR
 max_connections = 2000
-data_dir = \"/var/lib/drover\"
 ```
 
-Words are exact and case-sensitive, except `unlimited`. Numbers are unsigned decimal without a unit. A blank value, a
-name that is not listed here, an array or a table is refused: exit code 78 and one line that names the setting.
-`drover --check-config` shows every value and where it came from, without secrets, and opens nothing.
+The environment overrides `relay.toml`, which is read from the working directory or from `--config PATH`. In a table, a
+name is in lower case, without its prefix and the table's name: `DROVER_SKALD_LISTEN` is `listen` under `[skald]`, and
+`DROVER_SKALD` is `enabled`. Full names work above the first table. Where a row lists a second name, that is the
+variable of the protocol's original server. It is read only while the protocol is on.
 
-Each client holds an open file of the process, and 512 more are kept for the store and the private listener. The soft
-limit (`ulimit -n`) is raised to the hard one at the start; if that is below `WEALD_RELAY_MAX_CONNECTIONS` + 512, a
-warning says so and clients beyond it are turned away; below 128 it does not start.
+`drover --check-config` checks the settings and the certificate, and prints each value and its source, without secrets.
+An unknown name or a bad value exits with 78 and a line that names the setting.
 
+- Words are case-sensitive, except `unlimited`. Numbers are plain decimals. Durations have units: `500ms`, `1h30m`.
+- Surrounding quotes, blanks and carriage returns are removed, and so is a trailing `# comment`. After an unquoted path
+  or token a comment is ambiguous, and is refused.
+- `~` and `$HOME` are not expanded, and are refused in paths.
+- If data already exists under the uncleaned name, that name stays in use, with a warning.
 ";
 
 /// The topics of the first section. A setting belongs to the first topic that lists a part of its name.

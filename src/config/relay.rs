@@ -23,7 +23,7 @@ const BUDGET: Kind = Kind::Number {
 
 settings! {
     Hostname "WEALD_RELAY_HOSTNAME": Kind::Host, Some("localhost"), Plain,
-        "Public name. Goes into invite links (`https://HOSTNAME/join/TOKEN`); the first workspace is named after it once, and a later change only changes links.";
+        "The relay's public name, used in invite links (`https://HOSTNAME/join/TOKEN`). The first workspace is named after it. Changing it later only changes links.";
     DatabaseUrl "WEALD_RELAY_DATABASE_URL": Kind::Database, None, SetNotPrinted,
         "Where envelopes and control records are kept: `file:///abs/path` for the embedded store. Unset: the embedded store in `DROVER_DATA_DIR/store`. `postgres://` is refused: importing such a database is not built yet.";
     DbPoolSize "WEALD_RELAY_DB_POOL_SIZE": Kind::Number { min: 1, max: u32::MAX as u64, off: Off::Never }, Some("8"), Plain,
@@ -31,17 +31,17 @@ settings! {
     StorageUrl "WEALD_RELAY_STORAGE_URL": Kind::Storage, None, Plain,
         "Where encrypted blobs go: `file:///abs/path` or `s3://bucket[/prefix]`. Unset: `DROVER_DATA_DIR/blobs`.";
     RedisUrl "WEALD_RELAY_REDIS_URL": Kind::Text, None, SetNotPrinted,
-        "Declares that several processes share one store. Never dialled; refused with the embedded store, which one process owns.";
+        "Never contacted. It declares that several processes share the store, so it is refused with the embedded store.";
     Listen "WEALD_RELAY_LISTEN": Kind::HostPort, Some("0.0.0.0:8443"), Plain,
-        "Public listener, `host:port`.";
+        "Address that clients connect to. A host name listens on all its addresses.";
     ObservabilityListen "WEALD_RELAY_OBSERVABILITY_LISTEN": Kind::HostPort, Some("127.0.0.1:9090"), Plain,
-        "Private listener for readiness, metrics and operator routes, `host:port`, another than the public one's. Never route it to the outside.";
+        "Address of the private listener: readiness, metrics and operator routes. Do not expose it to the internet.";
     Tls "WEALD_RELAY_TLS": Kind::Tls, Some("off"), Plain,
-        "`off`: plain, behind a proxy. `file`: TLS 1.3 with the files named below, read again when they change. `dev`: TLS 1.3 with a self-signed certificate kept in the data directory.";
+        "`off`: no TLS, for use behind a proxy. `file`: TLS 1.3 with the files below, reloaded when they change. `dev`: TLS 1.3 with a self-signed certificate kept in the data folder.";
     MaxStorageGb "WEALD_RELAY_MAX_STORAGE_GB": GIGABYTES, Some("unlimited"), Plain,
-        "Ceiling on media of one workspace, stored and reserved, in units of 10^9 bytes. Text is never refused for it.";
+        "Blob quota per workspace, including reserved uploads, in GB (10^9 bytes). Messages do not count.";
     MaxLogGb "WEALD_RELAY_MAX_LOG_GB": GIGABYTES, Some("unlimited"), Plain,
-        "Ceiling on the envelope and handshake bytes of one workspace, in units of 10^9 bytes. Reaching it refuses writes and deletes nothing.";
+        "Quota for envelopes and handshakes per workspace, in GB (10^9 bytes). At the quota, writes are refused and nothing is deleted.";
     RetentionDays "WEALD_RELAY_RETENTION_DAYS": CEILING, Some("unlimited"), Plain,
         "Warning only: envelopes older than this are counted and logged. Deletes nothing.";
     AccessSet "WEALD_RELAY_ACCESS_SET": Kind::Word(&["enforce", "off"]), Some("enforce"), Plain,
@@ -49,87 +49,87 @@ settings! {
     MinEnc "WEALD_RELAY_MIN_ENC": Kind::Word(&["none", "mls"]), Some("none"), Plain,
         "`mls` refuses every envelope that is not marked as MLS ciphertext.";
     Live "WEALD_RELAY_LIVE": ON_OFF, Some("on"), Plain,
-        "Presence frames.";
+        "Whether presence (LIVE) frames are relayed.";
     LiveFanout "WEALD_RELAY_LIVE_FANOUT": Kind::Text, Some("process"), SetNotPrinted,
         "Only `process` is accepted: presence stays inside the process that owns the workspace.";
     Calls "WEALD_RELAY_CALLS": ON_OFF, Some("on"), Plain,
-        "Call signalling and audio. Stated `on` needs a stated `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";
+        "Whether calls are relayed. If you set this to `on`, also set `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";
     MaxConcurrentCalls "WEALD_RELAY_MAX_CONCURRENT_CALLS": AT_LEAST_1, Some("8"), Plain,
-        "Calls the process may carry. One connection may hold at most a quarter of it, at least one.";
+        "Maximum number of simultaneous calls. One connection may be in a quarter of them (at least one).";
     MaxConnections "WEALD_RELAY_MAX_CONNECTIONS": CEILING, Some("256"), Plain,
-        "Open client sockets. Beyond it: HTTP 503 with `Retry-After: 5`. One unauthenticated source may hold a quarter.";
+        "Maximum number of client connections. Further clients get HTTP 503 with `Retry-After: 5`. Unauthenticated connections from one source may use a quarter.";
     HandshakeTimeoutMs "WEALD_RELAY_HANDSHAKE_TIMEOUT_MS": AT_LEAST_1, Some("10000"), Plain,
-        "Milliseconds from the upgrade to authentication. Activity does not extend it.";
+        "Time a client has to authenticate after the WebSocket upgrade. Activity does not extend it.";
     IdleTimeoutMs "WEALD_RELAY_IDLE_TIMEOUT_MS": AT_LEAST_1, Some("300000"), Plain,
-        "Milliseconds of silence on an authenticated socket before it is pinged. Behind a proxy with a shorter limit, set it below that.";
+        "An authenticated client that is inactive this long is pinged, and disconnected if it does not answer.";
     SendFramesPerMinute "WEALD_RELAY_SEND_FRAMES_PER_MINUTE": AT_LEAST_1, Some("6000"), Plain,
-        "SEND frames of one device per clock minute, all its sockets together.";
+        "SEND frames per device and clock minute, over all its connections.";
     SendBytesPerMinute "WEALD_RELAY_SEND_BYTES_PER_MINUTE": AT_LEAST_1, Some("67108864"), Plain,
         "Ciphertext bytes sent by one device per clock minute.";
     SmtpUrl "WEALD_RELAY_SMTP_URL": Kind::Text, None, Set,
         "Accepted and unused: the relay sends no mail.";
     WriteMode "WEALD_RELAY_WRITE_MODE": Kind::Word(&["full", "read_only"]), Some("full"), Plain,
-        "`read_only` refuses every durable write with `denied/service_read_only` and turns readiness to 503; reading goes on.";
+        "`read_only` refuses every durable write with `denied/service_read_only`, and readiness reports 503. Reads still work.";
     ReleaseCheck "WEALD_RELAY_RELEASE_CHECK": ON_OFF, Some("on"), Plain,
-        "Accepted and unused: no release feed is ever asked. `on` reports the state `unknown`, `off` reports `disabled`.";
+        "The relay never checks for releases. The readiness report shows `unknown` for `on` and `disabled` for `off`.";
     MetricsGroupLabels "WEALD_RELAY_METRICS_GROUP_LABELS": ON_OFF, Some("off"), Plain,
-        "Accepted; no metric carries a group today.";
+        "Unused: no metric has a group label.";
     BootstrapHandoffPubkey "WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY": Kind::Key32, None, Set,
-        "Base64 of an X25519 public key that invites to new workspaces are sealed to instead of being printed. The public listener serves them to whoever has the operator token: the first workspace's at `/handoff/ID` (ID: the key's SHA-256 in base64url), any one's at `/handoff/ID/FINGERPRINT`.";
+        "An X25519 public key. Invites to new workspaces are encrypted to it instead of printed. Fetch them from the public listener with the operator token: `/handoff/ID` for the first workspace, `/handoff/ID/FINGERPRINT` for any. ID is the key's SHA-256 in base64url.";
     OperatorToken "WEALD_RELAY_OPERATOR_TOKEN": Kind::Text, None, Set,
-        "Bearer for the operator routes and the details of `/readyz`. Unset: those routes do not exist.";
+        "Bearer token for the operator routes and the full `/readyz` report. Without it those routes are disabled.";
     Profile "WEALD_RELAY_PROFILE": Kind::Word(&["self_host", "hosted"]), Some("self_host"), Plain,
-        "`hosted` only takes away: no SMTP, the access set enforced, the floor `mls`, no group labels, https to the ringer.";
+        "`hosted` requires an enforced access set, `mls` as minimum encryption, https for push, and no SMTP or group labels.";
     Push "WEALD_RELAY_PUSH": ON_OFF, Some("off"), Plain,
-        "Whether wakes are sent to a ringer.";
+        "Whether offline devices are woken through a push gateway.";
     PushUrl "WEALD_RELAY_PUSH_URL": Kind::Text, None, Plain,
-        "Where a wake is posted: `https`, or `http` to this machine. It has no default.";
+        "The gateway's wake endpoint. Must be `https` unless it is on this machine.";
     PushToken "WEALD_RELAY_PUSH_TOKEN": Kind::Text, None, Set,
-        "Bearer sent to the ringer.";
+        "Bearer token sent to the gateway.";
     PushRegisterUrl "WEALD_RELAY_PUSH_REGISTER_URL": Kind::Text, None, Plain,
-        "Where devices are told to register, at most 512 bytes. Unset: the push URL with `/v1/handles` in the place of a `/v1/wake` at its end, or behind it.";
+        "Where devices register for push, at most 512 bytes. Unset: the push URL without a trailing `/v1/wake`, plus `/v1/handles`.";
     PushCoalesceMs "WEALD_RELAY_PUSH_COALESCE_MS": FROM_0, Some("2000"), Plain,
-        "Milliseconds within which wakes of one handle become one; 0: none do. Wakes for calls skip it.";
+        "Wakes for one device within this time are merged; 0 turns merging off. Wakes for calls are sent at once.";
     PushQueue "WEALD_RELAY_PUSH_QUEUE": AT_LEAST_1, Some("1024"), Plain,
-        "Bound on waiting wakes; overflow drops the oldest that is not for a call.";
+        "Maximum number of queued wakes. When it is full, the oldest wake that is not for a call is dropped.";
     JanitorIntervalMs "WEALD_RELAY_JANITOR_INTERVAL_MS": AT_LEAST_1, Some("900000"), Plain,
-        "Milliseconds between collector passes, plus up to a tenth at random.";
+        "Time between garbage collection passes, plus up to 10% jitter.";
     GcMinObjectAgeSeconds "WEALD_RELAY_GC_MIN_OBJECT_AGE_SECONDS": FROM_0, Some("172800"), Plain,
-        "An object without a record is never deleted younger than this; 0: no floor.";
+        "Minimum age at which a stored object that no record refers to is deleted.";
     MediaUnclaimedGraceSeconds "WEALD_RELAY_MEDIA_UNCLAIMED_GRACE_SECONDS": FROM_0, Some("86400"), Plain,
-        "How long an uploaded object that nobody claimed is left alone.";
+        "How long an uploaded blob is kept if nobody claims it.";
     TrustedProxyHops "WEALD_RELAY_TRUSTED_PROXY_HOPS": FROM_0, Some("0"), Plain,
-        "How many proxies in front append to `X-Forwarded-For`. Wrong, and all clients count as one source.";
+        "Number of proxies in front that append to `X-Forwarded-For`. Too low: all clients count as one source. Too high: every client gets HTTP 400, and the log warns once.";
     LiveFramesPerMinute "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE": Kind::Number { min: 1, max: u32::MAX as u64, off: Off::Never }, Some("60"), Plain,
-        "LIVE frames of one connection per minute, counted from its first frame. Set 900 for clients that stream pointers.";
+        "LIVE frames per connection in a 60-second window that starts with the first frame. Use 900 for clients that stream pointer positions.";
     GroupIngressBytesPerMinute "WEALD_RELAY_GROUP_INGRESS_BYTES_PER_MINUTE": BUDGET, Some("8388608"), Plain,
         "Ciphertext bytes one principal may send to one group per clock minute.";
     WorkspaceIngressBytesPerMinute "WEALD_RELAY_WORKSPACE_INGRESS_BYTES_PER_MINUTE": BUDGET, Some("67108864"), Plain,
         "Ciphertext bytes one workspace may send per clock minute.";
     GroupBacklogBytes "WEALD_RELAY_GROUP_BACKLOG_BYTES": BUDGET, Some("33554432"), Plain,
-        "Bytes of one device in one group that no other subscriber was sent yet. A first history upload into an unattended group can exceed the default.";
+        "Bytes a device may send to a group before any other subscriber receives them. Raise it for large history uploads while nobody else is online.";
     MapDialect "WEALD_RELAY_MAP_DIALECT": ON_OFF, Some("on"), Plain,
-        "Whether frames in map form are understood beside the array form.";
+        "Whether frames in map form are accepted as well as the array form.";
     AllowEmptyCt "WEALD_RELAY_ALLOW_EMPTY_CT": ON_OFF, Some("off"), Plain,
         "Whether an envelope with empty ciphertext is accepted.";
     LogLevel "WEALD_RELAY_LOG_LEVEL": Kind::Word(&["error", "warn", "info", "debug", "trace"]), Some("info"), Plain,
         "How much is logged. Nothing that identifies people or content is logged at any level.";
     LogFormat "WEALD_RELAY_LOG_FORMAT": Kind::Word(&["json", "text"]), Some("json"), Plain,
         "One JSON object per line, or text.";
-    DataDir "DROVER_DATA_DIR": Kind::Text, Some("./drover-data"), Plain,
-        "Folder of the embedded store, the default blob folder, the development certificate and `operator.key`. The store keeps 256 MiB of its disk free: a SEND that would leave less is refused, and readiness says so; half of it is there for DROP.";
-    TlsCertFile "DROVER_TLS_CERT_FILE": Kind::Text, None, Plain,
+    DataDir "DROVER_DATA_DIR": Kind::Path, Some("./drover-data"), Plain,
+        "Folder for the embedded store, blobs, the development certificate and `operator.key`. Writes stop when its disk has less than 256 MiB free.";
+    TlsCertFile "DROVER_TLS_CERT_FILE": Kind::Path, None, Plain,
         "Certificate chain in PEM, for `WEALD_RELAY_TLS=file`.";
-    TlsKeyFile "DROVER_TLS_KEY_FILE": Kind::Text, None, Plain,
+    TlsKeyFile "DROVER_TLS_KEY_FILE": Kind::Path, None, Plain,
         "Private key in PEM, for `WEALD_RELAY_TLS=file`. Clients pin the key: keep it when the certificate is renewed.";
     TurnUsMax "DROVER_TURN_US_MAX": Kind::Number { min: 0, max: 100_000, off: Off::Never }, Some("500"), Plain,
-        "Longest a busy shard gathers work before a turn, in microseconds. An idle one never waits.";
+        "How long a busy shard may wait to batch work, in microseconds. An idle shard never waits.";
     Io "DROVER_IO": Kind::Word(Io::WORDS), Some("auto"), Plain,
-        "What moves bytes under the shards: `uring`, `tokio-uring` (both io_uring) or `epoll`. `auto` tries all that `uring` does and takes `epoll` if any of it fails, as in a container that forbids io_uring. Named and impossible, it is an error. See io_uring.md.";
+        "The I/O driver. `auto` uses `uring` if io_uring works and `epoll` otherwise. Naming a driver that does not work is an error. See [io_uring](io_uring.md).";
     CopyBelow "DROVER_COPY_BELOW": Kind::Number { min: 0, max: 65_536, off: Off::Never }, Some("2048"), Plain,
-        "Queued messages shorter than this many bytes are copied into one buffer when a connection is written; longer ones are written from where they were received. 0: none is ever copied. With TLS encryption reads a copy in any case.";
+        "Outgoing messages shorter than this many bytes are copied into one write buffer; longer ones are written in place. TLS always copies.";
     Shards "DROVER_SHARDS": Kind::Number { min: 1, max: 1024, off: Off::Never }, None, Plain,
-        "Shards of the process, each a thread. Unset: one per core.";
+        "Number of shard threads. Unset: one per core.";
     PublicUrl "DROVER_PUBLIC_URL": Kind::HttpUrl, None, Plain,
-        "Base of blob links. Unset: `https://HOSTNAME` if a hostname is stated, else the listener on this machine.";
+        "Base URL of blob links. Unset: `https://HOSTNAME` if a hostname is set, otherwise the local listener.";
 }

@@ -148,6 +148,11 @@ pub(super) fn page(running: &Running, ready: &Readiness) -> String {
         collector(&mut page, &counters.engines);
     }
     wakes(&mut page, running);
+    page.counter(
+        "drover_log_lines_lost_total",
+        "Log lines dropped because the output was blocked.",
+        crate::logging::lost() as f64,
+    );
     running.services().for_each(|service| service.metrics(&mut page));
     process::add_store(&mut page, &running.store_dir());
     process::add(&mut page);

@@ -2,10 +2,12 @@
 
 use super::*;
 use axum::Router;
+use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use drover_engine::wake::Category;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::timeout;
 
 /// Longer than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -15,7 +17,8 @@ const BEARER: &str = "ringer-bearer-42";
 #[derive(Clone, Copy)]
 enum Do {
     Answer(u16),
-    Pause(&'static str),
+    Empty(u16),
+    Pause(u16, &'static str),
     Hang,
 }
 
@@ -43,7 +46,12 @@ async fn answer(State(double): State<Double>, request: Request<Body>) -> Respons
     });
     match next {
         Do::Answer(status) => (StatusCode::from_u16(status).unwrap(), "said").into_response(),
-        Do::Pause(after) => (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, after)]).into_response(),
+        Do::Empty(status) => StatusCode::from_u16(status).unwrap().into_response(),
+        Do::Pause(status, after) => (
+            StatusCode::from_u16(status).unwrap(),
+            [(header::RETRY_AFTER, after)],
+        )
+            .into_response(),
         Do::Hang => std::future::pending().await,
     }
 }
@@ -159,7 +167,7 @@ async fn the_request_is_exactly_this() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_are_counted_and_not_repeated() {
     let mut b = bench(
-        &[Do::Answer(404), Do::Answer(500), Do::Answer(302)],
+        &[Do::Empty(404), Do::Answer(500), Do::Answer(302)],
         true,
         DEADLINE,
     )
@@ -168,7 +176,7 @@ async fn refusals_are_counted_and_not_repeated() {
         b.ringer.push(vec![wake(n, Category::Message)]);
         within(b.got.recv()).await;
     }
-    let counted = counted(&b.ringer, |c| c.sent == 1).await;
+    let counted = counted(&b.ringer, |c| (c.sent, c.gone, c.failed) == (1, 1, 2)).await;
     assert_eq!((counted.failed, counted.gone, counted.pauses), (2, 1, 0));
     let (realm, handle) = within(b.forgotten.recv()).await;
     assert_eq!((&*realm.0, handle), ("ws:one", WakeHandle([1; 16])));
@@ -179,7 +187,7 @@ async fn refusals_are_counted_and_not_repeated() {
 /// W12.10: 429 pauses for the interval it names, the wake is not sent again, what came meanwhile is.
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_requests_pauses() {
-    let mut b = bench(&[Do::Pause("1")], true, DEADLINE).await;
+    let mut b = bench(&[Do::Pause(429, "1")], true, DEADLINE).await;
     b.ringer.push(vec![wake(1, Category::Message)]);
     within(b.got.recv()).await;
     let paused = counted(&b.ringer, |c| c.pauses == 1).await;
@@ -261,6 +269,22 @@ async fn silence_is_told_from_refusal() {
         };
         within(settled).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_error_page_of_a_proxy_forgets_no_handle() {
+    let mut b = bench(
+        &[Do::Answer(404), Do::Pause(503, "0"), Do::Answer(410)],
+        true,
+        PATIENCE,
+    )
+    .await;
+    for n in 1..=3 {
+        b.ringer.push(vec![wake(n, Category::Message)]);
+        within(b.got.recv()).await;
+    }
+    counted(&b.ringer, |c| (c.failed, c.pauses, c.gone) == (1, 1, 1)).await;
+    assert_eq!(within(b.forgotten.recv()).await.1, WakeHandle([3; 16]));
 }
 
 /// Stopping discards what waits.

@@ -1,0 +1,162 @@
+//! Values as people type them. Loaders of environment files pass quotes, blanks, carriage returns and comments through,
+//! and expand nothing. What is unambiguous is cleaned; the rest is refused.
+
+use super::Source;
+use super::kind::{self, Database, Kind, Storage, Value};
+use super::table::Key;
+use drover_storage::embedded::Embedded;
+use std::path::Path;
+
+const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
+
+/// Parses a stated value. Where the uncleaned text names a place that already holds data, it is kept, with a warning.
+pub(super) fn parse(
+    key: Key,
+    text: &str,
+    source: Source,
+    warnings: &mut Vec<String>,
+) -> Result<Value, String> {
+    let cleaned = clean(key.kind, text, source).and_then(|text| key.kind.parse(&text));
+    match key.kind.parse(text) {
+        Ok(literal) if cleaned.as_ref() != Ok(&literal) && holds_data(key, &literal) => {
+            warnings.push(format!("{} is used literally, with its quotes, blanks or unexpanded parts, because data exists under \
+                 that name; stop the relay, rename it and correct the setting", key.name));
+            Ok(literal)
+        }
+        _ => cleaned,
+    }
+}
+
+fn holds_data(key: Key, value: &Value) -> bool {
+    match value {
+        Value::Text(path) if key == Key::DataDir => {
+            let folder = Path::new(path);
+            Embedded::is_in(&folder.join("store")) || folder.join("operator.key").exists()
+        }
+        Value::Text(path) => matches!(key.kind, Kind::Path) && Path::new(path).exists(),
+        Value::Database(Database::Embedded(folder)) => Embedded::is_in(folder),
+        Value::Storage(Storage::Folder(folder)) => folder.is_dir(),
+        _ => false,
+    }
+}
+
+fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'))
+}
+
+/// The text between a pair of quotes that nothing but a comment follows.
+fn unquote(text: &str) -> Option<&str> {
+    QUOTES.iter().find_map(|(open, close)| {
+        let (inside, after) = text.strip_prefix(*open)?.split_once(*close)?;
+        (after.is_empty() || after.trim_start().starts_with('#')).then(|| trim(inside))
+    })
+}
+
+fn clean(kind: Kind, text: &str, source: Source) -> Result<String, String> {
+    let is_path = matches!(kind, Kind::Path | Kind::Database | Kind::Storage);
+    let mut text = trim(text);
+    // TOML has its own quotes and comments.
+    if source == Source::Environment {
+        if let Some(inside) = unquote(text) {
+            text = inside;
+        } else if let Some(at) = text.find(" #").or_else(|| text.find("\t#")) {
+            if is_path || matches!(kind, Kind::Text) {
+                return Err(
+                    "seems to end in a comment: move it to its own line, or quote the value".to_owned(),
+                );
+            }
+            text = trim(&text[..at]);
+        }
+    }
+    if is_path {
+        let path = text.strip_prefix("file://").unwrap_or(text);
+        let is_local = matches!(kind, Kind::Path) || path != text;
+        if is_local
+            && (path.starts_with(['~', '$'])
+                || path.starts_with("/~/")
+                || path.contains("/$")
+                || path.contains("${"))
+        {
+            return Err("holds ~ or a $VARIABLE, which is not expanded: write the full path".to_owned());
+        }
+        if QUOTES
+            .iter()
+            .any(|(open, close)| path.starts_with(*open) || path.ends_with(*close))
+        {
+            return Err("has a stray quote".to_owned());
+        }
+    }
+    match (kind, text.split_once("://")) {
+        (Kind::Path, Some(("file", path))) => Ok(kind::absolute(path)?.display().to_string()),
+        (Kind::Path, Some(_)) => Err("must be a path, not a URL".to_owned()),
+        _ => Ok(text.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn typed(key: Key, text: &str) -> Result<Value, String> {
+        parse(key, text, Source::Environment, &mut Vec::new())
+    }
+
+    #[test]
+    fn every_setting_is_cleaned() {
+        let defaults = super::super::table::keys().filter_map(|key| Some((key, key.default?)));
+        for (key, value) in
+            defaults.chain([(Key::OperatorToken, "a#$b"), (Key::DatabaseUrl, "file:///srv/x")])
+        {
+            for form in ["\"@\"", "'@'", "“@”", " @ ", "@\r", "\"@\" # why\r", "@\u{a0}"] {
+                assert_eq!(
+                    typed(key, &form.replace('@', value)),
+                    key.kind.parse(value),
+                    "{} {form}",
+                    key.name
+                );
+            }
+        }
+        assert_eq!(typed(Key::MaxConnections, "7  # few"), Ok(Value::Number(7)));
+        assert_eq!(
+            typed(Key::DataDir, "file:///a%20b"),
+            Ok(Value::Text("/a b".into()))
+        );
+    }
+
+    #[test]
+    fn ambiguous_values_are_refused_with_the_cause() {
+        for (key, text, cause) in [
+            (Key::DataDir, "~/relay", "not expanded"),
+            (Key::TlsKeyFile, "$HOME/key", "not expanded"),
+            (Key::DatabaseUrl, "file:///${HOME}/x", "not expanded"),
+            (Key::DataDir, "/srv/a # here", "comment"),
+            (Key::OperatorToken, "abc # ours", "comment"),
+            (Key::DataDir, "\"/srv", "quote"),
+            (Key::DataDir, "\"\"", "blank"),
+            (Key::Hostname, "$HOST", "host name"),
+            (Key::Hostname, "a.example, b.example", "host name"),
+            (Key::Listen, "*:8443", "0.0.0.0:8443"),
+            (Key::Listen, "http://0.0.0.0:8443", "scheme"),
+            (Key::Listen, "10.0.0.300:1", "IP address"),
+            (Key::Listen, "0.0.0.0:1,[::]:1", "IP address"),
+            (Key::Listen, "8443:8443", "IP address"),
+        ] {
+            assert!(typed(key, text).unwrap_err().contains(cause), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_store_under_the_literal_name_stays_in_use() {
+        let parent = tempfile::tempdir().unwrap();
+        let literal = format!("{}/data ", parent.path().display());
+        let store = Path::new(&literal).join("store");
+        std::fs::create_dir_all(&store).unwrap();
+        drop(Embedded::open(&store).unwrap());
+        let mut warnings = Vec::new();
+        assert_eq!(
+            parse(Key::DataDir, &literal, Source::Environment, &mut warnings),
+            Ok(Value::Text(literal))
+        );
+        assert!(warnings[0].starts_with("DROVER_DATA_DIR "));
+    }
+}

@@ -1,0 +1,213 @@
+//! The HTTP client for push gateways. Connections are pooled and kept alive. A request that the gateway did not process
+//! is sent once more on a new connection; one that timed out after it was sent is not.
+
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::http::{Extensions, HeaderMap, Request, Response, header};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::{HttpConnector, HttpInfo, capture_connection};
+use hyper_util::client::legacy::{self, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
+use std::collections::VecDeque;
+use std::error::Error as _;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+use tokio::time::{sleep, timeout};
+
+/// Time to open a TCP connection, divided among the addresses of the host.
+const CONNECT: Duration = Duration::from_secs(3);
+/// Pause before connecting again, so that a gateway that is restarting can come back.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+/// Interval of HTTP/2 pings and TCP keep-alive probes.
+const PING: Duration = Duration::from_secs(15);
+/// An HTTP/2 connection is dropped when a ping is unanswered for this long.
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest response body that is read.
+const BODY_BYTES_MAX: usize = 64 << 10;
+/// How many connections are remembered as having answered.
+const REMEMBERED: usize = 256;
+
+/// How to talk to a gateway.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Options {
+    /// Use HTTP/2 without negotiation, also for `http://`.
+    pub(crate) http2_only: bool,
+}
+
+/// Why there is no response.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("cannot connect")]
+    Connect,
+    #[error("the gateway closed the connection before it took the request")]
+    NotProcessed,
+    #[error("no response")]
+    NoResponse,
+}
+
+/// A response extension: the body was too long or broke off, and is left out.
+#[derive(Clone)]
+pub(crate) struct BodyLost;
+
+type Http = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+
+/// A client with its connection pool. It runs on the caller's tokio runtime.
+pub(crate) struct Gateway {
+    pooled: Http,
+    unpooled: Http,
+    /// Local addresses of the connections that have answered, oldest first.
+    answered: Mutex<VecDeque<SocketAddr>>,
+}
+
+impl Gateway {
+    /// A client that trusts the system's root certificates.
+    pub(crate) fn new(options: Options) -> anyhow::Result<Self> {
+        Self::with_ping(options, PING, PING_TIMEOUT)
+    }
+
+    fn with_ping(options: Options, ping: Duration, ping_timeout: Duration) -> anyhow::Result<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        if roots.is_empty() {
+            tracing::warn!("this system has no root certificates: push over https will fail");
+        }
+        let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT));
+        tcp.set_keepalive(Some(PING));
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(tls)
+            .https_or_http()
+            .enable_all_versions()
+            .wrap_connector(tcp);
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .http2_only(options.http2_only)
+            .http2_keep_alive_interval(ping)
+            .http2_keep_alive_timeout(ping_timeout)
+            .http2_keep_alive_while_idle(true);
+        if options.http2_only {
+            // APNs asks providers to keep their connection.
+            builder.pool_idle_timeout(None);
+        }
+        Ok(Self {
+            pooled: builder.build(connector.clone()),
+            unpooled: builder.pool_max_idle_per_host(0).build(connector),
+            answered: Mutex::default(),
+        })
+    }
+
+    /// Sends the request. Once connected, waits `deadline` for the response's head and as long again for its body.
+    pub(crate) async fn post(
+        &self,
+        request: Request<Bytes>,
+        deadline: Duration,
+    ) -> Result<Response<Bytes>, Error> {
+        match self.attempt(&self.pooled, request.clone(), deadline).await {
+            Err(Error::Connect) => sleep(RECONNECT_PAUSE).await,
+            Err(Error::NotProcessed) => {}
+            done => return done,
+        }
+        self.attempt(&self.unpooled, request, deadline).await
+    }
+
+    async fn attempt(
+        &self,
+        client: &Http,
+        mut request: Request<Bytes>,
+        deadline: Duration,
+    ) -> Result<Response<Bytes>, Error> {
+        let mut connection = capture_connection(&mut request);
+        let mut response = pin!(client.request(request.map(Full::new)));
+        let expired = async {
+            let connected = async { drop(connection.wait_for_connection_metadata().await) };
+            if timeout(CONNECT + deadline, connected).await.is_err() {
+                return Error::Connect;
+            }
+            sleep(deadline).await;
+            // The connection may be dead: later requests must not use it.
+            if let Some(connected) = &*connection.connection_metadata() {
+                connected.poison();
+            }
+            Error::NoResponse
+        };
+        let (mut head, body) = tokio::select! {
+            biased;
+            response = &mut response => response.map_err(|error| self.classify(&error))?.into_parts(),
+            error = expired => return Err(error),
+        };
+        if let Some(local) = local_address(&head.extensions) {
+            let mut answered = self.answered();
+            answered.retain(|other| *other != local);
+            if answered.len() == REMEMBERED {
+                answered.pop_front();
+            }
+            answered.push_back(local);
+        }
+        let body = match timeout(deadline, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+            Ok(Ok(body)) => body.to_bytes(),
+            _ => {
+                head.extensions.insert(BodyLost);
+                Bytes::new()
+            }
+        };
+        Ok(Response::from_parts(head, body))
+    }
+
+    fn answered(&self) -> MutexGuard<'_, VecDeque<SocketAddr>> {
+        self.answered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn classify(&self, error: &legacy::Error) -> Error {
+        let Some(connected) = error.connect_info() else {
+            return Error::Connect;
+        };
+        let mut extras = Extensions::new();
+        connected.get_extras(&mut extras);
+        // A pooled connection that ends instead of answering was closed while the request was on its way.
+        let is_reused = local_address(&extras).is_some_and(|local| self.answered().contains(&local));
+        let not_processed = std::iter::successors(error.source(), |cause| (*cause).source()).any(|cause| {
+            if let Some(error) = cause.downcast_ref::<h2::Error>() {
+                error.is_remote()
+                    && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
+            } else if let Some(error) = cause.downcast_ref::<hyper::Error>() {
+                error.is_canceled() || (is_reused && error.is_incomplete_message())
+            } else {
+                is_reused && cause.is::<std::io::Error>()
+            }
+        });
+        if not_processed {
+            Error::NotProcessed
+        } else {
+            Error::NoResponse
+        }
+    }
+}
+
+fn local_address(extensions: &Extensions) -> Option<SocketAddr> {
+    extensions.get().map(HttpInfo::local_addr)
+}
+
+/// The pause that `Retry-After` asks for, given in seconds or as a future date.
+pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = |name| Some(headers.get(name)?.to_str().ok()?.trim());
+    let date = |name| httpdate::parse_http_date(text(name)?).ok();
+    if let Ok(seconds) = text(header::RETRY_AFTER)?.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    // The gateway's clock may differ from ours.
+    let now = date(header::DATE).unwrap_or_else(SystemTime::now);
+    date(header::RETRY_AFTER)?.duration_since(now).ok()
+}

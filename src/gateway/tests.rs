@@ -1,0 +1,125 @@
+//! The client against gateways that close, refuse and fall silent.
+
+use super::*;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+const PATIENCE: Duration = Duration::from_secs(20);
+const HTTP2: Options = Options { http2_only: true };
+
+async fn listen() -> (TcpListener, Request<Bytes>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let request = Request::post(format!("http://{}/", listener.local_addr().unwrap()));
+    (listener, request.body(Bytes::from("$")).unwrap())
+}
+
+async fn read_request(stream: &mut TcpStream) {
+    while stream.read_u8().await.unwrap() != b'$' {}
+}
+
+#[tokio::test]
+async fn only_a_reused_connection_that_closes_is_retried() {
+    let (listener, request) = listen().await;
+    tokio::spawn(async move {
+        read_request(&mut listener.accept().await.unwrap().0).await;
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                read_request(&mut stream).await;
+                stream
+                    .write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n")
+                    .await
+                    .unwrap();
+                let _ = stream.read_u8().await;
+            });
+        }
+    });
+    let gateway = Gateway::new(Options::default()).unwrap();
+    assert_eq!(
+        gateway.post(request.clone(), PATIENCE).await.unwrap_err(),
+        Error::NoResponse
+    );
+    for _ in 0..6 {
+        assert_eq!(
+            gateway.post(request.clone(), PATIENCE).await.unwrap().status(),
+            202
+        );
+    }
+}
+
+/// Serves one HTTP/2 connection, handing every request to `answer`.
+async fn serve_h2(listener: &TcpListener, answer: fn(h2::server::SendResponse<Bytes>)) {
+    let stream = listener.accept().await.unwrap().0;
+    let mut connection = h2::server::handshake(stream).await.unwrap();
+    tokio::spawn(async move {
+        while let Some(Ok((_request, respond))) = connection.accept().await {
+            answer(respond);
+        }
+    });
+}
+
+fn accept(mut respond: h2::server::SendResponse<Bytes>) {
+    respond.send_response(Response::new(()), true).unwrap();
+}
+
+#[tokio::test]
+async fn a_refused_stream_is_sent_again_on_a_new_connection() {
+    let (listener, request) = listen().await;
+    tokio::spawn(async move {
+        serve_h2(&listener, |mut respond| {
+            respond.send_reset(h2::Reason::REFUSED_STREAM)
+        })
+        .await;
+        serve_h2(&listener, accept).await;
+    });
+    let response = Gateway::new(HTTP2).unwrap().post(request, PATIENCE).await;
+    assert_eq!(response.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn a_silent_http2_connection_is_not_used_again() {
+    let (listener, request) = listen().await;
+    tokio::spawn(async move {
+        serve_h2(&listener, std::mem::forget).await;
+        serve_h2(&listener, accept).await;
+    });
+    let gateway = Gateway::new(HTTP2).unwrap();
+    let first = gateway.post(request.clone(), Duration::from_millis(50)).await;
+    assert_eq!(first.unwrap_err(), Error::NoResponse);
+    assert_eq!(gateway.post(request, PATIENCE).await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn an_idle_http2_connection_is_pinged() {
+    let (listener, request) = listen().await;
+    let gateway = Gateway::with_ping(HTTP2, Duration::from_millis(200), PATIENCE).unwrap();
+    let server = async {
+        let mut stream = listener.accept().await.unwrap().0;
+        stream.read_exact(&mut [0; 24]).await.unwrap();
+        let mut head = [0; 9];
+        // Until a PING frame. HEADERS are answered with SETTINGS and `:status: 200`.
+        while head[3] != 6 {
+            stream.read_exact(&mut head).await.unwrap();
+            stream.read_exact(&mut vec![0; head[2].into()]).await.unwrap();
+            if head[3] == 1 {
+                stream
+                    .write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 1, 1, 5, 0, 0, 0, 1, 0x88])
+                    .await
+                    .unwrap();
+            }
+        }
+        stream
+    };
+    let (pinged, response) = tokio::join!(timeout(PATIENCE, server), gateway.post(request, PATIENCE));
+    assert!(pinged.is_ok() && response.is_ok());
+}
+
+#[test]
+fn a_retry_date_is_relative_to_the_gateways_clock() {
+    let mut headers = HeaderMap::new();
+    headers.insert(header::DATE, "Wed, 21 Oct 2015 07:28:00 GMT".parse().unwrap());
+    headers.insert(
+        header::RETRY_AFTER,
+        "Wed, 21 Oct 2015 07:28:07 GMT".parse().unwrap(),
+    );
+    assert_eq!(retry_after(&headers), Some(Duration::from_secs(7)));
+}

@@ -1,0 +1,93 @@
+//! A bounded queue and a thread between the program and an output that may block.
+
+use std::io::{self, ErrorKind, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::Duration;
+
+/// Lines that may wait: about 1 MiB.
+const LINES_MAX: usize = 4096;
+
+enum Item {
+    Line(Vec<u8>),
+    /// Answered with the result of the last write.
+    Flush(SyncSender<io::Result<()>>),
+}
+
+pub(super) struct Queue {
+    items: SyncSender<Item>,
+    lost: Arc<AtomicU64>,
+}
+
+impl Queue {
+    /// Starts the writer. Once the queue is empty again after a loss, it calls `report` with the number of lines lost.
+    pub(super) fn start(mut out: impl Write + Send + 'static, report: impl Fn(u64) + Send + 'static) -> Self {
+        let (items, queued) = sync_channel(LINES_MAX);
+        let queue = Self {
+            items,
+            lost: Arc::default(),
+        };
+        let lost = queue.lost.clone();
+        let write = move || {
+            let (mut reported, mut last) = (0, Ok(()));
+            while let Ok(first) = queued.recv() {
+                for item in std::iter::once(first).chain(queued.try_iter()) {
+                    match item {
+                        Item::Line(line) => {
+                            last = out.write_all(&line).map_err(|error| error.kind());
+                            lost.fetch_add(last.is_err().into(), Relaxed);
+                        }
+                        Item::Flush(done) => drop(done.send(last.map_err(io::Error::from))),
+                    }
+                }
+                let total = lost.load(Relaxed);
+                if last.is_ok() && total > reported {
+                    report(total - std::mem::replace(&mut reported, total));
+                }
+            }
+        };
+        // Without the thread every line counts as lost.
+        let _ = std::thread::Builder::new().name("drover-log".into()).spawn(write);
+        queue
+    }
+
+    /// Queues a line, or drops it if the queue is full.
+    pub(super) fn push(&self, line: &[u8]) {
+        if self.items.try_send(Item::Line(line.to_vec())).is_err() {
+            self.lost.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Waits until everything queued is written, at most `limit`.
+    pub(super) fn flush(&self, limit: Duration) -> io::Result<()> {
+        let (done, result) = sync_channel(1);
+        self.items
+            .try_send(Item::Flush(done))
+            .map_err(|_| ErrorKind::WouldBlock)?;
+        result.recv_timeout(limit).map_err(|_| ErrorKind::TimedOut)?
+    }
+
+    pub(super) fn lost(&self) -> u64 {
+        self.lost.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_pipe_blocks_nobody_and_the_loss_is_reported() {
+        let (mut reader, writer) = io::pipe().unwrap();
+        let (report, reports) = std::sync::mpsc::channel();
+        let queue = Queue::start(writer, move |lost| report.send(lost).unwrap());
+        (0..10_000).for_each(|_| queue.push(&[b'x'; 1000]));
+        assert!(queue.flush(Duration::ZERO).is_err());
+        let lost = queue.lost();
+        drop(queue);
+        let written = io::copy(&mut reader, &mut io::sink()).unwrap() / 1000;
+        assert!(lost > 0);
+        assert_eq!((written + lost, reports.iter().sum()), (10_000, lost));
+    }
+}

@@ -1,0 +1,87 @@
+//! Checks before the store is opened, shared by the start and `--check-config`.
+
+use crate::config::{Config, Key};
+use crate::failure::Failure;
+use drover_storage::embedded::Embedded;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+/// Everything a start would refuse or warn about, as far as that is known without opening the store or a port.
+pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
+    let mut warnings = config.warnings();
+    // Only a warning: the service may run as another user than this check.
+    warnings.extend(check_owners(config).err().map(|failure| failure.message));
+    Ok(warnings)
+}
+
+/// Refuses data that this user cannot write, and logs the warnings.
+pub(super) fn before_start(config: &Config) -> Result<(), Failure> {
+    check_owners(config)?;
+    for warning in config.warnings() {
+        tracing::warn!("{warning}");
+    }
+    if config.is_embedded() && !Embedded::is_in(&config.store_dir()) {
+        tracing::warn!(folder = %config.store_dir().display(),
+            "no store found: creating a new, empty one. If this relay has run before, stop it and check DROVER_DATA_DIR and its mount");
+    }
+    Ok(())
+}
+
+/// Finds files left by a command that ran as another user, usually root.
+fn check_owners(config: &Config) -> Result<(), Failure> {
+    let data = config.data_dir();
+    let write = Access::READ_OK | Access::WRITE_OK;
+    for (folder, depth) in [(&data, 0), (&config.store_dir(), 6)] {
+        if folder.is_dir() {
+            check_owner(folder, write, depth)?;
+        }
+    }
+    if !config.is_stated(Key::StorageUrl) {
+        check_owner(&data.join("blobs"), write, 1)?;
+    }
+    if config.word(Key::Tls) == "dev" {
+        check_owner(&data.join("dev-key.pem"), Access::READ_OK, 0)?;
+    }
+    Ok(())
+}
+
+fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), Failure> {
+    let Ok(metadata) = path.metadata() else {
+        return Ok(());
+    };
+    let us = rustix::process::geteuid().as_raw();
+    if metadata.uid() != us && access(path, needed) == Err(Errno::ACCESS) {
+        return Err(Failure::config(format!(
+            "DROVER_DATA_DIR: {} is owned by {1}, and the relay runs as {2}: run chown -R {2} on the data folder",
+            path.display(),
+            user(metadata.uid()),
+            user(us)
+        )));
+    }
+    if depth > 0
+        && let Ok(entries) = path.read_dir()
+    {
+        for entry in entries
+            .flatten()
+            .filter(|entry| entry.file_name() != "lost+found")
+        {
+            check_owner(&entry.path(), needed, depth - 1)?;
+        }
+    }
+    Ok(())
+}
+
+/// The user's name, or the number if it has none.
+fn user(uid: u32) -> String {
+    let (uid, users) = (
+        uid.to_string(),
+        std::fs::read_to_string("/etc/passwd").unwrap_or_default(),
+    );
+    let entry = users.lines().find(|line| line.split(':').nth(2) == Some(&uid));
+    entry
+        .and_then(|line| line.split(':').next())
+        .unwrap_or(&uid)
+        .to_owned()
+}

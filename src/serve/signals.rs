@@ -1,0 +1,106 @@
+//! Signals: SIGTERM and SIGINT stop the relay, SIGHUP reloads, SIGUSR1, SIGUSR2 and SIGXFSZ are ignored.
+
+use super::runtime;
+use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::logging;
+use std::thread;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Has a command that is told to end clean up first, and end as if it hadn't.
+///
+/// # Errors
+/// 69 if the system refuses.
+pub(crate) fn on_interruption(clean_up: fn()) -> Result<(), Failure> {
+    let runtime = runtime()?;
+    thread::spawn(move || {
+        runtime.block_on(async {
+            let kinds = [
+                SignalKind::interrupt(),
+                SignalKind::terminate(),
+                SignalKind::hangup(),
+            ];
+            let wait = |kind: SignalKind| async move {
+                match signal(kind) {
+                    Ok(mut signal) => drop(signal.recv().await),
+                    Err(_) => std::future::pending().await,
+                }
+                kind.as_raw_value()
+            };
+            let number = tokio::select! {
+                number = wait(kinds[0]) => number,
+                number = wait(kinds[1]) => number,
+                number = wait(kinds[2]) => number,
+            };
+            clean_up();
+            std::process::exit(128 + number);
+        })
+    });
+    Ok(())
+}
+
+/// SIGXFSZ, the same number on Linux, macOS and the BSDs.
+const SIGXFSZ: i32 = 25;
+
+fn listen(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::unavailable(format!("cannot handle signals: {error}")))
+}
+
+/// The two signals that stop the relay.
+pub(crate) struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    /// Installs the handlers. None of the other signals ends the process from now on.
+    pub(crate) fn new() -> Result<Self, Failure> {
+        // A handler stays installed when its stream is dropped. With SIGXFSZ handled, the write fails instead.
+        for kind in [
+            SignalKind::hangup(),
+            SignalKind::user_defined1(),
+            SignalKind::user_defined2(),
+            SignalKind::from_raw(SIGXFSZ),
+        ] {
+            drop(listen(kind)?);
+        }
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+        })
+    }
+
+    /// Waits for one, and returns its name.
+    pub(crate) async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.terminate.recv() => "terminate",
+            _ = self.interrupt.recv() => "interrupt",
+        }
+    }
+}
+
+/// Reloads the settings at every SIGHUP.
+pub(super) fn reload_on_hangup(config: Config) -> Result<(), Failure> {
+    let mut hangup = listen(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            tokio::task::block_in_place(|| reload(&config));
+        }
+    });
+    Ok(())
+}
+
+fn reload(config: &Config) {
+    let (new, changed) = match config.reload() {
+        Ok(reloaded) => reloaded,
+        Err(error) => return tracing::warn!(%error, "SIGHUP: the settings are invalid and were not reloaded"),
+    };
+    logging::set_level(&new);
+    for key in changed.into_iter().filter(|key| *key != Key::LogLevel) {
+        tracing::warn!("SIGHUP: {} has changed and needs a restart", key.name);
+    }
+    tracing::info!(
+        log_level = new.word(Key::LogLevel),
+        "SIGHUP: reloaded the log level"
+    );
+}
