@@ -23,7 +23,8 @@
 //! | `measure` | what one run measured, and medians over runs |
 //! | `scenario` | the workloads, listed in `scenario::table` |
 //! | `baseline` | the same work without a relay: echo, fan-out, append, stream, forwarding |
-//! | `peers` | the same shapes of work done by Redis |
+//! | `peers` | the same shapes of work done by Redis and coturn |
+//! | `network` | the relay's side of a lossy link |
 //! | `report` | what was measured as a table, as Markdown, as JSON, as a page with plots; figures that must be reached |
 //! | `compare` | two such JSON files side by side, and what is worse |
 
@@ -55,6 +56,7 @@ mod link;
 mod machine;
 mod measure;
 mod net;
+mod network;
 mod options;
 mod peer;
 mod peers;

@@ -7,6 +7,7 @@ use crate::error::{Doing, Error};
 use crate::link::Link;
 use crate::peer::Peer;
 use crate::wsframe::{self, Inbound};
+use drover_wire::id::GroupId;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use rustix::time::{
@@ -43,6 +44,8 @@ struct Conn {
     written: usize,
     /// The connection's current entry in [`Net::deadlines`].
     deadline: Option<Instant>,
+    /// Whether messages are left unread.
+    is_stalled: bool,
 }
 
 /// See the module.
@@ -97,6 +100,7 @@ impl Net {
             out: Vec::new(),
             written: 0,
             deadline: None,
+            is_stalled: false,
         });
         self.flush(number)?;
         Ok(number)
@@ -168,8 +172,28 @@ impl Net {
         Ok(())
     }
 
+    /// Stops reading a group's messages, or resumes with `None`. Without group streams that stops the whole connection.
+    pub(crate) fn stall(
+        &mut self,
+        number: usize,
+        group: Option<GroupId>,
+        load: &mut impl Load,
+    ) -> Result<(), Error> {
+        let conn = &mut self.conns[number];
+        let has_streams = match &mut conn.link {
+            Link::Quic(quic) => quic.stall(group),
+            _ => false,
+        };
+        conn.is_stalled = group.is_some() && !has_streams;
+        self.serve(number, load)
+    }
+
     fn serve(&mut self, number: usize, load: &mut impl Load) -> Result<(), Error> {
-        self.conns[number].receive(number, &mut self.buffer, load)?;
+        let conn = &mut self.conns[number];
+        if conn.is_stalled {
+            return conn.link.acknowledge();
+        }
+        conn.receive(number, &mut self.buffer, load)?;
         self.nudge(number, load)
     }
 

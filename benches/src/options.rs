@@ -115,19 +115,19 @@ pub enum Tool {
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct ForwarderArgs {
     /// Connections it waits for
-    #[arg(long)]
+    #[arg(long, default_value_t)]
     pub(crate) connections: usize,
 
     /// Connections per call, in the order they connect
-    #[arg(long)]
+    #[arg(long, default_value_t)]
     pub(crate) participants: usize,
 
     /// Bytes of a message as it arrives
-    #[arg(long)]
+    #[arg(long, default_value_t)]
     pub(crate) message_bytes: usize,
 
     /// Bytes in front of it that are replaced by those of --head
-    #[arg(long)]
+    #[arg(long, default_value_t)]
     pub(crate) cut_bytes: usize,
 
     /// What a recipient is sent first, bytes separated by commas
@@ -135,8 +135,12 @@ pub struct ForwarderArgs {
     pub(crate) head: Vec<u8>,
 
     /// Shortest time between two turns, µs
-    #[arg(long)]
+    #[arg(long, default_value_t)]
     pub(crate) turn_us: u64,
+
+    /// Forward QUIC datagrams instead; the other options are then unused
+    #[arg(long, value_enum)]
+    pub(crate) quic: Option<crate::baseline::quic::Stack>,
 }
 
 /// Options of `drover bench compare`.
@@ -221,7 +225,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 3, value_parser = at_least_one)]
     pub(crate) runs: usize,
 
-    /// SENDs per second in all (fanout): an open loop instead of the window
+    /// SENDs per second (fanout: in place of the window; hosted; compare-transports)
     #[arg(long)]
     pub(crate) rate: Option<f64>,
 
@@ -275,9 +279,17 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) replay_mb: Option<f64>,
 
-    /// Envelopes in the stored log (replay, recon, drop) [default: 20000; drop 100000]
+    /// Envelopes in the stored log [default: 20000; drop 100000; history 300000 and 3000000]
     #[arg(long)]
     pub(crate) envelopes: Option<usize>,
+
+    /// Numbers of workspaces; a list (hosted) [default: 100,1000]
+    #[arg(long, value_delimiter = ',', value_parser = at_least_one)]
+    pub(crate) workspaces: Vec<usize>,
+
+    /// Seed of the workload (hosted, compare-transports)
+    #[arg(long, default_value_t = 1)]
+    pub(crate) seed: u64,
 
     /// Envelopes the client lacks (recon)
     #[arg(long, default_value_t = 10)]
@@ -325,6 +337,11 @@ impl Options {
             .copied()
             .or(of_url)
             .unwrap_or(Transport::Ws)
+    }
+
+    /// Whether one of the selected transports is of this kind.
+    pub(crate) fn has_transport(&self, kind: impl Fn(Transport) -> bool) -> bool {
+        kind(self.transport()) || self.transports.iter().copied().any(kind)
     }
 
     /// The link and code of the invite, in either spelling.
@@ -405,6 +422,9 @@ impl Options {
         }
         if !(self.seconds > 0.0 && self.seconds.is_finite()) {
             return usage("--seconds has to be above 0");
+        }
+        if self.rate.is_some_and(|rate| !(rate > 0.0 && rate <= 1e8)) {
+            return usage("--rate has to be above 0 and at most 100000000");
         }
         if self.until_p99.is_some_and(|ms| ms.is_nan() || ms <= 0.0) {
             return usage("--until-p99 has to be above 0");

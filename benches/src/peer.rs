@@ -21,22 +21,25 @@ pub(crate) struct Peer {
     inbound: Vec<u8>,
 }
 
+impl From<Link> for Peer {
+    fn from(link: Link) -> Self {
+        Self {
+            link,
+            inbound: Vec::new(),
+        }
+    }
+}
+
 impl Peer {
     /// A stream that carries messages without an upgrade.
     pub(crate) fn raw(stream: TcpStream) -> Result<Self, Error> {
         stream.set_nodelay(true).doing("set TCP_NODELAY")?;
-        Ok(Self {
-            link: Link::Plain(stream),
-            inbound: Vec::new(),
-        })
+        Ok(Link::Plain(stream).into())
     }
 
     /// Connects and upgrades.
     pub(crate) fn open(target: &Target) -> Result<Self, Error> {
-        let mut peer = Self {
-            link: target.connect()?,
-            inbound: Vec::new(),
-        };
+        let mut peer = Self::from(target.connect()?);
         if let Link::Quic(quic) = &mut peer.link {
             quic.await_hello().doing("connect")?;
             return Ok(peer);
@@ -95,11 +98,18 @@ impl Peer {
 
     /// Waits for the next frame, which has to be one that `pick` takes.
     pub(crate) fn answer<T>(&mut self, pick: impl Fn(Frame<'_>) -> Option<T>) -> Result<T, Error> {
+        self.message(|message| {
+            let frame = decode(message)?;
+            pick(frame).ok_or_else(|| unexpected(&frame))
+        })
+    }
+
+    /// Waits for the next message and passes it to `read`.
+    pub(crate) fn message<T>(&mut self, read: impl FnOnce(&[u8]) -> Result<T, Error>) -> Result<T, Error> {
         loop {
             match wsframe::first(&self.inbound)? {
                 Some((Inbound::Message(message), len)) => {
-                    let frame = decode(message)?;
-                    let picked = pick(frame).ok_or_else(|| unexpected(&frame))?;
+                    let picked = read(message)?;
                     self.inbound.drain(..len);
                     return Ok(picked);
                 }
@@ -138,12 +148,9 @@ impl Peer {
         (self.link, self.inbound)
     }
 
-    /// Answers the QUIC packets that have arrived, as the kernel does for TCP.
+    /// See [`Link::acknowledge`].
     pub(crate) fn acknowledge(&mut self) -> Result<(), Error> {
-        match &mut self.link {
-            Link::Quic(quic) => quic.receive().and_then(|()| quic.flush()).doing("acknowledge"),
-            _ => Ok(()),
-        }
+        self.link.acknowledge()
     }
 
     fn read_more(&mut self) -> Result<(), Error> {

@@ -65,6 +65,21 @@ impl Process {
         })
     }
 
+    /// The threads whose name starts with `prefix`, in the order they were started.
+    pub(crate) fn threads_named(&self, prefix: &str) -> Result<Vec<Self>, Error> {
+        let is_named =
+            |dir: &PathBuf| fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.starts_with(prefix));
+        Ok(self
+            .thread_dirs()?
+            .into_iter()
+            .filter(is_named)
+            .map(|proc_dir| Self {
+                proc_dir,
+                threads: Threads::This,
+            })
+            .collect())
+    }
+
     /// The directories of the threads that are charged.
     fn thread_dirs(&self) -> Result<Vec<PathBuf>, Error> {
         match self.threads {

@@ -10,13 +10,13 @@ use crate::report::{Report, Settings};
 use crate::scenario::table::{Measure, Scenario};
 use crate::spawn::DRIVER;
 use crate::workspace::Workspace;
-use crate::{baseline, compare};
+use crate::{baseline, compare, network};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// The row settings in which variants differ.
-pub(crate) const AXES: [&str; 4] = ["build", "setting", "driver", "transport"];
+pub(crate) const AXES: [&str; 5] = ["build", "setting", "driver", "transport", "workspaces"];
 
 /// State shared by all runs of one command.
 #[derive(Debug, Default)]
@@ -51,6 +51,9 @@ fn measure(args: &Options, out: &mut dyn Write) -> Result<(), Error> {
     args.check_outputs()?;
     let mut report = Report::new(args.is_reference());
     let mut errors = Vec::new();
+    args.shared
+        .conditions()
+        .extend(network::description().map(|link| ("Link".to_owned(), link)));
     for scenario in args.scenario.parts(args) {
         let rows = rounds(args, scenario, &mut report, &mut errors)?;
         report.add(rows);
@@ -83,7 +86,7 @@ fn rounds(
     } else {
         (1, args.runs)
     };
-    let mut baselines = (!args.no_baselines).then(|| Variant {
+    let mut baselines = (!args.no_baselines || args.scenario.name == "peers").then(|| Variant {
         args: args.clone(),
         settings: Settings::new(),
     });

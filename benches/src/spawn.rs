@@ -1,9 +1,9 @@
 //! A relay of this binary on a temporary directory, with every budget opened.
 
-use crate::children;
 use crate::error::{Doing, Error};
 use crate::options::{Options, Transport};
 use crate::workspace::random;
+use crate::{children, network};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -60,7 +60,7 @@ impl Relay {
         }
         .doing("make a temporary directory")?;
         let log = File::create(dir.path().join("stderr")).doing("make the relay's log")?;
-        let address = free_address()?;
+        let address = public_address()?;
         let private = free_address()?;
         let token: String = random::<16>().iter().map(|byte| format!("{byte:02x}")).collect();
         let mut command = Command::new(program);
@@ -95,7 +95,7 @@ impl Relay {
                 .get_envs()
                 .filter_map(|(name, value)| Some((name, value?))),
         );
-        let mut child = command.spawn().doing("spawn the relay")?;
+        let mut child = network::at_relay(|| command.spawn().doing("spawn the relay"))?;
         children::remember(child.id(), Some(dir.path()));
         let lines = lines_of(&mut child)?;
         let mut relay = Self {
@@ -116,20 +116,36 @@ impl Relay {
             .map_err(|what| {
                 Error::Spawn(format!("{what}\n{}", log_tail(&relay.dir.path().join("stderr"))))
             })?;
+        note_quic_profiles(args, &relay.private, Some(&relay.token));
         Ok(relay)
     }
 
-    /// Mints a further workspace; its invite link.
-    pub(crate) fn mint(&mut self) -> Result<String, Error> {
-        let minted = self
-            .command
-            .args(["workspace", "new", "guessed.example"])
-            .output()
-            .doing("mint a workspace")?;
+    /// Creates another workspace and returns the link and code of its invite.
+    pub(crate) fn mint(&self, name: &str) -> Result<(String, String), Error> {
+        let minted = network::at_relay(|| {
+            self.command(&["workspace", "new", name])
+                .output()
+                .doing("create a workspace")
+        })?;
         let said = String::from_utf8_lossy(&minted.stdout);
-        let link = said.lines().find_map(|line| line.strip_prefix(LINK_PREFIX));
-        link.map(|link| link.trim().to_owned())
+        let after = |prefix| {
+            said.lines()
+                .find_map(|line| Some(line.strip_prefix(prefix)?.trim().to_owned()))
+        };
+        after(LINK_PREFIX)
+            .zip(after(CODE_PREFIX))
             .ok_or_else(|| Error::Spawn(String::from_utf8_lossy(&minted.stderr).into_owned()))
+    }
+
+    /// The relay's program with its environment and these arguments.
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(self.command.get_program());
+        let environment = self
+            .command
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?)));
+        command.args(arguments).envs(environment).stdin(Stdio::null());
+        command
     }
 
     /// Kills it and starts it again on the same data and addresses.
@@ -143,15 +159,9 @@ impl Relay {
             thread::sleep(Duration::from_millis(1));
         }
         let log = File::create(self.dir.path().join("stderr")).doing("make the relay's log")?;
-        let mut command = Command::new(self.command.get_program());
-        let environment = self.command.get_envs();
-        command
-            .arg("serve")
-            .envs(environment.filter_map(|(name, value)| Some((name, value?))))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        self.child = command.spawn().doing("spawn the relay")?;
+        let mut command = self.command(&["serve"]);
+        command.stdout(Stdio::null()).stderr(log);
+        self.child = network::at_relay(|| command.spawn().doing("spawn the relay"))?;
         children::remember(self.child.id(), Some(self.dir.path()));
         wait_for_listener(&self.address, Instant::now() + START_TIMEOUT)
             .map_err(|what| Error::Spawn(format!("{what}\n{}", log_tail(&self.dir.path().join("stderr")))))
@@ -204,9 +214,40 @@ impl Drop for Relay {
     }
 }
 
+/// Adds the relay's QUIC settings to the report, if the transport is QUIC.
+pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&str>) {
+    let page = args
+        .transport()
+        .quic()
+        .and_then(|_| private_page(private, "/readyz", bearer));
+    let ready: serde_json::Value = page
+        .and_then(|page| serde_json::from_str(&page).ok())
+        .unwrap_or_default();
+    let varied = args
+        .vary
+        .as_deref()
+        .and_then(|vary| vary.split_inclusive('=').next());
+    let variant = varied.and_then(|name| args.env.iter().rfind(|pair| pair.starts_with(name)));
+    let variant = variant.map_or_else(String::new, |pair| format!(" with {pair}"));
+    for profile in ready["quic_profiles"].as_array().into_iter().flatten() {
+        let knobs = profile
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| *name != "name");
+        let knobs: Vec<String> = knobs
+            .map(|(name, value)| format!("{name} {value}").replace('"', ""))
+            .collect();
+        args.shared.conditions().insert(
+            format!("QUIC profile {}{variant}", profile["name"]),
+            knobs.join(", "),
+        );
+    }
+}
+
 /// A page of a relay's private listener, if it has it.
 pub(crate) fn private_page(address: &str, path: &str, bearer: Option<&str>) -> Option<String> {
-    let mut stream = TcpStream::connect(address).ok()?;
+    let mut stream = network::at_relay(|| TcpStream::connect(address).doing("connect")).ok()?;
     stream.set_read_timeout(Some(START_TIMEOUT)).ok()?;
     let bearer = bearer.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{bearer}Connection: close\r\n\r\n");
@@ -245,8 +286,19 @@ fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), &'static st
 
 /// A loopback address that is free at this moment.
 pub(crate) fn free_address() -> Result<String, Error> {
-    let listener = TcpListener::bind("127.0.0.1:0").doing("find a free port")?;
-    Ok(listener.local_addr().doing("find a free port")?.to_string())
+    let attempt = || {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        std::net::UdpSocket::bind(address).map(|_| address.to_string())
+    };
+    // A free TCP port may be taken for UDP.
+    (0..8)
+        .fold(attempt(), |found, _| found.or_else(|_| attempt()))
+        .doing("find a free port")
+}
+
+/// A free address for a listener that the load generator reaches, through the lossy link if there is one.
+pub(crate) fn public_address() -> Result<String, Error> {
+    Ok(free_address()?.replace("127.0.0.1", &network::relay_host()))
 }
 
 fn log_tail(path: &Path) -> String {

@@ -3,10 +3,13 @@
 //! once per turn. The load is the relay's own, and like the relay it is a process of its own, so the two differ in what the
 //! server does and nothing else.
 
+use super::quic::{self, Stack};
 use super::socket::Socket;
 use crate::children;
 use crate::error::{Doing, Error};
+use crate::link::Target;
 use crate::options::ForwarderArgs;
+use crate::peer::Peer;
 use crate::process::Process;
 use mio::{Events, Poll, Token};
 use std::io::{self, BufRead, BufReader, Write};
@@ -31,14 +34,27 @@ impl Forwarder {
     /// Starts this program as one.
     pub(crate) fn start(args: &ForwarderArgs) -> Result<Self, Error> {
         let head: Vec<String> = args.head.iter().map(u8::to_string).collect();
+        Self::spawn(&[
+            format!("--connections={}", args.connections),
+            format!("--participants={}", args.participants),
+            format!("--message-bytes={}", args.message_bytes),
+            format!("--cut-bytes={}", args.cut_bytes),
+            format!("--head={}", head.join(",")),
+            format!("--turn-us={}", args.turn_us),
+        ])
+    }
+
+    /// Starts this program as a QUIC forwarder.
+    pub(crate) fn quic(stack: Stack) -> Result<(Self, Target), Error> {
+        let forwarder = Self::spawn(&[format!("--quic={stack:?}").to_lowercase()])?;
+        let target = Target::parse(&format!("quic://{}", forwarder.address))?;
+        Ok((forwarder, target))
+    }
+
+    fn spawn(arguments: &[String]) -> Result<Self, Error> {
         let mut child = Command::new(std::env::current_exe().doing("find this program")?)
             .args(["bench", "raw-forwarder"])
-            .args(["--connections", &args.connections.to_string()])
-            .args(["--participants", &args.participants.to_string()])
-            .args(["--message-bytes", &args.message_bytes.to_string()])
-            .args(["--cut-bytes", &args.cut_bytes.to_string()])
-            .args(["--head", &head.join(",")])
-            .args(["--turn-us", &args.turn_us.to_string()])
+            .args(arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
@@ -74,6 +90,14 @@ impl Drop for Forwarder {
 
 /// The forwarder's life: says where it listens, waits for its connections, and serves them until one ends.
 pub(crate) fn run(args: &ForwarderArgs, said: &mut dyn Write) -> Result<(), Error> {
+    if let Some(stack) = args.quic {
+        return quic::run(stack, said);
+    }
+    if [args.connections, args.participants, args.message_bytes].contains(&0) {
+        return Err(Error::Usage(
+            "--connections, --participants and --message-bytes are needed".into(),
+        ));
+    }
     let listener = TcpListener::bind("127.0.0.1:0").doing("listen")?;
     let address = listener.local_addr().doing("listen")?;
     writeln!(said, "{address}")
@@ -83,9 +107,9 @@ pub(crate) fn run(args: &ForwarderArgs, said: &mut dyn Write) -> Result<(), Erro
 }
 
 /// The ends of as many connections to a forwarder.
-pub(crate) fn connect(address: SocketAddr, connections: usize) -> Result<Vec<TcpStream>, Error> {
+pub(crate) fn connect(address: SocketAddr, connections: usize) -> Result<Vec<Peer>, Error> {
     (0..connections)
-        .map(|_| TcpStream::connect(address).doing("connect"))
+        .map(|_| Peer::raw(TcpStream::connect(address).doing("connect")?))
         .collect()
 }
 

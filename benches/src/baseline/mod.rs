@@ -13,6 +13,7 @@
 
 mod client;
 pub(crate) mod forward;
+pub(crate) mod quic;
 mod server;
 mod socket;
 

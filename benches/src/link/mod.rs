@@ -192,12 +192,14 @@ pub(crate) enum Link {
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
     /// QUIC, translated to and from WebSocket messages.
     Quic(Box<quic::Quic>),
+    /// UDP through a TURN server, translated likewise.
+    Turn(crate::peers::coturn::Participant),
 }
 
 impl Link {
     /// Whether a short read means that nothing is left to read.
     pub(crate) fn short_read_is_last(&self) -> bool {
-        !matches!(self, Link::Tls(_))
+        matches!(self, Link::Plain(_) | Link::Quic(_))
     }
 
     /// When the link has to be read and flushed even if its socket is not ready.
@@ -208,11 +210,19 @@ impl Link {
         }
     }
 
+    /// Answers the QUIC packets that have arrived, as the kernel does for TCP.
+    pub(crate) fn acknowledge(&mut self) -> Result<(), Error> {
+        match self {
+            Link::Quic(quic) => quic.receive().and_then(|()| quic.flush()).doing("acknowledge"),
+            _ => Ok(()),
+        }
+    }
+
     /// Makes the link non-blocking and registers it with a poll.
     pub(crate) fn register(&mut self, poll: &mio::Poll, token: usize) -> Result<(), Error> {
         self.set_nonblocking()?;
         let interest = match self {
-            Link::Quic(_) => mio::Interest::READABLE,
+            Link::Quic(_) | Link::Turn(_) => mio::Interest::READABLE,
             _ => mio::Interest::READABLE | mio::Interest::WRITABLE,
         };
         poll.registry()
@@ -229,6 +239,7 @@ impl Link {
         match self {
             Link::Plain(stream) => stream.set_nonblocking(true),
             Link::Tls(stream) => stream.sock.set_nonblocking(true),
+            Link::Turn(turn) => turn.socket.set_nonblocking(true),
             Link::Quic(quic) => {
                 quic.is_blocking = false;
                 Ok(())
@@ -243,6 +254,7 @@ impl AsRawFd for Link {
         match self {
             Link::Plain(stream) => stream.as_raw_fd(),
             Link::Tls(stream) => stream.sock.as_raw_fd(),
+            Link::Turn(turn) => turn.socket.as_raw_fd(),
             Link::Quic(quic) => quic.udp.socket.as_raw_fd(),
         }
     }
@@ -254,6 +266,7 @@ impl Read for Link {
             Link::Plain(stream) => stream.read(into),
             Link::Tls(stream) => stream.read(into),
             Link::Quic(quic) => quic.read(into),
+            Link::Turn(turn) => turn.read(into),
         }
     }
 }
@@ -264,6 +277,7 @@ impl Write for Link {
             Link::Plain(stream) => stream.write(bytes),
             Link::Tls(stream) => stream.write(bytes),
             Link::Quic(quic) => quic.write(bytes),
+            Link::Turn(turn) => turn.write(bytes),
         }
     }
 
@@ -272,6 +286,7 @@ impl Write for Link {
             Link::Plain(_) => Ok(()),
             Link::Tls(stream) => stream.flush(),
             Link::Quic(quic) => quic.flush(),
+            Link::Turn(turn) => turn.flush(),
         }
     }
 }

@@ -105,6 +105,12 @@ impl Quic {
         self.lost.clone().map_or(Ok(()), |reason| Err(reason.into()))
     }
 
+    /// Stops reading one group's stream, or resumes. Returns false if groups have no streams of their own.
+    pub(crate) fn stall(&mut self, group: Option<GroupId>) -> bool {
+        self.stalled = group;
+        self.features.contains(Features::GROUP_STREAMS)
+    }
+
     /// When the next timer fires; now if frames are waiting to be read.
     pub(super) fn deadline(&mut self) -> Option<Instant> {
         match self.inbound.is_empty() {

@@ -5,13 +5,17 @@
 //! | --- | --- |
 //! | `redis-streams` | XADD to as many streams as there are groups, `appendfsync always`: durable before the answer, as a SEND is |
 //! | `redis-pubsub` | PUBLISH to every subscriber, nothing stored: the transport half of a PUSH |
+//! | `redis-pubsub-paced` | the same at a fixed rate |
+//! | `coturn` | calls over TURN channels |
 
+pub(crate) mod coturn;
 mod redis;
+pub(crate) mod server;
 
 use crate::error::Error;
 use crate::measure::Row;
 use crate::options::Options;
-use redis::{Redis, Work};
+use redis::Work;
 
 /// Connections and subscribers of the reference settings.
 const CONNECTIONS: usize = 64;
@@ -28,11 +32,16 @@ pub(crate) fn ingest(args: &Options) -> Result<Vec<Row>, Error> {
 /// The counterpart of fan-out.
 pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
-    run(args, "redis-pubsub", Work::PubSub, 1 + subscribers)
+    let name = if args.rate.is_some() {
+        "redis-pubsub-paced"
+    } else {
+        "redis-pubsub"
+    };
+    run(args, name, Work::PubSub, 1 + subscribers)
 }
 
 fn run(args: &Options, name: &'static str, work: Work, connections: usize) -> Result<Vec<Row>, Error> {
-    let Some(server) = Redis::start(args)? else {
+    let Some(server) = redis::start(args)? else {
         crate::tell!(
             "NOT MEASURED: {name}; there is no redis-server here (Debian: apt-get install redis-server)"
         );
@@ -40,9 +49,13 @@ fn run(args: &Options, name: &'static str, work: Work, connections: usize) -> Re
     };
     let size_bytes = args.size_or(SIZE_BYTES);
     let runs = redis::measure(&server, args, work, connections, size_bytes)?;
+    let pace = match (work, args.rate) {
+        (Work::PubSub, Some(rate)) => format!("{rate} per s"),
+        _ => format!("window {}", args.window),
+    };
     let what = format!(
-        "{}, {connections} connections, {size_bytes} B, window {}",
-        server.version, args.window
+        "Redis {}, {connections} connections, {size_bytes} B, {pace}",
+        server.version
     );
     Ok(vec![Row::new(name, what, runs)])
 }

@@ -1,5 +1,6 @@
 //! Redis: its server on a temporary directory, and a client that speaks as much of its protocol as is needed.
 
+use super::server::Server;
 use crate::baseline::Socket;
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, latencies};
@@ -8,12 +9,9 @@ use crate::options::Options;
 use crate::process::Process;
 use mio::{Events, Poll, Token};
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
-const START_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 const RAMP: Duration = Duration::from_millis(300);
 const TICK: Duration = Duration::from_millis(5);
@@ -28,65 +26,15 @@ pub(super) enum Work {
     PubSub,
 }
 
-/// A running server.
-pub(super) struct Redis {
-    child: Child,
-    address: String,
-    /// Its name and version.
-    pub(super) version: String,
-    _dir: TempDir,
-}
-
-impl Redis {
-    /// Starts one that syncs every write before it answers. `None` if it is not installed.
-    pub(super) fn start(args: &Options) -> Result<Option<Self>, Error> {
-        let Ok(output) = Command::new("redis-server").arg("--version").output() else {
-            return Ok(None);
-        };
-        let text = String::from_utf8_lossy(&output.stdout);
-        let number = text.split_whitespace().find_map(|word| word.strip_prefix("v="));
-        let dir = match &args.dir {
-            Some(parent) => tempfile::tempdir_in(parent),
-            None => tempfile::tempdir(),
-        }
-        .doing("make a temporary directory")?;
-        // Redis takes no port of the system's choice; this one was free a moment ago.
-        let address = TcpListener::bind("127.0.0.1:0")
-            .and_then(|listener| listener.local_addr())
-            .doing("find a free port")?;
-        let child = Command::new("redis-server")
-            .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
-            .args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""])
-            .args(["--client-output-buffer-limit", "pubsub", "0", "0", "0"])
-            .arg("--dir")
-            .arg(dir.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .doing("spawn redis-server")?;
-        let redis = Self {
-            child,
-            address: address.to_string(),
-            version: format!("Redis {}", number.unwrap_or("of unknown version")),
-            _dir: dir,
-        };
-        let deadline = Instant::now() + START_TIMEOUT;
-        while TcpStream::connect(&redis.address).is_err() {
-            if Instant::now() > deadline {
-                return Err(Error::Spawn("redis-server does not listen".into()));
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(Some(redis))
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+/// Starts a server that syncs every write before it answers. Returns `None` if Redis is not installed.
+pub(super) fn start(args: &Options) -> Result<Option<Server>, Error> {
+    let durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
+    let unlimited = ["--client-output-buffer-limit", "pubsub", "0", "0", "0"];
+    Server::start(
+        args,
+        "redis-server",
+        &[&durable[..], &unlimited, &["--bind", "127.0.0.1", "--port"]].concat(),
+    )
 }
 
 fn command(parts: &[&[u8]]) -> Vec<u8> {
@@ -121,11 +69,15 @@ struct Client {
     open: bool,
     done: u64,
     latencies: Latencies,
+    /// Latencies of the publisher's own answers, which are not reported.
+    publishes: Latencies,
+    /// The interval between two PUBLISHes of a paced run, and when the next is due.
+    pace: Option<(Duration, Instant)>,
 }
 
 /// Runs the work.
 pub(super) fn measure(
-    server: &Redis,
+    server: &Server,
     args: &Options,
     work: Work,
     connections: usize,
@@ -138,7 +90,7 @@ pub(super) fn measure(
     let poll = Poll::new().doing("make an epoll instance")?;
     let mut all = Vec::with_capacity(connections);
     for number in 0..connections {
-        let mut stream = TcpStream::connect(&server.address).doing("connect to redis-server")?;
+        let mut stream = TcpStream::connect(server.address).doing("connect to redis-server")?;
         let request = match work {
             Work::Streams { streams } => {
                 let stream = format!("group-{:04}", number % streams);
@@ -171,8 +123,13 @@ pub(super) fn measure(
         open: false,
         done: 0,
         latencies: latencies(),
+        publishes: latencies(),
+        pace: args
+            .rate
+            .filter(|_| matches!(work, Work::PubSub))
+            .map(|rate| (Duration::from_secs_f64(1.0 / rate.max(1e-3)), Instant::now())),
     };
-    let process = Process::new(server.child.id())?;
+    let process = server.process()?;
     (0..args.runs)
         .map(|_| client.run(&process, Duration::from_secs_f64(args.seconds)))
         .collect()
@@ -208,7 +165,11 @@ impl Client {
     }
 
     fn turn(&mut self, events: &mut Events) -> Result<(), Error> {
-        match self.poll.poll(events, Some(TICK)) {
+        let wait = self
+            .pace
+            .filter(|_| self.open)
+            .map_or(TICK, |(_, due)| due.saturating_duration_since(Instant::now()));
+        match self.poll.poll(events, Some(wait)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
             result => result.doing("wait for sockets")?,
         }
@@ -246,11 +207,11 @@ impl Client {
             };
             let counts = !matches!(self.work, Work::PubSub) || number > 0;
             let now_ns = self.epoch.elapsed().as_nanos() as u64;
-            let mut unheeded = latencies();
+
             let heeded = if counts {
                 &mut self.latencies
             } else {
-                &mut unheeded
+                &mut self.publishes
             };
             if !connection.in_flight.finished(finished, now_ns, heeded) {
                 return Err(Error::Unexpected(
@@ -281,7 +242,14 @@ impl Client {
                 counts.max().unwrap_or_default()
             }
         };
-        let count = self.window.saturating_sub(waits_for);
+        let count = match &mut self.pace {
+            None => self.window.saturating_sub(waits_for),
+            Some((interval, due)) if *due <= Instant::now() => {
+                *due += *interval;
+                1
+            }
+            Some(_) => return Ok(()),
+        };
         if matches!(self.work, Work::PubSub) {
             let subscribers = &mut self.connections[1..];
             subscribers

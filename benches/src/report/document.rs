@@ -332,7 +332,7 @@ impl RowDocument {
         let mut label = self.name.clone();
         for (name, setting) in self.shown_settings() {
             let text = match name {
-                "calls" => format!("{setting} calls"),
+                "calls" | "workspaces" | "envelopes" => format!("{setting} {name}"),
                 "participants" => format!("of {setting}"),
                 "frames_per_s" => format!("{setting}/s"),
                 "size_bytes" => format!("{setting} B"),

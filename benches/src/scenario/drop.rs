@@ -201,7 +201,7 @@ impl Log {
         let idle = load.steady.take_latencies();
 
         let relay = bench.spawned()?;
-        let before = relay.borrow().segments()?;
+        let before = relay.segments()?;
         load.due = Some(instruction);
         net.nudge(dropper, &mut load)?;
         let started = Instant::now();
@@ -210,7 +210,7 @@ impl Log {
         }
         load.steady.latencies.reset();
         let window = Window::open(bench.server.as_ref())?;
-        while relay.borrow().segments()?.is_superset(&before) {
+        while relay.segments()?.is_superset(&before) {
             if window.elapsed() > COMPACT_TIMEOUT {
                 return Err(Error::Unexpected(format!(
                     "nothing was compacted within {COMPACT_TIMEOUT:?}"

@@ -1,58 +1,84 @@
-//! Memory of authenticated connections that do nothing, and the CPU time they cost.
+//! Memory and CPU time of authenticated connections that do nothing.
 
 use super::{Bench, row};
+use crate::baseline::forward::Forwarder;
+use crate::baseline::quic::{self, Stack};
 use crate::error::Error;
 use crate::inflight::latencies;
 use crate::measure::{Row, Run, Window};
 use crate::options::{Options, Transport};
-use crate::peer::Peer;
+use crate::peer::{Peer, open_all};
+use crate::process::Process;
 use std::thread;
 use std::time::Duration;
 
 /// Connections of the reference setting.
 const CONNECTIONS: usize = 9000;
-/// The allocator and the kernel get this long to settle.
+/// The allocator, the kernel and QUIC's path probing get this long to settle.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// Measures it.
+/// Measures the relay.
 pub(super) fn run(args: &Options) -> Result<Row, Error> {
-    let tls = args.transport() != Transport::Ws;
-    let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
-    let mut runs = Vec::new();
-    for _ in 0..args.runs {
-        runs.push(measure(args, connections)?);
-    }
-    let name = if tls { "idle-tls" } else { "idle" };
-    let over = if tls { "TLS" } else { "plain" };
+    let connections = connections(args);
+    let runs = (0..args.runs).map(|_| {
+        // A fresh relay, because it would reuse the memory of an earlier run.
+        let bench = Bench::enter(args, connections)?;
+        let server = bench
+            .server
+            .as_ref()
+            .ok_or_else(|| Error::Usage("idle needs --pid or --spawn".into()))?;
+        let group = bench.workspace.groups(1)[0];
+        measure(args, server, |number| {
+            bench.workspace.connect(&bench.target, number, group)
+        })
+    });
+    let (name, over) = match args.transport() {
+        Transport::Ws => ("idle", "plain"),
+        _ => ("idle-tls", "TLS"),
+    };
     Ok(row(
         name,
         format!("{connections} idle authenticated connections, {over}"),
-        runs,
+        runs.collect::<Result<_, _>>()?,
     ))
 }
 
-fn measure(args: &Options, connections: usize) -> Result<Run, Error> {
-    // A relay of its own, since memory given back by the connections of a run before would be reused.
-    let bench = Bench::enter(args, connections)?;
-    let server = bench
-        .server
-        .as_ref()
-        .ok_or_else(|| Error::Usage("idle needs --pid or --spawn".into()))?;
-    let group = bench.workspace.groups(1)[0];
-    let open = |number| bench.workspace.connect(&bench.target, number, group);
-    // As many again before memory is read the first time: they take what founding and admitting have left behind in
-    // the allocator, and what the relay needs once is not counted.
-    let warm: Vec<Peer> = (0..connections).map(open).collect::<Result<_, _>>()?;
-    thread::sleep(SETTLE);
-    let before = server.resident_bytes()?;
-    let idle: Vec<Peer> = (0..connections).map(open).collect::<Result<_, _>>()?;
-    thread::sleep(SETTLE);
-    let after = server.resident_bytes()?;
+/// Measures the bare quinn-proto forwarder, if one of the transports is QUIC.
+pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
+    if !args.has_transport(|transport| transport.quic().is_some()) {
+        return Ok(Vec::new());
+    }
+    let runs = (0..args.runs).map(|_| {
+        let (forwarder, target) = Forwarder::quic(Stack::Proto)?;
+        measure(args, &forwarder.process, |number| quic::join(&target, number))
+    });
+    let what = format!("{} idle connections, bare quinn-proto", connections(args));
+    Ok(vec![row("raw-quinn-idle", what, runs.collect::<Result<_, _>>()?)])
+}
+
+fn connections(args: &Options) -> usize {
+    args.connections.unwrap_or(CONNECTIONS).max(1)
+}
+
+fn measure(
+    args: &Options,
+    server: &Process,
+    open: impl Fn(usize) -> Result<Peer, Error> + Sync,
+) -> Result<Run, Error> {
+    let grow = || {
+        let mut peers = open_all(connections(args), &open)?;
+        for _ in 0..20 {
+            peers.iter_mut().try_for_each(Peer::acknowledge)?;
+            thread::sleep(SETTLE / 20);
+        }
+        Ok::<_, Error>((peers, server.resident_bytes()?))
+    };
+    // The first batch absorbs one-time allocations and the memory that the set-up has freed.
+    let ((_warm, before), (_idle, after)) = (grow()?, grow()?);
     let window = Window::open(Some(server))?;
     thread::sleep(Duration::from_secs_f64(args.seconds.min(2.0)));
     let mut run = window.close(0, latencies())?;
-    let each = after.saturating_sub(before) as f64 / connections as f64 / 1024.0;
+    let each = after.saturating_sub(before) as f64 / connections(args) as f64 / 1024.0;
     run.extra = vec![("kib_per_connection", each)];
-    drop((warm, idle));
     Ok(run)
 }

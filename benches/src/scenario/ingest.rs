@@ -89,7 +89,7 @@ pub(super) struct Ingest {
     /// SENDs to go in all while open; `usize::MAX` when time ends it.
     pub(super) left: usize,
     pub(super) acknowledged: u64,
-    latencies: Latencies,
+    pub(super) latencies: Latencies,
     /// (seq, hash) of every SEND_ACK, if they are kept.
     pub(super) kept: Option<Vec<(u64, [u8; 32])>>,
 }

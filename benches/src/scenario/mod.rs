@@ -3,6 +3,8 @@
 mod access;
 mod drop;
 mod fanout;
+mod history;
+mod hosted;
 pub(crate) mod hostile;
 mod idle;
 mod ingest;
@@ -11,8 +13,10 @@ mod media;
 mod open;
 mod recon;
 mod replay;
+mod stamped;
 mod steady;
 pub(crate) mod table;
+mod transports;
 mod writer;
 
 use crate::error::Error;
@@ -23,7 +27,7 @@ use crate::options::Options;
 use crate::process::Process;
 use crate::spawn::{self, Relay};
 use crate::workspace::Workspace;
-use std::cell::RefCell;
+use std::thread::ScopedJoinHandle;
 
 use std::time::{Duration, Instant};
 
@@ -44,7 +48,7 @@ const TICK: Duration = Duration::from_millis(5);
 /// The relay under load, and the workspace in it.
 struct Bench {
     /// Killed when it is dropped.
-    relay: Option<RefCell<Relay>>,
+    relay: Option<Relay>,
     target: Target,
     workspace: Workspace,
     /// Whose CPU time is charged.
@@ -68,7 +72,7 @@ impl Bench {
             let server = Some(Process::new(relay.pid())?);
             return Ok(Self {
                 private: Some(relay.private.clone()),
-                relay: Some(RefCell::new(relay)),
+                relay: Some(relay),
                 target,
                 workspace,
                 server,
@@ -84,6 +88,13 @@ impl Bench {
                 .verified(args.ca.as_deref())?,
         );
         let workspace = Workspace::enter(args, &target, devices)?;
+        if let Some(private) = &args.metrics {
+            spawn::note_quic_profiles(
+                args,
+                private,
+                std::env::var("WEALD_RELAY_OPERATOR_TOKEN").ok().as_deref(),
+            );
+        }
         Ok(Self {
             relay: None,
             target,
@@ -100,26 +111,35 @@ impl Bench {
 
     /// What the shards of a spawned relay run on, if it says so.
     fn driver(&self) -> Option<String> {
-        self.relay.as_ref()?.borrow().driver()
+        self.relay.as_ref()?.driver()
     }
 
-    /// Mints a further workspace on a relay that was spawned; its invite link.
-    fn mint(&self) -> Result<String, Error> {
-        self.spawned()?.borrow_mut().mint()
+    /// The relay's anonymous resident memory; NaN if its process is unknown.
+    fn memory_mib(&self) -> Result<f64, Error> {
+        self.server.as_ref().map_or(Ok(f64::NAN), |server| {
+            Ok(server.resident_bytes()? as f64 / f64::from(1 << 20))
+        })
     }
 
     /// Kills a relay that was spawned, and starts it again on what it left.
     fn restart(&mut self) -> Result<(), Error> {
-        self.spawned()?.borrow_mut().restart()?;
-        let pid = self.spawned()?.borrow().pid();
+        self.relay.iter_mut().try_for_each(Relay::restart)?;
+        let pid = self.spawned()?.pid();
         self.server = Some(Process::new(pid)?);
         Ok(())
     }
 
-    fn spawned(&self) -> Result<&RefCell<Relay>, Error> {
+    fn spawned(&self) -> Result<&Relay, Error> {
         let relay = self.relay.as_ref();
         relay.ok_or_else(|| Error::Usage("--spawn is needed".into()))
     }
+}
+
+/// Waits for a thread and passes its panic on.
+pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+    thread
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Turns until `done`, or an error after `timeout`.

@@ -112,14 +112,19 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
 const SEGMENT_BYTES: usize = 64 << 20;
 
 /// Stores envelopes; their items, ascending.
-fn stored(bench: &Bench, group: GroupId, size_bytes: usize, count: usize) -> Result<Vec<Item>, Error> {
+pub(super) fn stored(
+    bench: &Bench,
+    group: GroupId,
+    size_bytes: usize,
+    count: usize,
+) -> Result<Vec<Item>, Error> {
     let stored = Ingest::fill(bench, group, size_bytes, count)?.into_iter();
     let mut items: Vec<Item> = stored.map(|(seq, hash)| recon::item(seq, &Hash(hash))).collect();
     items.sort_unstable();
     Ok(items)
 }
 
-struct Client {
+pub(super) struct Client {
     group: GroupId,
     /// All there is, ascending.
     items: Vec<Item>,
@@ -128,7 +133,7 @@ struct Client {
 }
 
 impl Client {
-    fn new(group: GroupId, items: Vec<Item>, missing: usize) -> Self {
+    pub(super) fn new(group: GroupId, items: Vec<Item>, missing: usize) -> Self {
         Self {
             group,
             missing: missing.min(items.len()),
@@ -139,7 +144,12 @@ impl Client {
 
     /// Reconciles over one connection, once and then until `length` has passed or `limit` is reached. Returns what was
     /// measured and the most rounds one took.
-    fn connection(&mut self, bench: &Bench, length: Duration, limit: u64) -> Result<(Run, usize), Error> {
+    pub(super) fn connection(
+        &mut self,
+        bench: &Bench,
+        length: Duration,
+        limit: u64,
+    ) -> Result<(Run, usize), Error> {
         let mut peer = bench.workspace.connect(&bench.target, 0, self.group)?;
         let mut latencies = latencies();
         let mut rounds_max = 0;

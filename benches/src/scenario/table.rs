@@ -1,6 +1,9 @@
 //! The list of scenarios. A new one is a file in this folder and an entry in [`SCENARIOS`].
 
-use super::{access, drop, fanout, hostile, idle, ingest, join, media, open, recon, replay};
+use super::{
+    access, drop, fanout, history, hosted, hostile, idle, ingest, join, media, open, recon, replay,
+    transports,
+};
 use crate::error::Error;
 use crate::measure::Row;
 use crate::options::{Options, Transport};
@@ -90,6 +93,18 @@ impl Scenario {
             "recon" if args.is_spawned() => vec![self, named("recon-cold")],
             "drop" if args.is_spawned() => vec![self, named("compact")],
             "idle" if args.is_spawned() && args.transports.is_empty() => vec![self, named("idle-tls")],
+            "peers" => {
+                let beside = |name, baselines| Self {
+                    baselines,
+                    default_transports: &[],
+                    ..named(name)
+                };
+                let mut parts = vec![beside("ingest", peers::ingest)];
+                parts.extend(args.rate.is_none().then(|| beside("fanout", peers::fanout)));
+                parts.push(beside("fanout-paced", |args| peers::fanout(&paced(args))));
+                parts.push(beside("media", media::coturn));
+                parts
+            }
             _ => vec![self],
         }
     }
@@ -164,7 +179,8 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
     }),
     Scenario::new("idle", "Memory of idle connections", |args| {
         idle::run(args).map(one)
-    }),
+    })
+    .beside(idle::baselines, &[]),
     Scenario::new("idle-tls", "Idle, over TLS only", |args| idle::run(args).map(one))
         .over(Transport::ALL, &[Transport::Wss]),
     Scenario::new("open", "Opening and authenticating connections", |args| {
@@ -194,23 +210,51 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
     Scenario::new("media", "Calls: MEDIA frames at their recipients", media::run)
         .beside(
             media::baselines,
-            &[("media", "raw-forward"), ("media", "raw-forward-turns")],
+            &[
+                ("media", "raw-forward"),
+                ("media", "raw-forward-turns"),
+                ("media", "raw-quinn-proto"),
+                ("media", "raw-quinn-tokio"),
+            ],
         )
         .over(Transport::ALL, &[Transport::Ws, Transport::Wss])
         .with_calls(),
     Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
-    Scenario::new("peers", "Ingest and fanout beside Redis", |args| {
-        Ok(vec![ingest::run(args)?, fanout::run(args)?])
-    })
+    Scenario::new(
+        "peers",
+        "Ingest and fanout beside Redis, media beside coturn",
+        nothing,
+    )
     .beside(
-        |args| {
-            Ok(peers::ingest(args)?
-                .into_iter()
-                .chain(peers::fanout(args)?)
-                .collect())
-        },
-        &[("ingest", "redis-streams"), ("fanout", "redis-pubsub")],
+        nothing,
+        &[
+            ("ingest", "redis-streams"),
+            ("fanout", "redis-pubsub"),
+            ("fanout-paced", "redis-pubsub-paced"),
+            ("media", "coturn"),
+        ],
+    )
+    .with_calls(),
+    Scenario::new(
+        "history",
+        "First use of a long log after a restart (needs --spawn)",
+        history::run,
     ),
+    Scenario::new(
+        "hosted",
+        "Many workspaces with mixed traffic (needs --spawn)",
+        hosted::run,
+    )
+    .over(Transport::ALL, &[Transport::Wss]),
+    Scenario {
+        interleaves: true,
+        ..Scenario::new(
+            "compare-transports",
+            "Calls and chat over each transport of one relay",
+            transports::run,
+        )
+        .with_calls()
+    },
     Scenario::new(
         "all",
         "The scenarios from ingest to media, except hostile",

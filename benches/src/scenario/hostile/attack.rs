@@ -258,7 +258,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
             (Vec::new(), out)
         }
         Attack::JoinGuesses => {
-            let token = bench.mint()?;
+            let token = bench.spawned()?.mint("guessed.example")?.0;
             let token =
                 parse_token(&token).ok_or_else(|| Error::Unexpected("a link without token".into()))?;
             let mut out = Vec::new();

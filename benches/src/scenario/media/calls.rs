@@ -117,6 +117,11 @@ impl Calls {
         self.expected.saturating_sub(self.received)
     }
 
+    /// The missing frames as a percentage of those expected.
+    pub(super) fn lost_percent(&self) -> f64 {
+        100.0 * self.missing() as f64 / self.expected as f64
+    }
+
     /// Probes without an answer.
     pub(super) fn unanswered(&self) -> u64 {
         self.probes.saturating_sub(self.answered)

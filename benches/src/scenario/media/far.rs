@@ -1,6 +1,7 @@
 //! The far side: the last participant of each call, which answers what the first one sends. It runs beside the process
 //! with all the others, as a rule on another machine, and ends by itself when that one has.
 
+use super::plan::call_id;
 use super::room::{Room, join};
 use crate::error::Error;
 use crate::inflight::latencies;
@@ -44,7 +45,8 @@ impl Room<'_> {
         let group = self.bench.workspace.root();
         for number in 0..self.load.connections() {
             let (call, _) = self.load.plan.seat(number);
-            self.net.send(number, &join(group, self.cell, call))?;
+            self.net
+                .send(number, &join(group, call_id(group, self.cell, call)))?;
         }
         Ok(())
     }

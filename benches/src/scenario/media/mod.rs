@@ -12,11 +12,13 @@
 //! | [`calls`] | the participants of this process |
 //! | [`room`] | their connections, and one measured window |
 //! | [`saturate`] | the most calls that hold |
+//! | [`others`] | the same calls through forwarders and coturn |
 //! | [`far`] | the side that answers |
 //! | [`replay`] | one participant reads a log meanwhile |
 
 mod calls;
 mod far;
+mod others;
 mod plan;
 mod replay;
 mod room;
@@ -29,28 +31,30 @@ use crate::measure::{Row, Run};
 use crate::options::{Options, Side};
 use crate::report::Settings;
 use crate::workspace::DEVICES_MAX;
-use plan::Plan;
+pub(super) use others::{baselines, coturn};
+pub(super) use plan::Plan;
 use replay::Replay;
 use room::Room;
-use std::time::Duration;
+pub(super) use room::join;
 
-/// The raw forwarders: a name, and the shortest time between two turns.
-const BASELINES: [(&str, u64); 2] = [("raw-forward", 0), ("raw-forward-turns", 500)];
+/// Devices that the largest of the plans needs.
+pub(super) fn devices(plans: &[Plan]) -> usize {
+    plans
+        .iter()
+        .map(|plan| plan.calls * plan.participants + LOADERS)
+        .max()
+        .unwrap_or(1)
+}
 
-/// Measures the raw forwarder, with and without turns, under the same loads as the relay.
-pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
-    let mut rows = Vec::new();
-    if args.side != Side::Both || args.until_p99.is_some() {
-        return Ok(rows);
-    }
-    for plan in Plan::all(args)? {
-        for (name, turn_us) in BASELINES {
-            let runs = room::forwarded(args, plan, Duration::from_micros(turn_us))?;
-            let what = plan.what(&format!("raw forwarding, turns of {turn_us} us"));
-            rows.push(with_settings(row(name, what, runs), plan.settings()));
-        }
-    }
-    Ok(rows)
+/// One run of a plan on new connections.
+pub(super) fn once(args: &Options, bench: &Bench, plan: Plan) -> Result<Row, Error> {
+    let mut room = Room::open(bench, plan, fastrand::u32(..))?;
+    let mut run = room.measure(args, plan.calls)?;
+    run.extra.push(("lost_percent", room.load.lost_percent()));
+    Ok(with_settings(
+        row("call", plan.what("MEDIA"), vec![run]),
+        plan.settings(),
+    ))
 }
 
 /// Measures every plan on one relay.
@@ -59,11 +63,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     let devices = match args.until_p99 {
         Some(_) => DEVICES_MAX,
-        None => plans
-            .iter()
-            .map(|plan| plan.calls * plan.participants + LOADERS)
-            .max()
-            .unwrap_or(1),
+        None => devices(plans),
     };
     let bench = Bench::enter(args, devices)?;
     let driver = bench.driver();

@@ -8,12 +8,11 @@ use crate::inflight::latencies;
 use crate::measure::{Run, Window};
 use crate::net::Net;
 use crate::options::{ForwarderArgs, Latency, Options};
-use crate::peer::{Peer, encoded};
+use crate::peer::{Peer, encoded, open_all};
 use crate::process::Process;
 use crate::scenario::{Bench, RAMP, TICK};
-use drover_wire::id::GroupId;
+use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::frame::{Frame, Wake};
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// How long frames may be under way after the last one was sent.
@@ -45,16 +44,21 @@ impl<'a> Room<'a> {
     pub(super) fn grow(&mut self, calls: usize) -> Result<(), Error> {
         let plan = self.load.plan;
         let group = self.bench.workspace.root();
-        for number in self.load.connections()..calls * plan.places().len() {
-            let (call, place) = plan.seat(number);
+        let first = self.load.connections();
+        let peers = open_all((calls * plan.places().len()).saturating_sub(first), |number| {
+            let (call, place) = plan.seat(first + number);
             // The same device for the same participant, whichever process it is of.
             let device = self.bench.workspace.device(call * plan.participants + place);
             let mut peer = Peer::authenticated(&self.bench.target, device, &[group])?;
-            peer.send(&join(group, self.cell, call))?;
+            peer.send(&join(group, call_id(group, self.cell, call)))?;
             // A join is not acknowledged: what is asked after it is answered after it.
             peer.send(&encoded(&Frame::Wake(Wake::Query)))?;
             peer.answer(|frame| matches!(frame, Frame::Wake(Wake::Capability { .. })).then_some(()))?;
-            self.net.add(peer)?;
+            Ok(peer)
+        })?;
+        for peer in peers {
+            let number = self.net.add(peer)?;
+            let (call, _) = plan.seat(number);
             self.load
                 .add(plan.templates(number, call_id(group, self.cell, call)));
         }
@@ -75,9 +79,9 @@ impl<'a> Room<'a> {
 }
 
 /// A participant's CALL.
-pub(super) fn join(group: GroupId, cell: u32, call: usize) -> Vec<u8> {
+pub(crate) fn join(group: GroupId, call_id: CallId) -> Vec<u8> {
     encoded(&Frame::Call {
-        call_id: call_id(group, cell, call),
+        call_id,
         group,
         epoch: 0,
         kind: 2,
@@ -88,7 +92,8 @@ pub(super) fn join(group: GroupId, cell: u32, call: usize) -> Vec<u8> {
 /// The same load on the raw forwarder.
 pub(super) fn forwarded(args: &Options, plan: Plan, turn: Duration) -> Result<Vec<Run>, Error> {
     let forwarder = Forwarder::start(&forwarding(plan, turn))?;
-    load_forwarder(args, plan, forwarder.address, &forwarder.process)
+    let peers = forward::connect(forwarder.address, plan.connections())?;
+    load_forwarder(args, plan, peers, true, &forwarder.process)
 }
 
 /// What a forwarder has to know of the plan.
@@ -103,24 +108,27 @@ fn forwarding(plan: Plan, turn: Duration) -> ForwarderArgs {
         cut_bytes: template.payload_at,
         head,
         turn_us: turn.as_micros() as u64,
+        quic: None,
     }
 }
 
-fn load_forwarder(
+/// Runs the plan over connections to a server that is not a relay. `is_masked`: frames arrive masked, as they were sent.
+pub(super) fn load_forwarder(
     args: &Options,
     plan: Plan,
-    address: SocketAddr,
+    peers: Vec<Peer>,
+    is_masked: bool,
     process: &Process,
 ) -> Result<Vec<Run>, Error> {
-    let mut load = Calls::new(plan, true);
+    let mut load = Calls::new(plan, is_masked);
     let group = GroupId([0; 32]);
     for number in 0..plan.connections() {
         let (call, _) = plan.seat(number);
         load.add(plan.templates(number, call_id(group, 0, call)));
     }
     let mut net = Net::new()?;
-    for client in forward::connect(address, plan.connections())? {
-        net.add(Peer::raw(client)?)?;
+    for peer in peers {
+        net.add(peer)?;
     }
     (0..args.runs)
         .map(|_| measure(args, plan.calls, Some(process), &mut net, &mut load))
@@ -240,7 +248,8 @@ mod tests {
             let address = listener.local_addr().expect("an address");
             let serving = thread::spawn(move || forward::serve(&forwarding, &listener));
             let process = Process::this_thread().expect("a thread");
-            let runs = load_forwarder(&args, plan, address, &process).expect("runs");
+            let peers = forward::connect(address, plan.connections()).expect("connections");
+            let runs = load_forwarder(&args, plan, peers, true, &process).expect("runs");
             serving.join().expect("no panic").expect("no error");
             let (run, offered) = (&runs[0], plan.offered_per_s());
             assert!(run.extra.contains(&("lost", 0.0)), "{line}: {run:?}");

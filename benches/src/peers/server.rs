@@ -1,0 +1,74 @@
+//! The process of another server, on a free loopback port and a temporary directory.
+
+use crate::error::{Doing, Error};
+use crate::options::Options;
+use crate::process::Process;
+use crate::{children, spawn};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A running server. Dropping it kills it.
+pub(crate) struct Server {
+    child: Child,
+    pub(crate) address: SocketAddr,
+    pub(crate) version: String,
+    _dir: TempDir,
+}
+
+impl Server {
+    /// Starts `program` with `arguments` followed by a port, and waits until it accepts TCP connections. Returns `None`
+    /// if it is not installed.
+    pub(crate) fn start(args: &Options, program: &str, arguments: &[&str]) -> Result<Option<Self>, Error> {
+        let Ok(output) = Command::new(program).arg("--version").output() else {
+            return Ok(None);
+        };
+        let text = String::from_utf8_lossy(&output.stdout);
+        let version = text
+            .split([' ', '=', '\n'])
+            .find(|word| word.contains('.') && word.starts_with(char::is_numeric));
+        let dir = tempfile::tempdir_in(args.dir.clone().unwrap_or_else(std::env::temp_dir))
+            .doing("make a temporary directory")?;
+        let address: SocketAddr = spawn::free_address()?.parse().expect("a socket address");
+        let child = Command::new(program)
+            .args(arguments)
+            .arg(address.port().to_string())
+            .current_dir(&dir)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .doing("start the other server")?;
+        children::remember(child.id(), Some(dir.path()));
+        let server = Self {
+            child,
+            address,
+            version: version.unwrap_or("(unknown version)").to_owned(),
+            _dir: dir,
+        };
+        let deadline = Instant::now() + START_TIMEOUT;
+        while TcpStream::connect(address).is_err() {
+            if Instant::now() > deadline {
+                return Err(Error::Unexpected(format!("{program} does not listen")));
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(Some(server))
+    }
+
+    /// The process whose CPU time is measured.
+    pub(crate) fn process(&self) -> Result<Process, Error> {
+        Process::new(self.child.id())
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        children::forget(self.child.id());
+    }
+}

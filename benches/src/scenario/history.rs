@@ -1,0 +1,112 @@
+//! What a long history costs after a restart: the first SEND to the group, its memory, reconciliation, and how long
+//! SENDs to other groups wait meanwhile.
+
+use super::ingest::Ingest;
+use super::steady::{self, Steady};
+use super::{Bench, DRAIN_TIMEOUT, FILL_TIMEOUT, LOADERS, RAMP, recon, row, turn_until};
+use crate::error::Error;
+use crate::inflight::latencies;
+use crate::measure::{Row, Run, Window};
+use crate::net::Net;
+use crate::options::Options;
+use drover_wire::id::GroupId;
+use std::thread;
+use std::time::Duration;
+
+/// The default lengths of the history.
+const ENVELOPES: [usize; 2] = [300_000, 3_000_000];
+const SIZE_BYTES: usize = 256;
+
+/// Measures each length on a relay of its own.
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    if !args.is_spawned() {
+        return Err(Error::Usage(
+            "history restarts the relay: --spawn is needed".into(),
+        ));
+    }
+    let mut rows = Vec::new();
+    for envelopes in args.envelopes.map_or(ENVELOPES.to_vec(), |stated| vec![stated]) {
+        let mut bench = Bench::enter(args, LOADERS)?;
+        let group = bench.workspace.groups(1)[0];
+        let items = recon::stored(&bench, group, args.size_or(SIZE_BYTES), envelopes)?;
+        let mut client = recon::Client::new(group, items, args.missing);
+        let mut reconcile = |bench: &Bench| Ok(client.connection(bench, Duration::ZERO, 1)?.0);
+
+        // Once beside other SENDs for their waits, and once alone for the CPU time.
+        bench.restart()?;
+        let waits = beside_sends(args, &bench, &mut reconcile)?.extra;
+        bench.restart()?;
+        thread::sleep(RAMP);
+        let (mut first, repeat) = (reconcile(&bench)?, reconcile(&bench)?);
+        let cpu_ms = |run: &Run| run.server.map_or(f64::NAN, |time| time.ran_ns as f64 / 1e6);
+        first.extra = [
+            waits,
+            vec![
+                ("cpu_ms_each", cpu_ms(&first)),
+                ("repeat_cpu_ms", cpu_ms(&repeat)),
+            ],
+        ]
+        .concat();
+
+        bench.restart()?;
+        let send = beside_sends(args, &bench, |bench| first_send(bench, group))?;
+        for (name, what, run) in [("history-send", "SEND", send), ("history-recon", "RECON", first)] {
+            let mut row = row(
+                name,
+                format!("first {what} after a restart, {envelopes} envelopes"),
+                vec![run],
+            );
+            row.settings.insert("envelopes".into(), envelopes.into());
+            rows.push(row);
+        }
+    }
+    Ok(rows)
+}
+
+fn first_send(bench: &Bench, group: GroupId) -> Result<Run, Error> {
+    let (mut net, mut load) = (Net::new()?, Ingest::new(1));
+    net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
+    load.add_writer(group, SIZE_BYTES);
+    load.left = 1;
+    let window = Window::open(bench.server.as_ref())?;
+    load.start(&mut net)?;
+    turn_until(&mut net, &mut load, FILL_TIMEOUT, "SEND_ACK", |load| {
+        load.acknowledged == 1
+    })?;
+    window.close(1, std::mem::replace(&mut load.latencies, latencies()))
+}
+
+/// Runs `work` beside steady SENDs to other groups. Adds their longest wait, with and without it, and the memory that
+/// the relay gained.
+fn beside_sends(
+    args: &Options,
+    bench: &Bench,
+    work: impl FnOnce(&Bench) -> Result<Run, Error> + Send,
+) -> Result<Run, Error> {
+    let groups = bench.workspace.groups(steady::WRITERS);
+    let (mut net, mut load) = (Net::new()?, Steady::new(groups.iter().copied()));
+    for (number, group) in groups.into_iter().enumerate() {
+        net.add(bench.workspace.connect(&bench.target, number, group)?)?;
+    }
+    let length = Duration::from_secs_f64(args.seconds);
+    steady::turn_for(&mut net, &mut load, RAMP)?;
+    load.latencies.reset();
+    steady::turn_for(&mut net, &mut load, length)?;
+    let idle_ms = load.take_latencies().max() as f64 / 1e6;
+    let before_mib = bench.memory_mib()?;
+    let mut run = thread::scope(|scope| {
+        let working = scope.spawn(|| work(bench));
+        steady::turn_for(&mut net, &mut load, length)?;
+        while !working.is_finished() {
+            steady::turn(&mut net, &mut load)?;
+        }
+        super::joined(working)
+    })?;
+    turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "SEND_ACK", Steady::is_quiet)?;
+    run.extra = vec![
+        ("others_max_ms", load.latencies.max() as f64 / 1e6),
+        ("others_idle_max_ms", idle_ms),
+        ("memory_mib", bench.memory_mib()? - before_mib),
+    ];
+    Ok(run)
+}

@@ -1,0 +1,310 @@
+//! A hosted tier: many workspaces of skewed sizes, with chat, presence, calls, reconnects and catch-up at once.
+//!
+//! The total rate of each kind of traffic and the distribution of sizes do not depend on the number of workspaces, so
+//! the CPU time per operation shows what more workspaces and connections cost. An operation is one frame delivered.
+
+use super::{Bench, RAMP, media, row, stamped};
+use crate::error::Error;
+use crate::inflight::{Latencies, latencies, record};
+use crate::measure::{Row, Run, Window};
+use crate::net::{Load, Net};
+use crate::options::Options;
+use crate::peer::{self, encoded, open_all};
+use crate::workspace::{Workspace, random};
+use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::Frame;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The default numbers of workspaces.
+const WORKSPACES: [usize; 2] = [100, 1000];
+/// SENDs per second in total, and as many LIVE frames.
+const RATE: f64 = 500.0;
+/// The first workspaces each have a call of up to five.
+const CALLS: usize = 10;
+const MEDIA_PER_S: u64 = 50;
+const RECONNECT_EVERY: Duration = Duration::from_millis(50);
+/// Envelopes that a device fetches after it has reconnected.
+const BACKLOG: usize = 50;
+
+/// Devices in a workspace: a Zipf distribution from 62 down to 2 that repeats every hundred workspaces.
+fn size(workspace: usize) -> usize {
+    2 + 60 / (1 + workspace % 100)
+}
+
+struct Tenant {
+    workspace: Workspace,
+    /// The group that holds the backlog. Chat is in the workspace's root group.
+    backlog: GroupId,
+}
+
+/// Measures each number of workspaces on a relay of its own.
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    if !args.is_spawned() {
+        return Err(Error::Usage(
+            "hosted creates workspaces: --spawn is needed".into(),
+        ));
+    }
+    let mut args = args.clone();
+    args.env
+        .insert(0, "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE=1000000".into());
+    let counts = if args.workspaces.is_empty() {
+        &WORKSPACES[..]
+    } else {
+        &args.workspaces
+    };
+    counts
+        .iter()
+        .map(|&count| {
+            let bench = Bench::enter(&args, 1)?;
+            let tenants: Vec<Tenant> = (0..count)
+                .map(|number| found(&bench, number))
+                .collect::<Result<_, _>>()?;
+            let mut traffic = Traffic::connect(&args, &bench, &tenants)?;
+            let what = format!(
+                "mixed traffic, {count} workspaces, {} connections",
+                traffic.groups.len()
+            );
+            let mut row = row(
+                "hosted",
+                what,
+                vec![measure(&args, &bench, &tenants, &mut traffic)?],
+            );
+            row.settings.insert("workspaces".into(), count.into());
+            Ok(row)
+        })
+        .collect()
+}
+
+fn found(bench: &Bench, number: usize) -> Result<Tenant, Error> {
+    let (link, code) = bench.spawned()?.mint(&format!("tenant-{number}"))?;
+    let workspace = Workspace::join(&bench.target, &link, &code, size(number))?;
+    let backlog = workspace.groups(1)[0];
+    let mut peer = workspace.connect(&bench.target, 0, backlog)?;
+    (0..BACKLOG).try_for_each(|_| peer.send(&stamped::send(backlog, 256, 0)))?;
+    (0..BACKLOG)
+        .try_for_each(|_| peer.answer(|frame| matches!(frame, Frame::SendAck { .. }).then_some(())))?;
+    Ok(Tenant { workspace, backlog })
+}
+
+fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traffic) -> Result<Run, Error> {
+    let length = Duration::from_secs_f64(args.seconds);
+    let mut arrivals = Arrivals::new();
+    traffic.run_for(RAMP, &mut Arrivals::new())?;
+    let shards = bench
+        .server
+        .as_ref()
+        .map_or(Ok(Vec::new()), |server| server.threads_named("drover-shard"))?;
+    let marks = shards
+        .iter()
+        .map(|shard| shard.mark())
+        .collect::<Result<Vec<_>, _>>()?;
+    let window = Window::open(bench.server.as_ref())?;
+    let (halfway_mib, [reconnect, catch_up]) = thread::scope(|scope| {
+        let reconnects = scope.spawn(|| reconnect(args, bench, tenants, length));
+        // Reading the memory takes milliseconds, which must not count as latency.
+        let halfway_mib = scope.spawn(|| {
+            thread::sleep(length / 2);
+            bench.memory_mib()
+        });
+        traffic.run_for(length, &mut arrivals)?;
+        Ok::<_, Error>((super::joined(halfway_mib)?, super::joined(reconnects)?))
+    })?;
+    let [chat, presence, call] = &arrivals.latencies;
+    let ops = chat.len() + presence.len() + call.len() + catch_up.len() * BACKLOG as u64;
+    let mut run = window.close(ops, chat.clone() + presence + call)?;
+    let kinds = [
+        ("chat_p99_ms", chat),
+        ("presence_p99_ms", presence),
+        ("call_p99_ms", call),
+        ("reconnect_p99_ms", &reconnect),
+        ("catch_up_p99_ms", &catch_up),
+    ];
+    run.extra
+        .extend(kinds.map(|(name, latencies)| (name, latencies.value_at_quantile(0.99) as f64 / 1e6)));
+    for (number, (shard, mark)) in shards.iter().zip(&marks).enumerate() {
+        let cores = shard.since(mark)?.ran_ns as f64 / run.elapsed_ns as f64;
+        run.extra.push((format!("shard_{number}_cores").leak(), cores));
+    }
+    run.extra.extend([
+        ("memory_halfway_mib", halfway_mib),
+        ("memory_mib", bench.memory_mib()?),
+        ("refused", arrivals.refused as f64),
+    ]);
+    Ok(run)
+}
+
+/// Connects random devices, which fetch their backlog and leave. Returns the times to AUTH_ACK and to the last PUSH.
+fn reconnect(
+    args: &Options,
+    bench: &Bench,
+    tenants: &[Tenant],
+    length: Duration,
+) -> Result<[Latencies; 2], Error> {
+    let mut rng = fastrand::Rng::with_seed(args.seed);
+    let (mut connecting, mut fetching) = (latencies(), latencies());
+    let end = Instant::now() + length;
+    while Instant::now() < end {
+        let tenant = &tenants[rng.usize(..tenants.len())];
+        let started = Instant::now();
+        let mut peer = tenant
+            .workspace
+            .connect(&bench.target, rng.usize(..), tenant.backlog)?;
+        let connected = Instant::now();
+        peer.send(&encoded(&Frame::Sub {
+            group: tenant.backlog,
+            from_seq: 0,
+        }))?;
+        (0..=BACKLOG).try_for_each(|_| {
+            peer.answer(|frame| matches!(frame, Frame::SubAck { .. } | Frame::Push { .. }).then_some(()))
+        })?;
+        record(&mut connecting, (connected - started).as_nanos() as u64, 1);
+        record(&mut fetching, connected.elapsed().as_nanos() as u64, 1);
+        thread::sleep(RECONNECT_EVERY.saturating_sub(started.elapsed()));
+    }
+    Ok([connecting, fetching])
+}
+
+/// The connected devices and what they send.
+struct Traffic {
+    net: Net,
+    rng: fastrand::Rng,
+    rate: f64,
+    /// The chat group of each connection.
+    groups: Vec<GroupId>,
+    /// The connections that are in a call.
+    callers: Vec<(usize, CallId)>,
+    media_sent: usize,
+}
+
+impl Traffic {
+    fn connect(args: &Options, bench: &Bench, tenants: &[Tenant]) -> Result<Self, Error> {
+        let devices: Vec<_> = (0..tenants.len())
+            .flat_map(|tenant| (0..size(tenant)).map(move |device| (tenant, device)))
+            .collect();
+        let groups: Vec<_> = devices
+            .iter()
+            .map(|(tenant, _)| tenants[*tenant].workspace.root())
+            .collect();
+        let calls: [CallId; CALLS] = std::array::from_fn(|_| CallId(random()));
+        let call_of = |number: usize| {
+            calls
+                .get(devices[number].0)
+                .copied()
+                .filter(|_| devices[number].1 < 5)
+        };
+        let peers = open_all(devices.len(), |number| {
+            let (tenant, device) = devices[number];
+            let mut peer = tenants[tenant]
+                .workspace
+                .connect(&bench.target, device, groups[number])?;
+            if let Some(call_id) = call_of(number) {
+                peer.send(&media::join(groups[number], call_id))?;
+            }
+            peer.send(&encoded(&Frame::Sub {
+                group: groups[number],
+                from_seq: 0,
+            }))?;
+            Ok(peer)
+        })?;
+        let mut net = Net::new()?;
+        for peer in peers {
+            net.add(peer)?;
+        }
+        Ok(Self {
+            net,
+            rng: fastrand::Rng::with_seed(args.seed),
+            rate: args.rate.unwrap_or(RATE),
+            callers: (0..devices.len())
+                .filter_map(|number| Some((number, call_of(number)?)))
+                .collect(),
+            groups,
+            media_sent: 0,
+        })
+    }
+
+    fn run_for(&mut self, length: Duration, arrivals: &mut Arrivals) -> Result<(), Error> {
+        let start_ns = self.net.now_ns();
+        let (mut message_ns, mut media_ns) = (start_ns, start_ns);
+        while let now_ns = self.net.now_ns()
+            && now_ns < start_ns + length.as_nanos() as u64
+        {
+            if message_ns <= now_ns {
+                message_ns += stamped::interval_ns(&mut self.rng, 2.0 * self.rate);
+                let number = self.rng.usize(..self.groups.len());
+                let group = self.groups[number];
+                let frame = match self.rng.bool() {
+                    true => stamped::send(group, 256, now_ns),
+                    false => encoded(&Frame::Live {
+                        group,
+                        epoch: 1,
+                        ct: &stamped::ciphertext(64, now_ns),
+                    }),
+                };
+                self.net.send(number, &frame)?;
+            }
+            if media_ns <= now_ns {
+                media_ns += 1_000_000_000 / (MEDIA_PER_S * self.callers.len() as u64);
+                let (number, call_id) = self.callers[self.media_sent % self.callers.len()];
+                self.media_sent += 1;
+                let (stream, ct) = ((number as u32).to_be_bytes(), &stamped::ciphertext(160, now_ns));
+                self.net.send(
+                    number,
+                    &encoded(&Frame::Media {
+                        call_id,
+                        stream,
+                        seq: now_ns,
+                        ct,
+                    }),
+                )?;
+            }
+            self.net.turn_until(message_ns.min(media_ns), arrivals)?;
+        }
+        Ok(())
+    }
+}
+
+struct Arrivals {
+    /// Of PUSH, LIVE and MEDIA.
+    latencies: [Latencies; 3],
+    /// Kind and send time of the frames of the current read.
+    unsettled: Vec<(usize, u64)>,
+    /// Rate limit errors, which a generator provokes when it catches up after a stall.
+    refused: u64,
+}
+
+impl Arrivals {
+    fn new() -> Self {
+        Self {
+            latencies: std::array::from_fn(|_| latencies()),
+            unsettled: Vec::new(),
+            refused: 0,
+        }
+    }
+}
+
+impl Load for Arrivals {
+    fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
+        let sent_ns = stamped::sent_ns(message);
+        match peer::decode(message) {
+            Ok(Frame::Push { .. }) => self.unsettled.push((0, sent_ns)),
+            Ok(Frame::Live { .. }) => self.unsettled.push((1, sent_ns)),
+            Ok(Frame::Media { .. }) => self.unsettled.push((2, sent_ns)),
+            Ok(Frame::SendAck { .. } | Frame::SubAck { .. } | Frame::Call { .. }) => (),
+            Err(Error::Refused {
+                code: Code::GroupIngressLimited,
+                ..
+            }) => self.refused += 1,
+            other => return Err(peer::unexpected(&other?)),
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self, _: usize, now_ns: u64, _: &mut Vec<u8>) -> Result<(), Error> {
+        for (kind, sent_ns) in self.unsettled.drain(..) {
+            record(&mut self.latencies[kind], now_ns.saturating_sub(sent_ns), 1);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,202 @@
+//! One seeded workload over each transport of one running relay, usually through the lossy link of `benches/link`.
+//!
+//! | Row | Workload |
+//! | --- | --- |
+//! | `call` | the calls of the media scenario |
+//! | `chat-beside-stall` | PUSHes of one group, while the subscriber stops reading another group for half of each second |
+//! | `chat-beside-burst` | the same, while the other group receives 48 KiB at once each second |
+//!
+//! The lowest latency of a run is the link's own delay, so `p99_above_min_ms` is what loss and queueing add.
+
+use super::{Bench, DRAIN_TIMEOUT, media, row, stamped, turn_until};
+use crate::error::Error;
+use crate::inflight::{Latencies, latencies, record};
+use crate::link::Target;
+use crate::measure::{Row, Run, Window};
+use crate::net::{Load, Net};
+use crate::options::{Options, Transport};
+use crate::peer::{self, Peer, open_all};
+use crate::{network, runner, spawn};
+use drover_wire::id::GroupId;
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::frame::Frame;
+
+/// Ratios are relative to the first.
+const TRANSPORTS: [Transport; 4] = [
+    Transport::Wss,
+    Transport::Ws,
+    Transport::QuicStreams,
+    Transport::QuicDatagrams,
+];
+const CALLS: usize = 20;
+const SUBSCRIBERS: usize = 16;
+/// SENDs per second to each of the two groups.
+const RATE: f64 = 40.0;
+const SIZE_BYTES: usize = 256;
+/// Envelopes of 1 KiB in a burst.
+const BURST: usize = 48;
+const HALF_SECOND_NS: u64 = 500_000_000;
+
+/// What happens to the group that is not measured.
+#[derive(Clone, Copy)]
+enum Other {
+    Stalls,
+    Bursts,
+}
+
+/// Measures every transport in alternation.
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let mut args = args.clone();
+    let mut transports = std::mem::replace(&mut args.transports, vec![Transport::QuicDatagrams]);
+    if transports.is_empty() {
+        transports.extend(
+            TRANSPORTS
+                .iter()
+                .filter(|transport| args.is_spawned() || **transport != Transport::Ws),
+        );
+    }
+    if args.calls.is_empty() {
+        args.calls.push(CALLS);
+    }
+    let plain = spawn::public_address()?;
+    args.env.insert(0, format!("DROVER_PLAIN_LISTEN={plain}"));
+    let plans = media::Plan::all(&args)?;
+    let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
+    let mut bench = Bench::enter(&args, media::devices(&plans).max(subscribers + 1))?;
+    let (secure, plain) = (bench.target.clone(), Target::parse(&format!("ws://{plain}"))?);
+    let mut rows = Vec::new();
+    for (round, &transport) in (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&transports)) {
+        bench.target = if transport == Transport::Ws {
+            plain.clone()
+        } else {
+            secure.over(transport)
+        };
+        let mut measured = plans
+            .iter()
+            .map(|plan| media::once(&args, &bench, *plan))
+            .collect::<Result<Vec<_>, _>>()?;
+        for (name, what, other) in [
+            ("chat-beside-stall", "is not read half of the time", Other::Stalls),
+            ("chat-beside-burst", "has bursts", Other::Bursts),
+        ] {
+            let run = chat(
+                &args,
+                &bench,
+                subscribers,
+                other,
+                args.seed.wrapping_add(round as u64),
+            )?;
+            measured.push(row(
+                name,
+                format!("PUSH to {subscribers} subscribers whose other group {what}"),
+                vec![run],
+            ));
+        }
+        for row in &mut measured {
+            row.settings.insert("transport".into(), transport.name().into());
+            let run = &mut row.runs[0];
+            if let (Some(min), Some(p99)) = (run.latency_ms(0.0), run.latency_ms(0.99)) {
+                run.extra
+                    .extend([("min_ms", min), ("p99_above_min_ms", p99 - min)]);
+            }
+        }
+        runner::merge(&mut rows, measured);
+    }
+    rows.sort_by_key(|row| row.name);
+    Ok(rows)
+}
+
+fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other, seed: u64) -> Result<Run, Error> {
+    let groups = bench.workspace.groups(2);
+    let named = [bench.workspace.root(), groups[0], groups[1]];
+    let connect =
+        |target: &Target, number| Peer::authenticated(target, bench.workspace.device(number), &named);
+    // The writer is on the relay's side of the link, so only the path to the subscribers is measured.
+    let writer = network::at_relay(|| connect(&bench.target.websocket(), subscribers))?;
+    let peers = open_all(subscribers, |number| {
+        let mut peer = connect(&bench.target, number)?;
+        groups
+            .iter()
+            .try_for_each(|group| peer.subscribe(*group, 0).map(drop))?;
+        Ok(peer)
+    })?;
+    let mut net = Net::new()?;
+    for peer in peers {
+        net.add(peer)?;
+    }
+    let writer = net.add(writer)?;
+    let mut load = Pushes {
+        measured: groups[0],
+        unsettled: Vec::new(),
+        latencies: latencies(),
+    };
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let window = Window::open(bench.server.as_ref())?;
+    let start_ns = net.now_ns();
+    let (mut send_ns, mut halves, mut expected) = (0, 1, 0);
+    while send_ns < (args.seconds * 1e9) as u64 {
+        net.turn_until(start_ns + send_ns.min(halves * HALF_SECOND_NS), &mut load)?;
+        if start_ns + halves * HALF_SECOND_NS <= net.now_ns() {
+            let disturbed = (halves % 2 == 1).then_some(groups[1]);
+            halves += 1;
+            match (other, disturbed) {
+                (Other::Stalls, _) => {
+                    (0..subscribers).try_for_each(|number| net.stall(number, disturbed, &mut load))?
+                }
+                (Other::Bursts, Some(group)) => {
+                    (0..BURST).try_for_each(|_| net.send(writer, &stamped::send(group, 1024, 0)))?
+                }
+                (Other::Bursts, None) => (),
+            }
+        }
+        if start_ns + send_ns <= net.now_ns() {
+            send_ns += stamped::interval_ns(&mut rng, 2.0 * args.rate.unwrap_or(RATE));
+            let group = groups[rng.usize(..2)];
+            expected += u64::from(group == load.measured) * subscribers as u64;
+            net.send(writer, &stamped::send(group, SIZE_BYTES, net.now_ns()))?;
+        }
+    }
+    (0..subscribers).try_for_each(|number| net.stall(number, None, &mut load))?;
+    let mut run = window.close(expected, latencies())?;
+    turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "PUSH", |load| {
+        load.latencies.len() >= expected
+    })?;
+    run.latencies = load.latencies;
+    Ok(run)
+}
+
+struct Pushes {
+    measured: GroupId,
+    /// Send times of the measured PUSHes of the current read.
+    unsettled: Vec<u64>,
+    latencies: Latencies,
+}
+
+impl Load for Pushes {
+    fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
+        match peer::decode(message)? {
+            Frame::Push { envelope } => {
+                let envelope = Envelope::decode(envelope)
+                    .ok()
+                    .filter(|envelope| envelope.group == self.measured);
+                self.unsettled
+                    .extend(envelope.map(|envelope| stamped::sent_ns(envelope.ct)));
+            }
+            Frame::SubAck { group, .. } if group == self.measured => {
+                return Err(Error::Unexpected(
+                    "the measured group was downgraded: the link is too slow for this load".into(),
+                ));
+            }
+            Frame::SendAck { .. } | Frame::SubAck { .. } => (),
+            frame => return Err(peer::unexpected(&frame)),
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self, _: usize, now_ns: u64, _: &mut Vec<u8>) -> Result<(), Error> {
+        for sent_ns in self.unsettled.drain(..) {
+            record(&mut self.latencies, now_ns.saturating_sub(sent_ns), 1);
+        }
+        Ok(())
+    }
+}
