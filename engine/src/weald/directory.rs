@@ -2,6 +2,7 @@
 //! current by the realms that claim. No hot path reads them after admission (architecture.md §2).
 
 use crate::core::shard_of;
+use crate::weald::blob::Blobs;
 use crate::weald::bootstrap::FIRST_WORKSPACE;
 use crate::weald::records::{self, Handoff};
 use drover_media::CallTable;
@@ -22,6 +23,7 @@ struct Unfounded {
 
 #[derive(Default)]
 struct Maps {
+    blobs: Option<Arc<Blobs>>,
     groups: HashMap<GroupId, RealmId>,
     tokens: HashMap<Token, RealmId>,
     group_counts: HashMap<RealmId, usize>,
@@ -67,6 +69,15 @@ impl Directory {
             maps: RwLock::new(maps),
             calls: Arc::default(),
         })
+    }
+
+    /// Gives the shards an object store. Without one, requests about objects get `retry/backpressure`.
+    pub fn attach_blobs(&self, blobs: Blobs) {
+        self.write(|maps| maps.blobs = Some(Arc::new(blobs)));
+    }
+
+    pub(crate) fn blobs(&self) -> Option<Arc<Blobs>> {
+        self.read(|maps| maps.blobs.clone())
     }
 
     /// The open calls of the process.

@@ -10,6 +10,7 @@
 
 mod answers;
 mod auth;
+pub mod blob;
 pub mod bootstrap;
 mod calls;
 mod chain;
@@ -41,7 +42,6 @@ mod rules;
 mod session;
 mod stored;
 mod timers;
-mod unsupported_blobs;
 pub mod wake;
 
 pub(crate) use control::keys::Taken;
@@ -120,7 +120,11 @@ enum Posted {
     /// To shard 0: a pass of the collector is wanted now.
     CollectNow { listing: bool, reply: Reply<Collected> },
     /// A pass begins.
-    Collect { listing: bool },
+    Collect { listing: bool, lists_objects: bool },
+    /// The object store has finished a job.
+    Blob(crate::core::Ticket, drover_storage::blob::Output),
+    /// From the operator's surface.
+    SetQuota(RealmId, blob::SetQuota),
     /// To itself: the next part of it.
     CollectOn,
     /// To shard 0: this shard is done.
@@ -189,6 +193,7 @@ enum Waiter {
         request: control::Request,
     },
     Operator(Operator),
+    SetQuota(blob::SetQuota),
     ForgetHandle(WakeHandle),
     /// Something of this category was stored after the realm was given up.
     Wake(Category),
@@ -236,6 +241,7 @@ pub struct Weald {
     /// Registrations of the last hour by principal; reconnecting does not clear them (12 §3).
     registered: HashMap<EntryHash, control::wake::Registered>,
     collector: collector::Collector,
+    blob_tasks: blob::Tasks,
     calls: Calls<ConnId>,
     /// Realms to load as soon as nothing of them is under way any more.
     deferred: Vec<u32>,
@@ -300,6 +306,7 @@ impl Weald {
             woken: Vec::new(),
             registered: HashMap::new(),
             collector: collector::Collector::default(),
+            blob_tasks: blob::Tasks::default(),
             calls,
             deferred: Vec::new(),
             broken: Vec::new(),
@@ -399,7 +406,12 @@ impl Weald {
             Posted::Operator { realm, operator } => self.operate(&realm, operator, fx),
             Posted::ForgetHandle { realm, handle } => self.forget_handle(&realm, handle, fx),
             Posted::CollectNow { listing, reply } => self.collect_now(listing, reply, fx),
-            Posted::Collect { listing } => self.begin_share(listing, fx),
+            Posted::Collect {
+                listing,
+                lists_objects,
+            } => self.begin_share(listing, lists_objects, fx),
+            Posted::Blob(ticket, output) => self.blob_job_done(ticket, output, fx),
+            Posted::SetQuota(realm, quota) => self.set_quota(realm, quota, fx),
             Posted::CollectOn => self.collect_on(fx),
             Posted::Collected(sum) => self.share_done(&sum, fx),
         }

@@ -3,6 +3,7 @@
 
 use crate::core::budget::{LogThrottle, Minute};
 use crate::core::event::ConnId;
+use crate::weald::blob;
 use crate::weald::chain::{Chain, Head};
 use crate::weald::records::{self, Attempt, Genesis, Grant, Handoff, Invite, InviteState, Seat, Shelf};
 use crate::weald::retention::state::{Destruction, Retention};
@@ -22,6 +23,7 @@ pub(crate) struct Device {
     pub(crate) bytes: Minute,
     /// Records of the retention chain (08 decision 14).
     pub(crate) chain: Minute,
+    pub(crate) blobs: blob::Budget,
 }
 
 /// How a realm admits a device (05 §6.2.1).
@@ -55,6 +57,8 @@ pub(crate) struct Realm {
     /// Key packages by `H(device key)`.
     pub(crate) shelves: HashMap<Hash, Shelf>,
     pub(crate) wakes: Registrations,
+    /// Media objects.
+    pub(crate) ledger: blob::Ledger,
     /// The retention chain of every group that has one.
     retention: HashMap<GroupId, Retention>,
     /// Those of them that take no new envelopes: what SEND looks at.
@@ -101,6 +105,7 @@ impl Realm {
             handoff: None,
             shelves: HashMap::new(),
             wakes: Registrations::default(),
+            ledger: blob::Ledger::default(),
             retention: HashMap::new(),
             frozen: HashSet::new(),
             destructions: HashMap::new(),
@@ -195,7 +200,7 @@ impl Realm {
                 let seq = u64::from_be_bytes(seq.try_into().map_err(|_| StoreError::Damaged)?);
                 let entry: records::Transparency = records::get(value)?;
                 realm.transparency = (seq + 1, Hash(entry.entry_hash));
-            } else {
+            } else if !realm.ledger.apply(key, Some(value))? {
                 return Err(StoreError::Damaged); // written by something that knows more than we do
             }
         }

@@ -1,10 +1,11 @@
 //! Which realms are in memory: reading them, serving who waits for it, and giving one up whose state is uncertain.
 
 use super::{Mail, Pending, Posted, RealmState, Records, Verdict, Waiter, Weald, control, control::wake};
-use crate::core::Request;
 use crate::core::effects::{CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::invariant;
+use crate::core::{Answer, Request};
+use crate::weald::blob::Ledger;
 use crate::weald::group::Group;
 use crate::weald::realm::Realm;
 use drover_storage::Partition;
@@ -17,8 +18,10 @@ use std::collections::VecDeque;
 pub(super) struct RealmIo {
     /// Whether the load has been requested.
     asked: bool,
+    /// Counts the loads, so that one that was given up reads no further page.
+    loads: u64,
     /// The two halves of a load, as they arrive.
-    records: Option<Records>,
+    records: Option<Pages>,
     usage: Option<u64>,
     /// Control operations that wait for the one in flight.
     pub(super) ops: VecDeque<Box<dyn control::Operation>>,
@@ -26,6 +29,38 @@ pub(super) struct RealmIo {
     pub(super) is_committing: bool,
     /// It was dropped with this batch in flight, and is not loaded before that ends.
     after_batch: u64,
+}
+
+/// Bytes of a realm's records that are decoded in one turn.
+const PAGE_BYTES: usize = 96 << 10;
+
+/// A main partition as far as it is read. Media records are many, so they are decoded page by page.
+#[derive(Default)]
+pub(super) struct Pages {
+    load: u64,
+    /// Where the next page starts.
+    from: Vec<u8>,
+    ledger: Ledger,
+    others: Records,
+}
+
+impl Pages {
+    /// Returns whether another page may follow.
+    fn add(&mut self, mut page: Records) -> Result<bool, StoreError> {
+        // A store without paging returns the whole partition each time.
+        page.retain(|(key, _)| *key >= self.from);
+        if let Some((last, _)) = page.last() {
+            self.from = [&last[..], &[0]].concat();
+        }
+        let mut bytes = 0;
+        for (key, value) in page {
+            bytes += key.len() + value.len();
+            if !self.ledger.apply(&key, Some(&value))? {
+                self.others.push((key, value));
+            }
+        }
+        Ok(bytes >= PAGE_BYTES)
+    }
 }
 
 impl Weald {
@@ -54,14 +89,33 @@ impl Weald {
             return self.deferred.push(slot);
         }
         io.asked = true;
+        io.loads += 1;
+        let pages = Pages {
+            load: io.loads,
+            ..Pages::default()
+        };
         let id = self.realms[slot].id.clone();
-        self.pending.ask(
-            Pending::Load { realm: slot },
-            Request::Load(Partition::main(id.clone())),
-            fx,
-        );
+        self.load_page(slot, pages, fx);
         self.pending
             .ask(Pending::Usage { realm: slot }, Request::Usage(id), fx);
+    }
+
+    fn load_page(&mut self, slot: u32, mut pages: Pages, fx: &mut dyn Effects) {
+        let request = Request::Scan {
+            partition: Partition::main(self.realms[slot].id.clone()),
+            from: pages.from.clone(),
+            bytes_max: PAGE_BYTES,
+        };
+        self.ask(request, fx, move |weald, answer, fx| {
+            let Answer::Load(page) = answer else {
+                return invariant::violated("an answer of another shape than its request");
+            };
+            match page.and_then(|page| pages.add(page)) {
+                Ok(true) if pages.load != weald.realm_io[slot as usize].loads => {}
+                Ok(true) => weald.load_page(slot, pages, fx),
+                read => weald.realm_read(slot, read.map(|_| (Some(pages), None)), fx),
+            }
+        });
     }
 
     pub(super) fn load_deferred(&mut self, fx: &mut dyn Effects) {
@@ -81,7 +135,7 @@ impl Weald {
     pub(super) fn realm_read(
         &mut self,
         slot: u32,
-        part: Result<(Option<Records>, Option<u64>), StoreError>,
+        part: Result<(Option<Pages>, Option<u64>), StoreError>,
         fx: &mut dyn Effects,
     ) {
         let RealmIo {
@@ -97,9 +151,14 @@ impl Weald {
             Ok((got_records, got_usage)) => {
                 *records = got_records.or(records.take());
                 *usage = got_usage.or(*usage);
-                match (&*records, *usage) {
+                match (&mut *records, *usage) {
                     (Some(records), Some(usage)) => {
-                        Realm::from_records(self.realms[slot].id.clone(), records, usage)
+                        Realm::from_records(self.realms[slot].id.clone(), &records.others, usage).map(
+                            |mut realm| {
+                                realm.ledger = std::mem::take(&mut records.ledger);
+                                realm
+                            },
+                        )
                     }
                     _ => return,
                 }
@@ -159,6 +218,7 @@ impl Weald {
             Waiter::ForgetHandle(_) => {} // the next wake finds out again
             Waiter::Wake(category) if is_there => self.wake_absent(slot, category),
             Waiter::Wake(_) => {} // a failed read wakes nobody (12 §5)
+            Waiter::SetQuota(quota) => self.enqueue(slot, quota, fx),
             Waiter::Sweep => self.sweep_realm(slot, is_there, fx),
             Waiter::Remote { origin, request } => self.send_answer(origin, control::unread(&request), fx),
             Waiter::Operator(operator) => self.serve_operator(slot, operator, is_there, fx),

@@ -103,7 +103,11 @@ impl Rules for Weald {
     }
 
     fn drained(&self) -> bool {
-        self.draining && self.ingest.is_idle() && self.drops.is_idle() && self.pending.is_empty()
+        self.draining
+            && self.ingest.is_idle()
+            && self.drops.is_idle()
+            && self.pending.is_empty()
+            && self.blob_tasks.is_idle()
     }
 
     /// A ping, which `pong` answers. It leaves at once if there is room, ahead of what waits for a commit. Else it waits

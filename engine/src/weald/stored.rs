@@ -24,8 +24,6 @@ pub(super) enum Pending {
     Batch,
     /// A group's index.
     Index { group: u32, kind: Kind },
-    /// A realm's records.
-    Load { realm: u32 },
     /// A realm's records, for its transparency log.
     Log { reply: Reply<Option<TransparencyLog>> },
     /// A realm's byte count.
@@ -106,9 +104,6 @@ impl Weald {
             (Some(Pending::Batch), Answer::Append(result)) => self.batch_done(&result, fx),
             (Some(Pending::Index { group, kind }), Answer::Index(result)) => {
                 self.index_read(ticket, group, kind, result, fx);
-            }
-            (Some(Pending::Load { realm }), Answer::Load(result)) => {
-                self.realm_read(realm, result.map(|r| (Some(r), None)), fx);
             }
             (Some(Pending::Log { reply }), Answer::Load(result)) => Self::log_read(reply, &result),
             (Some(Pending::Usage { realm }), Answer::Usage(result)) => {

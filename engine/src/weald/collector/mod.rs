@@ -52,6 +52,8 @@ struct Share {
     /// Whether partitions of larger values are read whole: what is left in them by a crash or by its age costs room
     /// and nothing else.
     listing: bool,
+    /// Whether the object store is listed too. The restore marker prevents that.
+    lists_objects: bool,
     /// Realms still to be swept.
     realms: Vec<RealmId>,
     /// The realm being swept, if it is in memory for that only.
@@ -69,6 +71,10 @@ impl Mail {
 }
 
 impl Collector {
+    pub(super) fn lists_objects(&self) -> bool {
+        self.share.as_ref().is_some_and(|share| share.lists_objects)
+    }
+
     /// When a pass begins next.
     pub(super) fn next_ms(&self) -> Option<u64> {
         self.next_ms
@@ -126,13 +132,31 @@ impl Weald {
             sum: Collected::default(),
             replies,
         });
+        if !listing || self.directory.blobs().is_none() {
+            return self.post_shares(listing, false, fx);
+        }
+        self.spend_restore_marker(fx, |weald, was_set, fx| {
+            if let Some(pass) = &mut weald.collector.pass {
+                pass.sum.storage_listing_suppressed = was_set;
+            }
+            weald.post_shares(true, !was_set, fx);
+        });
+    }
+
+    fn post_shares(&self, listing: bool, lists_objects: bool, fx: &mut dyn Effects) {
         for shard in 0..self.config.shards {
-            fx.post(shard, Mail::from(Posted::Collect { listing }));
+            fx.post(
+                shard,
+                Mail::from(Posted::Collect {
+                    listing,
+                    lists_objects,
+                }),
+            );
         }
     }
 
     /// This shard's share of a pass begins.
-    pub(super) fn begin_share(&mut self, listing: bool, fx: &mut dyn Effects) {
+    pub(super) fn begin_share(&mut self, listing: bool, lists_objects: bool, fx: &mut dyn Effects) {
         let mut realms = self.directory.realms();
         realms.retain(|realm| shard_of(realm, self.config.shards) == self.index);
         realms.reverse();
@@ -140,6 +164,7 @@ impl Weald {
             realms.clear(); // no durable writes: only the count is left
         }
         self.collector.share = Some(Share {
+            lists_objects,
             listing,
             realms,
             visitor: None,
@@ -222,6 +247,9 @@ impl Weald {
             return;
         };
         self.metrics.collected(&sum, self.now.wall_ms);
+        if let Some(blobs) = self.directory.blobs() {
+            (blobs.on_pass)(&sum);
+        }
         log(&sum);
         for reply in replies {
             reply(sum);
@@ -233,7 +261,7 @@ impl Weald {
         }
     }
 
-    fn tally(&mut self, found: &Collected) {
+    pub(super) fn tally(&mut self, found: &Collected) {
         if let Some(share) = &mut self.collector.share {
             share.sum += *found;
         }

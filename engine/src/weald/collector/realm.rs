@@ -16,6 +16,8 @@ use std::collections::VecDeque;
 /// The steps, in their order (09 §8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sweep {
+    /// Media objects and multipart uploads.
+    Blobs,
     /// Expired wake registrations.
     Wakes,
     /// Superseded wraps past their time; on a listing pass.
@@ -37,7 +39,8 @@ pub(crate) enum Sweep {
 }
 
 impl Sweep {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
+        Self::Blobs,
         Self::Wakes,
         Self::Wraps,
         Self::Handoff,
@@ -49,7 +52,7 @@ impl Sweep {
         Self::Attempts,
     ];
 
-    fn next(self) -> Option<Self> {
+    pub(in crate::weald) fn next(self) -> Option<Self> {
         Self::ALL.get(self as usize + 1).copied()
     }
 }
@@ -195,7 +198,7 @@ impl Weald {
         self.sweep_on(slot, step.next(), fx);
     }
 
-    fn sweep_on(&mut self, slot: u32, step: Option<Sweep>, fx: &mut dyn Effects) {
+    pub(in crate::weald) fn sweep_on(&mut self, slot: u32, step: Option<Sweep>, fx: &mut dyn Effects) {
         match step {
             Some(step) => self.enqueue(slot, step, fx),
             None => self.collect_later(fx),
@@ -214,6 +217,11 @@ impl Operation for Sweep {
         let listing = weald.collector.share.as_ref().is_some_and(|s| s.listing);
         let mut next = Some(first).filter(|_| !weald.draining);
         while let Some(step) = next {
+            if step == Sweep::Blobs
+                && let Some(blobs) = weald.directory.blobs()
+            {
+                return weald.collect_blobs(blobs, slot, fx);
+            }
             let Some(realm) = weald.realm_mut(slot) else {
                 return;
             };

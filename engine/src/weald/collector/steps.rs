@@ -81,7 +81,7 @@ pub(super) fn in_memory(realm: &Realm, step: Sweep, wall_ms: u64) -> Option<Foun
         Sweep::Invites => invites(realm, wall_ms),
         Sweep::Tombstones => tombstones(realm, wall_ms),
         Sweep::Attempts => attempts(realm, wall_ms),
-        Sweep::Wraps | Sweep::Strays => None,
+        Sweep::Blobs | Sweep::Wraps | Sweep::Strays => None,
     }
 }
 

@@ -5,18 +5,19 @@ use crate::core::effects::Effects;
 use crate::weald::Weald;
 use crate::weald::records;
 use bytes::Bytes;
+use drover_storage::control::Write;
 use drover_wire::weald::blob::{Position, Response};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::retention::{FIRST_SEQUENCE, Manifest};
 
 impl Weald {
-    /// The objects a manifest names have no reservations here, so there is nothing to claim: a manifest may name what
-    /// nobody uploaded.
+    /// Commits a manifest together with its claims. It may also name objects that nobody reserved.
     pub(super) fn start_manifest(
         &mut self,
         slot: u32,
         retaining: &Retaining,
         manifest: &Manifest,
+        claims: Vec<Write>,
         fx: &mut dyn Effects,
     ) {
         let wall_ms = self.now.wall_ms;
@@ -37,6 +38,7 @@ impl Weald {
         }
         next.manifest = Some((manifest.sequence, digest));
         let mut change = Change::of(retaining, next, Ok(Response::Ack(digest)));
+        change.claims = claims;
         let key = |sequence| manifest_key(&retaining.group, sequence);
         change.record = Some(records::put_raw(key(manifest.sequence), manifest.encode()));
         // The one before it says nothing any more: only the latest counts.

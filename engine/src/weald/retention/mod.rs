@@ -65,6 +65,8 @@ pub(crate) struct Change {
     record: Option<Write>,
     /// One that nobody needs afterwards.
     stale: Option<Vec<u8>>,
+    /// The objects that a manifest claims.
+    claims: Vec<Write>,
     answer: Result<Response<'static>, Refusal>,
 }
 
@@ -78,13 +80,14 @@ impl Change {
             destruction: None,
             record: None,
             stale: None,
+            claims: Vec::new(),
             answer,
         })
     }
 }
 
 /// The partition of a realm's whole controls and manifests.
-fn chains_partition(realm: &RealmId) -> Partition {
+pub(super) fn chains_partition(realm: &RealmId) -> Partition {
     Partition::new(realm.clone(), "retention")
 }
 
@@ -94,7 +97,7 @@ fn control_key(group: &GroupId, epoch: u64) -> Vec<u8> {
 }
 
 /// Where a manifest lies.
-fn manifest_key(group: &GroupId, sequence: u64) -> Vec<u8> {
+pub(super) fn manifest_key(group: &GroupId, sequence: u64) -> Vec<u8> {
     records::key(b"manifest/", &[&group.0, &sequence.to_be_bytes()])
 }
 
@@ -119,7 +122,7 @@ impl Weald {
             Request::Destruction(destruction) => (destruction.group, Ask::Destruction(destruction)),
             Request::Resolution(resolution) => (resolution.group, Ask::Resolution(resolution)),
             Request::Position { group } => (group, Ask::Position),
-            other => return self.object_later(conn, &other),
+            other => return self.object_request(conn, other, fx),
         };
         let slot = self.authorize(conn, &group).map_err(|refusal| match ask {
             // Those two don't tell which it is (08 §5).
@@ -213,6 +216,7 @@ impl Weald {
             batch.checks.push(Check::Absent(key.clone()));
             batch.writes.push(records::put(key, destruction));
         }
+        batch.writes.extend_from_slice(&change.claims);
         let commit = Commit::new(change.origin, batch);
         self.commit(slot, commit, fx, move |weald, fx| {
             weald.chain_changed(slot, *change, fx)
@@ -223,6 +227,7 @@ impl Weald {
     pub(super) fn chain_changed(&mut self, slot: u32, change: Change, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         realm.retain(change.group, change.next);
+        realm.ledger.committed(&change.claims);
         if let Some((name, destruction)) = change.destruction {
             realm.destructions.insert((change.group, name), destruction);
         }
@@ -233,7 +238,12 @@ impl Weald {
         self.answer_blob(change.origin, change.answer, fx);
     }
 
-    fn answer_blob(&mut self, origin: Origin, answer: Result<Response<'_>, Refusal>, fx: &mut dyn Effects) {
+    pub(super) fn answer_blob(
+        &mut self,
+        origin: Origin,
+        answer: Result<Response<'_>, Refusal>,
+        fx: &mut dyn Effects,
+    ) {
         match answer {
             Ok(response) => {
                 let payload = response.encode();
@@ -258,7 +268,18 @@ impl Operation for Retaining {
         match &retaining.ask {
             Ask::Control(_) => weald.start_control(slot, retaining, fx),
             Ask::Resolution(_) => weald.start_resolution(slot, retaining, fx),
-            Ask::Manifest(manifest) => weald.start_manifest(slot, &retaining, manifest, fx),
+            Ask::Manifest(manifest) => {
+                let named = manifest
+                    .blobs
+                    .iter()
+                    .map(|hash| (manifest.group, *hash))
+                    .collect();
+                weald.prepare_claims(slot, retaining.origin, named, fx, move |weald, claims, fx| {
+                    if let Ask::Manifest(manifest) = &retaining.ask {
+                        weald.start_manifest(slot, &retaining, manifest, claims, fx);
+                    }
+                });
+            }
             Ask::Position => weald.start_position(slot, retaining, fx),
             Ask::Policy(policy) => weald.start_policy(slot, &retaining, policy, fx),
             Ask::Destruction(destruction) => weald.start_destruction(slot, &retaining, destruction, fx),

@@ -1,0 +1,52 @@
+//! The claims that a manifest makes.
+
+use super::task::{Context, Task};
+use crate::core::Effects;
+use crate::weald::Weald;
+use crate::weald::control::Origin;
+use drover_storage::control::Write;
+use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::error::Code;
+use std::collections::BTreeSet;
+
+impl Weald {
+    /// Checks that no reserved object among `named` is longer than its reservation, and calls `then`, in the realm's
+    /// queue, with the records that claim them. They belong in the manifest's commit.
+    pub(in crate::weald) fn prepare_claims(
+        &mut self,
+        slot: u32,
+        origin: Origin,
+        named: BTreeSet<(GroupId, Hash)>,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, Vec<Write>, &mut dyn Effects) + Send + 'static,
+    ) {
+        let Some(blobs) = self.directory.blobs() else {
+            return then(self, Vec::new(), fx);
+        };
+        let keys = named.clone();
+        let check = move |cx: Context<'_>| {
+            let ledger = cx.ledger()?;
+            let reserved: Vec<_> = named
+                .into_iter()
+                .filter_map(|key| Some((key, ledger.reservation(key)?)))
+                .collect();
+            let names = reserved
+                .iter()
+                .map(|(key, _)| cx.name(*key))
+                .collect::<Result<_, _>>()?;
+            cx.lengths(names, move |cx, lengths| {
+                let mut claims = Vec::new();
+                for ((key, mut object), length) in reserved.into_iter().zip(lengths) {
+                    if length > Some(object.bytes) {
+                        return Err(Code::HashMismatch.into());
+                    }
+                    object.claimed_ms = Some(cx.wall_ms);
+                    claims.push(object.record(key));
+                }
+                then(cx.weald, claims, cx.fx);
+                Ok(())
+            })
+        };
+        Task::new(blobs, slot, origin.into()).run(self, fx, |cx| cx.lock(keys, Box::new(check)));
+    }
+}

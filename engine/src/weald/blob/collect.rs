@@ -1,0 +1,252 @@
+//! The collector's media step in one workspace: stale multipart uploads, then group by group the objects that are due.
+//! It handles one page per turn. An object is deleted before its record, so a failure leaves the record for the next pass.
+
+use super::ledger::{Key, Object, Upload, UploadState};
+use super::task::{Context, Step, Stepped, Task, UNAVAILABLE};
+use super::{Blobs, DAY_MS, LIFETIME_MS};
+use crate::core::{Answer, Effects, Request};
+use crate::weald::collector::Sweep;
+use crate::weald::collector::report::Collected;
+use crate::weald::control::Requester;
+use crate::weald::retention::state::destruction_name;
+use crate::weald::retention::{chains_partition, manifest_key};
+use crate::weald::{Weald, records};
+use drover_storage::blob::{self, Job, ObjectName, Output, UploadId};
+use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::retention::{Destruction, Manifest, Policy};
+use std::collections::BTreeSet;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+/// Objects or uploads examined in one turn.
+const PAGE: usize = 256;
+/// How long an object outlives the recording of its destruction.
+const RECOVERY_MS: u64 = 7 * DAY_MS;
+const LAST_HASH: Hash = Hash([0xff; 32]);
+
+impl Weald {
+    pub(in crate::weald) fn collect_blobs(&mut self, blobs: Arc<Blobs>, slot: u32, fx: &mut dyn Effects) {
+        Task::new(blobs, slot, Requester::Collector(Sweep::Blobs)).run(self, fx, |cx| uploads(cx, Unbounded));
+    }
+}
+
+/// Aborts expired uploads, and forgets those that ended a day ago.
+fn uploads(cx: Context<'_>, from: Bound<UploadId>) -> Stepped {
+    let wall_ms = cx.wall_ms;
+    let is_due = move |upload: &Upload| {
+        wall_ms > upload.expires_ms + u64::from(upload.state != UploadState::Open) * DAY_MS
+    };
+    let page = cx.ledger()?.uploads.range((from, Unbounded)).take(PAGE);
+    let Some((&last, _)) = page.clone().last() else {
+        return next_group(cx, Unbounded);
+    };
+    let (ids, keys): (Vec<_>, _) = page
+        .filter(|(_, upload)| is_due(upload))
+        .map(|(id, upload)| (*id, upload.object()))
+        .unzip();
+    let end = move |cx: Context<'_>| {
+        let all = &cx.ledger()?.uploads;
+        let due = |id| Some((id, all.get(&id).filter(|upload| is_due(upload))?.clone()));
+        let due: Vec<_> = ids.into_iter().filter_map(due).collect();
+        cx.job(
+            Job::DeleteIdleParts(due.iter().map(|due| due.0).collect()),
+            move |cx, output| {
+                let Output::Deleted(deleted) = output else {
+                    return Err(UNAVAILABLE);
+                };
+                let (mut writes, mut counts) = (Vec::new(), Collected::default());
+                for ((id, mut upload), is_deleted) in due.into_iter().zip(deleted) {
+                    if !is_deleted {
+                        upload.expires_ms = cx.wall_ms + LIFETIME_MS;
+                    } else if upload.state == UploadState::Open {
+                        upload.state = UploadState::Aborted;
+                        counts.multipart_aborted += 1;
+                    } else {
+                        writes.push(records::remove(Upload::record_key(id)));
+                        continue;
+                    }
+                    writes.push(upload.record(id));
+                }
+                cx.commit(writes, move |cx| {
+                    cx.weald.tally(&counts);
+                    cx.later(move |cx| uploads(cx, Excluded(last)))
+                })
+            },
+        )
+    };
+    cx.lock(keys, Box::new(end))
+}
+
+fn next_group(cx: Context<'_>, from: Bound<Key>) -> Stepped {
+    let next = cx.ledger()?.objects.range((from, Unbounded)).next();
+    let Some((&first @ (group, _), _)) = next.filter(|_| !cx.weald.draining) else {
+        cx.weald.sweep_on(cx.task.slot, Sweep::Blobs.next(), cx.fx);
+        return Ok(());
+    };
+    let lists = cx.weald.collector.lists_objects();
+    cx.weald.tally(&Collected {
+        scopes: 1,
+        storage_listings: lists.into(),
+        ..Collected::default()
+    });
+    if !lists {
+        return recorded(cx, group, Included(first));
+    }
+    let list = Job::List(ObjectName::prefix(&cx.realm()?.id, &group.0), usize::MAX);
+    cx.job(list, move |cx, output| match output {
+        Output::Objects(listed) => strays(cx, group, listed),
+        _ => Err(UNAVAILABLE),
+    })
+}
+
+/// Deletes listed objects that have no record and are old enough.
+fn strays(cx: Context<'_>, group: GroupId, mut listed: Vec<blob::Object>) -> Stepped {
+    if listed.is_empty() || cx.weald.draining {
+        return recorded(cx, group, Included((group, Hash([0; 32]))));
+    }
+    let is_old = |ms| cx.wall_ms.saturating_sub(ms) >= cx.task.blobs.stray_age_ms;
+    let page = listed
+        .drain(listed.len().saturating_sub(PAGE)..)
+        .filter(|object| object.modified_ms.is_some_and(is_old));
+    let keys = page
+        .filter_map(|object| Some((group, Hash(object.name.split()?.2))))
+        .collect();
+    let is_stray = |cx: &Context<'_>, key| cx.ledger().is_ok_and(|ledger| !ledger.objects.contains_key(&key));
+    collect(
+        cx,
+        group,
+        keys,
+        is_stray,
+        Box::new(move |cx| strays(cx, group, listed)),
+    )
+}
+
+/// Deletes the objects whose records say that they are due.
+fn recorded(cx: Context<'_>, group: GroupId, from: Bound<Key>) -> Stepped {
+    let page = cx
+        .ledger()?
+        .objects
+        .range((from, Included((group, LAST_HASH))))
+        .take(PAGE);
+    let keys: BTreeSet<_> = page.map(|(key, _)| *key).collect();
+    let Some(&last) = keys.last().filter(|_| !cx.weald.draining) else {
+        return next_group(cx, Excluded((group, LAST_HASH)));
+    };
+    let is_due = |cx: &Context<'_>, key| due_ms(cx, key).is_some_and(|due_ms| cx.wall_ms >= due_ms);
+    collect(
+        cx,
+        group,
+        keys,
+        is_due,
+        Box::new(move |cx| recorded(cx, group, Excluded(last))),
+    )
+}
+
+/// When a recorded object may be deleted, provided that the latest manifest omits it.
+fn due_ms(cx: &Context<'_>, key @ (group, hash): Key) -> Option<u64> {
+    let realm = cx.realm().ok()?;
+    let object = realm.ledger.objects.get(&key)?;
+    let Some(claimed_ms) = object.claimed_ms else {
+        let in_use = realm
+            .ledger
+            .open_upload(object)
+            .is_some_and(|(_, upload)| !upload.parts.is_empty());
+        return (!in_use).then(|| object.created_ms.saturating_add(cx.task.blobs.unclaimed_grace_ms));
+    };
+    let chain = realm.retention(&group).filter(|chain| chain.frozen.is_none())?;
+    if let Some(destruction) = realm
+        .destructions
+        .get(&(group, destruction_name(Destruction::BLOB, &hash)))
+    {
+        return Some(
+            destruction
+                .not_before_s
+                .saturating_mul(1000)
+                .max(destruction.recorded_ms + RECOVERY_MS),
+        );
+    }
+    let policy = chain.policy.as_ref()?;
+    let days = u64::from(policy.media_after_days.max(Policy::MEDIA_DAYS_MIN));
+    Some(
+        policy
+            .not_before_s
+            .saturating_mul(1000)
+            .max(claimed_ms + days * DAY_MS),
+    )
+}
+
+/// Deletes those of `keys` that are due and that the group's latest manifest does not name.
+fn collect(
+    cx: Context<'_>,
+    group: GroupId,
+    mut keys: BTreeSet<Key>,
+    is_due: fn(&Context<'_>, Key) -> bool,
+    then: Step,
+) -> Stepped {
+    keys.retain(|key| is_due(&cx, *key));
+    if keys.is_empty() {
+        return cx.later(then);
+    }
+    let locked = keys.clone();
+    let check = move |cx: Context<'_>| {
+        // Again, because the lock may have had another holder.
+        keys.retain(|key| is_due(&cx, *key));
+        let realm = cx.realm()?;
+        let Some((sequence, _)) = realm.retention(&group).and_then(|chain| chain.manifest) else {
+            return delete(cx, keys, then);
+        };
+        let request = Request::Get(chains_partition(&realm.id), manifest_key(&group, sequence));
+        let task = cx.task;
+        cx.weald.await_answer(
+            task.slot,
+            task.requester,
+            request,
+            cx.fx,
+            move |weald, answer, fx| {
+                task.run(weald, fx, |cx| {
+                    let Answer::Get(Ok(Some(manifest))) = answer else {
+                        return Err(UNAVAILABLE);
+                    };
+                    for hash in Manifest::decode(&manifest)?.blobs {
+                        keys.remove(&(group, hash));
+                    }
+                    delete(cx, keys, then)
+                });
+            },
+        );
+        Ok(())
+    };
+    cx.lock(locked, Box::new(check))
+}
+
+fn delete(cx: Context<'_>, keys: BTreeSet<Key>, then: Step) -> Stepped {
+    if keys.is_empty() {
+        return cx.later(then);
+    }
+    let names = keys.iter().map(|key| cx.name(*key)).collect::<Result<_, _>>()?;
+    cx.job(Job::Delete(names), move |cx, output| {
+        let Output::Deleted(deleted) = output else {
+            return Err(UNAVAILABLE);
+        };
+        let mut counts = Collected {
+            steps_failed: deleted.contains(&false).into(),
+            ..Collected::default()
+        };
+        let mut writes = Vec::new();
+        for (key, _) in keys
+            .into_iter()
+            .zip(deleted)
+            .filter(|(_, is_deleted)| *is_deleted)
+        {
+            counts.blobs_deleted += 1;
+            if let Some(object) = cx.ledger()?.objects.get(&key) {
+                counts.bytes_released += object.bytes;
+                writes.push(records::remove(Object::record_key(key)));
+            }
+        }
+        cx.commit(writes, move |cx| {
+            cx.weald.tally(&counts);
+            cx.later(then)
+        })
+    })
+}

@@ -1,0 +1,204 @@
+//! A workspace's objects and multipart uploads. Its records are in the main partition, so a manifest and its claims are
+//! one commit. Usage is derived from the records and therefore always matches them.
+
+use crate::weald::records;
+use drover_storage::StoreError;
+use drover_storage::blob::UploadId;
+use drover_storage::control::Write;
+use drover_wire::id::{GroupId, Hash};
+use minicbor::{Decode, Encode};
+use std::collections::BTreeMap;
+
+const OBJECT: &[u8] = b"object/";
+const UPLOAD: &[u8] = b"upload/";
+/// The operator's limit, which overrides the setting.
+pub(super) const QUOTA: &[u8] = b"quota";
+
+/// Identifies an object in its workspace.
+pub(super) type Key = (GroupId, Hash);
+
+/// A reservation, which a manifest turns into a claim.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(super) struct Object {
+    #[n(0)]
+    pub(super) bytes: u64,
+    #[n(1)]
+    pub(super) created_ms: u64,
+    /// When the reservation stops counting against the quota.
+    #[n(2)]
+    pub(super) expires_ms: u64,
+    #[n(3)]
+    pub(super) claimed_ms: Option<u64>,
+    /// Its latest multipart upload.
+    #[cbor(n(4), with = "minicbor::bytes")]
+    pub(super) upload: Option<[u8; 16]>,
+}
+
+impl Object {
+    pub(super) fn record_key((group, hash): Key) -> Vec<u8> {
+        records::key(OBJECT, &[&group.0, &hash.0])
+    }
+
+    pub(super) fn record(&self, key: Key) -> Write {
+        records::put(Self::record_key(key), self)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub(super) enum UploadState {
+    #[n(0)]
+    Open,
+    #[n(1)]
+    Completed,
+    #[n(2)]
+    Aborted,
+}
+
+/// A multipart upload. It is kept for a day after its end, so that a repeated request gets the same answer.
+#[derive(Clone, Debug, Encode, Decode)]
+pub(super) struct Upload {
+    #[cbor(n(0), with = "minicbor::bytes")]
+    group: [u8; 32],
+    #[cbor(n(1), with = "minicbor::bytes")]
+    hash: [u8; 32],
+    #[n(2)]
+    pub(super) expires_ms: u64,
+    #[n(3)]
+    pub(super) state: UploadState,
+    /// The length of each part that was given a URL.
+    #[n(4)]
+    pub(super) parts: BTreeMap<u32, u64>,
+}
+
+impl Upload {
+    pub(super) fn new((group, hash): Key) -> Self {
+        Self {
+            group: group.0,
+            hash: hash.0,
+            expires_ms: 0,
+            state: UploadState::Open,
+            parts: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn object(&self) -> Key {
+        (GroupId(self.group), Hash(self.hash))
+    }
+
+    pub(super) fn record_key(id: UploadId) -> Vec<u8> {
+        records::key(UPLOAD, &[&id.0])
+    }
+
+    pub(super) fn record(&self, id: UploadId) -> Write {
+        records::put(Self::record_key(id), self)
+    }
+}
+
+/// A workspace's media bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Usage {
+    /// Of claimed objects.
+    pub stored_bytes: u64,
+    /// Of reservations, including expired ones.
+    pub reserved_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    pub(super) objects: BTreeMap<Key, Object>,
+    pub(super) uploads: BTreeMap<UploadId, Upload>,
+    pub(super) usage: Usage,
+    limit_override: Option<Option<u64>>,
+    /// Reserved bytes by the time at which they expire.
+    expiring: BTreeMap<u64, u64>,
+}
+
+impl Ledger {
+    /// Applies a record that was loaded, written or (`None`) deleted. Returns whether it is one of the ledger's.
+    pub(crate) fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, StoreError> {
+        if let Some(key) = key.strip_prefix(OBJECT) {
+            let (&[group, hash], []) = key.as_chunks() else {
+                return Err(StoreError::Damaged);
+            };
+            let key = (GroupId(group), Hash(hash));
+            let old = match value.map(records::get).transpose()? {
+                Some(new) => {
+                    self.count(new, u64::saturating_add);
+                    self.objects.insert(key, new)
+                }
+                None => self.objects.remove(&key),
+            };
+            if let Some(old) = old {
+                self.count(old, u64::saturating_sub);
+            }
+        } else if let Some(id) = key.strip_prefix(UPLOAD) {
+            let id = UploadId(id.try_into().map_err(|_| StoreError::Damaged)?);
+            match value {
+                Some(value) => self.uploads.insert(id, records::get(value)?),
+                None => self.uploads.remove(&id),
+            };
+        } else if key == QUOTA {
+            self.limit_override = value.map(records::get).transpose()?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Applies writes that are durable.
+    pub(crate) fn committed(&mut self, writes: &[Write]) {
+        for write in writes {
+            if self.apply(&write.key, write.value.as_deref()) != Ok(true) {
+                crate::core::invariant::violated("a media record that cannot be read back");
+            }
+        }
+    }
+
+    fn count(&mut self, object: Object, change: fn(u64, u64) -> u64) {
+        if object.claimed_ms.is_some() {
+            self.usage.stored_bytes = change(self.usage.stored_bytes, object.bytes);
+            return;
+        }
+        self.usage.reserved_bytes = change(self.usage.reserved_bytes, object.bytes);
+        let expiring = self.expiring.entry(object.expires_ms).or_default();
+        *expiring = change(*expiring, object.bytes);
+        if *expiring == 0 {
+            self.expiring.remove(&object.expires_ms);
+        }
+    }
+
+    pub(super) fn limit(&self, configured: Option<u64>) -> Option<u64> {
+        self.limit_override.unwrap_or(configured)
+    }
+
+    /// Whether `key` may count `bytes` from now on. What counts already always may.
+    pub(super) fn has_room(&self, key: Key, bytes: u64, limit: u64, wall_ms: u64) -> bool {
+        let own = self
+            .objects
+            .get(&key)
+            .filter(|own| own.claimed_ms.is_some() || wall_ms <= own.expires_ms);
+        let more = bytes.saturating_sub(own.map_or(0, |own| own.bytes));
+        let reserved: u64 = self.expiring.range(wall_ms..).map(|(_, bytes)| bytes).sum();
+        more == 0 || self.usage.stored_bytes + reserved + more <= limit
+    }
+
+    /// The object's record, unless it is claimed.
+    pub(super) fn reservation(&self, key: Key) -> Option<Object> {
+        self.objects
+            .get(&key)
+            .filter(|object| object.claimed_ms.is_none())
+            .copied()
+    }
+
+    pub(super) fn open_upload(&self, object: &Object) -> Option<(UploadId, &Upload)> {
+        let id = UploadId(object.upload?);
+        Some((
+            id,
+            self.uploads
+                .get(&id)
+                .filter(|upload| upload.state == UploadState::Open)?,
+        ))
+    }
+}

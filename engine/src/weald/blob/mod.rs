@@ -1,0 +1,187 @@
+//! Media objects: reservations, quota, signed URLs and collection. The bytes never pass through a shard.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `ledger` | a workspace's objects, uploads and usage |
+//! | `task` | operations that wait for the object store |
+//! | `object` | Put, Get, List and Quota |
+//! | `multipart` | Part, Complete and Abort |
+//! | `claim` | what a manifest does to reservations |
+//! | `collect` | the collector's media step |
+//! | `operator` | quota overrides, the restore marker, orphans |
+
+mod claim;
+mod collect;
+mod ledger;
+mod multipart;
+mod object;
+mod operator;
+mod task;
+
+pub(super) use ledger::Ledger;
+pub use ledger::Usage;
+pub(super) use operator::SetQuota;
+pub use operator::{RESTORE_MARKER_PASSES, References, set_restore_marker};
+pub(super) use task::Tasks;
+
+use super::collector::report::Collected;
+use super::control::Origin;
+use super::{Posted, Weald};
+use crate::core::budget::Minute;
+use crate::core::{ConnId, Effects, Mail, Ticket};
+use drover_storage::blob::{Job, Output, URL_LIFETIME_S, UploadId};
+use drover_wire::weald::blob::Request;
+use drover_wire::weald::error::{Code, Refusal};
+use task::Task;
+
+/// The largest object.
+pub const OBJECT_BYTES_MAX: u64 = 2 << 30;
+/// Object requests per device and clock minute.
+const REQUESTS_PER_MINUTE: u64 = 50;
+/// Bytes a device may request for download per UTC day.
+const DOWNLOAD_BYTES_PER_DAY: u64 = 5_000_000_000;
+/// How long a reservation or a multipart upload lasts after its latest request.
+const LIFETIME_MS: u64 = URL_LIFETIME_S * 1000;
+const DAY_MS: u64 = 86_400_000;
+
+/// The object store and the media settings of all shards; see [`crate::Directory::attach_blobs`].
+pub struct Blobs {
+    /// The quota of a workspace that has no override.
+    pub limit_bytes: Option<u64>,
+    /// How long an object that no manifest has claimed is kept.
+    pub unclaimed_grace_ms: u64,
+    /// How long an object without a record is kept.
+    pub stray_age_ms: u64,
+    /// Called on a shard's thread after each pass of the collector.
+    pub on_pass: Box<dyn Fn(&Collected) + Send + Sync>,
+    submit: Box<dyn Fn(Job, Completion) + Send + Sync>,
+}
+
+impl Blobs {
+    /// Default settings. `submit` is called on a shard's thread; it must not block and must complete every job.
+    pub fn new(submit: impl Fn(Job, Completion) + Send + Sync + 'static) -> Self {
+        Self {
+            limit_bytes: None,
+            unclaimed_grace_ms: DAY_MS,
+            stray_age_ms: 2 * DAY_MS,
+            on_pass: Box::new(|_| {}),
+            submit: Box::new(submit),
+        }
+    }
+}
+
+/// Where the output of a job goes.
+pub struct Completion {
+    shard: usize,
+    ticket: Ticket,
+}
+
+impl Completion {
+    /// The mail that delivers `output`, and the shard to post it to.
+    pub fn mail(self, output: Output) -> (usize, Mail) {
+        (self.shard, Posted::Blob(self.ticket, output).into())
+    }
+}
+
+/// A device's media budgets.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    requests: Minute,
+    day: u64,
+    downloaded_bytes: u64,
+}
+
+impl Budget {
+    fn request(&mut self, wall_ms: u64) -> Result<(), Refusal> {
+        Self::require(self.requests.fits(wall_ms, 1, REQUESTS_PER_MINUTE))?;
+        self.requests.add(wall_ms, 1);
+        Ok(())
+    }
+
+    fn download(&mut self, wall_ms: u64, bytes: u64) -> Result<(), Refusal> {
+        if self.day != wall_ms / DAY_MS {
+            (self.day, self.downloaded_bytes) = (wall_ms / DAY_MS, 0);
+        }
+        Self::require(bytes <= DOWNLOAD_BYTES_PER_DAY - self.downloaded_bytes)?;
+        self.downloaded_bytes += bytes;
+        Ok(())
+    }
+
+    fn require(fits: bool) -> Result<(), Refusal> {
+        fits.then_some(())
+            .ok_or(Refusal::plain(Code::RateLimited).after(60))
+    }
+}
+
+impl Weald {
+    /// A BLOB request about objects; the other forms are in [`super::retention`].
+    pub(super) fn object_request(
+        &mut self,
+        conn: ConnId,
+        request: Request<'_>,
+        fx: &mut dyn Effects,
+    ) -> Result<(), Refusal> {
+        let slot = self
+            .session(conn)
+            .and_then(|session| session.realm)
+            .ok_or(Code::WriterNotInAccessSet)?;
+        if let Request::Put { group, .. }
+        | Request::Get { group, .. }
+        | Request::List { group, .. }
+        | Request::Quota { group } = &request
+        {
+            self.authorize(conn, group)?;
+        }
+        let is_abort = matches!(request, Request::MultipartAbort { .. });
+        if is_abort {
+            self.charge_chain(conn)?;
+        }
+        let blobs = self.directory.blobs().ok_or(Code::Backpressure)?;
+        let upload = |session: &[u8]| {
+            session
+                .try_into()
+                .map(UploadId)
+                .map_err(|_| Code::MalformedHeader)
+        };
+        let step: task::Step = match request {
+            Request::Put {
+                group,
+                hash,
+                ciphertext_bytes,
+                ..
+            } => Box::new(move |cx| object::put(cx, (group, hash), ciphertext_bytes)),
+            Request::Get { group, hash, .. } => Box::new(move |cx| object::get(cx, conn, (group, hash))),
+            Request::List { group, .. } => Box::new(move |cx| object::list(cx, group)),
+            Request::Quota { .. } => Box::new(object::quota),
+            Request::MultipartPart {
+                session,
+                part_number,
+                part_bytes,
+            } => multipart::part(upload(session)?, part_number, part_bytes),
+            Request::MultipartComplete { session, parts } => {
+                multipart::complete(upload(session)?, parts.iter().map(|part| part.0).collect())
+            }
+            Request::MultipartAbort { session } => multipart::abort(upload(session)?),
+            _ => return Err(Code::MalformedHeader.into()),
+        };
+        if !is_abort {
+            let wall_ms = self.now.wall_ms;
+            self.blob_budget(conn)?.request(wall_ms)?;
+        }
+        let origin = Origin {
+            shard: self.index,
+            conn,
+        };
+        self.begin_operation(conn, slot, Task::new(blobs, slot, origin.into()).at(step), fx);
+        Ok(())
+    }
+
+    fn blob_budget(&mut self, conn: ConnId) -> Result<&mut Budget, Refusal> {
+        let bound = self
+            .session(conn)
+            .and_then(|session| Some((session.realm?, session.device_slot)));
+        let device =
+            bound.and_then(|(realm, device)| self.realm_mut(realm)?.devices.get_mut(device as usize));
+        Ok(&mut device.ok_or(Code::Backpressure)?.blobs)
+    }
+}

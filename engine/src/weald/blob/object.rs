@@ -1,0 +1,118 @@
+//! Put, Get, List and Quota.
+
+use super::ledger::{Key, Object, Upload};
+use super::task::{Context, Stepped, UNAVAILABLE};
+use super::{LIFETIME_MS, OBJECT_BYTES_MAX, multipart};
+use crate::core::ConnId;
+use drover_storage::blob::{Access, Job, ObjectName, Output, PART_BYTES, URL_LIFETIME_S};
+use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::access::LIST_MAX;
+use drover_wire::weald::blob::Response;
+use drover_wire::weald::error::{Code, Detail, Refusal};
+
+pub(super) fn put(cx: Context<'_>, key: Key, bytes: u64) -> Stepped {
+    if !(1..=OBJECT_BYTES_MAX).contains(&bytes) {
+        return Err(Code::EnvelopeTooLarge.into());
+    }
+    let name = cx.name(key)?;
+    let look = move |cx: Context<'_>| {
+        cx.lengths(vec![name], move |cx, lengths| match lengths[..] {
+            [None] => reserve(cx, key, bytes),
+            _ => cx.answer(Response::Exists),
+        })
+    };
+    cx.lock([key].into(), Box::new(look))
+}
+
+/// Makes or renews the reservation of an object that is known to be absent. A claim on it is replaced.
+fn reserve(cx: Context<'_>, key: Key, bytes: u64) -> Stepped {
+    let ledger = cx.ledger()?;
+    let reserved = ledger.reservation(key);
+    if reserved.is_some_and(|reserved| reserved.bytes != bytes) {
+        return Err(Code::MalformedHeader.into());
+    }
+    require_room(&cx, key, bytes)?;
+    let mut object = Object {
+        bytes,
+        created_ms: reserved.map_or(cx.wall_ms, |reserved| reserved.created_ms),
+        expires_ms: cx.wall_ms + LIFETIME_MS,
+        claimed_ms: None,
+        upload: None,
+    };
+    if bytes <= PART_BYTES {
+        let name = cx.name(key)?;
+        return cx.commit(vec![object.record(key)], move |cx| {
+            cx.answer_url(name, Access::Put(bytes), |url, expires_in_s| Response::Upload {
+                url,
+                expires_in_s,
+            })
+        });
+    }
+    let before = ledger.objects.get(&key).filter(|before| before.bytes == bytes);
+    let (id, mut upload) = match before.and_then(|before| ledger.open_upload(before)) {
+        Some((id, open)) => (id, open.clone()),
+        None => (multipart::new_id(&cx)?, Upload::new(key)),
+    };
+    (object.upload, upload.expires_ms) = (Some(id.0), object.expires_ms);
+    cx.commit(vec![object.record(key), upload.record(id)], move |cx| {
+        cx.answer(Response::Multipart {
+            session: id.0,
+            part_bytes: PART_BYTES,
+            expires_in_s: URL_LIFETIME_S,
+        })
+    })
+}
+
+/// Checks the quota. Renewals are checked too, because the room of an expired reservation may be taken.
+pub(super) fn require_room(cx: &Context<'_>, key: Key, bytes: u64) -> Stepped {
+    let ledger = cx.ledger()?;
+    match ledger.limit(cx.task.blobs.limit_bytes) {
+        Some(limit) if !ledger.has_room(key, bytes, limit, cx.wall_ms) => {
+            Err(Refusal::plain(Code::StorageExhausted)
+                .after(60)
+                .with(Detail::Number(limit)))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn get(cx: Context<'_>, conn: ConnId, key: Key) -> Stepped {
+    let name = cx.name(key)?;
+    cx.lengths(vec![name.clone()], move |cx, lengths| {
+        let [Some(bytes)] = lengths[..] else {
+            return cx.answer(Response::NotFound);
+        };
+        cx.weald.blob_budget(conn)?.download(cx.wall_ms, bytes)?;
+        cx.answer_url(name, Access::Get, |url, expires_in_s| Response::Download {
+            url,
+            expires_in_s,
+        })
+    })
+}
+
+pub(super) fn list(cx: Context<'_>, group: GroupId) -> Stepped {
+    let prefix = ObjectName::prefix(&cx.realm()?.id, &group.0);
+    cx.job(Job::List(prefix, LIST_MAX), move |cx, output| {
+        let Output::Objects(listed) = output else {
+            return Err(UNAVAILABLE);
+        };
+        let hashes: Vec<_> = listed
+            .iter()
+            .filter_map(|object| Some(object.name.split()?.2))
+            .collect();
+        let objects = &cx.ledger()?.objects;
+        let bytes = |hash| objects.get(&(group, Hash(hash))).map_or(0, |object| object.bytes);
+        let listing = hashes.iter().map(|hash| (&hash[..], bytes(*hash))).collect();
+        cx.answer(Response::Listing(listing))
+    })
+}
+
+pub(super) fn quota(cx: Context<'_>) -> Stepped {
+    let ledger = cx.ledger()?;
+    let quota = Response::Quota {
+        stored_bytes: ledger.usage.stored_bytes,
+        reserved_bytes: ledger.usage.reserved_bytes,
+        limit_bytes: ledger.limit(cx.task.blobs.limit_bytes),
+    };
+    cx.answer(quota)
+}

@@ -1,0 +1,179 @@
+//! What an operator can do about media: override a quota, set the restore marker, find orphans.
+
+use super::ledger::{Object, QUOTA, Upload, Usage};
+use crate::core::{Answer, Effects, Mail, Request, shard_of};
+use crate::weald::control::{Commit, Operation, Requester};
+use crate::weald::retention::state::Retention;
+use crate::weald::retention::{chains_partition, manifest_key};
+use crate::weald::{GENERATION, Posted, Reply, Waiter, Weald, records};
+use bytes::Bytes;
+use drover_storage::blob::ObjectName;
+use drover_storage::control::{Check, ControlBatch, DirectoryKind, Outcome, Write};
+use drover_storage::{Partition, RealmId, Store, StoreError, wait};
+use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::retention::Manifest;
+
+/// Listing passes that the restore marker suppresses by default.
+pub const RESTORE_MARKER_PASSES: u64 = 4;
+const MARKER: &[u8] = b"restore-marker";
+
+fn marker_partition() -> Partition {
+    Partition::main(RealmId("collector".into()))
+}
+
+fn marker(passes: u64) -> ControlBatch {
+    batch(match passes {
+        0 => records::remove(MARKER.to_vec()),
+        _ => records::put(MARKER.to_vec(), &passes),
+    })
+}
+
+fn batch(write: Write) -> ControlBatch {
+    ControlBatch {
+        writes: vec![write],
+        ..ControlBatch::default()
+    }
+}
+
+/// Keeps the next `passes` listing passes from deleting objects without a record; 0 clears the marker. Blocks.
+///
+/// # Errors
+/// Those of the store.
+pub fn set_restore_marker(store: &dyn Store, passes: u64) -> Result<(), StoreError> {
+    wait(|done| store.commit(marker_partition(), GENERATION, marker(passes), done)).map(drop)
+}
+
+/// An operator's limit for one workspace.
+pub(crate) struct SetQuota {
+    record: Write,
+    reply: Reply<Usage>,
+}
+
+impl Mail {
+    /// Overrides a workspace's media quota (`None` is unlimited), with the shard to post it to. `reply` is dropped
+    /// without a call if the store fails.
+    pub fn media_quota(
+        realm: RealmId,
+        limit_bytes: Option<u64>,
+        reply: Reply<Usage>,
+        shards: usize,
+    ) -> (usize, Self) {
+        let record = records::put(QUOTA.to_vec(), &limit_bytes);
+        (
+            shard_of(&realm, shards),
+            Posted::SetQuota(realm, SetQuota { record, reply }).into(),
+        )
+    }
+}
+
+impl Operation for SetQuota {
+    fn requester(&self) -> Requester {
+        Requester::Nobody
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
+        let Self { record, reply } = *self;
+        weald.commit(
+            slot,
+            Commit::writes(Requester::Nobody, vec![record.clone()]),
+            fx,
+            move |weald, _| {
+                if let Some(realm) = weald.realm_mut(slot) {
+                    realm.ledger.committed(&[record]);
+                    reply(realm.ledger.usage);
+                }
+            },
+        );
+    }
+}
+
+impl Weald {
+    pub(in crate::weald) fn set_quota(&mut self, realm: RealmId, quota: SetQuota, fx: &mut dyn Effects) {
+        if self.directory.realms().contains(&realm) {
+            return self.when_loaded(&realm, Waiter::SetQuota(quota), fx);
+        }
+        // The limit applies once the workspace is minted.
+        let request = Request::Commit(Partition::main(realm), GENERATION, batch(quota.record));
+        self.ask(request, fx, move |_, answer, _| {
+            if matches!(answer, Answer::Commit(Ok(Outcome::Applied))) {
+                (quota.reply)(Usage::default());
+            }
+        });
+    }
+
+    /// Counts the restore marker down and tells `then` whether it was set. An unreadable marker counts as set.
+    pub(in crate::weald) fn spend_restore_marker(
+        &mut self,
+        fx: &mut dyn Effects,
+        then: fn(&mut Self, bool, &mut dyn Effects),
+    ) {
+        self.ask(
+            Request::Get(marker_partition(), MARKER.to_vec()),
+            fx,
+            move |weald, answer, fx| {
+                if let Answer::Get(Ok(Some(stored))) = &answer
+                    && let Ok(passes) = records::get::<u64>(stored)
+                    && !weald.config.read_only
+                {
+                    let mut batch = marker(passes.saturating_sub(1));
+                    batch.checks.push(Check::Equals(MARKER.to_vec(), stored.clone()));
+                    let request = Request::Commit(marker_partition(), GENERATION, batch);
+                    return weald.ask(request, fx, move |weald, _, fx| then(weald, true, fx));
+                }
+                then(weald, !matches!(answer, Answer::Get(Ok(None))), fx);
+            },
+        );
+    }
+}
+
+/// Looks up in a store whether a workspace knows an object. Blocks; the relay may be running.
+pub struct References<'a>(pub &'a dyn Store);
+
+impl References<'_> {
+    /// Whether `name` has a record or is in its group's latest manifest. `None` if the relay gives no such names.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn knows(&self, name: &ObjectName) -> Result<Option<bool>, StoreError> {
+        if let Some((id, _)) = name.as_part() {
+            for workspace in self.0.directory(DirectoryKind::Realm)? {
+                if self
+                    .get(Partition::main(workspace.realm), Upload::record_key(id))?
+                    .is_some()
+                {
+                    return Ok(Some(true));
+                }
+            }
+            return Ok(Some(false));
+        }
+        let Some((realm, group, hash)) = name.split() else {
+            return Ok(None);
+        };
+        let (main, group, hash) = (Partition::main(RealmId(realm.into())), GroupId(group), Hash(hash));
+        if self
+            .get(main.clone(), Object::record_key((group, hash)))?
+            .is_some()
+        {
+            return Ok(Some(true));
+        }
+        let chains = chains_partition(&main.realm);
+        let chain = self.get(main, records::retention_key(&group))?;
+        let chain = chain
+            .map(|record| Retention::from_record(group, &record))
+            .transpose()?;
+        let Some((sequence, _)) = chain.and_then(|chain| chain.manifest) else {
+            return Ok(Some(false));
+        };
+        // It may have been replaced just now; then the object is kept.
+        let manifest = self
+            .get(chains, manifest_key(&group, sequence))?
+            .and_then(|bytes| Manifest::decode(&bytes).ok());
+        Ok(Some(
+            manifest.is_none_or(|manifest| manifest.blobs.contains(&hash)),
+        ))
+    }
+
+    fn get(&self, partition: Partition, key: Vec<u8>) -> Result<Option<Bytes>, StoreError> {
+        wait(|done| self.0.get(partition, key, done))
+    }
+}

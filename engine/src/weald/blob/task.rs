@@ -1,0 +1,257 @@
+//! Operations that wait for the object store.
+//!
+//! A task runs each of its steps in the realm's queue and leaves the queue while the object store works, so a slow bucket
+//! delays no other operation. In between, locks keep other tasks away from its objects: the collector cannot delete what
+//! a manifest is claiming. A step ends with a method that consumes its [`Context`], or with a refusal.
+
+use super::ledger::{Key, Ledger};
+use super::{Blobs, Completion};
+use crate::core::{Effects, Ticket, Tickets};
+use crate::weald::control::{Commit, Operation, Requester};
+use crate::weald::realm::Realm;
+use crate::weald::{PROTOCOL, Weald};
+use drover_storage::blob::{Access, Job, ObjectName, Output};
+use drover_storage::control::Write;
+use drover_wire::weald::blob::Response;
+use drover_wire::weald::error::{Code, Refusal};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+pub(super) type Stepped = Result<(), Refusal>;
+pub(super) type Step = Box<dyn FnOnce(Context<'_>) -> Stepped + Send>;
+type AfterJob = Box<dyn FnOnce(Context<'_>, Output) -> Stepped + Send>;
+
+/// The refusal when the object store fails.
+pub(super) const UNAVAILABLE: Refusal = Refusal::plain(Code::Backpressure);
+
+/// A shard's tasks that are outside their realm's queue. They outlive a reload of the realm, and so do their locks.
+pub(crate) struct Tasks {
+    jobs: Tickets<(Task, AfterJob)>,
+    locks: Vec<Weak<BTreeSet<Key>>>,
+    /// Each with the lock that it waits for.
+    blocked: Vec<(Weak<BTreeSet<Key>>, Resume)>,
+}
+
+impl Default for Tasks {
+    fn default() -> Self {
+        Self {
+            jobs: Tickets::new(PROTOCOL),
+            locks: Vec::new(),
+            blocked: Vec::new(),
+        }
+    }
+}
+
+impl Tasks {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.jobs.is_empty()
+    }
+}
+
+pub(super) struct Task {
+    pub(super) blobs: Arc<Blobs>,
+    pub(super) slot: u32,
+    pub(super) requester: Requester,
+    /// Released when the task is dropped, however it ends.
+    lock: Option<Arc<BTreeSet<Key>>>,
+}
+
+impl Task {
+    pub(super) fn new(blobs: Arc<Blobs>, slot: u32, requester: Requester) -> Self {
+        Self {
+            blobs,
+            slot,
+            requester,
+            lock: None,
+        }
+    }
+
+    /// The operation that continues with `step`.
+    pub(super) fn at(self, step: Step) -> Resume {
+        Resume(self, step)
+    }
+
+    /// Runs a step as part of the realm's current operation.
+    pub(super) fn run(
+        self,
+        weald: &mut Weald,
+        fx: &mut dyn Effects,
+        step: impl FnOnce(Context<'_>) -> Stepped,
+    ) {
+        let (slot, requester, wall_ms) = (self.slot, self.requester, weald.now.wall_ms);
+        match (
+            step(Context {
+                weald,
+                fx,
+                task: self,
+                wall_ms,
+            }),
+            requester,
+        ) {
+            (Ok(()), _) => {}
+            (Err(refusal), Requester::Client(origin, _)) => weald.answer_blob(origin, Err(refusal), fx),
+            (Err(_), _) => weald.operation_failed(slot, requester, fx),
+        }
+    }
+}
+
+pub(super) struct Resume(Task, Step);
+
+impl Operation for Resume {
+    fn requester(&self) -> Requester {
+        self.0.requester
+    }
+
+    fn decide(self: Box<Self>, weald: &mut Weald, _: u32, fx: &mut dyn Effects) {
+        self.0.run(weald, fx, self.1);
+    }
+}
+
+/// What a step works with.
+pub(super) struct Context<'a> {
+    pub(super) weald: &'a mut Weald,
+    pub(super) fx: &'a mut dyn Effects,
+    pub(super) task: Task,
+    pub(super) wall_ms: u64,
+}
+
+impl Context<'_> {
+    pub(super) fn realm(&self) -> Result<&Realm, Refusal> {
+        self.weald.realms.get(self.task.slot).ok_or(UNAVAILABLE)
+    }
+
+    pub(super) fn ledger(&self) -> Result<&Ledger, Refusal> {
+        Ok(&self.realm()?.ledger)
+    }
+
+    pub(super) fn name(&self, (group, hash): Key) -> Result<ObjectName, Refusal> {
+        Ok(ObjectName::new(&self.realm()?.id, &group.0, &hash.0).ok_or(Code::MalformedHeader)?)
+    }
+
+    /// Continues once no other task holds any of `keys`. A task has one lock at a time, so none can deadlock.
+    pub(super) fn lock(mut self, keys: BTreeSet<Key>, then: Step) -> Stepped {
+        self.task.lock = None;
+        let tasks = &mut self.weald.blob_tasks;
+        tasks.locks.retain(|lock| lock.strong_count() > 0);
+        let conflicts =
+            |lock: &&Weak<BTreeSet<Key>>| lock.upgrade().is_some_and(|held| !held.is_disjoint(&keys));
+        if let Some(held) = tasks.locks.iter().find(conflicts) {
+            tasks
+                .blocked
+                .push((held.clone(), self.task.at(Box::new(|cx| cx.lock(keys, then)))));
+            return Ok(());
+        }
+        tasks
+            .locks
+            .push(Arc::downgrade(self.task.lock.insert(Arc::new(keys))));
+        then(self)
+    }
+
+    fn suspend(weald: &mut Weald, task: Task, then: AfterJob) -> Completion {
+        Completion {
+            shard: weald.index,
+            ticket: weald.blob_tasks.jobs.issue((task, then)),
+        }
+    }
+
+    /// Continues with the output of a job.
+    pub(super) fn job(
+        self,
+        job: Job,
+        then: impl FnOnce(Context<'_>, Output) -> Stepped + Send + 'static,
+    ) -> Stepped {
+        let blobs = self.task.blobs.clone();
+        (blobs.submit)(job, Self::suspend(self.weald, self.task, Box::new(then)));
+        Ok(())
+    }
+
+    /// Releases the lock and continues in a later turn.
+    pub(super) fn later(mut self, then: impl FnOnce(Context<'_>) -> Stepped + Send + 'static) -> Stepped {
+        self.task.lock = None;
+        let (shard, mail) =
+            Self::suspend(self.weald, self.task, Box::new(|cx, _| then(cx))).mail(Output::Done);
+        self.fx.post(shard, mail);
+        Ok(())
+    }
+
+    /// Continues with the length of each object, `None` for an absent one.
+    pub(super) fn lengths(
+        self,
+        names: Vec<ObjectName>,
+        then: impl FnOnce(Context<'_>, Vec<Option<u64>>) -> Stepped + Send + 'static,
+    ) -> Stepped {
+        if names.is_empty() {
+            return then(self, Vec::new());
+        }
+        self.job(Job::Lengths(names), |cx, output| match output {
+            Output::Lengths(lengths) => then(cx, lengths),
+            _ => Err(UNAVAILABLE),
+        })
+    }
+
+    /// Continues once the writes are durable and in the ledger.
+    pub(super) fn commit(
+        self,
+        writes: Vec<Write>,
+        then: impl FnOnce(Context<'_>) -> Stepped + Send + 'static,
+    ) -> Stepped {
+        if writes.is_empty() {
+            return then(self);
+        }
+        let (task, commit) = (self.task, writes.clone());
+        self.weald.commit(
+            task.slot,
+            Commit::writes(task.requester, commit),
+            self.fx,
+            move |weald, fx| {
+                if let Some(realm) = weald.realm_mut(task.slot) {
+                    realm.ledger.committed(&writes);
+                }
+                task.run(weald, fx, then);
+            },
+        );
+        Ok(())
+    }
+
+    pub(super) fn answer(self, response: Response<'_>) -> Stepped {
+        if let Requester::Client(origin, _) = self.task.requester {
+            self.weald.answer_blob(origin, Ok(response), self.fx);
+        }
+        Ok(())
+    }
+
+    /// Answers with a signed URL; `response` takes it and its lifetime.
+    pub(super) fn answer_url(
+        self,
+        name: ObjectName,
+        access: Access,
+        response: fn(&str, u64) -> Response<'_>,
+    ) -> Stepped {
+        let sign = Job::Sign(name, access, self.wall_ms / 1000);
+        self.job(sign, move |cx, output| match output {
+            Output::Url(url) => cx.answer(response(&url, super::URL_LIFETIME_S)),
+            _ => Err(UNAVAILABLE),
+        })
+    }
+}
+
+impl Weald {
+    pub(in crate::weald) fn blob_job_done(&mut self, ticket: Ticket, output: Output, fx: &mut dyn Effects) {
+        if let Some((task, then)) = self.blob_tasks.jobs.redeem(ticket) {
+            self.enqueue(task.slot, task.at(Box::new(|cx| then(cx, output))), fx);
+        }
+    }
+
+    /// Queues the tasks whose lock has been released.
+    pub(in crate::weald) fn unblock_blob_tasks(&mut self, fx: &mut dyn Effects) {
+        while let Some(at) = self
+            .blob_tasks
+            .blocked
+            .iter()
+            .position(|(lock, _)| lock.strong_count() == 0)
+        {
+            let (_, resume) = self.blob_tasks.blocked.remove(at);
+            self.enqueue(resume.0.slot, resume, fx);
+        }
+    }
+}
