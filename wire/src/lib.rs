@@ -8,6 +8,7 @@
 //! | [`quic`] | varints, hello, stream headers and close codes of the QUIC mapping |
 //! | [`weald`] | the Weald protocol |
 //! | [`federation`] | the Federation Event Envelope |
+//! | [`trueseal`] | the TrueSeal transport |
 
 #![forbid(unsafe_code)]
 
@@ -16,6 +17,7 @@ mod compat;
 pub mod federation;
 pub mod id;
 pub mod quic;
+pub mod trueseal;
 pub mod weald;
 pub mod ws;
 

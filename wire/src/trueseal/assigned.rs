@@ -1,0 +1,75 @@
+//! Values that the protocol calls for without fixing them. If TrueSeal publishes others, only this module changes.
+
+use super::VERSION;
+
+/// The first bytes of a connection, and the Noise prologue.
+pub const PREFIX: &[u8] = &[b'T', b'S', b'E', b'A', b'L', VERSION];
+/// The plaintext reply to any other first bytes.
+pub const UNSUPPORTED: &[u8] = b"unsupported 1..1";
+/// How much of such a reply a client reads.
+pub const UNSUPPORTED_BYTES_MAX: usize = 64;
+/// Input discarded after that reply. Closing with unread input sends a reset, which can destroy the reply.
+pub const LINGER_BYTES: usize = 4096;
+/// A connection is closed when a write has made no progress for this long, unless configured otherwise.
+pub const WRITE_STALL: &str = "30s";
+
+/// The lowest and highest version named in a relay's [`UNSUPPORTED`] reply.
+pub fn parse_unsupported(reply: &[u8]) -> Option<(u16, u16)> {
+    let range = str::from_utf8(reply).ok()?.strip_prefix("unsupported ")?;
+    let (min, max) = range.strip_suffix('\n').unwrap_or(range).split_once("..")?;
+    let number = |text: &str| {
+        let is_number = text.len() <= 3 && text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse().ok().filter(|_| is_number)
+    };
+    Some((number(min)?, number(max)?))
+}
+
+/// The body of `GET /healthz`.
+pub fn health_body(store_usable: bool, dev_mode: bool) -> String {
+    let status = if store_usable { "ok" } else { "store unavailable" };
+    let dev_mode = if dev_mode { r#","dev_mode":true"# } else { "" };
+    format!(r#"{{"status":"{status}","transport_version":{VERSION}{dev_mode}}}"#)
+}
+
+/// The body of an Error frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reason(pub u8);
+
+impl Reason {
+    /// The frame is unknown, malformed or on the wrong port.
+    pub const GENERIC: Self = Self(0x00);
+    /// The envelope exceeds the relay's size limit.
+    pub const TOO_LARGE: Self = Self(0x01);
+    /// The Push has a wrong length or no recipient.
+    pub const MALFORMED: Self = Self(0x02);
+    /// The recipient's blob or byte quota is reached.
+    pub const INBOX_FULL: Self = Self(0x81);
+    /// The recipient's push rate is exceeded.
+    pub const RATE_LIMITED: Self = Self(0x82);
+    /// The store is full or refuses writes.
+    pub const UNAVAILABLE: Self = Self(0x83);
+    /// The write failed unexpectedly; the blob may or may not be stored.
+    pub const INTERNAL: Self = Self(0x84);
+
+    /// Whether the same push may succeed later. Also defined for codes this version does not know.
+    pub const fn is_temporary(self) -> bool {
+        self.0 & 0x80 != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsupported_replies_are_parsed_strictly() {
+        assert_eq!(
+            parse_unsupported(UNSUPPORTED),
+            Some((VERSION.into(), VERSION.into()))
+        );
+        assert_eq!(parse_unsupported(b"unsupported 2..999\n"), Some((2, 999)));
+        for range in ["1..", "+1..1", "1..1000", " 1..1", "1..1\n\n"] {
+            assert_eq!(parse_unsupported(format!("unsupported {range}").as_bytes()), None);
+        }
+    }
+}

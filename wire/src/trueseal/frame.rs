@@ -1,0 +1,125 @@
+//! Frames: a type byte, a 32-bit big-endian length, a body. Decoding borrows and never allocates.
+
+use super::{BlobId, Dialect, Key, Port, Reason};
+
+/// Type and length.
+pub const HEADER_BYTES: usize = 5;
+/// Where the envelope starts in a Push frame.
+pub const ENVELOPE_OFFSET: usize = HEADER_BYTES + 32;
+
+const PUSH: u8 = 1;
+const DELIVER: u8 = 2;
+const HEARTBEAT: u8 = 3;
+const ACK: u8 = 4;
+const ERROR: u8 = 5;
+const DELIVER_ACK: u8 = 6;
+
+/// A frame from a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request<'a> {
+    /// Stores an envelope for a recipient.
+    Push(Key, &'a [u8]),
+    /// Keeps a receive session open.
+    Heartbeat,
+    /// Deletes a blob from the device's own inbox.
+    DeliverAck(BlobId),
+}
+
+/// A frame from the relay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Response<'a> {
+    /// A stored envelope.
+    Deliver(BlobId, &'a [u8]),
+    /// The echo of a heartbeat.
+    Heartbeat,
+    /// The oldest unanswered Push is durable.
+    Ack,
+    /// The oldest unanswered frame is refused. Without a reason the refusal is permanent.
+    Error(Option<Reason>),
+}
+
+impl<'a> Request<'a> {
+    /// Decodes a frame that arrived on `port`.
+    ///
+    /// # Errors
+    /// The reason to refuse it with.
+    pub fn decode(frame: &'a [u8], port: Port, dialect: Dialect) -> Result<Self, Reason> {
+        match (port, split(frame, dialect)) {
+            (Port::Push, Some((PUSH, body))) => {
+                let (recipient, envelope) = body
+                    .and_then(<[u8]>::split_first_chunk)
+                    .ok_or(Reason::MALFORMED)?;
+                Ok(Self::Push(Key(*recipient), envelope))
+            }
+            (Port::Receive, Some((HEARTBEAT, Some(_)))) => Ok(Self::Heartbeat),
+            (Port::Receive, Some((DELIVER_ACK, Some(body)))) => {
+                let id = body.try_into().map_err(|_| Reason::GENERIC)?;
+                Ok(Self::DeliverAck(BlobId(u64::from_be_bytes(id))))
+            }
+            _ => Err(Reason::GENERIC),
+        }
+    }
+
+    /// Appends the frame.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Push(recipient, envelope) => join(PUSH, &recipient.0, envelope, out),
+            Self::Heartbeat => join(HEARTBEAT, &[], &[], out),
+            Self::DeliverAck(id) => join(DELIVER_ACK, &id.0.to_be_bytes(), &[], out),
+        }
+    }
+}
+
+impl<'a> Response<'a> {
+    /// Decodes a frame; `None` if no relay may send it.
+    pub fn decode(frame: &'a [u8]) -> Option<Self> {
+        let (kind, body) = split(frame, Dialect::Versioned)?;
+        match (kind, body?) {
+            (DELIVER, body) => {
+                let (id, envelope) = body.split_first_chunk()?;
+                Some(Self::Deliver(BlobId(u64::from_be_bytes(*id)), envelope))
+            }
+            (HEARTBEAT, []) => Some(Self::Heartbeat),
+            (ACK, []) => Some(Self::Ack),
+            (ERROR, body @ ([] | [_])) => Some(Self::Error(body.first().copied().map(Reason))),
+            _ => None,
+        }
+    }
+
+    /// How many bytes [`Response::encode`] appends.
+    pub fn encoded_len(&self) -> usize {
+        match self {
+            Self::Deliver(_, envelope) => HEADER_BYTES + 8 + envelope.len(),
+            Self::Error(Some(_)) => HEADER_BYTES + 1,
+            _ => HEADER_BYTES,
+        }
+    }
+
+    /// Appends the frame.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Deliver(id, envelope) => join(DELIVER, &id.0.to_be_bytes(), envelope, out),
+            Self::Heartbeat => join(HEARTBEAT, &[], &[], out),
+            Self::Ack => join(ACK, &[], &[], out),
+            Self::Error(reason) => join(ERROR, reason.map(|reason| reason.0).as_slice(), &[], out),
+        }
+    }
+}
+
+/// The type and, if the stated length is right, the body. `None` without a whole header.
+fn split(frame: &[u8], dialect: Dialect) -> Option<(u8, Option<&[u8]>)> {
+    let (&[kind, length @ ..], rest) = frame.split_first_chunk::<HEADER_BYTES>()?;
+    let body = rest.get(..u32::from_be_bytes(length) as usize);
+    Some((
+        kind,
+        body.filter(|body| body.len() == rest.len() || dialect.allows_trailing_bytes()),
+    ))
+}
+
+#[inline]
+fn join(kind: u8, field: &[u8], envelope: &[u8], out: &mut Vec<u8>) {
+    out.push(kind);
+    out.extend_from_slice(&((field.len() + envelope.len()) as u32).to_be_bytes());
+    out.extend_from_slice(field);
+    out.extend_from_slice(envelope);
+}

@@ -1,0 +1,268 @@
+//! Noise NK and XX over 25519, ChaChaPoly and BLAKE2s. A record is a 16-bit big-endian length and one Noise message.
+//!
+//! snow runs the handshake. The transport keys are then taken out of it, so that records are decrypted in place.
+
+use super::resolver::{Resolver, aead, nonce};
+use super::{Dialect, InvalidKey, Key, Port};
+use aws_lc_rs::aead::{Aad, LessSafeKey};
+use aws_lc_rs::agreement::{self, PrivateKey, UnparsedPublicKey, X25519};
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+/// The length in front of a Noise message.
+pub const LENGTH_BYTES: usize = 2;
+/// The authentication tag behind an encrypted one.
+pub const TAG_BYTES: usize = 16;
+/// The most plaintext in one record.
+pub const PLAINTEXT_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
+
+/// A message did not authenticate, or a key agreement gave all zeros. The connection cannot continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a Noise message failed to authenticate")]
+pub struct NoiseError;
+
+/// The size of the record that `input` starts with, length included, if all of it is there.
+pub fn whole_record(input: &[u8]) -> Option<usize> {
+    let size = LENGTH_BYTES + usize::from(u16::from_be_bytes(*input.first_chunk()?));
+    (size <= input.len()).then_some(size)
+}
+
+/// An X25519 key pair. Parses from the 64 hexadecimal digits of the private key.
+#[derive(Clone)]
+pub struct Keypair {
+    pub(super) secret: [u8; 32],
+    pub(super) public: Key,
+    private: Arc<PrivateKey>,
+}
+
+impl Keypair {
+    /// A random key pair.
+    pub fn generate() -> Self {
+        let mut secret = [0; 32];
+        aws_lc_rs::rand::fill(&mut secret).expect("the operating system's random source");
+        Self::from_secret(secret)
+    }
+
+    /// The key pair of a private key.
+    pub fn from_secret(secret: [u8; 32]) -> Self {
+        let private = PrivateKey::from_private_key(&X25519, &secret).expect("any 32 bytes are a key");
+        let mut public = Key([0; 32]);
+        public.0.copy_from_slice(
+            private
+                .compute_public_key()
+                .expect("any key has a public half")
+                .as_ref(),
+        );
+        Self {
+            secret,
+            public,
+            private: Arc::new(private),
+        }
+    }
+
+    /// The public key.
+    pub fn public(&self) -> Key {
+        self.public
+    }
+
+    /// The private key as a key file holds it.
+    pub fn secret_hex(&self) -> String {
+        Key(self.secret).to_string()
+    }
+
+    /// `None` for a low-order point, whose shared secret anybody knows.
+    pub(super) fn agree(&self, public: &[u8]) -> Option<[u8; 32]> {
+        let public = UnparsedPublicKey::new(&X25519, public);
+        agreement::agree(&self.private, public, (), |shared| {
+            shared.try_into().map_err(drop)
+        })
+        .ok()
+    }
+}
+
+impl FromStr for Keypair {
+    type Err = InvalidKey;
+
+    fn from_str(text: &str) -> Result<Self, InvalidKey> {
+        text.trim().parse().map(|Key(secret)| Self::from_secret(secret))
+    }
+}
+
+impl fmt::Debug for Keypair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Keypair").field(&self.public).finish()
+    }
+}
+
+/// One side of a handshake.
+#[derive(Clone, Copy, Debug)]
+pub enum Role<'a> {
+    /// A device on the push port, with the relay's key.
+    Pusher(&'a Key),
+    /// A device on the receive port, with its own key pair.
+    Receiver(&'a Keypair),
+    /// The relay.
+    Relay(Port, &'a Keypair),
+}
+
+/// A handshake in progress.
+#[derive(Debug)]
+pub struct Handshake(Box<snow::HandshakeState>);
+
+impl Handshake {
+    /// Starts with a random ephemeral key. A device's prefix and first message are appended to `out`.
+    ///
+    /// # Errors
+    /// If a pusher's relay key is a low-order point.
+    pub fn start(role: Role<'_>, dialect: Dialect, out: &mut Vec<u8>) -> Result<Self, NoiseError> {
+        Self::start_with(role, dialect, None, out)
+    }
+
+    /// [`Handshake::start`], optionally with a fixed ephemeral key. Fixing it is safe only in tests.
+    #[doc(hidden)]
+    pub fn start_with(
+        role: Role<'_>,
+        dialect: Dialect,
+        ephemeral: Option<&[u8; 32]>,
+        out: &mut Vec<u8>,
+    ) -> Result<Self, NoiseError> {
+        let state = build(role, dialect, ephemeral).map_err(|_| NoiseError)?;
+        let mut handshake = Self(Box::new(state));
+        if handshake.0.is_initiator() {
+            out.extend_from_slice(dialect.prefix());
+            handshake.write(out)?;
+        }
+        Ok(handshake)
+    }
+
+    /// Reads the peer's next record, ignoring its payload, and appends our next one, if any, to `out`. Returns the
+    /// channel when the handshake is complete.
+    ///
+    /// # Errors
+    /// If the record is not the expected message.
+    pub fn advance(&mut self, record: &[u8], out: &mut Vec<u8>) -> Result<Option<Channel>, NoiseError> {
+        let message = record.get(LENGTH_BYTES..).ok_or(NoiseError)?;
+        self.0
+            .read_message(message, &mut vec![0; message.len()])
+            .map_err(|_| NoiseError)?;
+        if !self.0.is_handshake_finished() {
+            self.write(out)?;
+        }
+        Ok(self.0.is_handshake_finished().then(|| {
+            let (first, second) = self.0.dangerously_get_raw_split();
+            let keys = if self.0.is_initiator() {
+                [first, second]
+            } else {
+                [second, first]
+            };
+            let [sending, receiving] = keys.map(|key| Direction {
+                key,
+                counter: 0,
+                context: None,
+            });
+            Channel { sending, receiving }
+        }))
+    }
+
+    /// The peer's static key, once known. A pusher has none.
+    pub fn peer(&self) -> Option<Key> {
+        self.0.get_remote_static()?.try_into().ok().map(Key)
+    }
+
+    /// The hash of the transcript so far.
+    pub fn hash(&self) -> &[u8] {
+        self.0.get_handshake_hash()
+    }
+
+    fn write(&mut self, out: &mut Vec<u8>) -> Result<(), NoiseError> {
+        let mut message = [0; 128];
+        let length = self.0.write_message(&[], &mut message).map_err(|_| NoiseError)?;
+        out.extend_from_slice(&(length as u16).to_be_bytes());
+        out.extend_from_slice(&message[..length]);
+        Ok(())
+    }
+}
+
+fn build(
+    role: Role<'_>,
+    dialect: Dialect,
+    ephemeral: Option<&[u8; 32]>,
+) -> Result<snow::HandshakeState, snow::Error> {
+    let (port, own) = match role {
+        Role::Pusher(_) => (Port::Push, None),
+        Role::Receiver(own) => (Port::Receive, Some(own)),
+        Role::Relay(port, own) => (port, Some(own)),
+    };
+    let pattern = match port {
+        Port::Push => "Noise_NK_25519_ChaChaPoly_BLAKE2s",
+        Port::Receive => "Noise_XX_25519_ChaChaPoly_BLAKE2s",
+    };
+    let resolver = Box::new(Resolver(own.cloned()));
+    let mut builder = snow::Builder::with_resolver(pattern.parse()?, resolver).prologue(dialect.prefix())?;
+    if let Some(ephemeral) = ephemeral {
+        builder = builder.fixed_ephemeral_key_for_testing_only(ephemeral);
+    }
+    match role {
+        Role::Pusher(relay) => builder.remote_public_key(&relay.0)?.build_initiator(),
+        Role::Receiver(own) => builder.local_private_key(&own.secret)?.build_initiator(),
+        Role::Relay(_, own) => builder.local_private_key(&own.secret)?.build_responder(),
+    }
+}
+
+/// The two ciphers of an established session. Records must be written in the order they were sealed.
+pub struct Channel {
+    sending: Direction,
+    receiving: Direction,
+}
+
+struct Direction {
+    key: [u8; 32],
+    counter: u64,
+    context: Option<LessSafeKey>,
+}
+
+impl Direction {
+    fn next(&mut self) -> (&LessSafeKey, u64) {
+        self.counter += 1;
+        (
+            self.context.get_or_insert_with(|| aead(&self.key)),
+            self.counter - 1,
+        )
+    }
+}
+
+impl Channel {
+    /// Appends one record, whose plaintext `write` appends.
+    ///
+    /// # Panics
+    /// If that is more than [`PLAINTEXT_BYTES_MAX`].
+    pub fn seal(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = out.len();
+        out.extend_from_slice(&[0; LENGTH_BYTES]);
+        write(out);
+        let (length, text) = out[start..].split_at_mut(LENGTH_BYTES);
+        let message_bytes = u16::try_from(text.len() + TAG_BYTES).expect("the frame fits a record");
+        length.copy_from_slice(&message_bytes.to_be_bytes());
+        let (cipher, counter) = self.sending.next();
+        let tag = cipher.seal_in_place_separate_tag(nonce(counter), Aad::empty(), text);
+        out.extend_from_slice(tag.expect("a Noise message is short enough").as_ref());
+    }
+
+    /// Decrypts a whole record in place and returns the plaintext, which lies between the length and the tag.
+    ///
+    /// # Errors
+    /// If it is too short, altered, replayed or out of order.
+    pub fn open<'a>(&mut self, record: &'a mut [u8]) -> Result<&'a [u8], NoiseError> {
+        let message = record.get_mut(LENGTH_BYTES..).ok_or(NoiseError)?;
+        let (cipher, counter) = self.receiving.next();
+        Ok(cipher
+            .open_in_place(nonce(counter), Aad::empty(), message)
+            .map_err(|_| NoiseError)?)
+    }
+
+    /// Frees the cipher contexts, over 1 KiB, until the next record needs them.
+    pub fn shrink(&mut self) {
+        (self.sending.context, self.receiving.context) = (None, None);
+    }
+}
