@@ -6,10 +6,12 @@
 //! | [`shard`] | hands each event to its protocol |
 //! | [`core`] | what every protocol needs; imports none of them |
 //! | [`weald`] | the Weald protocol |
+//! | [`trueseal`] | the TrueSeal relay |
 
 mod compat;
 pub mod core;
 pub mod shard;
+pub mod trueseal;
 pub mod weald;
 
 pub use crate::core::event::Event;

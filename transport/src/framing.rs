@@ -23,6 +23,11 @@ pub trait Framing: Send {
 
     /// Appends one outgoing message to `wire`, framed.
     fn write(&mut self, message: &[u8], wire: &mut Vec<u8>);
+
+    /// How much input is discarded while the connection closes, if less than usual.
+    fn linger_bytes(&self) -> Option<usize> {
+        None
+    }
 }
 
 /// Creates the framing of a new connection.
@@ -153,6 +158,13 @@ impl Framer {
         match self {
             Self::WebSocket(codec) => *codec = Codec::default(),
             Self::Other(framed) => framed.kept = BytesMut::new(),
+        }
+    }
+
+    pub(crate) fn linger_bytes(&self) -> Option<usize> {
+        match self {
+            Self::WebSocket(_) => None,
+            Self::Other(framed) => framed.framing.linger_bytes(),
         }
     }
 

@@ -32,7 +32,7 @@ impl<D: Driver> Turn<D> {
                 true => DROPPED_BYTES_MAX.1,
                 false => DROPPED_BYTES_MAX.0,
             };
-            if conn.dropped_bytes > most {
+            if conn.dropped_bytes > conn.framer.linger_bytes().unwrap_or(most) {
                 self.io.end(id);
             }
             return;

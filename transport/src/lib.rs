@@ -18,6 +18,7 @@
 //! | `listen`, `half_open_limit`, `connection_limit` | binding and accepting; how many sockets and connections there may be |
 //! | `mailbox`, `offload`, `stop` | how other threads reach a shard, what is computed elsewhere, stopping |
 //! | `clock`, `timers`, `chunk`, `metrics` | time, deadlines, the read buffer, what is counted |
+//! | [`noise`] | Noise over TCP, as a framing |
 //!
 //! A protocol is added with [`Bound::add_protocol`] and reached through a [`Route`] or a [`Transport`] of its own.
 
@@ -44,6 +45,7 @@ mod locked;
 mod mailbox;
 mod metrics;
 mod migration;
+pub mod noise;
 mod offload;
 mod pages;
 mod relay;

@@ -1,0 +1,139 @@
+//! Group commit. A batch has one part per inbox; each part succeeds or fails alone.
+//!
+//! The blobs of a failed part are deleted like acknowledged ones, and a failed deletion is retried. The store therefore
+//! converges on the index even after an unknown outcome, and no inbox needs reloading.
+
+use super::deliver::{PAGE_BLOBS, PAGE_BYTES};
+use super::inbox::Inbox;
+use super::index::stream;
+use super::push::Origin;
+use super::{Pending, Timer, TrueSeal};
+use crate::core::{Commits, Effects, Now, Request};
+use drover_storage::log::Record;
+use drover_storage::stream::{Append, Delete, Part};
+use drover_storage::{Generation, StoreError};
+use drover_wire::trueseal::{Key, Reason};
+use std::mem;
+use std::ops::RangeInclusive;
+
+/// The pause before a failed deletion is retried.
+pub(super) const RETRY_MS: u64 = 1000;
+
+/// One inbox's share of a batch.
+pub(super) struct Change {
+    key: Key,
+    appends: Vec<Append>,
+    /// Each new blob's number, and who pushed it.
+    pushers: Vec<(u64, Origin)>,
+    deletions: Vec<RangeInclusive<u64>>,
+    /// The first new blobs, for sessions that are up to date: it saves them a read.
+    live: Vec<Record>,
+}
+
+impl Change {
+    pub(super) fn add(&mut self, record: Append, origin: Origin) {
+        self.pushers.push((record.seq, origin));
+        self.appends.push(record);
+    }
+
+    fn part(&mut self, inbox: &mut Inbox) -> Part {
+        if !inbox.sessions.is_empty() {
+            let page = self.appends.iter().take(PAGE_BLOBS).scan(0, |bytes, append| {
+                *bytes += append.bytes.len();
+                (*bytes <= PAGE_BYTES).then(|| Record {
+                    seq: append.seq,
+                    bytes: append.bytes.clone(),
+                })
+            });
+            self.live = page.collect();
+        }
+        self.deletions = mem::take(&mut inbox.index.deletions);
+        let mut part = Part::new(inbox.realm(self.key), Generation::FIRST);
+        part.appends = mem::take(&mut self.appends);
+        part.deletes.extend(
+            self.deletions
+                .iter()
+                .map(|range| Delete::Range(stream(self.key), range.clone())),
+        );
+        part
+    }
+}
+
+/// Puts the inbox, and with it its pending deletions, in the open batch.
+pub(super) fn change<'a>(
+    commits: &'a mut Commits<Vec<Change>>,
+    key: Key,
+    inbox: &mut Inbox,
+) -> &'a mut Change {
+    if inbox.batch.0 != commits.open_number() {
+        inbox.batch = (commits.open_number(), commits.open.len());
+        commits.open.push(Change {
+            key,
+            appends: Vec::new(),
+            pushers: Vec::new(),
+            deletions: Vec::new(),
+            live: Vec::new(),
+        });
+    }
+    &mut commits.open[inbox.batch.1]
+}
+
+impl TrueSeal {
+    pub(super) fn can_commit(&self) -> bool {
+        !self.commits.open.is_empty() && self.commits.in_flight().is_none()
+    }
+
+    pub(super) fn commit(&mut self, fx: &mut dyn Effects) {
+        if self.can_commit()
+            && let Some(batch) = self.commits.submit()
+        {
+            let parts = batch.iter_mut().map(|change| {
+                change.part(
+                    self.inboxes
+                        .get_mut(&change.key)
+                        .expect("an inbox in a batch stays loaded"),
+                )
+            });
+            self.tickets
+                .ask(Pending::Commit, Request::Append(parts.collect()), fx);
+        }
+    }
+
+    pub(super) fn committed(&mut self, now: Now, outcomes: Vec<Result<(), StoreError>>) {
+        for (change, outcome) in self.commits.finish().into_iter().flatten().zip(outcomes) {
+            let inbox = self
+                .inboxes
+                .get_mut(&change.key)
+                .expect("an inbox in a batch stays loaded");
+            if let Err(error) = outcome {
+                inbox.index.deletions.extend(change.deletions);
+                let earlier =
+                    (error == StoreError::NotCommitted).then(|| mem::take(&mut inbox.index.deletions));
+                for (seq, _) in &change.pushers {
+                    inbox.remove(*seq, &self.config);
+                }
+                // What was never written needs no deletion, which on a full disk would pin every refused inbox in memory.
+                if let Some(earlier) = earlier {
+                    inbox.index.deletions = earlier;
+                }
+                self.timers.arm(
+                    &mut inbox.armed_ms,
+                    now.mono_ms + RETRY_MS,
+                    Timer::Inbox(change.key),
+                );
+                self.store_failed(now, error);
+            } else if let Some((last, _)) = change.pushers.last() {
+                inbox.durable = *last;
+                self.metrics.stored.add(change.pushers.len() as u64);
+                self.notify(change.key, &change.live);
+            }
+            let outcome = outcome.map_err(|error| match error {
+                StoreError::NotCommitted => Reason::UNAVAILABLE,
+                _ => Reason::INTERNAL,
+            });
+            for (_, origin) in change.pushers {
+                self.answer(origin, outcome);
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! What the operator sets, and what is counted.
+
+use super::StoreLimit;
+use crate::core::Counter;
+use drover_wire::trueseal::Key;
+
+/// The settings that all shards share.
+#[derive(Debug)]
+pub struct Config {
+    /// How many shards there are.
+    pub shards: usize,
+    /// The store's [`first_seq`](drover_storage::Store::first_seq).
+    pub first_seq: u64,
+    /// How long a new blob lives.
+    pub ttl_ms: u64,
+    /// The pause between two sweeps for expired blobs.
+    pub reap_interval_ms: u64,
+    /// The largest envelope.
+    pub envelope_bytes_max: usize,
+    /// Live blobs per inbox.
+    pub inbox_blobs_max: u64,
+    /// Live envelope bytes per inbox.
+    pub inbox_bytes_max: u64,
+    /// Live envelope bytes in all inboxes.
+    pub store_limit: Option<StoreLimit>,
+    /// Pushes per recipient and second; at least 1.
+    pub push_rate: u64,
+    /// Pushes that an idle recipient takes at once.
+    pub push_burst: u64,
+    /// Receive sessions per device key.
+    pub receive_sessions_max: usize,
+    /// The life of a push session, from accept.
+    pub push_deadline_ms: u64,
+    /// How long a device may be silent on a receive session.
+    pub receive_idle_ms: u64,
+    /// How long queued output may make no progress.
+    pub write_stall_ms: u64,
+    /// Time between the heartbeats sent to an unversioned device.
+    pub heartbeat_interval_ms: u64,
+    /// Whether key prefixes, sizes and blob ids are logged.
+    pub dev_mode: bool,
+}
+
+impl Config {
+    /// The shard that owns an inbox. Public keys are uniform already, so no push pays for a hash.
+    pub(super) fn shard_of(&self, Key([a, b, c, d, ..]): Key) -> usize {
+        u32::from_le_bytes([a, b, c, d]) as usize % self.shards
+    }
+}
+
+/// One shard's totals. There are no byte counts: on a quiet relay they would show the size of each message.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Metrics {
+    /// Pushes made durable.
+    pub stored: Counter,
+    /// Frames refused, for any reason.
+    pub refused: Counter,
+    /// Deliver frames queued.
+    pub delivered: Counter,
+    /// Blobs deleted by their device.
+    pub acknowledged: Counter,
+    /// Blobs deleted at the end of their life.
+    pub expired: Counter,
+    /// Store requests that failed.
+    pub store_failures: Counter,
+}

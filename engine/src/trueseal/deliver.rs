@@ -1,0 +1,141 @@
+//! Delivery. A session has one cursor, so it gets each blob once. It holds at most two pages: one is read while the
+//! other is written. The socket is the only backpressure; unacknowledged blobs hold nothing up.
+
+use super::commit::change;
+use super::inbox::{Inbox, Waiter};
+use super::index::stream;
+use super::session::Run;
+use super::{Pending, TrueSeal};
+use crate::core::{CloseHow, CloseReason, ConnId, Effects, Now, Request, Tickets};
+use drover_storage::StoreError;
+use drover_storage::log::Record;
+use drover_wire::trueseal::dialect::Heartbeats;
+use drover_wire::trueseal::{BlobId, Key, Response};
+use std::ops::RangeInclusive;
+
+/// Leaves room in an empty outbox for heartbeat echoes.
+pub(super) const PAGE_BLOBS: usize = crate::core::outbox::MESSAGES_MAX - 8;
+pub(super) const PAGE_BYTES: usize = 256 << 10;
+
+/// The part of a session that only the receive port has.
+pub(super) struct Receiver {
+    pub(super) key: Key,
+    pub(super) heartbeats: Heartbeats,
+    /// Every blob below this number is in `page` or done with.
+    cursor: u64,
+    page: Vec<Record>,
+    is_reading: bool,
+}
+
+impl Receiver {
+    pub(super) fn new(key: Key, heartbeats: Heartbeats) -> Self {
+        Self {
+            key,
+            heartbeats,
+            cursor: 0,
+            page: Vec::new(),
+            is_reading: false,
+        }
+    }
+
+    /// The first blob of the next page, if there is one and the session can take it.
+    fn wanted(&self, inbox: &Inbox) -> Option<u64> {
+        let seq = inbox.index.starting_at(self.cursor).next()?.seq;
+        (seq <= inbox.durable && self.page.is_empty() && !self.is_reading).then_some(seq)
+    }
+
+    /// Moves the page to `run`, except for blobs that were deleted or have expired since it was read.
+    pub(super) fn send_page(&mut self, now: Now, inbox: &Inbox, run: &mut Run) {
+        let page = std::mem::take(&mut self.page);
+        let Some(first) = page.first() else { return };
+        run.reserve(page.len(), page.iter().map(|record| record.bytes.len()).sum());
+        let mut live = inbox.index.starting_at(first.seq).peekable();
+        for record in &page {
+            while let Some(blob) = live.next_if(|blob| blob.seq <= record.seq) {
+                if blob.seq == record.seq && blob.expires_ms > now.wall_ms {
+                    run.push(Response::Deliver(BlobId(blob.seq), &record.bytes));
+                }
+            }
+        }
+    }
+
+    pub(super) fn read_page(
+        &mut self,
+        conn: ConnId,
+        inbox: &Inbox,
+        tickets: &mut Tickets<Pending>,
+        fx: &mut dyn Effects,
+    ) {
+        if let Some(from) = self.wanted(inbox) {
+            self.is_reading = true;
+            let read = Request::Read {
+                stream: stream(self.key),
+                from,
+                records_max: PAGE_BLOBS,
+                bytes_max: PAGE_BYTES,
+            };
+            tickets.ask(Pending::Page(conn, from..=inbox.durable), read, fx);
+        }
+    }
+}
+
+impl TrueSeal {
+    /// Tells an inbox's sessions that it has more blobs, of which `live` are the first.
+    pub(super) fn notify(&mut self, key: Key, live: &[Record]) {
+        let inbox = &self.inboxes[&key];
+        for &conn in &inbox.sessions {
+            let Some(session) = self.sessions.get_mut(conn) else {
+                continue;
+            };
+            session.mark(conn, &mut self.dirty);
+            if let (Some(receiver), Some(last)) = (&mut session.receiver, live.last())
+                && receiver.wanted(inbox) == Some(live[0].seq)
+            {
+                (receiver.page, receiver.cursor) = (live.to_vec(), last.seq + 1);
+            }
+        }
+    }
+
+    pub(super) fn page_read(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        seqs: RangeInclusive<u64>,
+        page: Result<Vec<Record>, StoreError>,
+        fx: &mut dyn Effects,
+    ) {
+        let page = page.inspect_err(|error| self.store_failed(now, *error));
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
+        session.mark(conn, &mut self.dirty);
+        let Some(receiver) = &mut session.receiver else {
+            return;
+        };
+        receiver.is_reading = false;
+        match page {
+            Ok(mut page) => {
+                // The store may show records whose commit has not been answered.
+                page.retain(|record| seqs.contains(&record.seq));
+                receiver.cursor = page.last().map_or(*seqs.end(), |last| last.seq) + 1;
+                receiver.page = page;
+            }
+            // One damaged blob must not block the rest of the inbox.
+            Err(StoreError::Damaged) => receiver.cursor = seqs.start() + 1,
+            Err(_) => self.close(now, conn, CloseHow::Flush, CloseReason::Shutdown, fx),
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, key: Key, id: BlobId, fx: &mut dyn Effects) {
+        let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.waiters.is_none()) else {
+            return self.wait(key, Waiter::Ack(id), fx);
+        };
+        if id.0 <= inbox.durable && inbox.remove(id.0, &self.config) {
+            if self.config.dev_mode {
+                tracing::info!(inbox = ?key, blob = id.0, "trueseal: acknowledged");
+            }
+            self.metrics.acknowledged.add(1);
+            change(&mut self.commits, key, inbox);
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! One inbox in memory, and the limits that a push must pass.
+
+use super::Config;
+use super::index::{Blob, Index};
+use super::push::Push;
+use crate::core::{ConnId, Now};
+use drover_storage::RealmId;
+use drover_wire::trueseal::{BlobId, Key, Reason};
+
+/// Tokens are counted in thousandths, so that a rate per second refills a whole number every millisecond.
+const TOKEN: u64 = 1000;
+
+/// Something that waits for an inbox to be loaded.
+pub(super) enum Waiter {
+    Push(Push),
+    Ack(BlobId),
+    Sweep,
+}
+
+#[derive(Default)]
+pub(super) struct Inbox {
+    /// `Some` while it is being loaded.
+    pub(super) waiters: Option<Vec<Waiter>>,
+    pub(super) index: Index,
+    /// The highest sequence number given out. The store remembers it after the blob is deleted, so no id is reused.
+    pub(super) head: u64,
+    /// Blobs up to this number are durable, and may be delivered and acknowledged.
+    pub(super) durable: u64,
+    pub(super) sessions: Vec<ConnId>,
+    /// The number of the last batch that changes it, and its position there.
+    pub(super) batch: (u64, usize),
+    pub(super) armed_ms: Option<u64>,
+    realm: Option<RealmId>,
+    /// What the token bucket lacked at `pushed_ms`.
+    spent: u64,
+    pushed_ms: u64,
+}
+
+impl Inbox {
+    pub(super) fn realm(&mut self, key: Key) -> RealmId {
+        self.realm
+            .get_or_insert_with(|| RealmId(format!("trueseal:{key}").into()))
+            .clone()
+    }
+
+    /// Numbers and counts a new blob. A push that passes the rate limit costs a token even if a quota refuses it.
+    pub(super) fn admit(&mut self, now: Now, bytes: u32, config: &Config) -> Result<Blob, Reason> {
+        let elapsed_ms = now.mono_ms - std::mem::replace(&mut self.pushed_ms, now.mono_ms);
+        self.spent = self
+            .spent
+            .saturating_sub(elapsed_ms.saturating_mul(config.push_rate));
+        if self.spent + TOKEN > config.push_burst.saturating_mul(TOKEN) {
+            return Err(Reason::RATE_LIMITED);
+        }
+        self.spent += TOKEN;
+        if self.index.len() >= config.inbox_blobs_max
+            || self.index.bytes() + u64::from(bytes) > config.inbox_bytes_max
+        {
+            return Err(Reason::INBOX_FULL);
+        }
+        let blob = Blob {
+            seq: config.first_seq.max(self.head + 1),
+            expires_ms: now.wall_ms + config.ttl_ms,
+            bytes,
+        };
+        if config
+            .store_limit
+            .as_ref()
+            .is_some_and(|limit| !limit.reserve(now.wall_ms, blob))
+        {
+            return Err(Reason::UNAVAILABLE);
+        }
+        self.head = blob.seq;
+        self.index.push(blob);
+        Ok(blob)
+    }
+
+    /// Deletes a blob and frees its quota; whether it existed.
+    pub(super) fn remove(&mut self, seq: u64, config: &Config) -> bool {
+        let removed = self.index.remove(seq);
+        if let (Some(blob), Some(limit)) = (removed, &config.store_limit) {
+            limit.release(blob);
+        }
+        removed.is_some()
+    }
+
+    /// When it may be unloaded after the last push: the bucket must be full again, and the longer the index, the longer
+    /// it is worth keeping (1 to 30 s).
+    pub(super) fn needed_until_ms(&self, config: &Config) -> u64 {
+        self.pushed_ms
+            + self
+                .spent
+                .div_ceil(config.push_rate)
+                .max(self.index.len().clamp(100, 3_000) * 10)
+    }
+}

@@ -1,0 +1,80 @@
+//! A push on its way to the shard of its inbox, and its outcome on the way back.
+
+use super::TrueSeal;
+use super::commit::change;
+use super::inbox::Waiter;
+use crate::core::{ConnId, Effects, Now};
+use bytes::Bytes;
+use drover_wire::trueseal::{Key, Reason};
+
+/// Stored, or refused.
+pub(super) type Outcome = Result<(), Reason>;
+
+/// Where the outcome of a push goes.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) shard: usize,
+    pub(super) conn: ConnId,
+    /// Which of the session's replies it is.
+    pub(super) number: u64,
+    /// What it counts against the session's and the shard's window.
+    pub(super) cost: usize,
+}
+
+pub(super) struct Push {
+    pub(super) origin: Origin,
+    pub(super) recipient: Key,
+    pub(super) envelope: Bytes,
+}
+
+/// What one shard has for another after a turn.
+#[derive(Default)]
+pub(super) struct Transfer {
+    pub(super) pushes: Vec<Push>,
+    pub(super) outcomes: Vec<(Origin, Outcome)>,
+}
+
+impl Transfer {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pushes.is_empty() && self.outcomes.is_empty()
+    }
+}
+
+impl TrueSeal {
+    pub(super) fn route(&mut self, now: Now, push: Push, fx: &mut dyn Effects) {
+        self.unanswered_bytes += push.origin.cost;
+        match self.config.shard_of(push.recipient) {
+            owner if owner == self.shard => self.admit(now, push, fx),
+            owner => self.outgoing[owner].pushes.push(push),
+        }
+    }
+
+    /// On the shard of the inbox: adds the push to the open batch, or refuses it.
+    pub(super) fn admit(&mut self, now: Now, push: Push, fx: &mut dyn Effects) {
+        let key = push.recipient;
+        let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.waiters.is_none()) else {
+            return self.wait(key, Waiter::Push(push), fx);
+        };
+        self.metrics.expired.add(inbox.index.expire(now.wall_ms));
+        match inbox.admit(now, push.envelope.len() as u32, &self.config) {
+            Ok(blob) => {
+                if self.config.dev_mode {
+                    tracing::info!(inbox = ?key, blob = blob.seq, size = blob.bytes, "trueseal: push");
+                }
+                change(&mut self.commits, key, inbox).add(blob.record(key, push.envelope), push.origin);
+            }
+            Err(reason) => self.answer(push.origin, Err(reason)),
+        }
+    }
+
+    pub(super) fn answer(&mut self, origin: Origin, outcome: Outcome) {
+        if origin.shard != self.shard {
+            return self.outgoing[origin.shard].outcomes.push((origin, outcome));
+        }
+        self.unanswered_bytes -= origin.cost;
+        if let Some(session) = self.sessions.get_mut(origin.conn) {
+            session.answered(origin, outcome);
+            session.mark(origin.conn, &mut self.dirty);
+        }
+    }
+}

@@ -1,0 +1,406 @@
+//! A session of either kind: its frames, the replies it is owed in frame order, and its deadlines.
+
+use super::deliver::Receiver;
+use super::push::{Origin, Outcome, Push};
+use super::{Config, Metrics, Timer, TrueSeal, UNVERSIONED};
+use crate::core::outbox::{self, MESSAGES_MAX, Outbound};
+use crate::core::{CloseHow, CloseReason, ConnId, Effects, Flow, Now, Opening, Timers};
+use bytes::{Buf, Bytes};
+use drover_wire::trueseal::dialect::Refusal;
+use drover_wire::trueseal::frame::ENVELOPE_OFFSET;
+use drover_wire::trueseal::{BlobId, Dialect, Key, Port, Reason, Request, Response};
+use drover_wire::ws;
+use std::collections::VecDeque;
+use std::mem;
+
+/// A session is not read while it is owed this many replies,
+const WINDOW_REPLIES: usize = 256;
+/// or has this many bytes of pushes without an outcome.
+const WINDOW_BYTES: usize = 2 << 20;
+/// With this much outstanding on a shard, a session's window is one push. At twice as much, pushes are refused.
+const SHARD_WINDOW_BYTES: usize = 64 << 20;
+/// How often progress is checked within the write stall limit.
+const STALL_CHECKS: u64 = 16;
+
+#[derive(Clone, Copy)]
+enum Reply {
+    /// The outcome of a push is not known yet.
+    Waiting,
+    Ack,
+    Heartbeat,
+    Refused(Reason),
+}
+
+/// Output that the socket has not taken yet.
+#[derive(Clone, Copy)]
+struct Backlog {
+    /// What the outbox holds if nothing has left since `progress_ms`.
+    messages: usize,
+    progress_ms: u64,
+}
+
+pub(super) struct Session {
+    dialect: Dialect,
+    pub(super) receiver: Option<Receiver>,
+    /// Outcomes come from several shards in any order, so each push reserves its place here.
+    replies: VecDeque<Reply>,
+    /// The number of the first of them.
+    replied: u64,
+    unanswered_bytes: usize,
+    backlog: Option<Backlog>,
+    /// The end of a push session's life, or of a receive session's idle time.
+    deadline_ms: u64,
+    armed_ms: Option<u64>,
+    /// It is no longer read, and closes after its last reply.
+    ending: Option<CloseReason>,
+    is_paused: bool,
+    is_dirty: bool,
+}
+
+/// Frames for one [`Effects::send`].
+#[derive(Default)]
+pub(super) struct Run {
+    bytes: Vec<u8>,
+    messages: usize,
+}
+
+impl Run {
+    pub(super) fn reserve(&mut self, frames: usize, envelope_bytes: usize) {
+        let overhead = ws::head_len(u16::MAX.into()) + Response::Deliver(BlobId(0), &[]).encoded_len();
+        self.bytes.reserve(frames * overhead + envelope_bytes);
+    }
+
+    pub(super) fn push(&mut self, frame: Response<'_>) {
+        ws::binary_head(frame.encoded_len(), &mut self.bytes);
+        frame.encode(&mut self.bytes);
+        self.messages += 1;
+    }
+}
+
+impl Session {
+    pub(super) fn new(now: Now, opening: &Opening, config: &Config) -> Self {
+        let dialect = if &*opening.target == UNVERSIONED {
+            Dialect::Unversioned
+        } else {
+            Dialect::Versioned
+        };
+        let heartbeats = dialect.heartbeats(now.mono_ms, config.heartbeat_interval_ms);
+        let life_ms = match opening.identity {
+            Some(_) => config.receive_idle_ms,
+            None => config.push_deadline_ms.saturating_sub(opening.age_ms),
+        };
+        Self {
+            dialect,
+            receiver: opening.identity.map(|key| Receiver::new(Key(key), heartbeats)),
+            replies: VecDeque::new(),
+            replied: 0,
+            unanswered_bytes: 0,
+            backlog: None,
+            deadline_ms: now.mono_ms + life_ms,
+            armed_ms: None,
+            ending: None,
+            is_paused: false,
+            is_dirty: false,
+        }
+    }
+
+    /// Has the session flushed at the end of the turn.
+    pub(super) fn mark(&mut self, conn: ConnId, dirty: &mut Vec<ConnId>) {
+        if !mem::replace(&mut self.is_dirty, true) {
+            dirty.push(conn);
+        }
+    }
+
+    pub(super) fn answered(&mut self, origin: Origin, outcome: Outcome) {
+        self.unanswered_bytes -= origin.cost;
+        self.replies[(origin.number - self.replied) as usize] =
+            outcome.map_or_else(Reply::Refused, |()| Reply::Ack);
+    }
+
+    pub(super) fn written(&mut self) {
+        self.backlog = None;
+    }
+
+    fn is_window_full(&self, shard_bytes: usize) -> bool {
+        let bytes_max = if shard_bytes < SHARD_WINDOW_BYTES {
+            WINDOW_BYTES
+        } else {
+            1
+        };
+        self.replies.len() >= WINDOW_REPLIES || self.unanswered_bytes >= bytes_max
+    }
+
+    /// Moves the replies that are known to `run`, until it has `room` messages.
+    fn send_replies(&mut self, run: &mut Run, room: usize, metrics: &Metrics) {
+        while run.messages < room
+            && let Some(reply) = self.replies.front()
+        {
+            match *reply {
+                Reply::Waiting => return,
+                Reply::Ack => run.push(Response::Ack),
+                Reply::Heartbeat => run.push(Response::Heartbeat),
+                Reply::Refused(reason) => {
+                    metrics.refused.add(1);
+                    match self.dialect.refusal(reason) {
+                        Refusal::Reply(error) => run.push(error),
+                        Refusal::Ignore => {}
+                        Refusal::Close => {
+                            self.ending = Some(CloseReason::Protocol);
+                            return self.replies.clear();
+                        }
+                    }
+                }
+            }
+            self.replies.pop_front();
+            self.replied += 1;
+        }
+    }
+
+    fn arm(&mut self, now: Now, conn: ConnId, config: &Config, timers: &mut Timers<Timer>) {
+        let heartbeat_ms = self
+            .receiver
+            .as_ref()
+            .map(|receiver| receiver.heartbeats.due_ms());
+        let check_ms = self
+            .backlog
+            .map(|_| now.mono_ms + config.write_stall_ms.div_ceil(STALL_CHECKS));
+        let at_ms = [heartbeat_ms, check_ms]
+            .into_iter()
+            .flatten()
+            .fold(self.deadline_ms, u64::min);
+        timers.arm(&mut self.armed_ms, at_ms, Timer::Session(conn));
+    }
+}
+
+impl TrueSeal {
+    /// Takes on a session that stays on this shard.
+    pub(super) fn establish(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        mut session: Box<Session>,
+        fx: &mut dyn Effects,
+    ) {
+        if self.draining {
+            return fx.close(conn, CloseHow::Flush, CloseReason::Shutdown);
+        }
+        if let Some(receiver) = &session.receiver {
+            let sessions_max = self.config.receive_sessions_max;
+            let sessions = &mut self.inbox(receiver.key, fx).sessions;
+            if sessions.len() >= sessions_max {
+                return fx.close(conn, CloseHow::Flush, CloseReason::Protocol);
+            }
+            sessions.push(conn);
+        }
+        fx.authenticated(conn);
+        session.mark(conn, &mut self.dirty);
+        session.arm(now, conn, &self.config, &mut self.timers);
+        self.sessions.insert(conn, session);
+    }
+
+    pub(super) fn frame(&mut self, now: Now, conn: ConnId, mut frame: Bytes, fx: &mut dyn Effects) -> Flow {
+        let Some(session) = self
+            .sessions
+            .get_mut(conn)
+            .filter(|session| session.ending.is_none())
+        else {
+            return Flow::Pause;
+        };
+        let port = if session.receiver.is_some() {
+            Port::Receive
+        } else {
+            Port::Push
+        };
+        if port == Port::Receive {
+            session.deadline_ms = now.mono_ms + self.config.receive_idle_ms;
+        }
+        let reply = match (
+            Request::decode(&frame, port, session.dialect),
+            &mut session.receiver,
+        ) {
+            (Ok(Request::Push(_, envelope)), _) if envelope.len() > self.config.envelope_bytes_max => {
+                Reply::Refused(Reason::TOO_LARGE)
+            }
+            (Ok(Request::Push(..)), _) if self.unanswered_bytes >= 2 * SHARD_WINDOW_BYTES => {
+                Reply::Refused(Reason::UNAVAILABLE)
+            }
+            (Ok(Request::Push(recipient, envelope)), _) => {
+                let (number, cost) = (
+                    session.replied + session.replies.len() as u64,
+                    outbox::cost(frame.len()),
+                );
+                frame.truncate(ENVELOPE_OFFSET + envelope.len());
+                frame.advance(ENVELOPE_OFFSET);
+                session.replies.push_back(Reply::Waiting);
+                session.unanswered_bytes += cost;
+                session.is_paused = session.is_window_full(self.unanswered_bytes);
+                let flow = if session.is_paused {
+                    Flow::Pause
+                } else {
+                    Flow::Continue
+                };
+                let origin = Origin {
+                    shard: self.shard,
+                    conn,
+                    number,
+                    cost,
+                };
+                self.route(
+                    now,
+                    Push {
+                        origin,
+                        recipient,
+                        envelope: frame,
+                    },
+                    fx,
+                );
+                return flow;
+            }
+            (Ok(Request::DeliverAck(id)), Some(receiver)) => {
+                let key = receiver.key;
+                // Only one acknowledgement per session waits for the inbox to load.
+                session.is_paused = self.inboxes[&key].waiters.is_some();
+                let flow = if session.is_paused {
+                    Flow::Pause
+                } else {
+                    Flow::Continue
+                };
+                self.acknowledge(key, id, fx);
+                return flow;
+            }
+            (Ok(Request::Heartbeat), Some(receiver)) => match receiver.heartbeats.received() {
+                true => Reply::Heartbeat,
+                false => return Flow::Continue,
+            },
+            (refused, _) => Reply::Refused(refused.err().unwrap_or(Reason::GENERIC)),
+        };
+        session.replies.push_back(reply);
+        session.mark(conn, &mut self.dirty);
+        session.is_paused = session.is_window_full(self.unanswered_bytes);
+        match reply {
+            _ if session.is_paused => Flow::Pause,
+            Reply::Refused(_) => Flow::Refused,
+            _ => Flow::Continue,
+        }
+    }
+
+    /// Queues the session's next page and its replies, then resumes or closes it.
+    pub(super) fn flush(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
+        session.is_dirty = false;
+        let (mut run, room, mut is_loading) = (Run::default(), fx.room(conn).messages, false);
+        if let Some(receiver) = &mut session.receiver {
+            let inbox = &self.inboxes[&receiver.key];
+            is_loading = inbox.waiters.is_some();
+            if room == MESSAGES_MAX {
+                receiver.send_page(now, inbox, &mut run);
+                self.metrics.delivered.add(run.messages as u64);
+            }
+            if !is_loading {
+                receiver.read_page(conn, inbox, &mut self.tickets, fx);
+            }
+        }
+        session.send_replies(&mut run, room, &self.metrics);
+        let Run { bytes, messages } = run;
+        if messages > 0 {
+            fx.send(
+                conn,
+                Outbound {
+                    cost: bytes.len() as u32,
+                    messages: messages as u32,
+                    bytes: bytes.into(),
+                },
+            );
+        }
+        if let Some(reason) = session.ending.filter(|_| session.replies.is_empty()) {
+            return self.close(now, conn, CloseHow::Flush, reason, fx);
+        }
+        // A push session has its deadline, and needs watching only when its outbox is full.
+        let queued = MESSAGES_MAX - room + messages;
+        if queued == MESSAGES_MAX || (queued > 0 && session.receiver.is_some()) {
+            let before = Backlog {
+                messages: queued - messages,
+                progress_ms: now.mono_ms,
+            };
+            session.backlog.get_or_insert(before).messages += messages;
+            session.arm(now, conn, &self.config, &mut self.timers);
+            fx.watch_written(conn);
+        }
+        if session.is_paused
+            && !is_loading
+            && session.ending.is_none()
+            && !session.is_window_full(self.unanswered_bytes)
+        {
+            session.is_paused = false;
+            fx.resume(conn);
+        }
+    }
+
+    pub(super) fn session_due(&mut self, now: Now, at_ms: u64, conn: ConnId, fx: &mut dyn Effects) {
+        let Some(session) = self
+            .sessions
+            .get_mut(conn)
+            .filter(|session| session.armed_ms == Some(at_ms))
+        else {
+            return;
+        };
+        session.armed_ms = None;
+        if session.deadline_ms <= now.mono_ms {
+            return self.close(now, conn, CloseHow::Evict, CloseReason::IdleDeadline, fx);
+        }
+        if let Some(backlog) = &mut session.backlog {
+            let messages = MESSAGES_MAX - fx.room(conn).messages;
+            if messages < backlog.messages {
+                *backlog = Backlog {
+                    messages,
+                    progress_ms: now.mono_ms,
+                };
+            } else if backlog.progress_ms + self.config.write_stall_ms <= now.mono_ms {
+                return self.close(now, conn, CloseHow::Evict, CloseReason::SlowReader, fx);
+            }
+        }
+        if session
+            .receiver
+            .as_mut()
+            .is_some_and(|receiver| receiver.heartbeats.start(now.mono_ms))
+        {
+            session.replies.push_back(Reply::Heartbeat);
+            session.mark(conn, &mut self.dirty);
+        }
+        session.arm(now, conn, &self.config, &mut self.timers);
+    }
+
+    /// Closes a receive session at once, and a push session after its outstanding replies.
+    pub(super) fn finish(&mut self, now: Now, conn: ConnId, reason: CloseReason, fx: &mut dyn Effects) {
+        match self.sessions.get_mut(conn) {
+            Some(session) if session.receiver.is_none() => {
+                session.ending = Some(reason);
+                session.mark(conn, &mut self.dirty);
+            }
+            _ => self.close(now, conn, CloseHow::Evict, reason, fx),
+        }
+    }
+
+    pub(super) fn close(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        how: CloseHow,
+        reason: CloseReason,
+        fx: &mut dyn Effects,
+    ) {
+        fx.close(conn, how, reason);
+        self.forget(now, conn);
+    }
+
+    pub(super) fn forget(&mut self, now: Now, conn: ConnId) {
+        if let Some(receiver) = self.sessions.remove(conn).and_then(|session| session.receiver)
+            && let Some(inbox) = self.inboxes.get_mut(&receiver.key)
+        {
+            inbox.sessions.retain(|other| *other != conn);
+            self.maintain(now, receiver.key);
+        }
+    }
+}
