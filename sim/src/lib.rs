@@ -14,6 +14,8 @@
 //! | `log` | what the engine logs, as it is written |
 //! | [`trace`] | what happened, as a number and as text |
 //! | [`dice`], [`codes`] | chance, and one-time codes |
+//! | [`harness`] | the same network, clock, store and faults for the protocols besides Weald |
+//! | [`trueseal`] | TrueSeal's clients, model and saboteurs |
 
 #![forbid(unsafe_code)]
 
@@ -21,6 +23,7 @@ pub mod client;
 pub mod codes;
 pub mod coverage;
 pub mod dice;
+pub mod harness;
 mod log;
 pub mod model;
 pub mod plan;
@@ -28,6 +31,7 @@ pub mod report;
 pub mod sabotage;
 pub mod store;
 pub mod trace;
+pub mod trueseal;
 pub mod world;
 
 pub use plan::{Plan, Seed};

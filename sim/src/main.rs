@@ -1,9 +1,11 @@
 //! `drover-sim`: runs one seed with its trace, or many.
 
 use clap::Parser;
+use drover_sim::harness::SIMULATIONS;
 use drover_sim::plan::{Fault, Feature, Seed};
-use drover_sim::report::{self, Hire};
+use drover_sim::report::{self, Runner};
 use drover_sim::sabotage;
+use drover_sim::world::Summary;
 use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -12,6 +14,9 @@ use std::time::Instant;
 #[derive(Parser)]
 #[command(name = "drover-sim")]
 struct Arguments {
+    /// The protocol to simulate.
+    #[arg(long, default_value = "weald", value_parser = protocols())]
+    protocol: String,
     /// One seed. What else is given holds down what it would draw.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
@@ -53,12 +58,36 @@ fn range(text: &str) -> Result<Range<u64>, String> {
     Ok(number(from)?..number(to)?)
 }
 
+fn protocols() -> Vec<&'static str> {
+    ["weald"]
+        .into_iter()
+        .chain(SIMULATIONS.iter().map(|simulation| simulation.name))
+        .collect()
+}
+
+fn runner(protocol: &str, saboteur: Option<&str>) -> Result<impl Fn(&Seed, bool) -> Summary, String> {
+    let simulation = SIMULATIONS.iter().find(|simulation| simulation.name == protocol);
+    let hire = match (simulation, saboteur) {
+        (None, Some(name)) => Some(sabotage::by_name(name)?),
+        (Some(simulation), Some(name)) if !simulation.saboteurs.contains(&name) => {
+            return Err(format!(
+                "{protocol} has these saboteurs: {}",
+                simulation.saboteurs.join(", ")
+            ));
+        }
+        _ => None,
+    };
+    Ok(move |seed: &Seed, with_text| match simulation {
+        Some(simulation) => simulation.run(seed, saboteur, with_text),
+        None => report::run(seed, hire, with_text),
+    })
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let hire = match arguments.saboteur.as_deref().map(sabotage::by_name) {
-        None => None,
-        Some(Ok(hire)) => Some(hire),
-        Some(Err(error)) => {
+    let run = match runner(&arguments.protocol, arguments.saboteur.as_deref()) {
+        Ok(run) => run,
+        Err(error) => {
             eprintln!("{error}");
             return ExitCode::from(64);
         }
@@ -73,13 +102,13 @@ fn main() -> ExitCode {
         lacks: arguments.lacks.iter().copied().collect(),
     };
     match arguments.seeds {
-        Some(seeds) => many(seeds, arguments.threads, &seed, hire),
-        None => one(&seed, hire, arguments.trace),
+        Some(seeds) => many(seeds, arguments.threads, &seed, &run),
+        None => one(&seed, &run, arguments.trace),
     }
 }
 
-fn one(seed: &Seed, hire: Option<Hire>, trace: bool) -> ExitCode {
-    let summary = report::run(seed, hire, true);
+fn one(seed: &Seed, run: Runner<'_>, trace: bool) -> ExitCode {
+    let summary = run(seed, true);
     if trace || summary.violation.is_some() {
         for line in &summary.lines {
             println!("{line}");
@@ -95,9 +124,9 @@ fn one(seed: &Seed, hire: Option<Hire>, trace: bool) -> ExitCode {
     }
 }
 
-fn many(seeds: Range<u64>, threads: usize, like: &Seed, hire: Option<Hire>) -> ExitCode {
+fn many(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) -> ExitCode {
     let began = Instant::now();
-    let totals = report::run_all(seeds, threads, like, hire);
+    let totals = report::run_all_with(seeds, threads, like, run);
     let seconds = began.elapsed().as_secs_f64();
     println!(
         "{} seeds in {seconds:.1} s ({:.1} a second): {}",
@@ -114,8 +143,8 @@ fn many(seeds: Range<u64>, threads: usize, like: &Seed, hire: Option<Hire>) -> E
     };
     println!("{failed} broke: {}\n  {}", violation.rule, violation.what);
     println!("looking for a smaller world that breaks the same");
-    let smallest = report::shrink(&failed, violation.rule, hire);
-    one(&smallest, hire, true);
+    let smallest = report::shrink_with(&failed, violation.rule, run);
+    one(&smallest, run, true);
     println!("first:    {failed}\nsmallest: {smallest}");
     ExitCode::FAILURE
 }

@@ -15,13 +15,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// Makes the saboteur of a run.
 pub type Hire = fn() -> Box<dyn Saboteur>;
 
+/// Runs one seed of any protocol, with or without the text of its trace.
+pub type Runner<'a> = &'a (dyn Fn(&Seed, bool) -> Summary + Sync);
+
 /// Tries at a smaller world with other seeds, before it counts as one that does not fail.
 const TRIES: u64 = 12;
 
 /// Runs one seed; a panic of what is under test is a broken rule like any other.
 pub fn run(seed: &Seed, hire: Option<Hire>, with_text: bool) -> Summary {
     let world = World::new(Plan::draw(seed), hire.map(|hire| hire()), with_text);
-    let ran = catch_unwind(AssertUnwindSafe(|| crate::log::caught(|| world.run())));
+    guarded(|| world.run())
+}
+
+/// Runs a world with its log and its panics caught.
+pub(crate) fn guarded(run: impl FnOnce() -> Summary) -> Summary {
+    let ran = catch_unwind(AssertUnwindSafe(|| crate::log::caught(run)));
     ran.unwrap_or_else(|panic| Summary {
         happened: 0,
         coverage: Coverage::default(),
@@ -53,6 +61,11 @@ pub struct Totals {
 
 /// Runs these seeds on so many threads, up to the first that fails. `like` gives what is held down in all of them.
 pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, hire: Option<Hire>) -> Totals {
+    run_all_with(seeds, threads, like, &|seed, text| run(seed, hire, text))
+}
+
+/// [`run_all`] for any protocol.
+pub fn run_all_with(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) -> Totals {
     let next = AtomicU64::new(seeds.start);
     let over = AtomicBool::new(false);
     let totals = Mutex::new(Totals::default());
@@ -66,7 +79,7 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, hire: Option<Hire
                 seed: number,
                 ..like.clone()
             };
-            let summary = run(&seed, hire, false);
+            let summary = run(&seed, false);
             let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
             totals.seeds += 1;
             totals.coverage.merge(&summary.coverage);
@@ -89,6 +102,11 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, hire: Option<Hire
 /// The smallest world found that breaks the same rule: fewer clients, fewer actions, fewer faults. What is drawn
 /// changes with every step, so each is tried with a few seeds.
 pub fn shrink(seed: &Seed, rule: &str, hire: Option<Hire>) -> Seed {
+    shrink_with(seed, rule, &|seed, text| run(seed, hire, text))
+}
+
+/// [`shrink`] for any protocol.
+pub fn shrink_with(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
     let fails = |candidate: &Seed| {
         let tries = (0..TRIES).map(|n| Seed {
             seed: if n == 0 { candidate.seed } else { n },
@@ -96,7 +114,7 @@ pub fn shrink(seed: &Seed, rule: &str, hire: Option<Hire>) -> Seed {
         });
         tries
             .into_iter()
-            .find(|seed| run(seed, hire, false).violation.is_some_and(|v| v.rule == rule))
+            .find(|seed| run(seed, false).violation.is_some_and(|v| v.rule == rule))
     };
     let mut smallest = seed.clone();
     loop {

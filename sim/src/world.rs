@@ -4,12 +4,12 @@
 //! The borders are production's: [`drover_engine::Effects`] for what a shard does, [`Shard::message`],
 //! [`Shard::handle`] and [`Shard::end_of_turn`] for what it is told, the two store traits behind it.
 
-mod agenda;
-mod clock;
+pub(crate) mod agenda;
+pub(crate) mod clock;
 mod dial;
 mod disk;
 mod mail;
-mod net;
+pub(crate) mod net;
 mod outside;
 mod people;
 mod stages;

@@ -20,7 +20,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             now_us: 0,
             mono_offset_ms: 1_000,
@@ -60,7 +60,7 @@ impl Clock {
     }
 
     /// Something happens to the clocks; what, in words.
-    pub(super) fn fault(&mut self, dice: &mut Dice) -> String {
+    pub(crate) fn fault(&mut self, dice: &mut Dice) -> String {
         match dice.below(5) {
             0 => {
                 let ms = dice.skewed(1_000, 7_200_000);
@@ -88,14 +88,14 @@ impl Clock {
     }
 
     /// A process that starts begins its own monotonic clock.
-    pub(super) fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.frozen = None;
         self.mono_min_ms = 0;
         self.mono_offset_ms = 1_000;
     }
 
     /// The clocks run again.
-    pub(super) fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.frozen = None;
     }
 }

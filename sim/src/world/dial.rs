@@ -88,8 +88,12 @@ impl Outside {
             let shed = conn.outbox.expire_media(lane_ms);
             self.model.calls.expires(line, mono_ms, shed);
         }
-        self.net
-            .flush(line, latency, mono_ms, &mut self.agenda, &mut self.model.calls);
+        self.net.flush(
+            line,
+            latency,
+            &mut self.agenda,
+            Some((&mut self.model.calls, mono_ms)),
+        );
     }
 
     pub(super) fn flush_dirty(&mut self, shard: usize) {

@@ -108,7 +108,7 @@ pub(crate) struct Net {
 }
 
 impl Net {
-    pub(super) fn new(shards: usize, socket_max: usize) -> Self {
+    pub(crate) fn new(shards: usize, socket_max: usize) -> Self {
         Self {
             conns: Vec::new(),
             by_id: BTreeMap::new(),
@@ -125,7 +125,7 @@ impl Net {
     }
 
     /// A new process: it knows nobody.
-    pub(super) fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         let shards = self.slots.len();
         let conns = std::mem::take(&mut self.conns);
         *self = Self::new(shards, self.socket_max);
@@ -136,7 +136,7 @@ impl Net {
     }
 
     /// A connection of this client, accepted on this shard.
-    pub(super) fn open(&mut self, client: usize, shard: usize) -> (Line, ConnId) {
+    pub(crate) fn open(&mut self, client: usize, shard: usize) -> (Line, ConnId) {
         let (line, id) = (self.conns.len(), self.next_id(shard));
         self.conns.push(Conn {
             client,
@@ -163,13 +163,13 @@ impl Net {
     }
 
     /// A connection with this id on that shard, if frames of it are taken.
-    pub(super) fn find(&self, shard: usize, id: ConnId) -> Option<Line> {
+    pub(crate) fn find(&self, shard: usize, id: ConnId) -> Option<Line> {
         let line = *self.by_id.get(&(shard, id))?;
         self.conns[line].is_open().then_some(line)
     }
 
     /// A connection with this id on that shard, though it may be closed: as far as the engine knows, it is there.
-    pub(super) fn known(&self, shard: usize, id: ConnId) -> Option<Line> {
+    pub(crate) fn known(&self, shard: usize, id: ConnId) -> Option<Line> {
         self.by_id.get(&(shard, id)).copied()
     }
 
@@ -184,7 +184,7 @@ impl Net {
     }
 
     /// The engine has nothing more to do with it.
-    pub(super) fn forget(&mut self, line: Line) {
+    pub(crate) fn forget(&mut self, line: Line) {
         let (shard, id) = (self.conns[line].shard, self.conns[line].id);
         if self.by_id.remove(&(shard, id)).is_some() {
             self.free[shard].push(ConnId {
@@ -195,7 +195,7 @@ impl Net {
     }
 
     /// It arrives on another shard.
-    pub(super) fn settle_on(&mut self, line: Line, shard: usize) -> ConnId {
+    pub(crate) fn settle_on(&mut self, line: Line, shard: usize) -> ConnId {
         let id = self.next_id(shard);
         let conn = &mut self.conns[line];
         (conn.shard, conn.id, conn.phase, conn.paused) = (shard, id, Phase::Open, false);
@@ -205,14 +205,14 @@ impl Net {
         id
     }
 
-    pub(super) fn mark_dirty(&mut self, line: Line) {
+    pub(crate) fn mark_dirty(&mut self, line: Line) {
         let conn = &mut self.conns[line];
         if !std::mem::replace(&mut conn.dirty, true) {
             self.dirty[conn.shard].push(line);
         }
     }
 
-    pub(super) fn mark_readable(&mut self, line: Line) {
+    pub(crate) fn mark_readable(&mut self, line: Line) {
         let shard = self.conns[line].shard;
         if !self.readable[shard].contains(&line) {
             self.readable[shard].push(line);
@@ -220,7 +220,7 @@ impl Net {
     }
 
     /// The client writes; it arrives after `latency_us`, behind what it wrote before.
-    pub(super) fn write(&mut self, line: Line, input: Input, latency_us: u64, agenda: &mut Agenda) {
+    pub(crate) fn write(&mut self, line: Line, input: Input, latency_us: u64, agenda: &mut Agenda) {
         let conn = &mut self.conns[line];
         let at = agenda.now_us().saturating_add(latency_us).max(conn.up_until_us);
         conn.up_until_us = at;
@@ -229,7 +229,7 @@ impl Net {
     }
 
     /// The next message arrives. Returns the shard that may read it.
-    pub(super) fn arrive(&mut self, line: Line) -> Option<usize> {
+    pub(crate) fn arrive(&mut self, line: Line) -> Option<usize> {
         let conn = &mut self.conns[line];
         let input = conn.up.pop_front()?;
         if matches!(conn.phase, Phase::Leaving | Phase::Gone) {
@@ -241,14 +241,13 @@ impl Net {
     }
 
     /// Moves bytes from the outbox to the socket as far as it takes them; a read of them comes onto the agenda. `calls`
-    /// is told which messages are begun and finished.
-    pub(super) fn flush(
+    /// is told which messages are begun and finished, and at what time.
+    pub(crate) fn flush(
         &mut self,
         line: Line,
         latency_us: u64,
-        mono_ms: u64,
         agenda: &mut Agenda,
-        calls: &mut Calls,
+        mut calls: Option<(&mut Calls, u64)>,
     ) {
         let conn = &mut self.conns[line];
         if matches!(conn.phase, Phase::Gone) {
@@ -263,14 +262,16 @@ impl Net {
                 conn.socket.extend_from_slice(&slice[..part]);
                 taken += part;
                 let mut at = 0;
-                while at < part {
+                while at < part
+                    && let Some((calls, mono_ms)) = &mut calls
+                {
                     if conn.left == 0 {
                         // Whole messages lie in one slice.
                         let Some((head, len)) = message_len(&slice[at..]) else {
                             break;
                         };
                         conn.left = head + len;
-                        calls.starts(line, mono_ms, &slice[at..at + conn.left]);
+                        calls.starts(line, *mono_ms, &slice[at..at + conn.left]);
                     }
                     let step = conn.left.min(part - at);
                     (at, conn.left) = (at + step, conn.left - step);
@@ -302,7 +303,7 @@ impl Net {
         }
     }
 
-    pub(super) fn schedule_read(&mut self, line: Line, latency_us: u64, agenda: &mut Agenda) {
+    pub(crate) fn schedule_read(&mut self, line: Line, latency_us: u64, agenda: &mut Agenda) {
         let conn = &mut self.conns[line];
         if conn.held && conn.reading && !conn.read_due && !conn.socket.is_empty() {
             conn.read_due = true;
@@ -311,7 +312,7 @@ impl Net {
     }
 
     /// The client reads what the socket holds, at most so many bytes; what it makes of them.
-    pub(super) fn read(&mut self, line: Line, bytes_max: usize) -> Vec<Output> {
+    pub(crate) fn read(&mut self, line: Line, bytes_max: usize) -> Vec<Output> {
         let conn = &mut self.conns[line];
         conn.read_due = false;
         let taken = conn.socket.len().min(bytes_max);
@@ -326,14 +327,14 @@ impl Net {
 
     /// Whether whoever has a connection has read all that the relay queued for it: while a queue is full, nobody can be told
     /// what it lacks.
-    pub(super) fn is_read(&self) -> bool {
+    pub(crate) fn is_read(&self) -> bool {
         let is_read = |conn: &Conn| conn.outbox.is_empty() && conn.socket.is_empty();
         let mut held = self.conns.iter().filter(|conn| conn.held && conn.is_open());
         held.all(is_read)
     }
 
     /// Whether both ends of every connection agree whether there is one.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         let agree = |conn: &Conn| match conn.held {
             true => conn.is_open(),
             false => matches!(conn.phase, Phase::Gone),
@@ -342,18 +343,23 @@ impl Net {
     }
 
     /// Bytes that wait in the socket.
-    pub(super) fn unread(&self, line: Line) -> usize {
+    pub(crate) fn unread(&self, line: Line) -> usize {
         self.conns[line].socket.len()
     }
 
     /// What of it the relay can't write yet.
-    pub(super) fn is_backed_up(&self, line: Line) -> bool {
+    pub(crate) fn is_backed_up(&self, line: Line) -> bool {
         !self.conns[line].outbox.is_empty()
+    }
+
+    /// Whether the socket is dead.
+    pub(crate) fn is_cut(&self, line: Line) -> bool {
+        self.conns[line].socket_max == 0
     }
 
     /// The socket dies: what has not arrived never does, and of what waits for the client only the first bytes are
     /// ever read.
-    pub(super) fn cut(&mut self, line: Line, bytes_kept: usize) {
+    pub(crate) fn cut(&mut self, line: Line, bytes_kept: usize) {
         let conn = &mut self.conns[line];
         conn.up.clear();
         conn.socket.truncate(bytes_kept);

@@ -1,0 +1,297 @@
+//! Everything around the shards: what a scenario can do, and the timing and faults of sockets and store.
+
+use super::{Line, Violation};
+use crate::coverage::Coverage;
+use crate::dice::Dice;
+use crate::log::hex;
+use crate::plan::{Fault, Plan};
+use crate::store::{SimStore, Verdict};
+use crate::trace::Trace;
+use crate::world::agenda::{Agenda, Happening};
+use crate::world::clock::Clock;
+use crate::world::net::{Input, Net};
+use bytes::Bytes;
+use drover_engine::core::{Answer, Mail, Migration, Now, Opening, Request, Ticket};
+use drover_storage::StoreError;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, mpsc};
+
+/// An event that waits for a shard's next turn.
+pub(super) enum Queued {
+    Opened(Line, Opening),
+    Arrived(Line, Box<Migration>),
+    Posted(Mail),
+    Stored(Ticket, Answer),
+}
+
+/// The simulated machine and network.
+pub struct Host {
+    /// The size of this world, and its fault rates.
+    pub plan: Plan,
+    /// Randomness for the scenario.
+    pub dice: Dice,
+    /// Counts what the run has exercised.
+    pub coverage: Coverage,
+    /// The store, which outlives crashes.
+    pub store: Arc<SimStore>,
+    pub(super) faults: Dice,
+    pub(super) agenda: Agenda,
+    pub(super) clock: Clock,
+    pub(super) net: Net,
+    pub(super) trace: Trace,
+    pub(super) violation: Option<Violation>,
+    pub(super) is_healed: bool,
+    /// Counts crashes, to tell the events of a dead process.
+    pub(super) process: u64,
+    /// One per shard; none while the process is down.
+    pub(super) mailboxes: Vec<(mpsc::Sender<Queued>, mpsc::Receiver<Queued>)>,
+    /// When each shard has its next turn, and each client its next action.
+    pub(super) turns: BTreeMap<usize, u64>,
+    pub(super) actions: BTreeMap<usize, u64>,
+    /// Connections whose engine waits for their outbox to empty, and those where it has.
+    pub(super) watched: BTreeSet<Line>,
+    pub(super) written: VecDeque<Line>,
+    pub(super) secrets: BTreeSet<String>,
+    saboteur: Option<String>,
+}
+
+impl Host {
+    pub(super) fn new(plan: Plan, saboteur: Option<&str>, with_text: bool) -> Self {
+        Self {
+            dice: Dice::new(plan.seed.seed, "scenario"),
+            faults: Dice::new(plan.seed.seed, "faults"),
+            net: Net::new(plan.shards, plan.socket_bytes),
+            plan,
+            coverage: Coverage::default(),
+            store: Arc::default(),
+            agenda: Agenda::default(),
+            clock: Clock::new(),
+            trace: Trace::new(with_text),
+            violation: None,
+            is_healed: false,
+            process: 0,
+            mailboxes: Vec::new(),
+            turns: BTreeMap::new(),
+            actions: BTreeMap::new(),
+            watched: BTreeSet::new(),
+            written: VecDeque::new(),
+            secrets: BTreeSet::new(),
+            saboteur: saboteur.map(str::to_owned),
+        }
+    }
+
+    /// Whether this saboteur is at work.
+    pub fn sabotaged(&self, name: &str) -> bool {
+        self.saboteur.as_deref() == Some(name)
+    }
+
+    /// Whether faults have stopped.
+    pub fn is_healed(&self) -> bool {
+        self.is_healed
+    }
+
+    /// Whether the fault strikes on this occasion.
+    pub fn strikes(&mut self, fault: Fault) -> bool {
+        let strikes = !self.is_healed && self.faults.chance(self.plan.probability(fault));
+        self.coverage.add(fault.name(), strikes.into());
+        strikes
+    }
+
+    /// The relay's clocks, which can jump.
+    pub fn now(&mut self) -> Now {
+        self.clock.now()
+    }
+
+    /// Ends the run with a broken rule.
+    pub fn fail(&mut self, rule: &'static str, what: impl Into<String>) {
+        self.violation.get_or_insert(Violation {
+            rule,
+            what: what.into(),
+        });
+    }
+
+    /// Fails the run if a log line ever contains this text.
+    pub fn secret(&mut self, text: impl Into<String>) {
+        self.secrets.insert(text.into());
+    }
+
+    /// Schedules the client's next action, unless it has an earlier one.
+    pub fn act_in(&mut self, client: usize, pause_us: u64) {
+        let at_us = self.agenda.now_us() + pause_us;
+        if advance(&mut self.actions, client, at_us) {
+            self.agenda.add(at_us, Happening::Acts(client));
+        }
+    }
+
+    /// Opens a connection on any shard; `None` while the process is down.
+    pub fn connect(&mut self, client: usize, opening: Opening) -> Option<Line> {
+        self.mailboxes.first()?;
+        let shard = self.faults.below(self.plan.shards);
+        let (line, _) = self.net.open(client, shard);
+        self.note("opened: connection", line, &[]);
+        self.queue(shard, Queued::Opened(line, opening));
+        Some(line)
+    }
+
+    /// A client sends a message.
+    pub fn send(&mut self, line: Line, message: Bytes) {
+        self.note("sent on connection", line, &message);
+        self.write(line, Input::Message(message));
+    }
+
+    /// A client closes its connection. What it has sent still arrives.
+    pub fn hang_up(&mut self, line: Line) {
+        self.note("hung up: connection", line, &[]);
+        self.write(line, Input::End);
+        self.net.conns[line].held = false;
+        self.after(50_001, 100_000, Happening::Notices(line));
+    }
+
+    /// Mails a shard. Lost while the process is down.
+    pub fn post(&mut self, shard: usize, mail: Mail) {
+        self.queue(shard, Queued::Posted(mail));
+    }
+
+    /// Adds a line to the trace.
+    pub fn note(&mut self, what: &str, number: usize, bytes: &[u8]) {
+        self.trace.hash_bytes(&(number as u64).to_le_bytes());
+        self.trace.hash_bytes(bytes);
+        self.trace.note(self.agenda.now_us(), what.as_bytes(), |line| {
+            *line += &format!("{what} {number} {}", hex(bytes, 48))
+        });
+    }
+
+    pub(super) fn after(&mut self, min_us: u64, max_us: u64, what: Happening) {
+        self.agenda
+            .add(self.agenda.now_us() + self.faults.skewed(min_us, max_us), what);
+    }
+
+    pub(super) fn queue(&mut self, shard: usize, event: Queued) {
+        if self
+            .mailboxes
+            .get(shard)
+            .is_some_and(|(mailbox, _)| mailbox.send(event).is_ok())
+        {
+            self.wake(shard);
+        }
+    }
+
+    pub(super) fn wake(&mut self, shard: usize) {
+        let max_us = if self.strikes(Fault::Order) { 2_000_000 } else { 40 };
+        let pause_us = self.faults.skewed(1, max_us);
+        self.wake_at(shard, self.agenda.now_us() + pause_us);
+    }
+
+    pub(super) fn wake_at(&mut self, shard: usize, at_us: u64) {
+        if shard < self.mailboxes.len() && advance(&mut self.turns, shard, at_us) {
+            self.agenda.add(
+                at_us,
+                Happening::Turn {
+                    shard,
+                    process: self.process,
+                },
+            );
+        }
+    }
+
+    fn latency_us(&mut self) -> u64 {
+        self.faults.skewed(20, 50_000)
+    }
+
+    pub(super) fn write(&mut self, line: Line, input: Input) {
+        let latency_us = self.latency_us();
+        if !self.net.is_cut(line) {
+            self.net.write(line, input, latency_us, &mut self.agenda);
+        }
+    }
+
+    pub(super) fn flush(&mut self, line: Line) {
+        let latency_us = self.latency_us();
+        self.net.flush(line, latency_us, &mut self.agenda, None);
+        if !self.net.is_backed_up(line) && self.watched.remove(&line) {
+            self.written.push_back(line);
+        }
+    }
+
+    pub(super) fn schedule_read(&mut self, line: Line) {
+        let latency_us = self.latency_us();
+        self.net.schedule_read(line, latency_us, &mut self.agenda);
+    }
+
+    /// The connections that clients believe to be open.
+    pub(super) fn held(&self) -> Vec<Line> {
+        (0..self.net.conns.len())
+            .filter(|line| self.net.conns[*line].held)
+            .collect()
+    }
+
+    /// The socket dies at any byte, and the client learns of it later.
+    pub(super) fn sever(&mut self, line: Line) {
+        self.note("cut: connection", line, &[]);
+        self.net.cut(line, self.faults.below(self.net.unread(line) + 1));
+        self.after(10, 10_000_000, Happening::Hears(line));
+    }
+
+    /// Without a ticket, the store's answer is dropped.
+    pub(super) fn ask_store(&mut self, shard: usize, ticket: Option<Ticket>, request: Request) {
+        let (mailbox, was_idle) = (self.mailboxes[shard].0.clone(), self.store.waiting(shard) == 0);
+        request.submit(&self.store.caller(shard), move |answer| {
+            if let Some(ticket) = ticket {
+                let _ = mailbox.send(Queued::Stored(ticket, answer));
+            }
+        });
+        for read in self.store.fresh_reads() {
+            let failure = self.strikes(Fault::FailedRead).then_some(StoreError::Unknown);
+            self.after(
+                20,
+                20_000,
+                Happening::ReadEnds {
+                    read,
+                    failure,
+                    process: self.process,
+                },
+            );
+        }
+        if was_idle {
+            self.schedule_write(shard);
+        }
+    }
+
+    fn schedule_write(&mut self, caller: usize) {
+        if self.store.waiting(caller) > 0 {
+            let max_us = if self.strikes(Fault::SlowWrite) {
+                30_000_000
+            } else {
+                3_000
+            };
+            self.after(
+                50,
+                max_us,
+                Happening::Writes {
+                    caller,
+                    process: self.process,
+                },
+            );
+        }
+    }
+
+    pub(super) fn end_write(&mut self, shard: usize) {
+        let verdict = if self.strikes(Fault::FailedWrite) {
+            Verdict::NotCommitted
+        } else if self.strikes(Fault::UnknownWrite) {
+            [Verdict::UnknownKept, Verdict::UnknownLost][self.faults.below(2)]
+        } else {
+            Verdict::Done
+        };
+        self.note(&format!("{verdict:?}: write of shard"), shard, &[]);
+        self.store.write(shard, verdict);
+        self.schedule_write(shard);
+        self.wake(shard);
+    }
+}
+
+/// Moves a due time forward to `at_us`; whether that is earlier than it was.
+fn advance(due: &mut BTreeMap<usize, u64>, of: usize, at_us: u64) -> bool {
+    let due_us = due.entry(of).or_insert(u64::MAX);
+    at_us < std::mem::replace(due_us, at_us.min(*due_us))
+}

@@ -1,0 +1,297 @@
+//! TrueSeal in the simulator: pushers that send bursts to all devices, two receive sessions per device, and one device
+//! that never connects. Devices leave some blobs unacknowledged and repeat old acknowledgements.
+
+mod model;
+
+use crate::harness::{Host, Line, Scenario, Simulation, Violation};
+use crate::plan::Fault;
+use bytes::Bytes;
+use drover_engine::core::{self, Answer, Opening, Peer, Rules};
+use drover_engine::trueseal::{Config, TrueSeal};
+use drover_wire::trueseal::{BlobId, Dialect, HEARTBEAT_INTERVAL_MS, Port, Request, Response, TTL_MS_MAX};
+use model::{ABSENT, Model};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// See the module.
+pub const SIMULATION: Simulation = Simulation {
+    name: "trueseal",
+    saboteurs: &[
+        "ack-before-durable",
+        "delivered-twice",
+        "stale-ack",
+        "quota-drift",
+    ],
+    new: |host| Box::new(World::new(host)),
+};
+
+const PUSHERS: usize = 3;
+const SOURCE: &str = "192.0.2.7";
+
+#[derive(Default)]
+struct Client {
+    /// Whose inbox it reads; `None` for a pusher.
+    device: Option<usize>,
+    bursts_left: u32,
+    line: Option<Line>,
+    /// A pusher's unanswered pushes.
+    unanswered: VecDeque<usize>,
+    /// What this receive session has delivered.
+    delivered: BTreeSet<BlobId>,
+    acknowledged: Vec<BlobId>,
+}
+
+struct World {
+    config: Arc<Config>,
+    clients: Vec<Client>,
+    model: Model,
+}
+
+fn encoded(request: Request<'_>) -> Bytes {
+    let mut frame = Vec::new();
+    request.encode(&mut frame);
+    frame.into()
+}
+
+impl World {
+    fn new(host: &mut Host) -> Self {
+        let (plan, dice) = (&host.plan, &mut host.dice);
+        let config = Arc::new(Config {
+            shards: plan.shards,
+            first_seq: 1,
+            ttl_ms: if dice.chance(0.3) {
+                dice.skewed(10, 20_000)
+            } else {
+                TTL_MS_MAX
+            },
+            reap_interval_ms: dice.skewed(1_000, 60_000),
+            envelope_bytes_max: plan.ct_bytes - 1,
+            inbox_blobs_max: dice.skewed(4, 2_000),
+            inbox_bytes_max: dice.skewed(4, 2_000) * plan.ct_bytes as u64,
+            store_limit: None,
+            push_rate: dice.skewed(20, 2_000),
+            push_burst: dice.skewed(10, 2_000),
+            receive_sessions_max: 4,
+            push_deadline_ms: 30_000,
+            receive_idle_ms: 75_000,
+            write_stall_ms: 30_000,
+            heartbeat_interval_ms: HEARTBEAT_INTERVAL_MS,
+            dev_mode: false,
+        });
+        let pushers = (0..PUSHERS).map(|_| Client {
+            bursts_left: plan.actions,
+            ..Client::default()
+        });
+        let receivers = (0..2 * plan.members).map(|at| Client {
+            device: Some(ABSENT + 1 + at / 2),
+            ..Client::default()
+        });
+        let clients: Vec<_> = pushers.chain(receivers).collect();
+        (0..clients.len()).for_each(|client| host.act_in(client, 0));
+        host.secret(SOURCE);
+        Self {
+            model: Model::new(config.clone(), host),
+            config,
+            clients,
+        }
+    }
+}
+
+impl Scenario for World {
+    fn start(&mut self, _: &mut Host) -> Vec<Box<dyn Rules>> {
+        (0..self.config.shards)
+            .map(|shard| Box::new(TrueSeal::new(shard, self.config.clone(), Arc::default())) as _)
+            .collect()
+    }
+
+    fn act(&mut self, number: usize, host: &mut Host) {
+        let client = &mut self.clients[number];
+        if client.device.is_none() && client.bursts_left == 0 {
+            return;
+        }
+        let pause_us = host.dice.skewed(
+            1_000,
+            if client.device.is_some() {
+                20_000_000
+            } else {
+                2_000_000
+            },
+        );
+        host.act_in(number, pause_us);
+        match (client.line, client.device) {
+            (None, device) => {
+                let mut opening = Opening::from(Peer {
+                    source: SOURCE.into(),
+                });
+                opening.identity = device.map(|device| self.model.key(device).0);
+                client.line = host.connect(number, opening);
+            }
+            (Some(line), _)
+                if !host.is_healed() && client.unanswered.is_empty() && host.dice.chance(0.15) =>
+            {
+                host.hang_up(line);
+                self.disconnected(number, line, host);
+            }
+            (Some(line), Some(_)) => {
+                let stale = host
+                    .dice
+                    .pick(&client.acknowledged)
+                    .filter(|_| host.strikes(Fault::Resend));
+                host.send(
+                    line,
+                    encoded(stale.map_or(Request::Heartbeat, |id| Request::DeliverAck(*id))),
+                );
+            }
+            (Some(line), None) => {
+                client.bursts_left -= 1;
+                for _ in 0..host.dice.skewed(1, host.plan.burst as u64) {
+                    let (push, recipient, envelope) = self.model.push(host);
+                    client.unanswered.push_back(push);
+                    host.send(line, encoded(Request::Push(recipient, &envelope)));
+                }
+            }
+        }
+    }
+
+    fn received(&mut self, client: usize, line: Line, message: Bytes, host: &mut Host) {
+        let client = &mut self.clients[client];
+        match (
+            Response::decode(&message),
+            client.device,
+            client.unanswered.pop_front(),
+        ) {
+            (Some(Response::Ack), _, Some(push)) => self.model.stored(push, host),
+            (Some(Response::Error(Some(reason))), _, Some(push)) => self.model.refused(push, reason, host),
+            (Some(Response::Heartbeat), Some(_), _) => {}
+            (Some(Response::Deliver(id, envelope)), Some(device), _) => {
+                if client.delivered.last() >= Some(&id) {
+                    host.fail(
+                        "a session gets each blob once, in order",
+                        format!("{id:?} on connection {line}"),
+                    );
+                }
+                client.delivered.insert(id);
+                if self.model.delivered(device, id, envelope, host) {
+                    client.acknowledged.push(id);
+                    host.send(line, encoded(Request::DeliverAck(id)));
+                }
+            }
+            (frame, ..) => host.fail(
+                "each frame gets one reply",
+                format!("{frame:?} on connection {line}"),
+            ),
+        }
+    }
+
+    fn disconnected(&mut self, client: usize, _: Line, _: &mut Host) {
+        let client = &mut self.clients[client];
+        (client.line, client.unanswered, client.delivered) = Default::default();
+    }
+
+    fn workload_done(&mut self, _: &mut Host) -> bool {
+        self.clients
+            .iter()
+            .all(|client| client.bursts_left == 0 && client.unanswered.is_empty())
+    }
+
+    fn settled(&mut self, host: &mut Host) -> Result<(), Violation> {
+        self.model.settled(ABSENT, None, host)?;
+        let mut sessions = self
+            .clients
+            .iter()
+            .filter_map(|client| Some((client.device?, &client.delivered)));
+        sessions.try_for_each(|(device, delivered)| self.model.settled(device, Some(delivered), host))
+    }
+
+    fn turn_ended(&mut self, _: usize, host: &mut Host) {
+        self.model.observe_clock(host);
+    }
+
+    fn inbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Option<Bytes> {
+        if host.sabotaged("stale-ack")
+            && let Ok(Request::DeliverAck(id)) = Request::decode(&message, Port::Receive, Dialect::Versioned)
+            && let Some(device) = self
+                .clients
+                .iter()
+                .find(|client| client.line == Some(line))?
+                .device
+        {
+            // As if the id of a deleted blob had been given to the next one.
+            let stream = self.model.stream(device);
+            let next = host
+                .store
+                .on_disk(|disk| disk.stream(stream).map(|(seq, _)| seq).find(|seq| *seq >= id.0));
+            return Some(encoded(Request::DeliverAck(BlobId(next?))));
+        }
+        Some(message)
+    }
+
+    fn outbound(&mut self, _: Line, message: Bytes, host: &mut Host) -> Vec<Bytes> {
+        let Some(Response::Deliver(_, envelope)) = Response::decode(&message) else {
+            return vec![message];
+        };
+        self.model.leaves(envelope, host);
+        vec![message; 1 + usize::from(host.sabotaged("delivered-twice") && host.dice.chance(0.05))]
+    }
+
+    fn request(&mut self, request: &mut core::Request, host: &mut Host) -> Option<Answer> {
+        let core::Request::Append(parts) = request else {
+            return None;
+        };
+        parts
+            .iter()
+            .flat_map(|part| &part.appends)
+            .for_each(|append| self.model.written(append));
+        host.sabotaged("ack-before-durable")
+            .then(|| Answer::Append(vec![Ok(()); parts.len()]))
+    }
+
+    fn answer(&mut self, answer: &mut Answer, host: &mut Host) {
+        if let Answer::Index(Ok(entries)) = answer
+            && host.sabotaged("quota-drift")
+        {
+            entries.iter_mut().for_each(|entry| entry.bytes /= 2);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Seed;
+
+    #[test]
+    fn the_rules_hold_under_every_fault() {
+        let totals = SIMULATION.run_all(0..60, None);
+        assert_eq!(totals.failed, None);
+        let outcomes = [
+            "stored",
+            "delivered",
+            "inbox full",
+            "rate limited",
+            "moves between shards",
+        ];
+        for what in Fault::ALL.map(Fault::name).into_iter().chain(outcomes) {
+            assert!(totals.coverage.of(what) > 0, "{what}");
+        }
+        let [first, again, other] = [1, 1, 2].map(|seed| SIMULATION.run(&Seed::new(seed), None, false).hash);
+        assert!(first == again && first != other);
+    }
+
+    #[test]
+    fn each_saboteur_breaks_its_rule() {
+        let rules = [
+            model::DURABLE,
+            "a session gets each blob once, in order",
+            model::DURABLE,
+            model::QUOTA,
+        ];
+        for (saboteur, rule) in SIMULATION.saboteurs.iter().zip(rules) {
+            let broken = |seed| SIMULATION.run(&Seed::new(seed), Some(saboteur), false).violation;
+            assert!(
+                (0..200).filter_map(broken).any(|broken| broken.rule == rule),
+                "{saboteur}"
+            );
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! What pushers and devices may expect. Every envelope starts with the number of its push.
+
+use crate::harness::{Host, Violation};
+use drover_engine::trueseal::Config;
+use drover_storage::stream::{Append, Kind, Stream};
+use drover_wire::trueseal::{BlobId, Key, Reason};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The device that never connects.
+pub(super) const ABSENT: usize = 0;
+pub(super) const DURABLE: &str = "an acknowledged push is on disk until it is handled or expires";
+pub(super) const QUOTA: &str = "quotas are exact";
+
+/// Blobs and bytes.
+type Usage = [i64; 2];
+
+fn add([blobs, total]: Usage, bytes: usize) -> Usage {
+    [blobs + 1, total + bytes as i64]
+}
+
+#[derive(Default)]
+struct Push {
+    device: usize,
+    bytes: usize,
+    seq: u64,
+    expires_ms: u64,
+    /// On disk minus answered, when it was sent. With all sent since, that is the most it can have found in the inbox.
+    base: Usage,
+    is_refused: bool,
+    is_handled: bool,
+}
+
+#[derive(Default)]
+struct Inbox {
+    key: [u8; 32],
+    sent: Usage,
+    answered: Usage,
+    /// Pushes that got an Ack and that the device has not acknowledged.
+    owed: BTreeSet<usize>,
+    ids: BTreeMap<BlobId, usize>,
+}
+
+pub(super) struct Model {
+    config: Arc<Config>,
+    inboxes: Vec<Inbox>,
+    pushes: Vec<Push>,
+    /// The latest time that the relay's clock has shown.
+    wall_max_ms: u64,
+}
+
+fn envelope(push: usize, bytes: usize) -> Vec<u8> {
+    let mut envelope = vec![push as u8; bytes];
+    envelope[..8].copy_from_slice(&(push as u64).to_be_bytes());
+    envelope
+}
+
+fn leading_number(bytes: &[u8]) -> usize {
+    u64::from_be_bytes(bytes.as_chunks().0[0]) as usize
+}
+
+/// Whether its device leaves it unacknowledged for good.
+fn is_deferred(push: usize) -> bool {
+    push.is_multiple_of(7)
+}
+
+impl Model {
+    pub(super) fn new(config: Arc<Config>, host: &mut Host) -> Self {
+        let inboxes = (0..=host.plan.members).map(|_| {
+            let key = host.dice.bytes();
+            host.secret(format!("{:?}", Key(key)));
+            Inbox {
+                key,
+                ..Inbox::default()
+            }
+        });
+        Self {
+            config,
+            inboxes: inboxes.collect(),
+            pushes: Vec::new(),
+            wall_max_ms: 0,
+        }
+    }
+
+    pub(super) fn key(&self, device: usize) -> Key {
+        Key(self.inboxes[device].key)
+    }
+
+    pub(super) fn stream(&self, device: usize) -> Stream {
+        Stream {
+            kind: Kind::INBOX,
+            key: self.inboxes[device].key,
+        }
+    }
+
+    pub(super) fn observe_clock(&mut self, host: &mut Host) {
+        self.wall_max_ms = self.wall_max_ms.max(host.now().wall_ms);
+    }
+
+    /// Draws a push: its number, recipient and envelope.
+    pub(super) fn push(&mut self, host: &mut Host) -> (usize, Key, Vec<u8>) {
+        let (push, device) = (self.pushes.len(), host.dice.below(self.inboxes.len()));
+        let bytes = host.dice.between(8, host.plan.ct_bytes as u64) as usize;
+        let unanswered = self.inboxes[device].answered.map(|amount| -amount);
+        let base = host.store.on_disk(|disk| {
+            disk.stream(self.stream(device))
+                .map(|(_, record)| record.bytes.len())
+                .fold(unanswered, add)
+        });
+        self.inboxes[device].sent = add(self.inboxes[device].sent, bytes);
+        self.pushes.push(Push {
+            device,
+            bytes,
+            base,
+            ..Push::default()
+        });
+        (push, self.key(device), envelope(push, bytes))
+    }
+
+    pub(super) fn written(&mut self, append: &Append) {
+        let push = &mut self.pushes[leading_number(&append.bytes)];
+        (push.seq, push.expires_ms) = (append.seq, leading_number(&append.id.0) as u64);
+    }
+
+    fn answered(&mut self, push: usize) {
+        let Push { device, bytes, .. } = self.pushes[push];
+        self.inboxes[device].answered = add(self.inboxes[device].answered, bytes);
+    }
+
+    fn fits(&self, [blobs, bytes]: Usage) -> bool {
+        blobs as u64 <= self.config.inbox_blobs_max && bytes as u64 <= self.config.inbox_bytes_max
+    }
+
+    /// The pushes that must be in an inbox now.
+    fn owed(&self, device: usize) -> impl Iterator<Item = usize> {
+        self.inboxes[device]
+            .owed
+            .iter()
+            .copied()
+            .filter(|push| self.pushes[*push].expires_ms > self.wall_max_ms)
+    }
+
+    fn check_on_disk(&self, push: usize, host: &mut Host) {
+        let Push {
+            device, seq, bytes, ..
+        } = self.pushes[push];
+        if !host.store.on_disk(|disk| {
+            disk.record(self.stream(device), seq)
+                .is_some_and(|record| record.bytes == envelope(push, bytes))
+        }) {
+            host.fail(DURABLE, format!("push {push} is missing from inbox {device}"));
+        }
+    }
+
+    pub(super) fn stored(&mut self, push: usize, host: &mut Host) {
+        host.coverage.add("stored", 1);
+        self.answered(push);
+        let Push {
+            device,
+            seq,
+            expires_ms,
+            is_handled,
+            ..
+        } = self.pushes[push];
+        let was_written = seq != 0;
+        if !was_written || (!is_handled && expires_ms > self.wall_max_ms) {
+            self.inboxes[device].owed.insert(push);
+            self.check_on_disk(push, host);
+        }
+        let least = self
+            .owed(device)
+            .map(|push| self.pushes[push].bytes)
+            .fold([0; 2], add);
+        if !self.fits(least) {
+            host.fail(
+                QUOTA,
+                format!("inbox {device} took push {push} and holds at least {least:?}"),
+            );
+        }
+    }
+
+    pub(super) fn refused(&mut self, push: usize, reason: Reason, host: &mut Host) {
+        host.coverage
+            .add("inbox full", (reason == Reason::INBOX_FULL).into());
+        host.coverage
+            .add("rate limited", (reason == Reason::RATE_LIMITED).into());
+        self.answered(push);
+        self.pushes[push].is_refused = reason != Reason::INTERNAL;
+        let Push {
+            device, bytes, base, ..
+        } = self.pushes[push];
+        let most = [0, 1].map(|at| base[at] + self.inboxes[device].sent[at]);
+        if reason == Reason::INBOX_FULL && self.fits(most) {
+            host.fail(
+                QUOTA,
+                format!("inbox {device} refused push {push} and would hold at most {most:?}"),
+            );
+        }
+        if reason.is_temporary() == (bytes > self.config.envelope_bytes_max) {
+            host.fail(
+                "replies come in the order of the pushes",
+                format!("{reason:?} for push {push}"),
+            );
+        }
+    }
+
+    /// The relay queues a Deliver.
+    pub(super) fn leaves(&self, envelope: &[u8], host: &mut Host) {
+        let push = leading_number(envelope);
+        if self.pushes[push].expires_ms <= host.now().wall_ms {
+            host.fail("an expired blob is not delivered", format!("push {push}"));
+        }
+        self.check_on_disk(push, host);
+    }
+
+    /// A device reads a Deliver. Returns whether it acknowledges it.
+    pub(super) fn delivered(&mut self, device: usize, id: BlobId, bytes: &[u8], host: &mut Host) -> bool {
+        host.coverage.add("delivered", 1);
+        let number = leading_number(bytes);
+        let (push, inbox) = (&mut self.pushes[number], &mut self.inboxes[device]);
+        if push.device != device || push.is_refused || bytes != envelope(number, push.bytes) {
+            host.fail(
+                "a device gets what was stored for it",
+                format!("push {number} at device {device}"),
+            );
+        }
+        if *inbox.ids.entry(id).or_insert(number) != number {
+            host.fail("a blob id is never reused", format!("{id:?} of inbox {device}"));
+        }
+        push.is_handled = !is_deferred(number);
+        if push.is_handled {
+            inbox.owed.remove(&number);
+        }
+        push.is_handled
+    }
+
+    /// Nothing owed is lost, nothing handled or expired is left, and the session has delivered all the rest.
+    pub(super) fn settled(
+        &self,
+        device: usize,
+        session: Option<&BTreeSet<BlobId>>,
+        host: &mut Host,
+    ) -> Result<(), Violation> {
+        self.owed(device).for_each(|push| self.check_on_disk(push, host));
+        let wall_ms = host.now().wall_ms;
+        host.store.on_disk(|disk| {
+            disk.stream(self.stream(device)).try_for_each(|(seq, record)| {
+                let push = &self.pushes[leading_number(&record.bytes)];
+                let rule = if push.is_handled || push.expires_ms <= wall_ms {
+                    "handled and expired blobs are deleted"
+                } else if session.is_some_and(|delivered| !delivered.contains(&BlobId(seq))) {
+                    "every session gets every live blob"
+                } else {
+                    return Ok(());
+                };
+                Err(Violation {
+                    rule,
+                    what: format!("blob {seq} of inbox {device}"),
+                })
+            })
+        })
+    }
+}
