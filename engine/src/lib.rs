@@ -7,9 +7,11 @@
 //! | [`core`] | what every protocol needs; imports none of them |
 //! | [`weald`] | the Weald protocol |
 //! | [`trueseal`] | the TrueSeal relay |
+//! | [`federation`] | the federation hub |
 
 mod compat;
 pub mod core;
+pub mod federation;
 pub mod shard;
 pub mod trueseal;
 pub mod weald;

@@ -8,6 +8,7 @@
 //! | [`Frame`] | the messages between an edge and its hub |
 //! | [`Identity`], [`Trust`], [`Handshake`] | key files, trust files and mutual authentication |
 //! | [`Code`], [`close`] | error codes and close codes |
+//! | [`SeenSet`] | duplicate detection with a retention period |
 //! | [`text`] | UUIDs, timestamps and hex |
 
 pub mod body;
@@ -16,6 +17,7 @@ mod envelope;
 mod frame;
 mod identity;
 pub mod json;
+mod seen;
 pub mod text;
 mod trust;
 
@@ -23,6 +25,7 @@ pub use code::{Code, close};
 pub use envelope::{Draft, Envelope};
 pub use frame::{Cursor, Frame, FrameError, Limits};
 pub use identity::{FileError, Handshake, Identity, PublicKey, Role, is_name};
+pub use seen::SeenSet;
 pub use text::Uuid;
 pub use trust::{Peer, Trust};
 

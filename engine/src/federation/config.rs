@@ -1,0 +1,69 @@
+//! The hub's settings.
+
+use drover_wire::federation::{Identity, Limits};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// The hub's identity and limits.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// Signs the handshake and the hub's own events.
+    pub identity: Identity,
+    /// The number of shards in the process.
+    pub shards: usize,
+    /// [`drover_storage::Store::first_seq`]. It changes when a store is copied or repaired, which starts new epochs.
+    pub first_seq: u64,
+    /// Sizes and windows.
+    pub limits: Limits,
+    /// How long a repeated envelope is recognised.
+    pub seen_retention_ms: u64,
+    /// How long the routing log keeps a row.
+    pub routing_log_retention_ms: u64,
+    /// How long an envelope waits for its edge.
+    pub outbox_retention_ms: u64,
+    /// Entries per outbox.
+    pub outbox_count_max: u64,
+    /// Envelope bytes per outbox.
+    pub outbox_bytes_max: u64,
+    /// Submits per second and edge.
+    pub submit_rate: u64,
+    /// Submits that an idle edge may send at once.
+    pub submit_burst: u64,
+    /// From connecting to a valid `edge_hello`.
+    pub hello_timeout_ms: u64,
+    /// Between the hub's pings.
+    pub ping_interval_ms: u64,
+    /// Without a frame from the edge.
+    pub idle_timeout_ms: u64,
+    /// Whether the hub verifies envelopes. Edges always do.
+    pub verify_signatures: bool,
+}
+
+impl Config {
+    /// The defaults, for one shard.
+    pub fn new(identity: Identity) -> Self {
+        Self {
+            identity,
+            shards: 1,
+            first_seq: 1,
+            limits: Limits::default(),
+            seen_retention_ms: 72 * HOUR_MS,
+            routing_log_retention_ms: 168 * HOUR_MS,
+            outbox_retention_ms: 168 * HOUR_MS,
+            outbox_count_max: 10_000,
+            outbox_bytes_max: 64 << 20,
+            submit_rate: 50,
+            submit_burst: 500,
+            hello_timeout_ms: 10_000,
+            ping_interval_ms: 30_000,
+            idle_timeout_ms: 90_000,
+            verify_signatures: true,
+        }
+    }
+
+    /// The shard that owns the hub. Every connection moves there.
+    pub fn home(&self) -> usize {
+        crate::core::shard_of(&super::records::realm(), self.shards)
+    }
+}

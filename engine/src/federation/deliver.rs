@@ -1,0 +1,280 @@
+//! Sending: replies in request order, outbox entries within the window, and the acknowledgements that move the window.
+
+use super::edge::EdgeId;
+use super::outbox::Source;
+use super::records::{self, Change, JOURNAL, READ_BYTES_MAX, Record};
+use super::session::{Reply, State};
+use super::{Hub, Purpose};
+use crate::core::outbox::{self, Outbound, Room};
+use crate::core::{ConnId, Effects, Now, Request};
+use drover_storage::{StoreError, log};
+use drover_wire::federation::{Code, Cursor, Frame, Uuid};
+use drover_wire::ws;
+
+/// Entries read ahead from the journal.
+const FETCH_ENTRIES_MAX: usize = 256;
+/// The first byte of a final WebSocket text frame.
+const TEXT_FRAME: u8 = 0x81;
+
+/// The frames for one connection in one turn.
+struct Run {
+    room: Room,
+    bytes: Vec<u8>,
+    messages: usize,
+    cost: usize,
+    full: bool,
+    scratch: String,
+}
+
+impl Run {
+    /// Returns whether the frame fitted.
+    fn push(&mut self, write: impl FnOnce(&mut String)) -> bool {
+        self.scratch.clear();
+        write(&mut self.scratch);
+        let cost = self.cost + outbox::cost(self.scratch.len());
+        self.full |= self.messages == self.room.messages || cost > self.room.cost;
+        if !self.full {
+            let start = self.bytes.len();
+            ws::binary_head(self.scratch.len(), &mut self.bytes);
+            self.bytes[start] = TEXT_FRAME;
+            self.bytes.extend_from_slice(self.scratch.as_bytes());
+            (self.messages, self.cost) = (self.messages + 1, cost);
+        }
+        !self.full
+    }
+}
+
+impl Reply {
+    fn write(&self, out: &mut String) {
+        match self {
+            Self::Ack {
+                id,
+                event_id,
+                duplicate,
+            } => {
+                Frame::SubmitAck {
+                    id: id.into(),
+                    event_id: event_id.to_string().into(),
+                    duplicate: *duplicate,
+                }
+                .write(out);
+            }
+            Self::Welcome(text) | Self::Other(text) => out.push_str(text),
+        }
+    }
+}
+
+impl Hub {
+    /// Sends what the connection is owed and has room for.
+    pub(super) fn flush(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
+        let mut run = Run {
+            room: fx.room(conn),
+            bytes: Vec::new(),
+            messages: 0,
+            cost: 0,
+            full: false,
+            scratch: String::new(),
+        };
+        let due = session.replies.due(self.journal.commits.done());
+        for _ in 0..due.take_while(|reply| run.push(|out| reply.write(out))).count() {
+            session.welcomed |= matches!(session.replies.pop(), Some(Reply::Welcome(_)));
+        }
+        let (state, owed) = (session.state, session.replies.len());
+        if owed > 0 {
+            self.awaiting_commit.insert(conn);
+        }
+        if session.paused && owed as u64 <= self.config.limits.submit_window {
+            session.paused = false;
+            fx.resume(conn);
+        }
+        if let (State::Open(id), true) = (state, session.welcomed) {
+            self.deliver(now, conn, id, &mut run, fx);
+        }
+        if run.messages > 0 {
+            fx.send(
+                conn,
+                Outbound {
+                    bytes: run.bytes.into(),
+                    messages: run.messages as u32,
+                    cost: run.cost as u32,
+                },
+            );
+        }
+        match state {
+            State::Closing(code) if owed == 0 => self.close_now(conn, code, fx),
+            _ if run.full => fx.watch_room(conn),
+            _ => {}
+        }
+    }
+
+    fn deliver(&mut self, now: Now, conn: ConnId, id: EdgeId, run: &mut Run, fx: &mut dyn Effects) {
+        let sent = self.sessions.get(conn).map_or(0, |session| session.sent);
+        let epoch = self.edges[id].outbox.epoch().to_string();
+        // The entries before `index` are in flight.
+        let mut index = self.edges[id]
+            .outbox
+            .entries
+            .partition_point(|entry| entry.seq <= sent);
+        while (index as u64) < self.config.limits.deliver_window {
+            let outbox = &self.edges[id].outbox;
+            let Some(entry) = outbox.entries.get(index) else {
+                return;
+            };
+            if entry.position > self.journal.durable {
+                self.awaiting_commit.insert(conn);
+                return;
+            }
+            let revoked = matches!(entry.source, Source::Edge(origin) if self.trust.active(&self.edges[origin].name).is_none());
+            if revoked || self.has_expired(now, entry.at_ms) {
+                self.drop_entry(id, index);
+                continue;
+            }
+            let Some(record) = &entry.record else {
+                return self.fetch(id, index, fx);
+            };
+            let Ok(Record {
+                change: Some(Change::Enqueue { envelope, seq, .. }),
+                ..
+            }) = records::decode(record)
+            else {
+                self.drop_damaged(id, index);
+                continue;
+            };
+            let frame = Frame::Deliver {
+                epoch: (&epoch).into(),
+                seq: seq - outbox.numbering.base,
+                envelope,
+            };
+            if !run.push(|out| frame.write(out)) {
+                return;
+            }
+            let edge = &mut self.edges[id];
+            edge.outbox.entries[index].record = None;
+            edge.outbox.ever_sent = edge.outbox.ever_sent.max(seq);
+            edge.metrics.delivered.add(1);
+            if let Some(session) = self.sessions.get_mut(conn) {
+                session.sent = seq;
+            }
+            index += 1;
+        }
+    }
+
+    fn fetch(&mut self, id: EdgeId, index: usize, fx: &mut dyn Effects) {
+        let edge = &mut self.edges[id];
+        if !std::mem::replace(&mut edge.reading, true) {
+            let ahead = edge.outbox.entries.range(index..).take(FETCH_ENTRIES_MAX);
+            let stored =
+                ahead.filter(|entry| entry.record.is_none() && entry.position <= self.journal.durable);
+            let seqs: Vec<u64> = stored.map(|entry| entry.position).collect();
+            let purpose = Purpose::Fetch(id, seqs[0]);
+            self.tickets.ask(
+                purpose,
+                Request::ReadSeqs {
+                    stream: JOURNAL,
+                    seqs,
+                    bytes_max: READ_BYTES_MAX,
+                },
+                fx,
+            );
+        }
+    }
+
+    pub(super) fn fetched(&mut self, id: EdgeId, first: u64, records: Result<Vec<log::Record>, StoreError>) {
+        let edge = &mut self.edges[id];
+        edge.reading = false;
+        // After any other error, the next sweep retries.
+        let (Some(conn), Ok(_) | Err(StoreError::Damaged)) = (edge.conn, &records) else {
+            return;
+        };
+        for record in records.unwrap_or_default() {
+            if let Some(index) = edge.outbox.find(record.seq) {
+                edge.outbox.entries[index].record = Some(record.bytes);
+            }
+        }
+        if let Some(index) = edge
+            .outbox
+            .find(first)
+            .filter(|index| edge.outbox.entries[*index].record.is_none())
+        {
+            self.drop_damaged(id, index);
+        }
+        self.writable.insert(conn);
+    }
+
+    pub(super) fn acknowledge(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        id: EdgeId,
+        epoch: &str,
+        up_to: u64,
+        rejected: usize,
+    ) {
+        let edge = &mut self.edges[id];
+        let (up_to, acked) = (up_to + edge.outbox.numbering.base, edge.outbox.numbering.acked);
+        if Uuid::parse(epoch) != Some(edge.outbox.epoch()) || up_to <= acked {
+            return;
+        }
+        if self.sessions.get(conn).is_none_or(|session| up_to > session.sent) {
+            return self.fail(now, conn, Code::BadAck);
+        }
+        edge.metrics.rejected.add((rejected as u64).min(up_to - acked));
+        edge.outbox.acknowledge(up_to);
+        self.save_numbering(id);
+        self.writable.insert(conn);
+    }
+
+    /// Applies the cursor of a connecting edge, or starts a new epoch if the outbox is new, restored or behind the cursor.
+    pub(super) fn resume_from(&mut self, now: Now, id: EdgeId, cursor: Option<Cursor>) {
+        let (epoch, first_seq) = (self.new_id(now), self.config.first_seq);
+        let edge = &mut self.edges[id];
+        let numbering = edge.outbox.numbering;
+        let cursor = cursor.filter(|cursor| Uuid::parse(&cursor.epoch) == Some(edge.outbox.epoch()));
+        let seq = cursor.map_or(0, |cursor| cursor.seq + numbering.base);
+        if numbering.first_seq == 0 {
+            // Entries may have been queued and dropped before the first connection; they keep their numbers.
+            (edge.outbox.numbering.epoch, edge.outbox.numbering.first_seq) = (epoch.0, first_seq);
+        } else if numbering.first_seq != first_seq {
+            edge.outbox.renew(epoch, first_seq);
+        } else if seq > edge.outbox.last_durable(self.journal.durable) {
+            edge.outbox.renew(epoch, first_seq);
+            if self.warnings.due(now.mono_ms).is_some() {
+                tracing::warn!(edge = %edge.name, "an edge's cursor is ahead of its outbox; starting a new epoch");
+            }
+        } else if seq > numbering.acked {
+            edge.outbox.acknowledge(seq);
+        } else {
+            return;
+        }
+        self.save_numbering(id);
+    }
+
+    fn has_expired(&self, now: Now, at_ms: u64) -> bool {
+        now.wall_ms.saturating_sub(at_ms) >= self.config.outbox_retention_ms
+    }
+
+    pub(super) fn expire(&mut self, now: Now, id: EdgeId) {
+        while self.edges[id]
+            .outbox
+            .entries
+            .front()
+            .is_some_and(|entry| self.has_expired(now, entry.at_ms))
+        {
+            self.drop_entry(id, 0);
+        }
+    }
+
+    pub(super) fn drop_entry(&mut self, id: EdgeId, index: usize) {
+        self.edges[id].outbox.remove(index);
+        self.edges[id].metrics.dropped.add(1);
+        self.save_numbering(id);
+    }
+
+    fn drop_damaged(&mut self, id: EdgeId, index: usize) {
+        tracing::error!(edge = %self.edges[id].name, "dropped a damaged federation outbox entry");
+        self.drop_entry(id, index);
+    }
+}

@@ -1,0 +1,119 @@
+//! What the hub keeps for each edge, across its connections.
+
+use super::outbox::Outbox;
+use super::{EdgeMetrics, Metrics};
+use crate::core::ConnId;
+use drover_wire::federation::SeenSet;
+use hashbrown::HashMap;
+use std::collections::BTreeMap;
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+/// An index into [`Edges`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct EdgeId(u32);
+
+/// An entry of the directory.
+pub(super) struct Agent {
+    pub(super) position: u64,
+    /// Name, role and capabilities as canonical JSON.
+    pub(super) listing: String,
+}
+
+#[derive(Default)]
+pub(super) struct Edge {
+    pub(super) name: Arc<str>,
+    pub(super) outbox: Outbox,
+    /// The ids of the envelopes accepted from it.
+    pub(super) seen: SeenSet,
+    pub(super) agents: BTreeMap<String, Agent>,
+    pub(super) bucket: Bucket,
+    pub(super) conn: Option<ConnId>,
+    /// The batch that holds its latest accepted envelope.
+    pub(super) accepted_in: u64,
+    /// The batch that holds the latest numbering of its outbox.
+    pub(super) numbered_in: u64,
+    /// Whether entries are being read from the journal.
+    pub(super) reading: bool,
+    /// Whether the last `hub_health` it was sent said `degraded`.
+    pub(super) told_degraded: bool,
+    /// The earliest time for the next `hub_health`.
+    pub(super) health_due_ms: u64,
+    pub(super) metrics: Arc<EdgeMetrics>,
+}
+
+impl Edge {
+    /// Sets or removes an agent, and returns the previous entry.
+    pub(super) fn set_agent(&mut self, name: &str, agent: Option<Agent>) -> Option<Agent> {
+        match agent {
+            Some(agent) => self.agents.insert(name.into(), agent),
+            None => self.agents.remove(name),
+        }
+    }
+}
+
+/// Only ids from a trust file get here, which bounds the table.
+#[derive(Default)]
+pub(super) struct Edges {
+    edges: Vec<Edge>,
+    ids: HashMap<Arc<str>, EdgeId>,
+}
+
+impl Edges {
+    /// Finds or adds an edge.
+    pub(super) fn intern(&mut self, name: &str, metrics: &Metrics) -> EdgeId {
+        if let Some(id) = self.ids.get(name) {
+            return *id;
+        }
+        let (id, name) = (EdgeId(self.edges.len() as u32), Arc::from(name));
+        let metrics = metrics.edge(&name);
+        self.ids.insert(name.clone(), id);
+        self.edges.push(Edge {
+            name,
+            outbox: Outbox::new(metrics.clone()),
+            metrics,
+            ..Edge::default()
+        });
+        id
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = EdgeId> + use<> {
+        (0..self.edges.len() as u32).map(EdgeId)
+    }
+}
+
+impl Index<EdgeId> for Edges {
+    type Output = Edge;
+
+    fn index(&self, id: EdgeId) -> &Edge {
+        &self.edges[id.0 as usize]
+    }
+}
+
+impl IndexMut<EdgeId> for Edges {
+    fn index_mut(&mut self, id: EdgeId) -> &mut Edge {
+        &mut self.edges[id.0 as usize]
+    }
+}
+
+/// A token bucket that starts full.
+#[derive(Default)]
+pub(super) struct Bucket {
+    /// In thousandths of a token.
+    spent: u64,
+    at_ms: u64,
+}
+
+impl Bucket {
+    /// Takes a token, or returns the milliseconds until there is one.
+    pub(super) fn take(&mut self, mono_ms: u64, per_second: u64, burst: u64) -> Result<(), u64> {
+        let refill = mono_ms.saturating_sub(self.at_ms).saturating_mul(per_second);
+        (self.spent, self.at_ms) = (self.spent.saturating_sub(refill), mono_ms);
+        let missing = (self.spent + 1000).saturating_sub(burst.saturating_mul(1000));
+        if missing > 0 {
+            return Err(missing.div_ceil(per_second.max(1)));
+        }
+        self.spent += 1000;
+        Ok(())
+    }
+}

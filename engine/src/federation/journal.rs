@@ -1,0 +1,173 @@
+//! Group commit for the journal, and its compaction.
+//!
+//! A store may apply only part of a batch, so each step waits until the previous one is durable: a record is appended, its
+//! route is copied to the routing log, a later record makes it obsolete, and only then is it deleted.
+
+use super::edge::{Agent, EdgeId};
+use super::records::{self, Change, JOURNAL, ROUTING_LOG, Record, Route, Row, append};
+use crate::core::Commits;
+use bytes::Bytes;
+use drover_storage::Generation;
+use drover_storage::stream::{Append, Delete, Part};
+use std::collections::VecDeque;
+use std::mem;
+
+const PAGE_ROWS_MAX: usize = 1024;
+const DELETES_MAX: usize = 4096;
+
+/// One commit, with what is needed to finish or undo it.
+#[derive(Default)]
+pub(super) struct Batch {
+    appends: Vec<Append>,
+    last_position: u64,
+    compaction: Option<Compaction>,
+    /// The accepted envelopes.
+    pub(super) rows: Vec<Row>,
+    /// Outboxes whose numbering is written with this batch.
+    pub(super) renumbered: Vec<EdgeId>,
+    /// Directory changes: the agent and its previous listing.
+    pub(super) agents: Vec<(EdgeId, String, Option<Agent>)>,
+    /// Records that are obsolete once the batch is durable.
+    pub(super) obsolete: Vec<u64>,
+    /// Records that remove an agent.
+    pub(super) tombstones: Vec<u64>,
+}
+
+/// How much of the front of each of the journal's queues a batch takes care of.
+struct Compaction {
+    rows: usize,
+    garbage: usize,
+    pages: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Journal {
+    pub(super) commits: Commits<Batch>,
+    /// The highest position assigned.
+    pub(super) last: u64,
+    /// Every record up to this position is durable or was rolled back.
+    pub(super) durable: u64,
+    /// Durable routes that are not in the routing log yet.
+    pub(super) unlogged: Vec<Row>,
+    /// The number and newest time of each page of the routing log.
+    pub(super) pages: VecDeque<(u64, u64)>,
+    /// Obsolete records.
+    pub(super) garbage: Vec<u64>,
+    /// A tombstone becomes garbage only when all older garbage is gone; otherwise a crash could bring its agent back.
+    pub(super) tombstones: Vec<u64>,
+    /// Set periodically: the next batch compacts, and prunes pages older than this time.
+    pub(super) compact_before_ms: Option<u64>,
+}
+
+/// What [`Journal::pages`] keeps of a page.
+pub(super) fn page_summary(rows: &[Row]) -> Option<(u64, u64)> {
+    Some((
+        rows.last()?.0,
+        rows.iter().map(|(_, route)| route.logged_ms).max()?,
+    ))
+}
+
+impl Journal {
+    /// Adds a record to the open batch. Returns its position and its bytes.
+    pub(super) fn push(&mut self, route: Option<Route>, change: Option<Change>) -> (u64, Bytes) {
+        let envelope_bytes = match change {
+            Some(Change::Enqueue { envelope, .. }) => envelope.len(),
+            _ => 0,
+        };
+        let record = Record {
+            route,
+            change,
+            restored: false,
+        };
+        let bytes = records::encode(&record, envelope_bytes + 192);
+        self.last += 1;
+        let batch = &mut self.commits.open;
+        batch.appends.push(append(JOURNAL, self.last, bytes.clone()));
+        batch.rows.extend(record.route.map(|route| (self.last, route)));
+        batch
+            .obsolete
+            .extend(record.change.is_none().then_some(self.last));
+        (self.last, bytes)
+    }
+
+    /// Whether every change is durable.
+    pub(super) fn is_idle(&self) -> bool {
+        let open = &self.commits.open;
+        self.commits.in_flight().is_none() && open.appends.is_empty() && open.renumbered.is_empty()
+    }
+
+    /// Puts the open batch in flight, unless there is nothing to write. No other batch may be in flight.
+    pub(super) fn submit(&mut self) -> Option<Part> {
+        let full_page = self.unlogged.len() >= PAGE_ROWS_MAX;
+        let before_ms = self.compact_before_ms.take().or(full_page.then_some(0));
+        if before_ms.is_none() && self.is_idle() {
+            return None;
+        }
+        let mut part = Part::new(records::realm(), Generation::FIRST);
+        part.appends = mem::take(&mut self.commits.open.appends);
+        let compaction = before_ms.map(|before_ms| self.compact(before_ms, &mut part));
+        if part.is_empty() {
+            return None;
+        }
+        let batch = self.commits.submit().expect("no batch is in flight");
+        (batch.last_position, batch.compaction) = (self.last, compaction);
+        Some(part)
+    }
+
+    fn compact(&mut self, before_ms: u64, part: &mut Part) -> Compaction {
+        let rows = &self.unlogged[..self.unlogged.len().min(4 * PAGE_ROWS_MAX)];
+        if let Some((position, _)) = rows.last() {
+            part.appends.push(append(
+                ROUTING_LOG,
+                *position,
+                records::encode(rows, rows.len() * 96),
+            ));
+        }
+
+        let oldest = self.garbage.iter().min().copied().unwrap_or(u64::MAX);
+        self.garbage
+            .extend(self.tombstones.extract_if(.., |position| *position < oldest));
+        self.garbage.sort_unstable();
+        let first_unlogged = rows.first().map_or(u64::MAX, |row| row.0);
+        let garbage = self
+            .garbage
+            .partition_point(|position| *position < first_unlogged)
+            .min(DELETES_MAX);
+        let runs = self.garbage[..garbage].chunk_by(|a, b| b - a <= 1);
+        part.deletes
+            .extend(runs.map(|run| Delete::Range(JOURNAL, run[0]..=run[run.len() - 1])));
+
+        let pages = self
+            .pages
+            .iter()
+            .take(DELETES_MAX)
+            .take_while(|page| page.1 < before_ms)
+            .count();
+        if pages > 0 {
+            part.deletes
+                .push(Delete::Range(ROUTING_LOG, 0..=self.pages[pages - 1].0));
+        }
+        Compaction {
+            rows: rows.len(),
+            garbage,
+            pages,
+        }
+    }
+
+    /// Accounts for a batch that is now durable.
+    pub(super) fn committed(&mut self, batch: Batch) {
+        self.durable = batch.last_position;
+        if let Some(done) = batch.compaction {
+            self.pages.drain(..done.pages);
+            self.pages.extend(page_summary(&self.unlogged[..done.rows]));
+            self.unlogged.drain(..done.rows);
+            self.garbage.drain(..done.garbage);
+            if done.garbage == DELETES_MAX {
+                self.compact_before_ms.get_or_insert(0);
+            }
+        }
+        self.unlogged.extend(batch.rows);
+        self.garbage.extend(batch.obsolete);
+        self.tombstones.extend(batch.tombstones);
+    }
+}

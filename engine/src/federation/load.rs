@@ -1,0 +1,205 @@
+//! Rebuilding the hub: the seen-set from the routing log, then everything else from the journal, a page at a time.
+
+use super::edge::{Agent, EdgeId, Edges};
+use super::journal::{Journal, page_summary};
+use super::outbox::{Entry, Source};
+use super::records::{
+    self, Change, JOURNAL, READ_BYTES_MAX, READ_RECORDS_MAX, ROUTING_LOG, Record, Route, Row,
+};
+use super::{Hub, Phase, Purpose};
+use crate::core::{Answer, Effects, Now, Request};
+use drover_storage::StoreError;
+use std::mem;
+
+/// The steps in order. `logged` is the position up to which routes were copied to the routing log.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    Log { from: u64 },
+    LogHead,
+    Journal { from: u64, logged: u64 },
+    JournalHead,
+}
+
+impl Hub {
+    pub(super) fn load(&mut self, fx: &mut dyn Effects) {
+        // Batch numbers continue, since a closing connection may still hold replies.
+        let mut commits = mem::take(&mut self.journal.commits);
+        commits.skip();
+        self.journal = Journal {
+            commits,
+            ..Journal::default()
+        };
+        (self.phase, self.edges) = (Phase::Loading, Edges::default());
+        self.request(Step::Log { from: 0 }, fx);
+    }
+
+    fn request(&mut self, step: Step, fx: &mut dyn Effects) {
+        let read = |stream, from| Request::Read {
+            stream,
+            from,
+            records_max: READ_RECORDS_MAX,
+            bytes_max: READ_BYTES_MAX,
+        };
+        let request = match step {
+            Step::Log { from } => read(ROUTING_LOG, from),
+            Step::LogHead => Request::Head(ROUTING_LOG),
+            Step::Journal { from, .. } => read(JOURNAL, from),
+            Step::JournalHead => Request::Head(JOURNAL),
+        };
+        self.tickets.ask(Purpose::Load(step), request, fx);
+    }
+
+    pub(super) fn loaded(&mut self, now: Now, step: Step, answer: Answer, fx: &mut dyn Effects) {
+        match self.advance(now, step, answer) {
+            Ok(Some(next)) => self.request(next, fx),
+            Ok(None) => {
+                self.phase = Phase::Serving;
+                self.metrics.ready.set(1);
+                for conn in self.sessions.ids() {
+                    self.challenge(conn);
+                }
+            }
+            Err(error) => {
+                self.phase = Phase::Unloaded;
+                if let Some(suppressed) = self.warnings.due(now.mono_ms) {
+                    tracing::error!(%error, suppressed, "the federation hub could not be loaded; retrying");
+                }
+            }
+        }
+    }
+
+    fn advance(&mut self, now: Now, step: Step, answer: Answer) -> Result<Option<Step>, StoreError> {
+        Ok(Some(match (step, answer) {
+            (Step::Log { .. }, Answer::Read(pages)) => {
+                let mut next = Step::LogHead;
+                for page in pages? {
+                    let rows: Vec<Row> = records::decode(&page.bytes)?;
+                    self.journal.pages.extend(page_summary(&rows));
+                    rows.iter().for_each(|(_, route)| self.remember(now, route));
+                    next = Step::Log { from: page.seq + 1 };
+                }
+                next
+            }
+            (Step::LogHead, Answer::Head(head)) => {
+                self.journal.last = head?.unwrap_or(0);
+                Step::Journal {
+                    from: 0,
+                    logged: self.journal.last,
+                }
+            }
+            (Step::Journal { logged, .. }, Answer::Read(page)) => {
+                let mut next = Step::JournalHead;
+                for stored in page? {
+                    let Record {
+                        route,
+                        change,
+                        restored,
+                    } = records::decode(&stored.bytes)?;
+                    let origin = route
+                        .as_ref()
+                        .map(|route| self.edges.intern(&route.origin_edge, &self.metrics));
+                    if restored {
+                        self.void_epochs(stored.seq);
+                    } else {
+                        self.replay(stored.seq, origin, change)?;
+                    }
+                    if let Some(route) = route.filter(|_| stored.seq > logged) {
+                        self.remember(now, &route);
+                        self.journal.unlogged.push((stored.seq, route));
+                    }
+                    next = Step::Journal {
+                        from: stored.seq + 1,
+                        logged,
+                    };
+                }
+                next
+            }
+            (Step::JournalHead, Answer::Head(head)) => {
+                let last = head?
+                    .unwrap_or(0)
+                    .max(self.journal.last)
+                    .max(self.config.first_seq - 1);
+                (self.journal.last, self.journal.durable, self.directory_revision) = (last, last, last);
+                return Ok(None);
+            }
+            _ => return Err(StoreError::Unknown),
+        }))
+    }
+
+    fn void_epochs(&mut self, position: u64) {
+        for id in self.edges.ids() {
+            self.edges[id].outbox.numbering.first_seq = u64::MAX;
+            self.save_numbering(id);
+        }
+        self.journal.commits.open.obsolete.push(position);
+    }
+
+    fn remember(&mut self, now: Now, route: &Route) {
+        if route.logged_ms > self.seen_since_ms(now) {
+            let origin = self.edges.intern(&route.origin_edge, &self.metrics);
+            self.edges[origin].seen.insert(route.event_id, route.logged_ms);
+        }
+    }
+
+    fn replay(
+        &mut self,
+        position: u64,
+        origin: Option<EdgeId>,
+        change: Option<Change>,
+    ) -> Result<(), StoreError> {
+        let Some(change) = change else {
+            self.journal.garbage.push(position);
+            return Ok(());
+        };
+        let (Change::Enqueue { edge, .. } | Change::Number { edge, .. } | Change::Agent { edge, .. }) =
+            change;
+        let id = self.edges.intern(edge, &self.metrics);
+        let edge = &mut self.edges[id];
+        match change {
+            Change::Enqueue {
+                seq,
+                at_ms,
+                envelope,
+                hint,
+                replaces,
+                ..
+            } => {
+                if let Some(index) = replaces.and_then(|position| edge.outbox.find(position)) {
+                    edge.outbox.remove(index);
+                }
+                let source = hint
+                    .map(Source::Hub)
+                    .or(origin.map(Source::Edge))
+                    .ok_or(StoreError::Damaged)?;
+                edge.outbox.push(Entry {
+                    seq,
+                    position,
+                    source,
+                    at_ms,
+                    bytes: envelope.len() as u64,
+                    record: None,
+                });
+            }
+            Change::Number { numbering, .. } => {
+                edge.outbox.numbering = numbering;
+                edge.outbox.acknowledge(numbering.acked);
+                self.journal.garbage.append(&mut edge.outbox.released);
+                edge.outbox.released.push(position);
+            }
+            Change::Agent { name, listing, .. } => {
+                let previous = edge.set_agent(
+                    name,
+                    listing.map(|listing| Agent {
+                        position,
+                        listing: listing.into(),
+                    }),
+                );
+                self.journal.garbage.extend(previous.map(|agent| agent.position));
+                self.journal
+                    .tombstones
+                    .extend(listing.is_none().then_some(position));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,55 @@
+//! What the hub reports to its operator.
+
+use crate::core::Counter;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Written by the hub's shard and readable from any thread.
+#[derive(Debug, Default)]
+pub struct Metrics {
+    /// 1 while the state is loaded and the latest commit has not failed.
+    pub ready: Counter,
+    /// Handshakes refused.
+    pub auth_failures: Counter,
+    /// Commits that failed.
+    pub commit_failures: Counter,
+    edges: Mutex<BTreeMap<Arc<str>, Arc<EdgeMetrics>>>,
+}
+
+/// The figures of one edge. Counters start at 0 with the process.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct EdgeMetrics {
+    /// 1 while it is connected.
+    pub connected: Counter,
+    /// Submits made durable.
+    pub accepted: Counter,
+    /// Submits that were already in the seen-set.
+    pub duplicate: Counter,
+    /// Submits refused.
+    pub refused: Counter,
+    /// Envelope signatures checked.
+    pub verifications: Counter,
+    /// Deliveries sent, including repeats.
+    pub delivered: Counter,
+    /// Deliveries that the edge rejected.
+    pub rejected: Counter,
+    /// Entries dropped: expired, replaced, unreadable or from a revoked origin.
+    pub dropped: Counter,
+    /// Entries in its outbox.
+    pub outbox_count: Counter,
+    /// Envelope bytes in its outbox.
+    pub outbox_bytes: Counter,
+}
+
+impl Metrics {
+    /// Every edge that has connected or has stored state, by id.
+    pub fn edges(&self) -> BTreeMap<Arc<str>, Arc<EdgeMetrics>> {
+        self.edges.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn edge(&self, id: &Arc<str>) -> Arc<EdgeMetrics> {
+        let mut edges = self.edges.lock().unwrap_or_else(PoisonError::into_inner);
+        edges.entry(id.clone()).or_default().clone()
+    }
+}

@@ -1,0 +1,273 @@
+//! The federation hub: it accepts signed envelopes from edges and queues each for its target.
+//!
+//! The hub is one realm. It decides in memory, appends one journal record per envelope, and acknowledges and delivers once
+//! that record is durable.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `session` | the handshake, frame dispatch, keep-alive and closing |
+//! | `submit`, `control` | accepting an envelope; envelopes to and from the hub itself |
+//! | `deliver` | sending replies and outbox entries; acknowledgements |
+//! | `commit`, `load` | finishing or undoing a batch; rebuilding the state from the store |
+//! | `edge`, `outbox`, `journal`, `records` | the state, in memory and stored |
+
+mod commit;
+mod config;
+mod control;
+mod deliver;
+mod edge;
+mod journal;
+mod load;
+mod metrics;
+mod outbox;
+mod records;
+mod session;
+mod submit;
+
+pub use config::Config;
+pub use metrics::{EdgeMetrics, Metrics};
+pub use records::{Route, Row, mark_restored, routing_log};
+
+use crate::core::budget::LogThrottle;
+use crate::core::{
+    Answer, ConnId, Connections, Effects, Flow, Inbound, Mail, Migration, Now, Opening, Protocol, Rules,
+    Ticket, Tickets, Timers,
+};
+use drover_wire::federation::{Code, Frame, Trust, Uuid, close};
+use edge::{EdgeId, Edges};
+use journal::Journal;
+use session::Session;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The hub's number among the protocols of a shard.
+pub const PROTOCOL: Protocol = Protocol(3);
+
+/// The interval of expiry, compaction and retries after a storage failure.
+const SWEEP_MS: u64 = 1000;
+
+/// Mail for [`Config::home`] that replaces the trust set.
+pub fn trust_update(trust: Arc<Trust>) -> Mail {
+    Mail::new(PROTOCOL, trust)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Another shard owns the hub.
+    Elsewhere,
+    Unloaded,
+    Loading,
+    Serving,
+}
+
+/// What a store request is for.
+enum Purpose {
+    Load(load::Step),
+    Commit,
+    /// Outbox entries, starting at this position.
+    Fetch(EdgeId, u64),
+}
+
+/// The hub's state on one shard. On all but [`Config::home`] it only hands connections over.
+pub struct Hub {
+    config: Arc<Config>,
+    trust: Arc<Trust>,
+    metrics: Arc<Metrics>,
+    random: blake3::OutputReader,
+    phase: Phase,
+    draining: bool,
+    edges: Edges,
+    journal: Journal,
+    sessions: Connections<Session>,
+    /// Connections that may have something to send at the end of the turn.
+    writable: BTreeSet<ConnId>,
+    /// Connections with replies or entries that are not durable yet.
+    awaiting_commit: BTreeSet<ConnId>,
+    /// Edges that get a `hub_directory` with the next batch.
+    stale_directories: BTreeSet<EdgeId>,
+    directory_revision: u64,
+    /// When a commit last failed.
+    failed_ms: Option<u64>,
+    /// After a failure, the next commit waits for the next sweep.
+    backing_off: bool,
+    sweep_ms: u64,
+    timers: Timers<ConnId>,
+    tickets: Tickets<Purpose>,
+    warnings: LogThrottle,
+}
+
+impl Hub {
+    /// Nonces and ids are derived from `seed`, which must be secret and different at every start.
+    pub fn new(
+        config: Arc<Config>,
+        trust: Arc<Trust>,
+        metrics: Arc<Metrics>,
+        shard: usize,
+        seed: [u8; 32],
+    ) -> Self {
+        Self {
+            phase: if shard == config.home() {
+                Phase::Unloaded
+            } else {
+                Phase::Elsewhere
+            },
+            config,
+            trust,
+            metrics,
+            random: blake3::Hasher::new_keyed(&seed).finalize_xof(),
+            draining: false,
+            edges: Edges::default(),
+            journal: Journal::default(),
+            sessions: Connections::default(),
+            writable: BTreeSet::new(),
+            awaiting_commit: BTreeSet::new(),
+            stale_directories: BTreeSet::new(),
+            directory_revision: 0,
+            failed_ms: None,
+            backing_off: false,
+            sweep_ms: 0,
+            timers: Timers::default(),
+            tickets: Tickets::new(PROTOCOL),
+            warnings: LogThrottle::default(),
+        }
+    }
+
+    fn random<const N: usize>(&mut self) -> [u8; N] {
+        let mut bytes = [0; N];
+        self.random.fill(&mut bytes);
+        bytes
+    }
+
+    fn new_id(&mut self, now: Now) -> Uuid {
+        Uuid::new(now.wall_ms, self.random())
+    }
+
+    /// Seen-set entries from this time or earlier have expired.
+    fn seen_since_ms(&self, now: Now) -> u64 {
+        now.wall_ms.saturating_sub(self.config.seen_retention_ms)
+    }
+
+    fn sweep(&mut self, now: Now) {
+        let since_ms = self.seen_since_ms(now);
+        for id in self.edges.ids() {
+            self.edges[id].seen.expire(since_ms);
+            self.expire(now, id);
+            self.report_health(now, id);
+            let edge = &self.edges[id];
+            self.writable.extend(edge.conn.filter(|_| edge.outbox.bytes > 0));
+        }
+        // The seen-set is rebuilt from the routing log, so a row stays as long as either needs it.
+        let log_since_ms = now.wall_ms.saturating_sub(self.config.routing_log_retention_ms);
+        self.journal.compact_before_ms = Some(since_ms.min(log_since_ms));
+    }
+}
+
+impl Rules for Hub {
+    fn protocol(&self) -> Protocol {
+        PROTOCOL
+    }
+
+    fn opened(&mut self, now: Now, conn: ConnId, _: Opening, fx: &mut dyn Effects) {
+        if self.phase == Phase::Elsewhere {
+            fx.migrate(conn, self.config.home(), Migration::new(PROTOCOL, Box::new(())));
+        } else {
+            self.open(now, conn);
+        }
+    }
+
+    fn arrived(&mut self, now: Now, conn: ConnId, _: Migration, _: &mut dyn Effects) {
+        self.open(now, conn);
+    }
+
+    fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow {
+        self.receive(now, conn, message.payload(), fx)
+    }
+
+    /// The hub's route carries text, so this reports a binary message.
+    fn text(&mut self, now: Now, conn: ConnId, _: &mut dyn Effects) {
+        self.fail(now, conn, Code::BadFrame);
+    }
+
+    fn oversize(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.close_now(conn, close::TOO_LARGE, fx);
+    }
+
+    fn left(&mut self, now: Now, conn: ConnId, _: &mut dyn Effects) {
+        self.close(now, conn, close::NORMAL);
+    }
+
+    fn closed(&mut self, _: Now, conn: ConnId, _: &mut dyn Effects) {
+        self.detach(conn);
+        self.sessions.remove(conn);
+        self.awaiting_commit.remove(&conn);
+    }
+
+    fn room(&mut self, _: Now, conn: ConnId, _: &mut dyn Effects) {
+        self.writable.insert(conn);
+    }
+
+    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+        match (self.tickets.redeem(ticket), answer) {
+            (Some(Purpose::Load(step)), answer) => self.loaded(now, step, answer, fx),
+            (Some(Purpose::Commit), Answer::Append(outcomes)) => {
+                self.committed(now, outcomes.into_iter().collect())
+            }
+            (Some(Purpose::Fetch(id, first)), Answer::Read(records)) => self.fetched(id, first, records),
+            _ => debug_assert!(false, "an answer has the shape of its request"),
+        }
+    }
+
+    fn posted(&mut self, now: Now, mail: Mail, _: &mut dyn Effects) {
+        let old = std::mem::replace(&mut self.trust, mail.open());
+        for id in self.edges.ids() {
+            let edge = &self.edges[id];
+            let key = |trust: &Trust| trust.active(&edge.name).map(|peer| peer.key);
+            if let Some(conn) = edge.conn.filter(|_| key(&old) != key(&self.trust)) {
+                self.close(now, conn, close::REVOKED);
+            }
+        }
+    }
+
+    fn next_wake_ms(&self) -> Option<u64> {
+        (self.phase != Phase::Elsewhere).then(|| self.timers.next_ms().unwrap_or(u64::MAX).min(self.sweep_ms))
+    }
+
+    fn tick(&mut self, now: Now, fx: &mut dyn Effects) {
+        while let Some((at_ms, conn)) = self.timers.pop_due(now.mono_ms) {
+            self.timer(now, conn, at_ms, fx);
+        }
+        if now.mono_ms >= self.sweep_ms {
+            (self.sweep_ms, self.backing_off) = (now.mono_ms + SWEEP_MS, false);
+            match self.phase {
+                Phase::Unloaded if !self.draining && self.tickets.is_empty() => self.load(fx),
+                Phase::Serving if !self.draining => self.sweep(now),
+                _ => {}
+            }
+        }
+    }
+
+    fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
+        while let Some(conn) = self.writable.pop_first() {
+            self.flush(now, conn, fx);
+        }
+        self.commit(now, fx);
+    }
+
+    fn drain(&mut self, now: Now, _: &mut dyn Effects) {
+        self.draining = true;
+        for conn in self.sessions.ids() {
+            self.reply(
+                conn,
+                &Frame::Bye {
+                    reason: "shutdown".into(),
+                },
+            );
+            self.close(now, conn, close::SHUTDOWN);
+        }
+    }
+
+    fn drained(&self) -> bool {
+        let stored = self.phase != Phase::Serving || self.backing_off || self.journal.is_idle();
+        stored && self.sessions.iter().next().is_none()
+    }
+}

@@ -1,0 +1,120 @@
+//! The queue of envelopes that wait for one edge. Their text is in the journal; this is an index with a small cache.
+
+use super::EdgeMetrics;
+use super::edge::EdgeId;
+use super::records::{Hint, Numbering};
+use bytes::Bytes;
+use drover_wire::federation::Uuid;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Edge(EdgeId),
+    Hub(Hint),
+}
+
+pub(super) struct Entry {
+    pub(super) seq: u64,
+    pub(super) position: u64,
+    pub(super) source: Source,
+    pub(super) at_ms: u64,
+    pub(super) bytes: u64,
+    /// The journal record, if the entry is about to be sent.
+    pub(super) record: Option<Bytes>,
+}
+
+#[derive(Default)]
+pub(super) struct Outbox {
+    pub(super) numbering: Numbering,
+    /// Ascending by sequence number and by position.
+    pub(super) entries: VecDeque<Entry>,
+    pub(super) bytes: u64,
+    /// The highest sequence number sent on any connection since the hub was loaded.
+    pub(super) ever_sent: u64,
+    /// Records that are obsolete once the numbering has been written again.
+    pub(super) released: Vec<u64>,
+    /// How many of `released` the batch in flight covers.
+    pub(super) releasing: usize,
+    metrics: Arc<EdgeMetrics>,
+}
+
+impl Outbox {
+    pub(super) fn new(metrics: Arc<EdgeMetrics>) -> Self {
+        let mut outbox = Self {
+            metrics,
+            ..Self::default()
+        };
+        outbox.resize(0);
+        outbox
+    }
+
+    fn resize(&mut self, bytes: u64) {
+        self.bytes = bytes;
+        self.metrics.outbox_bytes.set(bytes);
+        self.metrics.outbox_count.set(self.entries.len() as u64);
+    }
+
+    pub(super) fn epoch(&self) -> Uuid {
+        Uuid(self.numbering.epoch)
+    }
+
+    /// Starts a new epoch, in which the first waiting entry has number 1.
+    pub(super) fn renew(&mut self, epoch: Uuid, first_seq: u64) {
+        let last = self.numbering.last;
+        let base = self.entries.front().map_or(last, |entry| entry.seq - 1);
+        self.numbering = Numbering {
+            epoch: epoch.0,
+            base,
+            acked: base,
+            last,
+            first_seq,
+        };
+    }
+
+    pub(super) fn push(&mut self, entry: Entry) {
+        let bytes = self.bytes + entry.bytes;
+        self.numbering.last = entry.seq;
+        self.entries.push_back(entry);
+        self.resize(bytes);
+    }
+
+    pub(super) fn find(&self, position: u64) -> Option<usize> {
+        self.entries
+            .binary_search_by_key(&position, |entry| entry.position)
+            .ok()
+    }
+
+    pub(super) fn remove(&mut self, index: usize) {
+        if let Some(entry) = self.entries.remove(index) {
+            self.released.push(entry.position);
+            self.resize(self.bytes - entry.bytes);
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, up_to: u64) {
+        self.numbering.acked = up_to;
+        while self.entries.front().is_some_and(|entry| entry.seq <= up_to) {
+            self.remove(0);
+        }
+    }
+
+    /// The highest sequence number that an edge can have seen, given the journal's durable position.
+    pub(super) fn last_durable(&self, durable: u64) -> u64 {
+        let pending = self
+            .entries
+            .iter()
+            .rev()
+            .take_while(|entry| entry.position > durable);
+        pending.last().map_or(self.numbering.last, |entry| entry.seq - 1)
+    }
+
+    /// Removes the entries of failed batches.
+    pub(super) fn roll_back(&mut self, durable: u64) {
+        while let Some(entry) = self.entries.pop_back_if(|entry| entry.position > durable) {
+            self.numbering.last = entry.seq - 1;
+            self.resize(self.bytes - entry.bytes);
+        }
+        self.released.retain(|position| *position <= durable);
+    }
+}

@@ -1,0 +1,233 @@
+//! The stored format: two streams of CBOR records.
+//!
+//! The journal is the source of truth. The routing log is derived from it, and keeps each [`Route`] after the envelope itself
+//! has been delivered and deleted. A record's number in the journal is called its position.
+
+use bytes::Bytes;
+use drover_storage::stream::{Append, Kind, Part, Stream};
+use drover_storage::{Generation, RealmId, Store, StoreError, wait};
+use drover_wire::id::Hash;
+use minicbor::{Decode, Encode};
+use std::sync::Arc;
+
+/// Holds [`Record`]s.
+pub(super) const JOURNAL: Stream = Stream {
+    kind: Kind::JOURNAL,
+    key: *b"federation/hub/journal..........",
+};
+/// Holds pages of [`Row`]s. A page is numbered by the position of its last row.
+pub(super) const ROUTING_LOG: Stream = Stream {
+    kind: Kind::JOURNAL,
+    key: *b"federation/hub/routing-log......",
+};
+/// Records per read.
+pub(super) const READ_RECORDS_MAX: usize = 1024;
+/// Bytes per read.
+pub(super) const READ_BYTES_MAX: usize = 1 << 20;
+
+pub(super) fn realm() -> RealmId {
+    RealmId(Arc::from("federation:hub"))
+}
+
+/// One row of the routing log. It has no agent name, body or signature.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub struct Route {
+    /// The envelope's id.
+    #[cbor(n(0), with = "minicbor::bytes")]
+    pub event_id: [u8; 16],
+    /// The edge that submitted it.
+    #[n(1)]
+    pub origin_edge: String,
+    /// The edge it was queued for, or `hub`.
+    #[n(2)]
+    pub target_edge: String,
+    /// The envelope's own timestamp.
+    #[n(3)]
+    pub created_at: String,
+    /// When the hub accepted it, in Unix milliseconds.
+    #[n(4)]
+    pub logged_ms: u64,
+}
+
+/// A route and its position.
+pub type Row = (u64, Route);
+
+/// The kinds of event that the hub originates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub(super) enum Hint {
+    #[n(0)]
+    Pong,
+    #[n(1)]
+    Directory,
+    #[n(2)]
+    Telemetry,
+    #[n(3)]
+    Health,
+}
+
+/// The numbering of an outbox. Stored sequence numbers never restart: an edge sees them minus `base`.
+#[derive(Clone, Copy, Debug, Default, Encode, Decode)]
+pub(super) struct Numbering {
+    #[cbor(n(0), with = "minicbor::bytes")]
+    pub(super) epoch: [u8; 16],
+    #[n(1)]
+    pub(super) base: u64,
+    #[n(2)]
+    pub(super) acked: u64,
+    #[n(3)]
+    pub(super) last: u64,
+    /// The store's `first_seq` when the epoch began; 0 without an epoch, and `u64::MAX` after an import.
+    #[n(4)]
+    pub(super) first_seq: u64,
+}
+
+/// One journal record: an accepted envelope's route together with its effect, or an effect alone.
+#[derive(Encode, Decode)]
+pub(super) struct Record<'a> {
+    #[n(0)]
+    pub(super) route: Option<Route>,
+    #[b(1)]
+    pub(super) change: Option<Change<'a>>,
+    /// Set by [`mark_restored`]: the epochs of all earlier records are void.
+    #[n(2)]
+    pub(super) restored: bool,
+}
+
+/// A change to the state of one edge.
+#[derive(Encode, Decode)]
+pub(super) enum Change<'a> {
+    /// Adds an outbox entry.
+    #[n(0)]
+    Enqueue {
+        #[b(0)]
+        edge: &'a str,
+        #[n(1)]
+        seq: u64,
+        #[n(2)]
+        at_ms: u64,
+        #[b(3)]
+        envelope: &'a str,
+        #[n(4)]
+        hint: Option<Hint>,
+        /// The position of an undelivered hint of the same kind.
+        #[n(5)]
+        replaces: Option<u64>,
+    },
+    /// Supersedes the outbox's previous numbering.
+    #[n(1)]
+    Number {
+        #[b(0)]
+        edge: &'a str,
+        #[n(1)]
+        numbering: Numbering,
+    },
+    /// Sets an agent's directory listing, which is canonical JSON, or removes it.
+    #[n(2)]
+    Agent {
+        #[b(0)]
+        edge: &'a str,
+        #[b(1)]
+        name: &'a str,
+        #[b(2)]
+        listing: Option<&'a str>,
+    },
+}
+
+pub(super) fn encode(value: impl Encode<()>, capacity: usize) -> Bytes {
+    let mut bytes = Vec::with_capacity(capacity);
+    minicbor::encode(value, &mut bytes).expect("writing to a Vec cannot fail");
+    bytes.into()
+}
+
+pub(super) fn decode<'a, T: Decode<'a, ()>>(bytes: &'a [u8]) -> Result<T, StoreError> {
+    minicbor::decode(bytes).map_err(|_| StoreError::Damaged)
+}
+
+pub(super) fn append(stream: Stream, seq: u64, bytes: Bytes) -> Append {
+    Append {
+        stream,
+        seq,
+        id: Hash([0; 32]),
+        bytes,
+        budget_bytes: 0,
+    }
+}
+
+/// Gives every outbox a new epoch after a backup was imported. Blocks; the hub must not be running. A store without a hub
+/// is left unchanged.
+///
+/// # Errors
+/// If the store cannot be read or written.
+pub fn mark_restored(store: &dyn Store) -> Result<(), StoreError> {
+    let Some(head) = wait(|done| store.head(JOURNAL, done))? else {
+        return Ok(());
+    };
+    let record = Record {
+        route: None,
+        change: None,
+        restored: true,
+    };
+    let mut part = Part::new(realm(), Generation::FIRST);
+    part.appends.push(append(
+        JOURNAL,
+        store.first_seq().max(head + 1),
+        encode(record, 0),
+    ));
+    wait(|done| {
+        store.append(
+            vec![part],
+            Box::new(|outcomes| done(outcomes.into_iter().collect())),
+        )
+    })
+}
+
+/// The next rows of the routing log after position `after`, oldest first; none at the end. Blocks, and is safe while the hub
+/// runs. Rows past their retention may be included.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn routing_log(store: &dyn Store, after: u64) -> Result<Vec<Row>, StoreError> {
+    let read = |stream, after: u64| {
+        wait(|done| {
+            store.read(
+                stream,
+                after.saturating_add(1),
+                READ_RECORDS_MAX,
+                READ_BYTES_MAX,
+                done,
+            )
+        })
+    };
+    let mut pages = read(ROUTING_LOG, after)?;
+    let mut rows = Vec::new();
+    let mut position = after;
+    while pages.is_empty() && rows.is_empty() {
+        let records = read(JOURNAL, position)?;
+        for record in &records {
+            position = record.seq;
+            rows.extend(
+                decode::<Record>(&record.bytes)?
+                    .route
+                    .map(|route| (position, route)),
+            );
+        }
+        // Rows may have moved from the journal to the log meanwhile.
+        pages = read(ROUTING_LOG, after)?;
+        if records.is_empty() {
+            break;
+        }
+    }
+    if !pages.is_empty() {
+        rows.clear();
+    }
+    for page in pages {
+        rows.extend(
+            decode::<Vec<Row>>(&page.bytes)?
+                .into_iter()
+                .filter(|row| row.0 > after),
+        );
+    }
+    Ok(rows)
+}

@@ -1,0 +1,296 @@
+//! One connection: the handshake, frame dispatch, keep-alive and closing.
+
+use super::edge::EdgeId;
+use super::{Hub, Phase};
+use crate::core::budget::Window;
+use crate::core::{CloseHow, CloseReason, ConnId, Effects, Flow, Now, Replies};
+use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, Uuid, close};
+
+/// How long a closing connection may wait for its outstanding replies.
+const CLOSE_TIMEOUT_MS: u64 = 5000;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum State {
+    /// The hub is loading and has not sent its challenge.
+    #[default]
+    Waiting,
+    /// `hub_hello` carried this nonce.
+    Challenged([u8; 32]),
+    Open(EdgeId),
+    /// Closes with this code after the last reply.
+    Closing(u16),
+}
+
+#[derive(Clone)]
+pub(super) enum Reply {
+    Ack {
+        id: String,
+        event_id: Uuid,
+        duplicate: bool,
+    },
+    /// Deliveries start after it.
+    Welcome(String),
+    Other(String),
+}
+
+#[derive(Default)]
+pub(super) struct Session {
+    pub(super) state: State,
+    pub(super) replies: Replies<Reply>,
+    pub(super) welcomed: bool,
+    pub(super) paused: bool,
+    /// The highest sequence number delivered on this connection.
+    pub(super) sent: u64,
+    /// Counts permanent refusals.
+    pub(super) refusals: Window,
+    /// The hello, idle or close deadline, depending on the state.
+    deadline_ms: u64,
+    ping_ms: u64,
+    armed_ms: Option<u64>,
+}
+
+impl Session {
+    fn is_closing(&self) -> bool {
+        matches!(self.state, State::Closing(_))
+    }
+}
+
+impl Hub {
+    pub(super) fn open(&mut self, now: Now, conn: ConnId) {
+        let deadline_ms = now.mono_ms + self.config.hello_timeout_ms;
+        self.sessions.insert(
+            conn,
+            Session {
+                deadline_ms,
+                ping_ms: u64::MAX,
+                ..Session::default()
+            },
+        );
+        self.arm(conn);
+        if self.draining {
+            self.close(now, conn, close::SHUTDOWN);
+        } else if self.phase == Phase::Serving {
+            self.challenge(conn);
+        }
+    }
+
+    pub(super) fn challenge(&mut self, conn: ConnId) {
+        let (hub_nonce, config) = (self.random(), self.config.clone());
+        if let Some(session) = self
+            .sessions
+            .get_mut(conn)
+            .filter(|session| session.state == State::Waiting)
+        {
+            session.state = State::Challenged(hub_nonce);
+            self.reply(
+                conn,
+                &Frame::HubHello {
+                    hub_edge: config.identity.edge_id().into(),
+                    hub_nonce,
+                    limits: config.limits,
+                },
+            );
+        }
+    }
+
+    pub(super) fn receive(&mut self, now: Now, conn: ConnId, message: &[u8], fx: &mut dyn Effects) -> Flow {
+        let Some(session) = self.sessions.get_mut(conn).filter(|s| !s.is_closing()) else {
+            return Flow::Refused;
+        };
+        match (session.state, Frame::parse(message)) {
+            (State::Open(edge), Ok(frame)) => {
+                session.deadline_ms = now.mono_ms + self.config.idle_timeout_ms;
+                self.dispatch(now, conn, edge, frame);
+            }
+            (State::Open(_), Err(_)) | (_, Err(FrameError::Syntax)) => self.fail(now, conn, Code::BadFrame),
+            (
+                State::Challenged(hub_nonce),
+                Ok(Frame::EdgeHello {
+                    edge_id,
+                    edge_nonce,
+                    signature,
+                    cursor,
+                }),
+            ) => {
+                let config = self.config.clone();
+                let handshake = Handshake {
+                    hub_edge: config.identity.edge_id(),
+                    edge_id: &edge_id,
+                    hub_nonce,
+                    edge_nonce,
+                };
+                let transcript = handshake.transcript(Role::Edge);
+                if edge_id != handshake.hub_edge
+                    && self
+                        .trust
+                        .authenticates(&edge_id, now.wall_ms, &transcript, &signature)
+                {
+                    fx.authenticated(conn);
+                    self.welcome(now, conn, handshake, cursor);
+                } else {
+                    self.fail(now, conn, Code::AuthFailed);
+                }
+            }
+            _ => self.fail(now, conn, Code::AuthFailed),
+        }
+        // An edge that exceeds its window, or does not read its replies, is not read either.
+        match self.sessions.get_mut(conn) {
+            Some(session) if session.replies.len() as u64 > self.config.limits.submit_window => {
+                session.paused = true;
+                Flow::Pause
+            }
+            _ => Flow::Continue,
+        }
+    }
+
+    fn dispatch(&mut self, now: Now, conn: ConnId, edge: EdgeId, frame: Frame) {
+        match frame {
+            Frame::Submit { id, after, envelope } => self.submit(now, conn, edge, id.into(), after, envelope),
+            Frame::DeliverAck {
+                epoch,
+                up_to,
+                rejected,
+            } => self.acknowledge(now, conn, edge, &epoch, up_to, rejected.len()),
+            Frame::Ping { n } => {
+                // The pong follows the commit of earlier acknowledgements, so an edge can use it as a barrier.
+                let pong = Reply::Other(Frame::Pong { n }.to_string());
+                self.reply_after(conn, self.edges[edge].numbered_in, pong);
+            }
+            Frame::Pong { .. } | Frame::Error { .. } => {}
+            Frame::Bye { .. } => self.close(now, conn, close::NORMAL),
+            _ => self.reply(conn, &Frame::error(Code::UnknownFrame)),
+        }
+    }
+
+    fn welcome(&mut self, now: Now, conn: ConnId, handshake: Handshake, cursor: Option<Cursor>) {
+        let id = self.edges.intern(handshake.edge_id, &self.metrics);
+        if let Some(old) = self.edges[id].conn {
+            self.close(now, old, close::SUPERSEDED);
+        }
+        self.resume_from(now, id, cursor);
+        let session_id = self.new_id(now).to_string().into();
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
+        session.state = State::Open(id);
+        session.deadline_ms = now.mono_ms + self.config.idle_timeout_ms;
+        session.ping_ms = now.mono_ms + self.config.ping_interval_ms;
+
+        let edge = &mut self.edges[id];
+        edge.conn = Some(conn);
+        edge.metrics.connected.set(1);
+        tracing::debug!(edge = %edge.name, "federation edge connected");
+        let (numbering, batch) = (edge.outbox.numbering, edge.numbered_in);
+        let welcome = Frame::Welcome {
+            session_id,
+            signature: self.config.identity.sign(&handshake.transcript(Role::Hub)),
+            epoch: edge.outbox.epoch().to_string().into(),
+            acked_seq: numbering.acked - numbering.base,
+            next_seq: edge.outbox.last_durable(self.journal.durable) + 1 - numbering.base,
+        };
+        self.reply_after(conn, batch, Reply::Welcome(welcome.to_string()));
+        self.arm(conn);
+    }
+
+    pub(super) fn reply(&mut self, conn: ConnId, frame: &Frame) {
+        self.reply_after(conn, 0, Reply::Other(frame.to_string()));
+    }
+
+    /// Queues a reply that is sent once `batch` is durable.
+    pub(super) fn reply_after(&mut self, conn: ConnId, batch: u64, reply: Reply) {
+        if let Some(session) = self.sessions.get_mut(conn).filter(|s| !s.is_closing()) {
+            session.replies.push_after(batch, reply);
+            self.writable.insert(conn);
+        }
+    }
+
+    fn arm(&mut self, conn: ConnId) {
+        if let Some(session) = self.sessions.get_mut(conn) {
+            self.timers.arm(
+                &mut session.armed_ms,
+                session.deadline_ms.min(session.ping_ms),
+                conn,
+            );
+        }
+    }
+
+    pub(super) fn timer(&mut self, now: Now, conn: ConnId, at_ms: u64, fx: &mut dyn Effects) {
+        let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_ms == Some(at_ms)) else {
+            return;
+        };
+        session.armed_ms = None;
+        if now.mono_ms >= session.deadline_ms {
+            let code = match session.state {
+                State::Waiting => close::INTERNAL,
+                State::Closing(code) => code,
+                _ => close::TIMEOUT,
+            };
+            return self.close_now(conn, code, fx);
+        }
+        if now.mono_ms >= session.ping_ms {
+            session.ping_ms = now.mono_ms + self.config.ping_interval_ms;
+            self.reply(
+                conn,
+                &Frame::Ping {
+                    n: now.mono_ms.into(),
+                },
+            );
+        }
+        self.arm(conn);
+    }
+
+    /// Sends a fatal error and closes.
+    pub(super) fn fail(&mut self, now: Now, conn: ConnId, code: Code) {
+        let unauthenticated = code == Code::AuthFailed;
+        self.metrics.auth_failures.add(unauthenticated.into());
+        self.reply(conn, &Frame::error(code));
+        self.close(
+            now,
+            conn,
+            if unauthenticated {
+                close::AUTHENTICATION
+            } else {
+                close::PROTOCOL
+            },
+        );
+    }
+
+    /// Stops reading and delivering, and closes after the outstanding replies.
+    pub(super) fn close(&mut self, now: Now, conn: ConnId, code: u16) {
+        self.detach(conn);
+        if let Some(session) = self.sessions.get_mut(conn).filter(|s| !s.is_closing()) {
+            session.state = State::Closing(code);
+            (session.deadline_ms, session.ping_ms) = (now.mono_ms + CLOSE_TIMEOUT_MS, u64::MAX);
+            self.writable.insert(conn);
+            self.arm(conn);
+        }
+    }
+
+    pub(super) fn close_now(&mut self, conn: ConnId, code: u16, fx: &mut dyn Effects) {
+        self.detach(conn);
+        let welcomed = self.sessions.remove(conn).is_some_and(|session| session.welcomed);
+        let reason = match code {
+            close::NORMAL => CloseReason::Client,
+            close::SHUTDOWN | close::INTERNAL => CloseReason::Shutdown,
+            close::REVOKED | close::SUPERSEDED => CloseReason::Evicted,
+            close::TIMEOUT if welcomed => CloseReason::IdleDeadline,
+            close::TIMEOUT => CloseReason::HandshakeDeadline,
+            _ => CloseReason::Protocol,
+        };
+        fx.close_with(conn, CloseHow::Flush, reason, code);
+    }
+
+    /// Marks the connection's edge as offline.
+    pub(super) fn detach(&mut self, conn: ConnId) {
+        if let Some(State::Open(id)) = self.sessions.get(conn).map(|session| session.state) {
+            let edge = &mut self.edges[id];
+            edge.conn = None;
+            edge.metrics.connected.set(0);
+            edge.outbox
+                .entries
+                .iter_mut()
+                .for_each(|entry| entry.record = None);
+            tracing::debug!(edge = %edge.name, "federation edge disconnected");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Accepting an envelope. The first check that fails decides the code, and the cheap ones come first.
+
+use super::Hub;
+use super::edge::EdgeId;
+use super::outbox::{Entry, Source};
+use super::records::{Change, Route};
+use super::session::Reply;
+use crate::core::{ConnId, Now};
+use drover_wire::federation::{CONTROL_PLANE, Code, Envelope, Frame, Uuid, close, json};
+
+/// Permanent refusals per minute that a connection survives.
+const REFUSALS_MAX: u32 = 100;
+/// A connected edge's entries stay in memory while its outbox is smaller than this.
+const CACHE_BYTES_MAX: u64 = 1 << 20;
+/// A longer `event_id` is not echoed in a refusal.
+const ECHO_BYTES_MAX: usize = 128;
+
+pub(super) fn refusal(id: &str, event_id: Option<&str>, code: Code, retry_after_ms: Option<u64>) -> Reply {
+    let frame = Frame::SubmitErr {
+        id: id.into(),
+        event_id: event_id.map(Into::into),
+        code: code.as_str().into(),
+        retryable: code.is_retryable(),
+        retry_after_ms,
+    };
+    Reply::Other(frame.to_string())
+}
+
+impl Hub {
+    pub(super) fn submit(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        origin: EdgeId,
+        id: String,
+        after: Option<Uuid>,
+        text: &str,
+    ) {
+        let token =
+            self.edges[origin]
+                .bucket
+                .take(now.mono_ms, self.config.submit_rate, self.config.submit_burst);
+        let verdict = token
+            .map_err(|_| Code::RateLimited)
+            .and_then(|()| self.accept(now, origin, after, text));
+        let edge = &self.edges[origin];
+        match verdict {
+            Ok((event_id, duplicate)) => {
+                edge.metrics.duplicate.add(duplicate.into());
+                // A duplicate waits too: its original may not be durable yet.
+                self.reply_after(
+                    conn,
+                    edge.accepted_in,
+                    Reply::Ack {
+                        id,
+                        event_id,
+                        duplicate,
+                    },
+                );
+            }
+            Err(code) => {
+                edge.metrics.refused.add(1);
+                let event_id = json::peek(text, "event_id").filter(|id| id.len() <= ECHO_BYTES_MAX);
+                self.reply_after(conn, 0, refusal(&id, event_id.as_deref(), code, token.err()));
+                let session = self.sessions.get_mut(conn).filter(|_| !code.is_retryable());
+                if session.is_some_and(|session| !session.refusals.charge(now.wall_ms, REFUSALS_MAX)) {
+                    self.close(now, conn, close::FLOODING);
+                }
+            }
+        }
+    }
+
+    /// Returns the event's id and whether it is a duplicate.
+    fn accept(
+        &mut self,
+        now: Now,
+        origin: EdgeId,
+        after: Option<Uuid>,
+        text: &str,
+    ) -> Result<(Uuid, bool), Code> {
+        if text.len() as u64 > self.config.limits.max_envelope_bytes {
+            return Err(Code::TooLarge);
+        }
+        let envelope = Envelope::parse(text)?;
+        let edge = &self.edges[origin];
+        if *envelope.origin_edge != *edge.name {
+            return Err(Code::OriginMismatch);
+        }
+        let key = self.trust.origin_key(&edge.name, now.wall_ms)?;
+        if self.config.verify_signatures {
+            edge.metrics.verifications.add(1);
+            envelope.verify(key)?;
+        }
+        let seen = |id: Uuid| edge.seen.contains(&id.0, self.seen_since_ms(now));
+        if seen(envelope.event_id) {
+            return Ok((envelope.event_id, true));
+        }
+        let in_order = after.is_none_or(seen);
+        let target = self.target(now, &envelope, text.len() as u64)?;
+        if !in_order || self.backing_off {
+            return Err(Code::Unavailable);
+        }
+
+        let edge = &mut self.edges[origin];
+        edge.seen.insert(envelope.event_id.0, now.wall_ms);
+        edge.accepted_in = self.journal.commits.open_number();
+        let route = Route {
+            event_id: envelope.event_id.0,
+            origin_edge: envelope.origin_edge.to_string(),
+            target_edge: envelope.target_edge.to_string(),
+            created_at: envelope.created_at.to_string(),
+            logged_ms: now.wall_ms,
+        };
+        match target {
+            Some(target) => self.enqueue(now, target, Source::Edge(origin), Some(route), text),
+            None => self.control(now, origin, route, &envelope),
+        }
+        Ok((envelope.event_id, false))
+    }
+
+    /// The edge whose outbox has room for the envelope, or `None` for the control plane.
+    fn target(&mut self, now: Now, envelope: &Envelope, bytes: u64) -> Result<Option<EdgeId>, Code> {
+        let name = &*envelope.target_edge;
+        if name == CONTROL_PLANE {
+            return Ok(None);
+        }
+        let receives = self.trust.active(name).is_some_and(|peer| peer.receive);
+        if !receives || name == envelope.origin_edge || name == self.config.identity.edge_id() {
+            return Err(Code::UnknownTarget);
+        }
+        let id = self.edges.intern(name, &self.metrics);
+        self.expire(now, id);
+        let outbox = &self.edges[id].outbox;
+        if outbox.entries.len() as u64 >= self.config.outbox_count_max
+            || outbox.bytes + bytes > self.config.outbox_bytes_max
+        {
+            return Err(Code::OutboxFull);
+        }
+        Ok(Some(id))
+    }
+
+    /// Appends to an outbox. An event of the hub replaces an undelivered one of its kind.
+    pub(super) fn enqueue(
+        &mut self,
+        now: Now,
+        target: EdgeId,
+        source: Source,
+        route: Option<Route>,
+        envelope: &str,
+    ) {
+        let (mut hint, mut replaces) = (None, None);
+        if let Source::Hub(kind) = source {
+            hint = Some(kind);
+            let outbox = &self.edges[target].outbox;
+            if let Some(index) = outbox
+                .entries
+                .iter()
+                .rposition(|entry| entry.source == source && entry.seq > outbox.ever_sent)
+            {
+                replaces = Some(outbox.entries[index].position);
+                self.drop_entry(target, index);
+            }
+        }
+        let edge = &mut self.edges[target];
+        let (seq, at_ms) = (edge.outbox.numbering.last + 1, now.wall_ms);
+        let change = Change::Enqueue {
+            edge: &edge.name,
+            seq,
+            at_ms,
+            envelope,
+            hint,
+            replaces,
+        };
+        let (position, record) = self.journal.push(route, Some(change));
+        let record = (edge.conn.is_some() && edge.outbox.bytes < CACHE_BYTES_MAX).then_some(record);
+        edge.outbox.push(Entry {
+            seq,
+            position,
+            source,
+            at_ms,
+            bytes: envelope.len() as u64,
+            record,
+        });
+        self.awaiting_commit.extend(edge.conn);
+    }
+}
