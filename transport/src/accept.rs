@@ -8,12 +8,13 @@ use crate::half_open_limit::Refusal;
 use crate::http::{self, Asked};
 use crate::listen;
 use crate::route::Site;
+use crate::sockets::Socket;
 use crate::timers::Deadline;
 use crate::tls::TlsSession;
 use crate::turn::Turn;
 use crate::ws::Codec;
 use bytes::BytesMut;
-use drover_engine::core::{Opening, Protocol};
+use drover_engine::core::{CloseHow, CloseReason, Opening, Protocol};
 use drover_engine::{ConnId, Peer};
 use std::net::SocketAddr;
 use std::{io, mem};
@@ -56,18 +57,18 @@ impl<D: Driver> Turn<D> {
 
     fn accept_from(&mut self, listener: &mut Listener) {
         for _ in 0..ACCEPTS_MAX {
-            match listener.accept(&mut self.io.driver) {
+            match listener.accept(&mut self.io.sockets.tcp) {
                 Ok(Some((socket, peer))) => {
                     if self.admit(&listener.service, socket, peer).is_none() {
                         // Closed at once, so that a flood costs neither descriptors nor log lines.
-                        self.io.driver.close(socket);
+                        self.io.sockets.tcp.close(socket);
                     }
                 }
                 Ok(None) => return listener.ready = false,
                 Err(error) if listen::is_about_one_connection(&error) => {}
                 Err(error) => {
                     if listen::is_descriptor_limit(&error) {
-                        let driver = &mut self.io.driver;
+                        let driver = &mut self.io.sockets.tcp;
                         let accept = || Ok(listener.accept(driver)?.map(|(socket, _)| driver.close(socket)));
                         let (turned_away, none_left) = self.spare.turn_away(accept);
                         self.io.metrics.accept_descriptor_limit.add(turned_away);
@@ -97,7 +98,11 @@ impl<D: Driver> Turn<D> {
                     Framer::WebSocket(Codec::default()),
                     Expected::Request(site.clone()),
                 );
-                let mut conn = Conn::new(socket, framer, Phase::handshake(peer, now_ms, expected));
+                let mut conn = Conn::new(
+                    Socket::Tcp(socket),
+                    framer,
+                    Phase::handshake(peer, now_ms, expected),
+                );
                 conn.half_open = Some(permit.ok()?);
                 if let Some(certificates) = &site.certificates {
                     let tls = TlsSession::new(shared.certificate(certificates, now_ms));
@@ -113,13 +118,13 @@ impl<D: Driver> Turn<D> {
                 let permit = listener.limit.enter(&source(peer));
                 let permit = permit.map_err(|refusal| metrics.refused(refusal)).ok()?;
                 let phase = Phase::handshake(peer, now_ms, Expected::Framing(listener.protocol));
-                let mut conn = Conn::new(socket, Framer::other((listener.framing)()), phase);
+                let mut conn = Conn::new(Socket::Tcp(socket), Framer::other((listener.framing)()), phase);
                 conn.permit = Some(permit);
                 (conn, listener.handshake_timeout_ms)
             }
         };
         metrics.accepted.add(1);
-        let watched = self.io.driver.watch(socket, self.io.conns.next_id().slot);
+        let watched = self.io.sockets.tcp.watch(socket, self.io.conns.next_id().slot);
         watched.map_err(|_| metrics.accept_errors.add(1)).ok()?;
         metrics.sockets.add(1);
         let id = self.io.conns.insert(conn);
@@ -139,16 +144,21 @@ impl<D: Driver> Turn<D> {
         }
         let (peer, accepted_ms) = (pending.peer, pending.accepted_ms);
         let seen = mem::replace(&mut pending.seen, data.len());
-        let (protocol, mut opening) = match pending.expected.clone() {
+        let (protocol, opening) = match pending.expected.clone() {
             Expected::Request(site) => self.request(id, &site, peer, seen, &mut data)?,
-            Expected::Framing(protocol) => (protocol, self.framing_handshake(id, peer, &mut data)?),
+            Expected::Framing(protocol) => {
+                let mut opening = self.framing_handshake(id, peer, &mut data)?;
+                opening.age_ms = self.io.now.mono_ms.saturating_sub(accepted_ms);
+                (protocol, opening)
+            }
         };
-        opening.age_ms = self.io.now.mono_ms - accepted_ms;
+
         let conn = self.io.conns.get_mut(id)?;
         // Released after the permit was taken: counting a socket twice for a moment admits none too many.
         conn.half_open = None;
         conn.phase = Phase::Open;
         self.io.mark_dirty(id);
+        self.io.link_opened(id);
         self.shard.open(self.io.now, id, protocol, opening, &mut self.io);
         Some(data)
     }
@@ -160,6 +170,10 @@ impl<D: Driver> Turn<D> {
         };
         if self.draining {
             self.io.metrics.refused_stopping.add(1);
+            if let Socket::Quic(link) = conn.socket {
+                self.io
+                    .link_closing(link, CloseHow::Restart, CloseReason::Shutdown, None);
+            }
             self.io.end(id);
             return None;
         }

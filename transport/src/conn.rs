@@ -6,6 +6,7 @@ use crate::framing::Framer;
 use crate::half_open_limit::HalfOpenPermit;
 use crate::route::Site;
 use crate::schedule::Account;
+use crate::sockets::Socket;
 use crate::tls::TlsSession;
 use bytes::{Bytes, BytesMut};
 use drover_engine::core::Protocol;
@@ -67,7 +68,7 @@ pub(crate) struct Moving {
 
 /// See the module.
 pub(crate) struct Conn<S> {
-    pub(crate) socket: S,
+    pub(crate) socket: Socket<S>,
     pub(crate) outbox: Outbox,
     pub(crate) framer: Framer,
     pub(crate) tls: Option<Box<TlsSession>>,
@@ -99,7 +100,7 @@ pub(crate) struct Conn<S> {
 }
 
 impl<S> Conn<S> {
-    pub(crate) fn new(socket: S, framer: Framer, phase: Phase) -> Self {
+    pub(crate) fn new(socket: Socket<S>, framer: Framer, phase: Phase) -> Self {
         Self {
             socket,
             outbox: Outbox::default(),

@@ -71,6 +71,7 @@ pub struct ConnectionLimit {
     pub(crate) ceiling: Option<u64>,
     share: Option<u64>,
     taken: AtomicU64,
+    unauthenticated: AtomicU64,
     sources: Shares,
 }
 
@@ -87,6 +88,7 @@ impl ConnectionLimit {
             ceiling,
             share: share.map(|share| share.max(1)),
             taken: AtomicU64::new(0),
+            unauthenticated: AtomicU64::new(0),
             sources: Shares::new(),
         })
     }
@@ -97,6 +99,7 @@ impl ConnectionLimit {
             limit: self.clone(),
             source: None,
             admitted: false,
+            unauthenticated: false,
         };
         if let Some(share) = self.share {
             permit.source = Some(self.sources.take(source, share).ok_or(Refusal::Share)?);
@@ -111,13 +114,18 @@ impl ConnectionLimit {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return Err(Refusal::Ceiling);
         }
-        permit.admitted = true;
+        (permit.admitted, permit.unauthenticated) = (true, true);
+        self.unauthenticated.fetch_add(1, Ordering::Relaxed);
         Ok(permit)
     }
 
     /// Connections refused at the ceiling so far.
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn unauthenticated(&self) -> u64 {
+        self.unauthenticated.load(Ordering::Relaxed)
     }
 
     /// Connections open now.
@@ -131,11 +139,15 @@ pub(crate) struct Permit {
     limit: Arc<ConnectionLimit>,
     source: Option<u64>,
     admitted: bool,
+    unauthenticated: bool,
 }
 
 impl Permit {
     /// The connection has authenticated: it no longer counts for its source.
     pub(crate) fn authenticated(&mut self) {
+        if std::mem::take(&mut self.unauthenticated) {
+            self.limit.unauthenticated.fetch_sub(1, Ordering::Relaxed);
+        }
         if let Some(hash) = self.source.take() {
             self.limit.sources.give_back(hash);
         }

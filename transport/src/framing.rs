@@ -3,6 +3,7 @@
 use crate::ws::{Codec, Failure, Item, control_frame};
 use bytes::{Bytes, BytesMut};
 use drover_engine::outbox::Outbox;
+use drover_wire::quic::Features;
 use drover_wire::ws;
 use std::mem;
 use std::sync::Arc;
@@ -26,6 +27,16 @@ pub trait Framing: Send {
 
     /// How much input is discarded while the connection closes, if less than usual.
     fn linger_bytes(&self) -> Option<usize> {
+        None
+    }
+
+    /// The QUIC features that the handshake granted.
+    fn features(&self) -> Features {
+        Features::NONE
+    }
+
+    /// The last message after [`Failure::Oversize`], unless the protocol sends its own.
+    fn oversize_reply(&self) -> Option<Vec<u8>> {
         None
     }
 }

@@ -7,7 +7,7 @@ use crate::listen;
 use crate::pages::PublicPages;
 use crate::relay::Bound;
 use crate::route::{Route, Site};
-use crate::tls::Certificates;
+
 use drover_engine::core::Protocol;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -37,10 +37,7 @@ pub struct WebSocketListener {
 
 impl Transport for WebSocketListener {
     fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError> {
-        let certificates = match self.tls == relay.config.tls {
-            true => relay.public.certificates.clone(),
-            false => Certificates::open(&self.tls, &relay.config.engine.hostname)?,
-        };
+        let certificates = relay.certificates(&self.tls)?;
         let (sockets, address) = listen::bind(&self.listen, relay.config.shards)?;
         relay.add_limits(self.routes.iter().flat_map(|route| &route.limit));
         let site = Site {

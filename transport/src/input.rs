@@ -2,11 +2,13 @@
 
 use crate::conn::Phase;
 use crate::driver::Driver;
+use crate::framing::Framer;
 use crate::schedule::Class;
 use crate::tls::Step;
 use crate::turn::Turn;
 use crate::ws::{Failure, Item, control_frame};
 use bytes::BytesMut;
+use drover_engine::effects::{CloseHow, CloseReason, Effects};
 use drover_engine::{ConnId, Event, Flow, Inbound};
 use std::time::Instant;
 
@@ -45,7 +47,7 @@ impl<D: Driver> Turn<D> {
         } else {
             conn.keep(&mut data);
             if !conn.account.backlogged && conn.is_listening() {
-                self.io.driver.pause(conn.socket);
+                self.io.sockets.pause(conn.socket);
                 if conn.is_open() {
                     self.schedule.postpone(id, &mut conn.account);
                 } else {
@@ -60,7 +62,7 @@ impl<D: Driver> Turn<D> {
             && conn.account.is_long(conn.framer.kept_bytes())
             && self.schedule.enqueue(Class::Long, id, &mut conn.account)
         {
-            self.io.driver.pause(conn.socket);
+            self.io.sockets.pause(conn.socket);
             self.io.metrics.deferred(Class::Long).add(1);
         }
         self.io.weigh(id);
@@ -160,7 +162,7 @@ impl<D: Driver> Turn<D> {
             self.charged(id, |turn| turn.resume(id));
         } else if conn.is_listening() {
             // It waited in the midst of a long message.
-            self.io.driver.resume(conn.socket);
+            self.io.sockets.resume(conn.socket);
         }
     }
 
@@ -194,7 +196,7 @@ impl<D: Driver> Turn<D> {
             && conn.is_open()
         {
             conn.paused = true;
-            self.io.driver.pause(conn.socket);
+            self.io.sockets.pause(conn.socket);
         }
     }
 
@@ -222,7 +224,7 @@ impl<D: Driver> Turn<D> {
         if conn.is_listening() && !conn.account.backlogged {
             match conn.ended {
                 true => self.peer_ended(id),
-                false => self.io.driver.resume(conn.socket),
+                false => self.io.sockets.resume(conn.socket),
             }
         }
     }
@@ -236,8 +238,35 @@ impl<D: Driver> Turn<D> {
             }
             Failure::Protocol => self.io.metrics.transport_failures.add(1),
         }
-        if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
-            self.io.end(id);
+        let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_open()) else {
+            return;
+        };
+        let reply = match (&conn.framer, failure) {
+            (Framer::Other(framed), Failure::Oversize) => framed.framing.oversize_reply(),
+            _ => None,
+        };
+        let Some(reply) = reply else {
+            return self.io.end(id);
+        };
+        conn.force(Inbound::from(bytes::Bytes::from(reply)).into_framed().0, 1);
+        self.io.close(id, CloseHow::Flush, CloseReason::Protocol);
+    }
+
+    /// An item that arrived beside the connection's stream, as a datagram. It counts towards the same share.
+    pub(crate) fn out_of_band(&mut self, id: ConnId, item: Item) {
+        self.charged(id, |turn| {
+            turn.used.count(&item);
+            if let Item::Message(message) = item
+                && turn.message(id, message)
+            {
+                turn.used.refused();
+            }
+        });
+        if self.used.is_used_up()
+            && let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_listening())
+        {
+            self.io.sockets.pause(conn.socket);
+            self.schedule.postpone(id, &mut conn.account);
         }
     }
 
@@ -296,7 +325,7 @@ impl<D: Driver> Turn<D> {
                         true => *conn.framer.kept() = data,
                         false => conn.framer.keep(&mut data),
                     }
-                    self.io.driver.pause(conn.socket);
+                    self.io.sockets.pause(conn.socket);
                     return self.schedule.postpone(id, &mut conn.account);
                 }
                 Phase::Open if !conn.paused => {}

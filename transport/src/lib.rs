@@ -14,6 +14,7 @@
 //! | `epoll`, `uring`, `tokio_uring` | the drivers. Unsafe code is in `uring::ring` and nowhere else |
 //! | [`http`], [`ws`], `tls` | the request before the WebSocket, its frames, and TLS below, all without I/O |
 //! | `bulk` | HTTP requests with large bodies, served off the shards |
+//! | [`quic`], `sockets` | the QUIC front end; TCP sockets and QUIC connections behind one interface |
 //! | `pages` | what the binary adds to the pages of `http` |
 //! | `listen`, `half_open_limit`, `connection_limit` | binding and accepting; how many sockets and connections there may be |
 //! | `mailbox`, `offload`, `stop` | how other threads reach a shard, what is computed elsewhere, stopping |
@@ -48,11 +49,13 @@ mod migration;
 pub mod noise;
 mod offload;
 mod pages;
+pub mod quic;
 mod relay;
 mod route;
 mod schedule;
 mod shard_io;
 mod slab;
+mod sockets;
 mod stop;
 mod timers;
 mod tls;

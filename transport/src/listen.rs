@@ -25,35 +25,40 @@ const TAKEN_PAUSE: Duration = Duration::from_millis(10);
 /// between our own shards would let the kernel allow that too; but one that is just ending is waited for, a second at
 /// most.
 pub(crate) fn bind(listen: &str, shards: usize) -> Result<(Vec<TcpListener>, SocketAddr), BindError> {
-    bind_patiently(listen, shards, || thread::sleep(TAKEN_PAUSE))
+    bind_with(listen, |address| bind_all(address, shards))
 }
 
-fn bind_patiently(
+/// Tries `open` on each address of `listen`, and waits as [`bind`] does for a port that is taken.
+pub(crate) fn bind_with<T>(listen: &str, open: impl Fn(SocketAddr) -> io::Result<T>) -> Result<T, BindError> {
+    bind_patiently(listen, open, || thread::sleep(TAKEN_PAUSE))
+}
+
+fn bind_patiently<T>(
     listen: &str,
-    shards: usize,
+    open: impl Fn(SocketAddr) -> io::Result<T>,
     mut pause: impl FnMut(),
-) -> Result<(Vec<TcpListener>, SocketAddr), BindError> {
+) -> Result<T, BindError> {
     let is_taken = |error: &BindError| match error {
         BindError::Listen { source, .. } => source.kind() == io::ErrorKind::AddrInUse,
         _ => false,
     };
     for _ in 0..TAKEN_TRIES {
-        match bind_once(listen, shards) {
+        match bind_once(listen, &open) {
             Err(error) if is_taken(&error) => pause(),
             bound => return bound,
         }
     }
-    bind_once(listen, shards)
+    bind_once(listen, &open)
 }
 
-fn bind_once(listen: &str, shards: usize) -> Result<(Vec<TcpListener>, SocketAddr), BindError> {
+fn bind_once<T>(listen: &str, open: impl Fn(SocketAddr) -> io::Result<T>) -> Result<T, BindError> {
     let failed = |source| BindError::Listen {
         listen: listen.to_owned(),
         source,
     };
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in listen.to_socket_addrs().map_err(failed)? {
-        match bind_all(address, shards) {
+        match open(address) {
             Ok(bound) => return Ok(bound),
             Err(error) => last = error,
         }
@@ -169,12 +174,16 @@ mod tests {
         let mut ending = Some(TcpListener::bind("127.0.0.1:0").unwrap());
         let address = ending.as_ref().unwrap().local_addr().unwrap().to_string();
         let mut tries = 0;
-        let bound = bind_patiently(&address, 2, || {
-            tries += 1;
-            if tries == 2 {
-                ending = None;
-            }
-        });
+        let bound = bind_patiently(
+            &address,
+            |address| bind_all(address, 2),
+            || {
+                tries += 1;
+                if tries == 2 {
+                    ending = None;
+                }
+            },
+        );
         assert!(bound.is_ok());
         assert_eq!(tries, 2);
     }

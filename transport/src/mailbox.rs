@@ -35,6 +35,10 @@ pub(crate) enum ShardEvent {
     Posted(ShardMessage),
     /// A connection moves in.
     Migrant(Box<Migrant>),
+    /// Another shard's QUIC packets and events of one turn.
+    Quic(Vec<crate::quic::Note>),
+    /// The operator asks for the state of the QUIC connections.
+    QuicPaths(std::sync::mpsc::Sender<Vec<crate::quic::PathReport>>),
     /// The relay is stopping.
     Drain,
     /// Look at the shared state of the stop again.

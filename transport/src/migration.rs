@@ -6,16 +6,16 @@ use crate::driver::Driver;
 use crate::framing::Framer;
 use crate::mailbox::ShardEvent;
 use crate::schedule::Share;
+use crate::sockets::Released;
 use crate::tls::TlsSession;
 use crate::turn::Turn;
 use drover_engine::outbox::Outbox;
 use drover_engine::shard::Session;
 use drover_engine::{ConnId, Event};
-use std::net::TcpStream;
 
 /// A connection between two shards.
 pub(crate) struct Migrant {
-    stream: TcpStream,
+    stream: Released,
     tls: Option<Box<TlsSession>>,
     framer: Framer,
     outbox: Outbox,
@@ -27,9 +27,9 @@ pub(crate) struct Migrant {
 
 impl<D: Driver> Turn<D> {
     /// Takes a connection off this shard without closing it. Bytes already received are in its TLS session or framer.
-    pub(crate) fn detach(&mut self, id: ConnId) -> Option<(TcpStream, Box<Conn<D::Socket>>)> {
+    pub(crate) fn detach(&mut self, id: ConnId) -> Option<(Released, Box<Conn<D::Socket>>)> {
         let mut conn = self.io.remove(id)?;
-        let released = self.io.driver.release(conn.socket);
+        let released = self.io.sockets.release(conn.socket);
         let (stream, mut rest) = released
             .inspect_err(|error| tracing::error!(%error, "a connection can't be moved"))
             .ok()?;
@@ -43,8 +43,14 @@ impl<D: Driver> Turn<D> {
             return;
         };
         let Phase::Moving(moving) = conn.phase else {
-            return crate::bulk::hand_over(stream, *conn);
+            if let Released::Tcp(stream) = stream {
+                crate::bulk::hand_over(stream, *conn);
+            }
+            return;
         };
+        if let Released::Quic(link, _) = stream {
+            self.io.sockets.quic.moved(link, moving.shard);
+        }
         self.io.metrics.migrated.add(1);
         let migrant = Migrant {
             stream,
@@ -61,17 +67,12 @@ impl<D: Driver> Turn<D> {
     /// Takes in a connection from another shard.
     pub(crate) fn arrive(&mut self, migrant: Migrant) {
         let id = self.io.conns.next_id();
-        let driver = &mut self.io.driver;
-        let adopted = driver.adopt(migrant.stream).and_then(|socket| {
-            let watched = driver.watch(socket, id.slot);
-            watched.map(|()| socket).inspect_err(|_| driver.close(socket))
-        });
-        let socket = match adopted {
+        let socket = match self.io.sockets.adopt(migrant.stream, id) {
             Ok(socket) => socket,
             Err(error) => return tracing::error!(%error, "a connection can't be taken in"),
         };
         if migrant.paused {
-            driver.pause(socket);
+            self.io.sockets.pause(socket);
         }
         self.io.conns.insert(Conn {
             tls: migrant.tls,

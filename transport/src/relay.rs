@@ -2,7 +2,7 @@
 
 use crate::Shard;
 use crate::clock;
-use crate::config::{BindError, RelayConfig};
+use crate::config::{BindError, RelayConfig, TlsSource};
 use crate::connection_limit::ConnectionLimit;
 use crate::driver::{Driver, Waker};
 use crate::epoll::Epoll;
@@ -13,8 +13,10 @@ use crate::listen;
 use crate::mailbox::{Mailbox, ShardEvent};
 use crate::metrics::{Metrics, Snapshot};
 use crate::offload::Offload;
+use crate::quic::{self, Links, PathReport, Port, Profile, ProfileReport};
 use crate::route::{Route, Site};
 use crate::shard_io::{ShardIo, Shared};
+use crate::sockets::Sockets;
 use crate::stop::Stop;
 use crate::tls::Certificates;
 use crate::turn::Turn;
@@ -39,6 +41,8 @@ pub struct Bound {
     public_sockets: Vec<TcpListener>,
     /// Further listeners, with one socket per shard.
     pub(crate) listeners: Vec<(Service, Vec<TcpListener>)>,
+    /// By shard: its part of each QUIC listener.
+    pub(crate) quic: Vec<Vec<Port>>,
     /// The relay's own limit is the first.
     pub(crate) limits: Vec<Arc<ConnectionLimit>>,
     /// What the limit on open files allowed when the relay was bound.
@@ -106,6 +110,7 @@ pub struct Relay {
     metrics: Vec<Arc<Metrics>>,
     engine_metrics: Vec<Arc<EngineMetrics>>,
     threads: Vec<JoinHandle<()>>,
+    quic: Vec<Arc<Profile>>,
 }
 
 impl Relay {
@@ -149,6 +154,7 @@ impl Relay {
             },
             public_sockets: Vec::new(),
             listeners: Vec::new(),
+            quic: (0..shards).map(|_| Vec::new()).collect(),
             limits: vec![ConnectionLimit::new(config.max_connections)],
             sockets_max: half_open_limit::sockets_max(),
             protocols: Vec::new(),
@@ -178,6 +184,20 @@ impl Relay {
         };
         self.metrics.iter().for_each(|metrics| snapshot.add(metrics));
         snapshot
+    }
+
+    /// The figures of each QUIC listener.
+    pub fn quic_profiles(&self) -> Vec<ProfileReport> {
+        self.quic.iter().map(|profile| profile.report()).collect()
+    }
+
+    /// Asks for the state of every QUIC connection. Each shard answers once; then the channel closes.
+    pub fn quic_paths(&self) -> mpsc::Receiver<Vec<PathReport>> {
+        let (reply, replies) = mpsc::channel();
+        for mailbox in &self.shared.mailboxes {
+            mailbox.post(ShardEvent::QuicPaths(reply.clone()));
+        }
+        replies
     }
 
     /// What each shard's engine counts.
@@ -261,6 +281,14 @@ impl Bound {
         transport.bind(self)
     }
 
+    /// The certificates of `source`: those of the public listener, if it has the same.
+    pub(crate) fn certificates(&self, source: &TlsSource) -> Result<Option<Arc<Certificates>>, BindError> {
+        match *source == self.config.tls {
+            true => Ok(self.public.certificates.clone()),
+            false => Ok(Certificates::open(source, &self.config.engine.hostname)?),
+        }
+    }
+
     /// Registers limits whose connections hold file descriptors.
     pub(crate) fn add_limits<'a>(&mut self, limits: impl IntoIterator<Item = &'a Arc<ConnectionLimit>>) {
         for limit in limits {
@@ -310,6 +338,7 @@ impl Bound {
             metrics: Vec::new(),
             engine_metrics: Vec::new(),
             threads: Vec::new(),
+            quic: self.quic[0].iter().map(|port| port.profile.clone()).collect(),
         };
         let (begun, begins) = mpsc::channel();
         for (index, seed) in seeds.into_iter().enumerate() {
@@ -327,6 +356,7 @@ impl Bound {
                 config: self.config.clone(),
                 shared: relay.shared.clone(),
                 listeners: listeners.collect(),
+                ports: std::mem::take(&mut self.quic[index]),
                 protocols: self.protocols.clone(),
                 challenges: challenges.clone(),
                 stop: relay.stop.clone(),
@@ -362,6 +392,7 @@ struct ShardThread {
     config: RelayConfig,
     shared: Arc<Shared>,
     listeners: Vec<Listener>,
+    ports: Vec<Port>,
     protocols: Vec<RulesFactory>,
     challenges: Arc<Challenges>,
     stop: Arc<Stop>,
@@ -380,6 +411,9 @@ impl ShardThread {
                 if let Some(socket) = &listener.socket {
                     driver.watch_readable(socket.try_clone()?.into(), token)?;
                 }
+            }
+            for (token, port) in (quic::FIRST_TOKEN..).zip(&self.ports) {
+                driver.watch_readable(port.descriptor()?, token)?;
             }
             Ok(driver)
         });
@@ -406,7 +440,11 @@ impl ShardThread {
             shard.add(rules(index));
         }
         let now = clock::now(Instant::now());
-        let io = ShardIo::new(driver, index, config.copy_below, self.metrics, self.shared, now);
+        let sockets = Sockets {
+            tcp: driver,
+            quic: Links::new(index, config.shards, self.ports),
+        };
+        let io = ShardIo::new(sockets, index, config.copy_below, self.metrics, self.shared, now);
         let turn_max = Duration::from_micros(config.turn_us_max);
         let failure = Failing(Some(self.stop.clone()));
         match Turn::new(shard, io, self.listeners, self.stop, turn_max).run() {

@@ -12,12 +12,14 @@ use crate::mailbox::{Mailbox, ShardEvent};
 use crate::metrics::{Metrics, position};
 use crate::offload::Offload;
 use crate::slab::Slab;
+use crate::sockets::{Socket, Sockets};
 use crate::timers::{Deadline, FLUSH_MS, LINGER_MS, Timers};
 use crate::tls::Certificates;
 use crate::write::{self, Flush};
 use bytes::Bytes;
 use drover_engine::code;
 use drover_engine::core::Request;
+use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::effects::{CloseHow, CloseReason, CodeCheck, Effects, Stores};
 use drover_engine::event::Ticket;
 use drover_engine::outbox::{Outbound, Room};
@@ -68,7 +70,7 @@ impl Shared {
 
 /// See the module.
 pub(crate) struct ShardIo<D: Driver> {
-    pub(crate) driver: D,
+    pub(crate) sockets: Sockets<D>,
     pub(crate) conns: Slab<Conn<D::Socket>>,
     pub(crate) timers: Timers,
     pub(crate) now: Now,
@@ -103,7 +105,7 @@ pub(crate) struct ShardIo<D: Driver> {
 
 impl<D: Driver> ShardIo<D> {
     pub(crate) fn new(
-        driver: D,
+        sockets: Sockets<D>,
         me: usize,
 
         copy_below: usize,
@@ -112,7 +114,7 @@ impl<D: Driver> ShardIo<D> {
         now: Now,
     ) -> Self {
         Self {
-            driver,
+            sockets,
             conns: Slab::new(),
             timers: Timers::default(),
             now,
@@ -190,6 +192,10 @@ impl<D: Driver> ShardIo<D> {
     }
 
     fn begin_flush(&mut self, id: ConnId) -> Option<Flush> {
+        if let Socket::Quic(link) = self.conns.get(id)?.socket {
+            self.link_flush(link, id);
+            return None;
+        }
         let conn = self.conns.get_mut(id).filter(|conn| !conn.blocked)?;
         let shed = conn.outbox.expire_media(self.now.mono_ms);
         self.metrics.media_shed.add(shed as u64);
@@ -201,7 +207,7 @@ impl<D: Driver> ShardIo<D> {
         while !flushes.is_empty() {
             for batch in flushes.chunks_mut(write::BATCH_MAX) {
                 let copied = write::write(
-                    &mut self.driver,
+                    &mut self.sockets.tcp,
                     &mut self.conns,
                     batch,
                     &mut self.scratch,
@@ -229,18 +235,26 @@ impl<D: Driver> ShardIo<D> {
             return false;
         }
         let moved = flush.has_written || conn.outbox.is_empty();
+        self.flushed(flush.id, moved);
+        true
+    }
+
+    /// The socket has taken what it can. `moved`: it took something, or nothing is left.
+    pub(crate) fn flushed(&mut self, id: ConnId, moved: bool) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
         if conn.watched && moved && conn.outbox.room().is_quarter() {
             conn.watched = false;
-            self.roomy.push_back(flush.id);
+            self.roomy.push_back(id);
         }
         if conn.awaits_written && conn.is_open() && !conn.has_output() {
             conn.awaits_written = false;
-            self.written.push_back(flush.id);
+            self.written.push_back(id);
         }
         if matches!(conn.phase, Phase::Leaving) && !conn.has_output() {
-            self.linger(flush.id);
+            self.linger(id);
         }
-        true
     }
 
     /// All is written: our direction ends, and what still comes in is dropped until the peer ends too.
@@ -249,13 +263,18 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         conn.phase = Phase::Lingering;
-        let socket = conn.socket;
+        let Socket::Tcp(socket) = conn.socket else {
+            return self.end(id);
+        };
         if let Some(tls) = &mut conn.tls {
             tls.end();
             // If the socket doesn't take the alert, the end of the stream has to do.
-            let _ = self.driver.write(socket, &[IoSlice::new(&tls.take_unsent())]);
+            let _ = self
+                .sockets
+                .tcp
+                .write(socket, &[IoSlice::new(&tls.take_unsent())]);
         }
-        self.driver.end_write(socket);
+        self.sockets.tcp.end_write(socket);
         if conn.ended {
             self.end(id);
         } else {
@@ -278,7 +297,10 @@ impl<D: Driver> ShardIo<D> {
             if conn.is_open() {
                 self.closed.push_back(id);
             }
-            self.driver.close(conn.socket);
+            match conn.socket {
+                Socket::Tcp(socket) => self.sockets.tcp.close(socket),
+                Socket::Quic(link) => self.link_close(link, conn.permit),
+            }
         }
     }
 
@@ -295,6 +317,9 @@ impl<D: Driver> ShardIo<D> {
                 .framer
                 .close_frame(code.or((how == CloseHow::Restart).then_some(RESTART))),
         };
+        if let Socket::Quic(link) = conn.socket {
+            self.link_closing(link, how, reason, code);
+        }
         self.metrics.closed[position(reason)].add(1);
         self.leave(id, last);
         if how == CloseHow::Evict {
@@ -327,7 +352,7 @@ impl<D: Driver> ShardIo<D> {
             conn.force(last, 1);
         }
         // What still comes is dropped, but the end is to be seen.
-        self.driver.resume(conn.socket);
+        self.sockets.resume(conn.socket);
         self.timers
             .start(Deadline::Flush, self.now.mono_ms + FLUSH_MS, id);
         self.mark_dirty(id);
@@ -361,12 +386,41 @@ impl<D: Driver> Effects for ShardIo<D> {
         true
     }
 
+    fn open_stream(&mut self, id: ConnId, stream: StreamNumber, name: [u8; 32], first: Outbound) {
+        self.link_open_stream(id, stream, name, first);
+    }
+
+    fn room_on(&mut self, id: ConnId, stream: StreamNumber) -> Room {
+        self.link_room(id, stream).unwrap_or_else(|| self.room(id))
+    }
+
+    fn send_on(&mut self, id: ConnId, stream: StreamNumber, lane: Lane, out: Outbound) -> bool {
+        match self.link(id) {
+            Some(_) => self.link_send(id, stream, lane, out),
+            None => self.send(id, out),
+        }
+    }
+
+    fn restart_stream(&mut self, id: ConnId, stream: StreamNumber, first: Outbound) -> bool {
+        self.link_restart(id, stream, first)
+    }
+
+    fn datagram(&mut self, id: ConnId, message: &Bytes) -> bool {
+        self.link(id)
+            .and_then(|link| self.link_datagram(link, message))
+            .is_some()
+    }
+
     fn media(&mut self, id: ConnId, message: &Bytes) {
+        if let Some(shed) = self.link(id).and_then(|link| self.link_media(link, id, message)) {
+            self.turn_media += 1;
+            return self.metrics.media_shed.add(shed as u64);
+        }
         let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.is_open()) else {
             return;
         };
         if !conn.outbox.carries_media() {
-            self.driver.keep_unsent_short(conn.socket);
+            self.sockets.keep_unsent_short(conn.socket);
         }
         let message = if conn.blocked {
             // It may wait for long: in memory of its own, not in the chunk that was read.
@@ -416,6 +470,9 @@ impl<D: Driver> Effects for ShardIo<D> {
     }
 
     fn ping(&mut self, id: ConnId) {
+        if let Some(link) = self.link(id) {
+            self.sockets.quic.with(link, |link| link.ping());
+        }
         let Some(conn) = self.open(id) else { return };
         // With no slot left it counts as sent: the probe's deadline runs all the same (02 §9).
         if conn.outbox.room().messages > 0
@@ -442,7 +499,7 @@ impl<D: Driver> Effects for ShardIo<D> {
             permit.authenticated();
         }
         let socket = conn.socket;
-        self.driver.settle(socket);
+        self.sockets.settle(socket);
     }
 
     fn migrate(&mut self, id: ConnId, shard: usize, session: Box<Session>) {

@@ -92,7 +92,7 @@ impl<D: Driver> Turn<D> {
             let media = mem::take(&mut self.io.turn_media);
             let messages = mem::take(&mut self.io.turn_messages) + media / MEDIA_PER_MESSAGE;
             self.io.metrics.turns.add(1);
-            self.io.metrics.count_buffers(self.io.driver.buffers());
+            self.io.metrics.count_buffers(self.io.sockets.tcp.buffers());
             ended = Instant::now();
             rest = self.pace.rest(began, ended, messages);
         }
@@ -100,6 +100,7 @@ impl<D: Driver> Turn<D> {
         for id in self.io.conns.ids() {
             self.io.close(id, CloseHow::Evict, CloseReason::Shutdown);
         }
+        self.io.sockets.quic.shut_down(&self.io.shared);
         Ok(())
     }
 
@@ -107,15 +108,15 @@ impl<D: Driver> Turn<D> {
     fn wait(&mut self, ended: Instant, rest: Duration) -> io::Result<()> {
         if self.has_leftovers() {
             // There is nothing to gather first.
-            return self.io.driver.wait(Duration::ZERO, Some(Duration::ZERO));
+            return self.io.sockets.tcp.wait(Duration::ZERO, Some(Duration::ZERO));
         }
         let timeout = self.timeout(clock::mono_ms(ended + rest));
         if timeout != Some(Duration::ZERO) && self.mailbox.may_sleep() {
-            let waited = self.io.driver.wait(rest, timeout);
+            let waited = self.io.sockets.tcp.wait(rest, timeout);
             self.mailbox.awake();
             waited
         } else {
-            self.io.driver.wait(rest, Some(Duration::ZERO))
+            self.io.sockets.tcp.wait(rest, Some(Duration::ZERO))
         }
     }
 
@@ -128,7 +129,13 @@ impl<D: Driver> Turn<D> {
         } else {
             None
         };
-        let next = [self.shard.next_wake_ms(), self.io.timers.next_ms(), accept, stop];
+        let next = [
+            self.shard.next_wake_ms(),
+            self.io.timers.next_ms(),
+            self.io.sockets.quic.next_ms(),
+            accept,
+            stop,
+        ];
         let next = next.into_iter().flatten().min();
         let next = next.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(mono_ms)));
         let queues = self.schedule.due_in(self.shard.is_answering());
@@ -139,7 +146,10 @@ impl<D: Driver> Turn<D> {
     fn has_leftovers(&self) -> bool {
         let io = &self.io;
         let lists = [&io.roomy, &io.written, &io.closed, &io.resumed, &io.moving];
-        self.schedule.has_backlog() || !io.dirty.is_empty() || lists.iter().any(|list| !list.is_empty())
+        self.schedule.has_backlog()
+            || io.sockets.quic.has_leftovers()
+            || !io.dirty.is_empty()
+            || lists.iter().any(|list| !list.is_empty())
     }
 
     fn turn(&mut self) {
@@ -150,9 +160,12 @@ impl<D: Driver> Turn<D> {
         for id in self.schedule.take_backlog() {
             self.serve(id);
         }
-        while let Some(ready) = self.io.driver.next() {
+        while let Some(ready) = self.io.sockets.tcp.next() {
             match ready {
                 Ready::Accept => self.listeners[0].ready = true,
+                Ready::Readable {
+                    token: token @ crate::quic::FIRST_TOKEN..,
+                } => self.io.sockets.quic.readable(token),
                 Ready::Readable { token } => self.listeners[token as usize].ready = true,
                 Ready::Received { slot, data } => self.received(slot, data),
                 Ready::Ended { slot } => self.ended(slot),
@@ -161,6 +174,7 @@ impl<D: Driver> Turn<D> {
             }
             self.settle();
         }
+        self.serve_quic();
         self.accept();
         for class in Class::ALL {
             self.serve_queue(class);
@@ -170,8 +184,10 @@ impl<D: Driver> Turn<D> {
         self.shard.end_of_turn(self.io.now, &mut self.io);
         self.settle();
         self.io.flush_dirty();
+        self.io.sockets.quic.transmit(&self.io.shared);
         if self.draining && !self.drained {
-            self.drained = self.shard.drained() && !self.has_conversations();
+            self.drained =
+                self.shard.drained() && !self.has_conversations() && !self.io.sockets.quic.is_closing();
             if self.drained {
                 self.stop.one_drained(&self.io.shared.mailboxes);
             }
@@ -198,6 +214,8 @@ impl<D: Driver> Turn<D> {
                         self.shard.handle(now, Event::Drain, &mut self.io);
                     }
                 }
+                ShardEvent::Quic(notes) => self.quic_posted(notes),
+                ShardEvent::QuicPaths(reply) => drop(reply.send(self.io.sockets.quic.paths())),
                 ShardEvent::Look => {}
             }
             self.settle();

@@ -5,6 +5,7 @@ use crate::conn::Conn;
 use crate::driver::{Driver, Write};
 use crate::framing::Framer;
 use crate::slab::Slab;
+use crate::sockets::Socket;
 use drover_engine::ConnId;
 use drover_engine::outbox::Outbox;
 use std::io::{self, IoSlice};
@@ -90,9 +91,11 @@ pub(crate) fn write<D: Driver>(
             slices.push(IoSlice::new(buffer));
         }
         let to = slices.len();
-        if from < to {
+        if from < to
+            && let Socket::Tcp(socket) = conn.socket
+        {
             let offered: usize = slices[from..].iter().map(|slice| slice.len()).sum();
-            let socket = conn.socket;
+
             writes.push(Write { socket, from, to });
             writers.push((place, offered));
         }

@@ -3,6 +3,7 @@
 use super::{Mail, Migration};
 use crate::core::event::{ConnId, Ticket};
 use crate::core::outbox::{Outbound, Room};
+use crate::core::streams::{Lane, StreamNumber};
 use crate::core::wake::Wake;
 use bytes::Bytes;
 use drover_storage::control::ControlStore;
@@ -54,6 +55,30 @@ pub trait Effects {
 
     /// Queues messages in the durable lane. `false`, and nothing queued, if they don't fit.
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool;
+
+    /// Gives `stream` a stream of its own, labelled `name`, if the connection has streams. `first` is then sent on it.
+    fn open_stream(&mut self, _conn: ConnId, _stream: StreamNumber, _name: [u8; 32], _first: Outbound) {}
+
+    /// [`Effects::room`] for one stream.
+    fn room_on(&mut self, conn: ConnId, _stream: StreamNumber) -> Room {
+        self.room(conn)
+    }
+
+    /// [`Effects::send`] on one stream. Messages keep their order within a stream only.
+    fn send_on(&mut self, conn: ConnId, _stream: StreamNumber, _lane: Lane, out: Outbound) -> bool {
+        self.send(conn, out)
+    }
+
+    /// Drops a stream's backlog, except for [`Lane::Essential`], and starts it anew with `first`. `false`, and nothing
+    /// done, if it has no stream of its own.
+    fn restart_stream(&mut self, _conn: ConnId, _stream: StreamNumber, _first: Outbound) -> bool {
+        false
+    }
+
+    /// Sends one framed message unreliably. `false`, and nothing sent, if the connection has no datagrams for it.
+    fn datagram(&mut self, _conn: ConnId, _message: &Bytes) -> bool {
+        false
+    }
 
     /// Queues one framed MEDIA message in the connection's media lane ([`crate::core::outbox::Outbox::push_media`]): it leaves
     /// before what waits in the durable lane, or is shed. Nothing happens for a connection that is gone.

@@ -6,6 +6,7 @@
 //! | [`event`], [`effects`], [`store`] | what comes into a shard, what goes out, and what it asks of a store |
 //! | [`Mail`], [`Migration`] | a message or a session on its way to another shard |
 //! | [`Connections`], [`outbox`] | sessions by connection, and a connection's outbound queue |
+//! | [`streams`] | further streams of a connection, and their queues |
 //! | [`Replies`] | answers held in request order until their commit is durable |
 //! | [`Commits`] | group commit: one batch in flight while the next one fills |
 //! | [`Tickets`] | outstanding requests |
@@ -31,6 +32,7 @@ mod realms;
 mod replies;
 mod rules;
 pub mod store;
+pub mod streams;
 mod tickets;
 mod timers;
 pub mod wake;

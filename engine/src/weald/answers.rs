@@ -5,19 +5,35 @@ use crate::core::Replies;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::{ConnId, Flow};
 use crate::core::outbox::Outbound;
+use crate::core::streams::{Lane, StreamNumber};
 use crate::weald::limits::STALL_MS;
 use crate::weald::message;
 use crate::weald::session::{Queued, State, Waiting};
 use drover_wire::weald::error::{Code, Refusal};
 
+/// Sends a reply on a group's stream, whose number is the group's slot, or on the connection itself.
+fn send(conn: ConnId, group: Option<u32>, out: &Outbound, fx: &mut dyn Effects) -> bool {
+    match group {
+        Some(group) => fx.send_on(conn, StreamNumber(group), Lane::Essential, out.clone()),
+        None => fx.send(conn, out.clone()),
+    }
+}
+
 impl Weald {
     /// Queues an answer behind those that are owed before it.
     pub(super) fn reply(&mut self, conn: ConnId, out: Outbound, fx: &mut dyn Effects) {
+        self.reply_on(conn, None, out, fx);
+    }
+
+    fn reply_on(&mut self, conn: ConnId, group: Option<u32>, out: Outbound, fx: &mut dyn Effects) {
         let Some(session) = self.session(conn) else { return };
-        if session.replies.is_empty() && fx.send(conn, out.clone()) {
+        if session.replies.is_empty() && send(conn, group, &out, fx) {
             return;
         }
-        session.replies.push(Queued::Ready(out));
+        session.replies.push(match group {
+            Some(group) => Queued::OfGroup { out, group },
+            None => Queued::Ready(out),
+        });
         self.flush_replies(conn, fx);
     }
 
@@ -120,8 +136,15 @@ impl Weald {
                     full = room == 0 || !fx.send(conn, message::acks(&mut session.replies, done, room));
                 }
 
-                Queued::Ready(out) | Queued::Bundles { out, .. } | Queued::Live { out, .. } => {
-                    full = !fx.send(conn, out.clone());
+                Queued::Ready(out)
+                | Queued::Bundles { out, .. }
+                | Queued::Live { out, .. }
+                | Queued::OfGroup { out, .. } => {
+                    let group = match front {
+                        Queued::Live { group, .. } | Queued::OfGroup { group, .. } => Some(*group),
+                        _ => None,
+                    };
+                    full = !send(conn, group, out, fx);
                     if !full {
                         match session.replies.pop() {
                             Some(Queued::Bundles { taken, .. }) => delivered.push(taken),
@@ -187,9 +210,20 @@ impl Weald {
 
     /// A frame's own work is done: its answer leaves, the connection goes on.
     pub(super) fn answered(&mut self, conn: ConnId, out: Outbound, fx: &mut dyn Effects) {
+        self.answered_on(conn, None, out, fx);
+    }
+
+    /// The same, with the answer on a group's stream.
+    pub(super) fn answered_on(
+        &mut self,
+        conn: ConnId,
+        group: Option<u32>,
+        out: Outbound,
+        fx: &mut dyn Effects,
+    ) {
         if let Some(session) = self.session(conn) {
             session.waiting = Waiting::No;
-            self.reply(conn, out, fx);
+            self.reply_on(conn, group, out, fx);
             if self.draining {
                 return self.fail_over(conn, fx);
             }

@@ -90,7 +90,7 @@ impl Weald {
                 continue;
             }
             let out = out.get_or_insert_with(|| message::forwarded(message, call.body_bytes));
-            shed += u64::from(!send_sheddable(subscriber, call.group, out, fx));
+            shed += u64::from(!send_sheddable(subscriber, call.group, group, out, fx));
         }
         self.metrics.live_shed.add(shed);
     }

@@ -6,6 +6,7 @@ use super::ingest::NewHandshake;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::outbox::{COST_MAX, MESSAGES_MAX, Outbound};
+use crate::core::streams::{Lane, StreamNumber};
 use crate::weald::group::{SealedRun, Subscriber};
 use crate::weald::limits::STALL_MS;
 use crate::weald::message;
@@ -16,12 +17,19 @@ use drover_wire::id::GroupId;
 const HELD_MAX: (usize, usize) = (MESSAGES_MAX, COST_MAX);
 
 /// Tells a downgraded subscriber to reconcile, if it can be told now. Returns whether nothing is owed any more.
-pub(super) fn notify_downgrade(subscriber: &mut Subscriber, group: GroupId, fx: &mut dyn Effects) -> bool {
+pub(super) fn notify_downgrade(
+    subscriber: &mut Subscriber,
+    group: GroupId,
+    stream: StreamNumber,
+    fx: &mut dyn Effects,
+) -> bool {
     if subscriber.held {
         return false;
     }
-    if subscriber.needs_recon && fx.send(subscriber.conn, message::sub_ack(group, 0)) {
-        subscriber.needs_recon = false;
+    if subscriber.needs_recon {
+        let (conn, notice) = (subscriber.conn, message::sub_ack(group, 0));
+        subscriber.needs_recon = !(fx.restart_stream(conn, stream, notice.clone())
+            || fx.send_on(conn, stream, Lane::Replay, notice));
     }
     !subscriber.needs_recon
 }
@@ -59,7 +67,10 @@ impl Weald {
                 }
                 if sent < end - at {
                     if !subscriber.needs_recon {
-                        subscriber.needs_recon = true;
+                        // A stream of its own makes room for the notice at once.
+                        let notice = message::sub_ack(group.id, 0);
+                        subscriber.needs_recon = subscriber.held
+                            || !fx.restart_stream(subscriber.conn, StreamNumber(run.group), notice);
                         downgrades += 1;
                     }
                     break;
@@ -81,13 +92,16 @@ impl Weald {
     pub(super) fn deliver_handshake(&mut self, handshake: &NewHandshake, fx: &mut dyn Effects) {
         let group = &mut self.groups[handshake.group as usize];
         let id = group.id;
+        let stream = StreamNumber(handshake.group);
         let mut full: Vec<ConnId> = Vec::new();
         let mut frames = 0;
         for subscriber in &mut group.subscribers {
             if subscriber.replaying || subscriber.conn == handshake.publisher {
                 continue;
             }
-            if notify_downgrade(subscriber, id, fx) && offer(subscriber.conn, &handshake.out, fx) {
+            if notify_downgrade(subscriber, id, stream, fx)
+                && offer(subscriber.conn, stream, Lane::Essential, &handshake.out, fx)
+            {
                 frames += 1;
             } else {
                 full.push(subscriber.conn);
@@ -132,7 +146,10 @@ impl Weald {
         if let Some(session) = self.session(conn) {
             // What it lacks already is told first, as before any frame of the group.
             if is_owed {
-                session.replies.push(Queued::Ready(message::sub_ack(id, 0)));
+                session.replies.push(Queued::OfGroup {
+                    out: message::sub_ack(id, 0),
+                    group: handshake.group,
+                });
             }
             session.replies.push(Queued::Live {
                 out: handshake.out.clone(),
@@ -157,9 +174,9 @@ impl Weald {
 }
 
 /// Sends after the transport had a chance to make room.
-fn offer(conn: ConnId, out: &Outbound, fx: &mut dyn Effects) -> bool {
-    let room = fx.room(conn);
-    room.messages >= out.messages as usize && room.cost >= out.cost as usize && fx.send(conn, out.clone())
+fn offer(conn: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound, fx: &mut dyn Effects) -> bool {
+    fx.room_on(conn, stream);
+    fx.send_on(conn, stream, lane, out.clone())
 }
 
 /// Queues the messages `from..to` as far as they fit; returns how many.
@@ -171,7 +188,8 @@ fn push_stretch(
     to: usize,
     fx: &mut dyn Effects,
 ) -> usize {
-    if !notify_downgrade(subscriber, group, fx) {
+    let stream = StreamNumber(run.group);
+    if !notify_downgrade(subscriber, group, stream, fx) {
         return 0;
     }
     if subscriber.map {
@@ -179,16 +197,18 @@ fn push_stretch(
         let outs = run.items[from..to]
             .iter()
             .filter_map(|i| message::map_push(envelope(i)));
-        return outs.take_while(|out| offer(subscriber.conn, out, fx)).count();
+        return outs
+            .take_while(|out| offer(subscriber.conn, stream, Lane::Live, out, fx))
+            .count();
     }
     let mut at = from;
     while at < to {
         let out = run.slice(at, to);
-        if fx.send(subscriber.conn, out) {
+        if fx.send_on(subscriber.conn, stream, Lane::Live, out) {
             return to - from;
         }
         // Not all of it fits: as much as does, after the transport has written out what the socket takes.
-        let room = fx.room(subscriber.conn);
+        let room = fx.room_on(subscriber.conn, stream);
         let mut cost = 0;
         let fits = run.items[at..to]
             .iter()
@@ -198,7 +218,7 @@ fn push_stretch(
                 cost <= room.cost
             })
             .count();
-        if fits == 0 || !fx.send(subscriber.conn, run.slice(at, at + fits)) {
+        if fits == 0 || !fx.send_on(subscriber.conn, stream, Lane::Live, run.slice(at, at + fits)) {
             break;
         }
         at += fits;

@@ -5,6 +5,7 @@ use super::fanout::notify_downgrade;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
+use crate::core::streams::StreamNumber;
 use crate::weald::group::Subscriber;
 use crate::weald::limits::LIVE_BYTES_MAX;
 use crate::weald::message;
@@ -19,14 +20,16 @@ const LIVE_VERSION: u16 = 2;
 pub(super) fn send_sheddable(
     subscriber: &mut Subscriber,
     group: GroupId,
+    slot: u32,
     out: &Outbound,
     fx: &mut dyn Effects,
 ) -> bool {
-    if !notify_downgrade(subscriber, group, fx) {
+    if !notify_downgrade(subscriber, group, StreamNumber(slot), fx) {
         return false;
     }
     // With a chance for the transport to make room.
-    fx.send(subscriber.conn, out.clone())
+    fx.datagram(subscriber.conn, &out.bytes)
+        || fx.send(subscriber.conn, out.clone())
         || (fx.room(subscriber.conn).messages > 0 && fx.send(subscriber.conn, out.clone()))
 }
 
@@ -58,7 +61,7 @@ impl Weald {
                 continue;
             }
             let out = out.get_or_insert_with(|| message::forwarded(message, ct.len()));
-            shed += u64::from(!send_sheddable(subscriber, group, out, fx));
+            shed += u64::from(!send_sheddable(subscriber, group, slot, out, fx));
         }
         self.metrics.live_shed.add(shed);
         Ok(())

@@ -7,6 +7,7 @@ use super::{Pending, Weald};
 use crate::core::Request;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::core::streams::{Lane, StreamNumber};
 use crate::weald::group::Loaded;
 use crate::weald::message;
 use crate::weald::session::{Answer, Making, Recon, Round, Waiting};
@@ -68,7 +69,7 @@ impl Weald {
             return;
         }
         self.metrics.recon_rounds.add(1);
-        let (sends, _) = batch_room(fx.room(conn));
+        let (sends, _) = batch_room(fx.room_on(conn, StreamNumber(slot)));
         let Loaded::Warm(index) = &self.groups[slot as usize].envelopes else {
             let refusal = self.broken_group(slot, "a loaded index is gone");
             return self.refuse(conn, refusal, fx);
@@ -118,7 +119,7 @@ impl Weald {
     /// Reads as much of what is owed as the queue takes, then answers.
     fn read_missing(&mut self, conn: ConnId, slot: u32, answer: (Round, Vec<u64>), fx: &mut dyn Effects) {
         let (round, missing) = answer;
-        let (frames, bytes) = batch_room(fx.room(conn));
+        let (frames, bytes) = batch_room(fx.room_on(conn, StreamNumber(slot)));
         let round = Recon {
             group: slot,
             round,
@@ -168,16 +169,16 @@ impl Weald {
     /// still owed are reopened (03 §7).
     fn finish_recon(&mut self, conn: ConnId, mut round: Recon, records: &[Record], fx: &mut dyn Effects) {
         let slot = round.group;
-        let fits = batch_len(records.iter(), fx.room(conn));
+        let fits = batch_len(records.iter(), fx.room_on(conn, StreamNumber(slot)));
         let sent = &records[..fits];
         let map = self.session(conn).is_some_and(|s| s.map);
         let pushes = |sent: &[Record]| message::pushes(sent.iter().map(|r| r.bytes.as_ref()), map);
-        if !sent.is_empty() && fx.send(conn, pushes(sent)) {
+        if !sent.is_empty() && fx.send_on(conn, StreamNumber(slot), Lane::Replay, pushes(sent)) {
             for record in sent {
                 self.was_sent(conn, slot, record.seq, record.seq);
             }
         }
-        self.note_fed(conn, fx);
+        self.note_fed(conn, slot, fx);
         // Up to the last one sent everything is settled: what the store lacked of it is gone for good. If the store
         // was not cut short, so is what it lacked behind that.
         let read: usize = records.iter().map(|r| r.bytes.len()).sum();
@@ -207,7 +208,7 @@ impl Weald {
                 message::map_frame(&MapFrame::ReconList { group: id, spans }, bytes)
             }
         };
-        self.answered(conn, out, fx);
+        self.answered_on(conn, Some(slot), out, fx);
     }
 
     /// Whether an envelope that the group still has was not there to be read: the store leaves out damaged ones.

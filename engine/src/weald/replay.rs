@@ -6,6 +6,7 @@ use crate::core::Request;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::{COST_MAX, Room, cost};
+use crate::core::streams::{Lane, StreamNumber};
 use crate::weald::group::{Loaded, Subscriber};
 use crate::weald::limits::{
     BACKFILL_COST, BACKFILL_FRAMES, BACKFILL_RESERVE, GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE,
@@ -84,7 +85,9 @@ impl Weald {
         let head = self.head(slot);
         let map = self.session(conn).is_some_and(|s| s.map);
         if !map {
-            self.reply(conn, message::sub_ack(group, head.max(from_seq)), fx);
+            let ack = message::sub_ack(group, head.max(from_seq));
+            fx.open_stream(conn, StreamNumber(slot), group.0, ack.clone());
+            self.reply(conn, ack, fx);
         }
         let Some(session) = self.session(conn) else {
             return Ok(true);
@@ -169,8 +172,10 @@ impl Weald {
                     seq,
                     message: &record.bytes,
                 });
-                let room = fx.room(conn);
-                let fits = room.messages > 0 && room.cost >= out.cost as usize && fx.send(conn, out);
+                let room = fx.room_on(conn, StreamNumber(slot));
+                let fits = room.messages > 0
+                    && room.cost >= out.cost as usize
+                    && fx.send_on(conn, StreamNumber(slot), Lane::Essential, out);
                 let Some(session) = self.session(conn) else { return };
                 if !fits {
                     fx.watch_room(conn);
@@ -240,7 +245,7 @@ impl Weald {
 
     /// Asks for one batch of envelopes; `false` if there is no room for any.
     fn read_envelopes(&mut self, conn: ConnId, slot: u32, from: u64, fx: &mut dyn Effects) -> bool {
-        let (frames, bytes) = batch_room(fx.room(conn));
+        let (frames, bytes) = batch_room(fx.room_on(conn, StreamNumber(slot)));
         if frames == 0 || bytes == 0 {
             return false;
         }
@@ -302,12 +307,12 @@ impl Weald {
             Phase::CatchUp { above } => above,
             Phase::Handshakes { .. } => return,
         };
-        let fits = batch_len(records.iter(), fx.room(conn));
+        let fits = batch_len(records.iter(), fx.room_on(conn, StreamNumber(slot)));
         let sent = &records[..fits];
         if let (Some(first), Some(last)) = (sent.first(), sent.last()) {
             let map = self.session(conn).is_some_and(|s| s.map);
             let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), map);
-            if fx.send(conn, out) {
+            if fx.send_on(conn, StreamNumber(slot), Lane::Replay, out) {
                 self.was_sent(conn, slot, first.seq, last.seq);
             }
         }
@@ -339,9 +344,9 @@ impl Weald {
     }
 
     /// Notes that a queue which is nearly full now was filled by what its client asked for.
-    pub(super) fn note_fed(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+    pub(super) fn note_fed(&mut self, conn: ConnId, slot: u32, fx: &mut dyn Effects) {
         let now_ms = self.now.mono_ms;
-        if !fx.room(conn).is_quarter()
+        if !fx.room_on(conn, StreamNumber(slot)).is_quarter()
             && let Some(session) = self.session(conn)
         {
             session.fed_ms = Some(now_ms);
@@ -361,7 +366,7 @@ impl Weald {
             session.waiting = Waiting::No;
             session.stalled_ms = None;
         }
-        self.note_fed(conn, fx);
+        self.note_fed(conn, slot, fx);
         self.next_sub(conn, &Bytes::new(), fx);
         self.update_flow(conn, fx);
     }

@@ -18,9 +18,9 @@ impl Rules for Weald {
 
     fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects) {
         self.now = now;
-        self.sessions
-            .insert(conn, Session::new(opening.peer, now.mono_ms));
-        self.arm(conn, now.mono_ms + self.config.handshake_timeout_ms);
+        let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
+        self.sessions.insert(conn, Session::new(opening.peer, opened_ms));
+        self.arm(conn, opened_ms + self.config.handshake_timeout_ms);
         if self.draining {
             self.fail_over(conn, fx);
         }

@@ -142,6 +142,8 @@ pub(crate) enum Queued {
         taken: std::sync::Arc<crate::weald::Taken>,
     },
 
+    /// An encoded frame for this group's stream.
+    OfGroup { out: Outbound, group: u32 },
     /// A HANDSHAKE of this group that somebody else published.
     Live { out: Outbound, group: u32 },
 }

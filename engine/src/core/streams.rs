@@ -1,0 +1,128 @@
+//! Streams beside the connection itself. A front end that has them (QUIC) gives each its own queue, so that a stalled
+//! stream delays no other. On every other front end all streams share the connection's outbox.
+
+use super::outbox::{COST_MAX, MESSAGES_MAX, Outbound, Room, cost};
+use bytes::Bytes;
+use drover_wire::ws;
+use std::collections::VecDeque;
+
+/// Cost units that all stream queues of one connection hold together.
+pub const SHARED_COST_MAX: usize = COST_MAX / 2 * 3;
+
+/// The number of a stream, chosen by the protocol. One that was never opened stands for the connection itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamNumber(pub u32);
+
+/// What may happen to a message on a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// Dropped when the stream restarts. A stream that had to use the connection may move to its own at this message.
+    Live,
+    /// Dropped when the stream restarts. Travels where the message before it did.
+    Replay,
+    /// The peer could not recover it: a restart keeps it, and the other lanes cannot take its room.
+    Essential,
+}
+
+/// The messages waiting for one stream, each with its WebSocket head.
+///
+/// `shared` is the cost of all queues of the connection, which the methods keep up to date.
+#[derive(Debug, Default)]
+pub struct StreamQueue {
+    messages: VecDeque<(Bytes, Lane)>,
+    essentials: usize,
+    cost: usize,
+}
+
+impl StreamQueue {
+    /// What still fits. A queue grows to at most twice the shared room that is left, so stalled streams never take it all.
+    pub fn room(&self, shared: usize) -> Room {
+        Room {
+            messages: MESSAGES_MAX.saturating_sub(self.messages.len()),
+            cost: (2 * SHARED_COST_MAX.saturating_sub(shared)).saturating_sub(self.cost) / 3,
+        }
+    }
+
+    /// Queues a run if all of it fits.
+    pub fn push(&mut self, mut out: Outbound, lane: Lane, shared: &mut usize) -> bool {
+        let room = match lane {
+            Lane::Live | Lane::Replay => self.room(*shared),
+            Lane::Essential => Room {
+                messages: MESSAGES_MAX - self.essentials,
+                cost: SHARED_COST_MAX.saturating_sub(*shared),
+            },
+        };
+        let fits = out.messages as usize <= room.messages && out.cost as usize <= room.cost;
+        while fits && !out.bytes.is_empty() {
+            let message = out.bytes.split_to(ws::message_len(&out.bytes));
+            self.cost += cost(message.len());
+            *shared += cost(message.len());
+            self.essentials += usize::from(lane == Lane::Essential);
+            self.messages.push_back((message, lane));
+        }
+        fits
+    }
+
+    /// The oldest message.
+    pub fn front(&self) -> Option<&(Bytes, Lane)> {
+        self.messages.front()
+    }
+
+    /// Takes the oldest message.
+    pub fn pop(&mut self, shared: &mut usize) -> Option<(Bytes, Lane)> {
+        let (message, lane) = self.messages.pop_front()?;
+        self.cost -= cost(message.len());
+        *shared -= cost(message.len());
+        self.essentials -= usize::from(lane == Lane::Essential);
+        if self.messages.is_empty() {
+            self.messages.shrink_to(4);
+        }
+        Some((message, lane))
+    }
+
+    /// Drops all but the essential messages.
+    pub fn restart(&mut self, shared: &mut usize) {
+        self.messages.retain(|(_, lane)| *lane == Lane::Essential);
+        let kept = self.messages.iter().map(|(message, _)| cost(message.len())).sum();
+        *shared -= self.cost - kept;
+        self.cost = kept;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fill(queue: &mut StreamQueue, len: usize, lane: Lane, shared: &mut usize) -> usize {
+        let (bytes, _) = super::super::Inbound::from(Bytes::from(vec![0; len])).into_framed();
+        let out = Outbound {
+            bytes,
+            messages: 1,
+            cost: cost(len) as u32,
+        };
+        (0..)
+            .take_while(|_| queue.push(out.clone(), lane, shared))
+            .count()
+    }
+
+    #[test]
+    fn a_restart_keeps_essential_messages_only() {
+        let (mut queue, mut shared) = (StreamQueue::default(), 0);
+        assert_eq!(queue.room(shared), Room::ALL);
+        assert_eq!(fill(&mut queue, 10, Lane::Live, &mut shared), MESSAGES_MAX);
+        assert_eq!(fill(&mut queue, 20, Lane::Essential, &mut shared), MESSAGES_MAX);
+        queue.restart(&mut shared);
+        let kept: Vec<_> = std::iter::from_fn(|| Some(queue.pop(&mut shared)?.0.len())).collect();
+        assert_eq!((kept, shared), (vec![22; MESSAGES_MAX], 0));
+    }
+
+    #[test]
+    fn stalled_streams_share_one_bound_and_leave_room() {
+        let mut shared = 0;
+        for _ in 0..256 {
+            fill(&mut StreamQueue::default(), 100_000, Lane::Live, &mut shared);
+        }
+        assert!((COST_MAX..SHARED_COST_MAX).contains(&shared));
+        assert!(fill(&mut StreamQueue::default(), 1_000, Lane::Live, &mut shared) > 20);
+    }
+}

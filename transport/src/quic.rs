@@ -1,0 +1,36 @@
+//! The QUIC front end: quinn-proto on the shard loop (docs/quic.md).
+//!
+//! To the loop, the control stream of a QUIC connection is one more socket. It has the same connection state, outbox,
+//! scheduling and limits as a TCP connection.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `listener`, `tuning` | what the binary configures |
+//! | `udp`, `port` | one shard's socket and endpoint of a listener; admission of handshakes |
+//! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
+//! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
+//! | `mapping` | Weald's hello, framing and close codes |
+//! | `serve` | between links and the loop's connections |
+//! | `stats`, `qlog` | what can be observed |
+
+mod link;
+mod links;
+mod listener;
+mod mapping;
+mod output;
+mod port;
+mod qlog;
+mod serve;
+mod stats;
+mod tuning;
+mod udp;
+mod webtransport;
+
+pub(crate) use link::Link;
+pub(crate) use links::{FIRST_TOKEN, LinkId, Links, Note};
+pub(crate) use listener::Profile;
+pub use listener::{Application, QuicListener};
+pub(crate) use port::Port;
+pub use qlog::{Qlog, QlogFilter};
+pub use stats::{COUNTERS, HISTOGRAMS, Histogram, PathReport, ProfileReport};
+pub use tuning::{Congestion, Tuning};

@@ -1,0 +1,231 @@
+//! qlog traces: one JSON-SEQ file per chosen connection, with packet and congestion events and no payload.
+//!
+//! A thread writes the files, so a shard never waits for the disk. Events are dropped when it falls behind.
+
+use crossbeam::channel::{Sender, bounded};
+use quinn_proto::{QlogConfig, QlogStream};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+use std::{fs, mem};
+
+const PREFIX: &str = "drover-";
+const SUFFIX: &str = ".sqlog";
+/// A trace is handed to the thread at this size or age.
+const BATCH: (usize, Duration) = (16 << 10, Duration::from_secs(1));
+const BATCHES_MAX: usize = 512;
+
+/// Whole events of one trace.
+struct Batch {
+    name: Arc<str>,
+    is_first: bool,
+    bytes: Vec<u8>,
+}
+
+/// A directory of traces with a size limit. The oldest traces are deleted to keep it.
+pub struct Qlog {
+    /// `None` ends the thread.
+    batches: Sender<Option<Batch>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Qlog {
+    /// Creates the directory if needed. Traces of earlier runs count towards `bytes_max`.
+    ///
+    /// # Errors
+    /// The directory cannot be created or read.
+    pub fn open(path: &Path, bytes_max: u64) -> io::Result<Arc<Self>> {
+        let mut directory = Directory::open(path, bytes_max)?;
+        let (batches, queue) = bounded(BATCHES_MAX);
+        let thread = thread::Builder::new().name("drover-qlog".into()).spawn(move || {
+            let mut warned = false;
+            while let Ok(Some(batch)) = queue.recv() {
+                if let Err(error) = directory.append(&batch)
+                    && !mem::replace(&mut warned, true)
+                {
+                    tracing::warn!(%error, "cannot write a qlog file");
+                }
+            }
+        })?;
+        Ok(Arc::new(Self {
+            batches,
+            thread: Some(thread),
+        }))
+    }
+}
+
+impl Drop for Qlog {
+    fn drop(&mut self) {
+        let _ = self.batches.send(None);
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+struct Directory {
+    path: PathBuf,
+    /// Names begin with the time, so the first is the oldest.
+    sizes: BTreeMap<Arc<str>, u64>,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl Directory {
+    fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
+        fs::create_dir_all(path)?;
+        let mut sizes = BTreeMap::new();
+        for entry in fs::read_dir(path)? {
+            let entry = entry?;
+            if let Some(name) = entry.file_name().to_str()
+                && name.starts_with(PREFIX)
+                && name.ends_with(SUFFIX)
+            {
+                sizes.insert(name.into(), entry.metadata()?.len());
+            }
+        }
+        Ok(Self {
+            path: path.into(),
+            bytes: sizes.values().sum(),
+            sizes,
+            bytes_max,
+        })
+    }
+
+    fn append(&mut self, batch: &Batch) -> io::Result<()> {
+        let len = batch.bytes.len() as u64;
+        if batch.is_first {
+            self.sizes.insert(batch.name.clone(), 0);
+        }
+        // A trace that was deleted, or that fills the directory alone, is not continued.
+        let Some(size) = self
+            .sizes
+            .get_mut(&batch.name)
+            .filter(|size| **size + len <= self.bytes_max)
+        else {
+            return Ok(());
+        };
+        *size += len;
+        self.bytes += len;
+        while self.bytes > self.bytes_max
+            && let Some((name, size)) = self.sizes.pop_first()
+        {
+            self.bytes -= size;
+            let _ = fs::remove_file(self.path.join(&*name));
+        }
+        if !self.sizes.contains_key(&batch.name) {
+            return Ok(());
+        }
+        let file = fs::File::options()
+            .append(true)
+            .create(batch.is_first)
+            .open(self.path.join(&*batch.name));
+        file?.write_all(&batch.bytes)
+    }
+}
+
+/// Which connections of a listener are traced, decided when they are accepted.
+#[derive(Clone)]
+pub struct QlogFilter {
+    /// Where traces go.
+    pub qlog: Arc<Qlog>,
+    /// The share of connections, 0 to 100.
+    pub percent: u32,
+    /// Only connections from this address.
+    pub source: Option<IpAddr>,
+}
+
+impl QlogFilter {
+    pub(super) fn trace(
+        &self,
+        profile: &str,
+        serial: u64,
+        source: IpAddr,
+        began: Instant,
+    ) -> Option<QlogStream> {
+        let is_other = self
+            .source
+            .is_some_and(|wanted| wanted.to_canonical() != source.to_canonical());
+        if is_other || getrandom::u32().ok()? % 100 >= self.percent {
+            return None;
+        }
+        let profile = profile.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        let name = format!("{PREFIX}{}-{profile}-{serial}", crate::clock::now(began).wall_ms);
+        let trace = Trace {
+            qlog: self.qlog.clone(),
+            name: format!("{name}{SUFFIX}").into(),
+            bytes: Vec::new(),
+            flushed: None,
+        };
+        let mut config = QlogConfig::default();
+        config.writer(Box::new(trace)).title(Some(name)).start_time(began);
+        config.into_stream()
+    }
+}
+
+/// One connection's events on their way to the thread.
+struct Trace {
+    qlog: Arc<Qlog>,
+    name: Arc<str>,
+    bytes: Vec<u8>,
+    flushed: Option<Instant>,
+}
+
+impl Write for Trace {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes.extend(bytes);
+        if bytes.ends_with(b"\n")
+            && (self.bytes.len() >= BATCH.0 || self.flushed.is_none_or(|at| at.elapsed() >= BATCH.1))
+        {
+            self.flush()?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let is_first = self.flushed.replace(Instant::now()).is_none();
+        let batch = Batch {
+            name: self.name.clone(),
+            is_first,
+            bytes: mem::take(&mut self.bytes),
+        };
+        let _ = self.qlog.batches.try_send(Some(batch));
+        Ok(())
+    }
+}
+
+impl Drop for Trace {
+    fn drop(&mut self) {
+        let _ = self.flush();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_traces_make_room_and_other_files_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let size = |name: &str| fs::metadata(dir.path().join(name)).ok().map(|file| file.len());
+        fs::write(dir.path().join("drover-1.sqlog"), [0; 60]).unwrap();
+        fs::write(dir.path().join("another.sqlog"), [0; 500]).unwrap();
+        let mut directory = Directory::open(dir.path(), 100).unwrap();
+        for (at, expected) in [(Some(60), 40), (None, 80), (None, 80)].into_iter().enumerate() {
+            directory
+                .append(&Batch {
+                    name: "drover-2.sqlog".into(),
+                    is_first: at == 0,
+                    bytes: vec![0; 40],
+                })
+                .unwrap();
+            assert_eq!(
+                (size("drover-1.sqlog"), size("drover-2.sqlog").unwrap()),
+                expected
+            );
+        }
+        assert_eq!(size("another.sqlog"), Some(500));
+    }
+}

@@ -1,0 +1,116 @@
+//! One shard's UDP socket: batched receives with GRO, sends with GSO.
+
+use crate::{BindError, listen};
+use bytes::BytesMut;
+use quinn_proto::{EcnCodepoint, Transmit};
+use quinn_udp::{RecvMeta, UdpSocketState};
+use socket2::{Domain, Socket, Type};
+use std::collections::VecDeque;
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+/// Requested size of each socket buffer, which all connections of the shard share. The kernel may grant less.
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+/// Receives per system call.
+const BATCH: usize = 16;
+/// The most that GRO puts in one receive.
+const RECEIVE_BYTES: usize = 64 << 10;
+/// Larger packets are dropped. Peers are told to stay within 1472 bytes.
+const PACKET_BYTES_MAX: usize = 2048;
+/// Full packets that fit in one send.
+const SEGMENTS_MAX: usize = 44;
+
+/// One received UDP datagram.
+pub(crate) struct Packet {
+    pub(super) from: SocketAddr,
+    pub(super) to: Option<IpAddr>,
+    pub(super) ecn: Option<EcnCodepoint>,
+    pub(super) data: BytesMut,
+    /// It is not the last of a burst that GRO joined.
+    pub(super) more: bool,
+}
+
+/// See the module.
+pub(super) struct Udp {
+    pub(super) socket: UdpSocket,
+    state: UdpSocketState,
+}
+
+impl Udp {
+    /// Binds one socket per shard to the same address, which no other process may be using.
+    pub(super) fn bind(listen: &str, shards: usize) -> Result<(Vec<Self>, SocketAddr), BindError> {
+        listen::bind_with(listen, |address| {
+            // Without SO_REUSEPORT this fails if the port is in use, and port 0 yields one that nobody shares.
+            let address = UdpSocket::bind(address)?.local_addr()?;
+            let sockets: io::Result<_> = (0..shards).map(|_| Self::open(address)).collect();
+            Ok((sockets?, address))
+        })
+    }
+
+    fn open(address: SocketAddr) -> io::Result<Self> {
+        let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+        socket.set_reuse_port(true)?;
+        let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
+        let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
+        socket.bind(&address.into())?;
+        let state = UdpSocketState::new((&socket).into())?;
+        Ok(Self {
+            socket: socket.into(),
+            state,
+        })
+    }
+
+    /// Receives one batch through `buffer`. Returns whether more may be waiting.
+    pub(super) fn receive(&self, buffer: &mut Vec<u8>, packets: &mut VecDeque<Packet>) -> bool {
+        if buffer.is_empty() {
+            *buffer = vec![0; BATCH * RECEIVE_BYTES];
+        }
+        let mut parts = buffer.chunks_mut(RECEIVE_BYTES);
+        let mut slices = [(); BATCH].map(|()| IoSliceMut::new(parts.next().unwrap_or_default()));
+        let mut metas = [RecvMeta::default(); BATCH];
+        let count = match self.state.recv((&self.socket).into(), &mut slices, &mut metas) {
+            Ok(count) => count,
+            Err(error) => return error.kind() != io::ErrorKind::WouldBlock,
+        };
+        for (meta, slice) in metas[..count].iter().zip(&slices) {
+            if (1..=PACKET_BYTES_MAX).contains(&meta.stride) {
+                // Copied, so that a packet that is kept pins only itself.
+                packets.extend(
+                    (1..)
+                        .zip(slice[..meta.len].chunks(meta.stride))
+                        .map(|(n, data)| Packet {
+                            from: meta.addr,
+                            to: meta.dst_ip,
+                            ecn: meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
+                            data: data.into(),
+                            more: n * meta.stride < meta.len,
+                        }),
+                );
+            }
+        }
+        count == BATCH.min(quinn_udp::BATCH_SIZE)
+    }
+
+    pub(super) fn send(&self, transmit: &Transmit, buffer: &[u8]) -> io::Result<()> {
+        let transmit = quinn_udp::Transmit {
+            destination: transmit.destination,
+            ecn: transmit
+                .ecn
+                .and_then(|ecn| quinn_udp::EcnCodepoint::from_bits(ecn as u8)),
+            contents: &buffer[..transmit.size],
+            segment_size: transmit.segment_size,
+            src_ip: transmit.src_ip,
+        };
+        self.state.try_send((&self.socket).into(), &transmit)
+    }
+
+    /// Packets per send.
+    pub(super) fn segments_max(&self) -> usize {
+        self.state.max_gso_segments().min(SEGMENTS_MAX)
+    }
+
+    /// Whether oversized packets are dropped rather than fragmented, as MTU discovery requires.
+    pub(super) fn can_probe_mtu(&self) -> bool {
+        !self.state.may_fragment()
+    }
+}
