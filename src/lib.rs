@@ -11,6 +11,7 @@
 //! | [`logging`] | log lines and what they never say |
 //! | [`serve`] | starting and stopping |
 //! | [`service`] | how the other protocols join the process |
+//! | [`quic`] | the QUIC front end's settings, listeners and reports |
 //! | [`running`] | the relay while it runs, as the operator's surface sees it |
 //! | [`ringer`] | wakes on their way to the ringer |
 //! | [`gateway`] | the HTTP client for push gateways |
@@ -42,6 +43,7 @@ mod operator_key;
 mod output;
 mod private;
 mod private_client;
+mod quic;
 mod ringer;
 mod running;
 mod serve;

@@ -80,6 +80,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
+        .route("/quic/connections", get(quic_connections))
         .route("/snapshot", post(snapshot))
         .route("/workspaces", get(workspaces).post(new_workspace))
         .route("/workspaces/{name}", get(workspace))
@@ -128,6 +129,16 @@ async fn metrics(State(surface): State<Arc<Surface>>) -> Response {
     // Reads files.
     match tokio::task::spawn_blocking(move || metrics::page(&running, &ready)).await {
         Ok(page) => ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page).into_response(),
+        Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    }
+}
+
+async fn quic_connections(State(surface): State<Arc<Surface>>, headers: HeaderMap) -> Response {
+    if !surface.may_manage(&headers) {
+        return UNAUTHORIZED.into_response();
+    }
+    match tokio::task::spawn_blocking(move || crate::quic::report::connections(&surface.running)).await {
+        Ok(connections) => Json(connections).into_response(),
         Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }

@@ -113,7 +113,7 @@ impl Running {
         self.relay.write().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    fn with_relay<R>(&self, f: impl FnOnce(&Relay) -> R) -> Option<R> {
+    pub(crate) fn with_relay<R>(&self, f: impl FnOnce(&Relay) -> R) -> Option<R> {
         self.relay
             .read()
             .unwrap_or_else(PoisonError::into_inner)

@@ -57,6 +57,9 @@ impl Setup<'_> {
     /// Attaches every protocol that is to be served.
     pub(crate) fn attach_all(mut self) -> Result<Vec<Box<dyn Service>>, Failure> {
         let (running, alone) = (self.running, self.alone);
+        if alone.is_none() {
+            crate::quic::attach(&mut self)?;
+        }
         let is_served = |switch| alone.map_or(running.config.on(switch), |only| only == switch);
         let served = SERVICES.iter().filter(|(switch, _)| is_served(*switch));
         served.map(|(_, attach)| attach(&mut self)).collect()

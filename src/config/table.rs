@@ -24,6 +24,7 @@ pub(crate) use super::{Config, ConfigError};
 #[rustfmt::skip]
 pub(super) const SECTIONS: &[Section] = &[
     super::relay::SECTION,
+    crate::quic::settings::SECTION,
 ];
 
 /// The settings of one feature.
@@ -67,7 +68,7 @@ impl Section {
     }
 
     /// The spelling of `key` in this section's table: lower case, without prefix and table name.
-    pub(super) fn short(&self, key: Key) -> String {
+    pub(crate) fn short(&self, key: Key) -> String {
         let bare = PREFIXES.iter().find_map(|prefix| key.name.strip_prefix(prefix));
         let bare = bare.unwrap_or(key.name).to_ascii_lowercase();
         match bare.strip_prefix(self.table) {

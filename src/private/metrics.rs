@@ -49,11 +49,11 @@ const TAGS: [&str; 26] = [
 pub(crate) struct Page(String);
 
 impl Page {
-    fn family(&mut self, name: &str, kind: &str, help: &str) {
+    pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: f64) {
+    pub(crate) fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: f64) {
         let labels: Vec<_> = labels
             .iter()
             .map(|(label, value)| format!("{label}=\"{}\"", escaped(value)))
@@ -155,6 +155,7 @@ pub(super) fn page(running: &Running, ready: &Readiness) -> String {
     );
     running.services().for_each(|service| service.metrics(&mut page));
     process::add_store(&mut page, &running.store_dir());
+    crate::quic::report::metrics(running, &mut page);
     process::add(&mut page);
     page.0
 }

@@ -56,6 +56,7 @@ impl Readiness {
             "reads_ready": self.reads,
             "ready": self.verdict,
         });
+        crate::quic::report::readiness(running, &mut document);
         if !running.writes() {
             document["write_mode_reason"] = "service_read_only".into();
         }

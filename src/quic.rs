@@ -1,0 +1,88 @@
+//! Weald's further listeners: QUIC with its transport profiles, and plain WebSocket to compare it with.
+
+pub(crate) mod report;
+pub(crate) mod settings;
+
+use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::logging::Safe;
+use crate::service::Setup;
+use drover_transport::quic::{Application, Qlog, QlogFilter, QuicListener};
+use drover_transport::{Route, TlsSource, WebSocketListener};
+
+/// Where browsers open a WebTransport session.
+const WEBTRANSPORT_PATH: &str = "/v1";
+/// Longer than any process runs, and short enough to be added to an `Instant`.
+const TIMEOUT_MS_MAX: u64 = 1 << 48;
+
+/// Binds the listeners that the settings ask for, and logs what `DROVER_QUIC=auto` chose.
+pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
+    let config = &setup.running.config;
+    let handshake_timeout_ms = config.number(Key::HandshakeTimeoutMs).min(TIMEOUT_MS_MAX);
+    if config.is_set(Key::PlainListen) {
+        let address = setup.listen(WebSocketListener {
+            listen: config.address(Key::PlainListen).to_string(),
+            tls: TlsSource::Off,
+            routes: vec![Route::new("/relay", drover_engine::weald::PROTOCOL)],
+            pages: None,
+            handshake_timeout_ms,
+        })?;
+        tracing::info!(plain_listen = %Safe(address), "serving WebSocket without TLS");
+    }
+    if let Some(reason) = why_off(config) {
+        tracing::info!(reason = %Safe(reason), "quic is off");
+        return Ok(());
+    }
+    let qlog = config.text(Key::QuicQlogDir).map(|dir| {
+        Qlog::open(
+            dir.as_ref(),
+            config.number(Key::QuicQlogMaxMb).saturating_mul(1_000_000),
+        )
+    });
+    let qlog = qlog
+        .transpose()
+        .map_err(|error| Failure::config(format!("{}: {error}", Key::QuicQlogDir.name())))?;
+    for (name, profile) in settings::profiles(config) {
+        let listen = match profile.is_set(Key::QuicListen) {
+            true => profile.address(Key::QuicListen).to_string(),
+            false => setup.relay.local_addr().to_string(),
+        };
+        let mut listener = QuicListener::new(listen, setup.tls.clone(), Application::weald());
+        listener.name = name.into();
+        listener.tuning = settings::tuning(&profile);
+        listener.webtransport = Some(WEBTRANSPORT_PATH);
+        listener.handshake_timeout_ms = handshake_timeout_ms;
+        listener.idle_timeout_ms = config.number(Key::IdleTimeoutMs).min(TIMEOUT_MS_MAX);
+        listener.qlog = qlog.clone().map(|qlog| QlogFilter {
+            qlog,
+            percent: profile.number(Key::QuicQlogPercent) as u32,
+            source: profile
+                .text(Key::QuicQlogSource)
+                .and_then(|source| source.parse().ok()),
+        });
+        match setup.relay.listen(listener) {
+            Ok(address) => tracing::info!(profile = %Safe(name), quic_listen = %Safe(address), "quic is on"),
+            Err(error) if config.word(Key::Quic) == "auto" => {
+                tracing::warn!(profile = %Safe(name), %error, "quic is off")
+            }
+            Err(error) => {
+                return Err(Failure::unavailable(format!(
+                    "{}: {error}",
+                    Key::QuicListen.name()
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn why_off(config: &Config) -> Option<&'static str> {
+    match config.word(Key::Quic) {
+        "off" => Some("DROVER_QUIC is off"),
+        "auto" if config.word(Key::Tls) == "off" => Some("DROVER_QUIC is auto and TLS is off"),
+        "auto" if config.word(Key::Profile) == "hosted" => {
+            Some("DROVER_QUIC is auto and the profile is hosted")
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,140 @@
+//! What the private listener shows of QUIC: profiles on `/readyz`, `/metrics`, and `/quic/connections`.
+
+use super::settings;
+use crate::config::table::{Key, Kind};
+use crate::private::metrics::Page;
+use crate::running::Running;
+use drover_transport::Relay;
+use drover_transport::quic::{COUNTERS, HISTOGRAMS, PathReport};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// How long a shard may take to list its connections.
+const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Adds whether QUIC is on, and the settings of each profile that is served, to the readiness document.
+pub(crate) fn readiness(running: &Running, document: &mut Value) {
+    let served = running.with_relay(Relay::quic_profiles).unwrap_or_default();
+    let mut profiles = Vec::new();
+    for (name, config) in settings::profiles(&running.config) {
+        let Some(report) = served.iter().find(|report| report.name == name) else {
+            continue;
+        };
+        let mut profile =
+            json!({ "name": name, "listen": report.address, "qlog": config.is_set(Key::QuicQlogDir) });
+        for &key in settings::PROFILE_KEYS {
+            let value = match key.kind {
+                Kind::Number { .. } => config.number(key).into(),
+                Kind::Flag => config.on(key).into(),
+                Kind::Word(_) => config.word(key).into(),
+                _ => continue,
+            };
+            profile[settings::SECTION.short(key)] = value;
+        }
+        profiles.push(profile);
+    }
+    document["quic"] = if profiles.is_empty() { "off" } else { "on" }.into();
+    document["quic_profiles"] = profiles.into();
+}
+
+/// The path of every connection. Blocks until the shards have answered.
+pub(crate) fn connections(running: &Running) -> Value {
+    let replies = running.with_relay(Relay::quic_paths);
+    let mut paths: Vec<_> = std::iter::from_fn(|| replies.as_ref()?.recv_timeout(SHARD_TIMEOUT).ok())
+        .flatten()
+        .collect();
+    paths.sort_by_key(|path| std::cmp::Reverse(path.age));
+    let connection = |path: PathReport| {
+        json!({
+            "profile": path.profile,
+            "id": path.id,
+            "shard": path.shard,
+            "webtransport": path.webtransport,
+            "features": path.features,
+            "age_ms": path.age.as_millis() as u64,
+            "rtt_us": path.rtt.as_micros() as u64,
+            "congestion_window": path.congestion_window_bytes,
+            "sent_packets": path.sent_packets,
+            "lost_packets": path.lost_packets,
+            "mtu": path.mtu,
+        })
+    };
+    json!({ "connections": Value::from_iter(paths.into_iter().map(connection)) })
+}
+
+/// Adds the figures of every QUIC listener, labelled with its profile.
+pub(crate) fn metrics(running: &Running, page: &mut Page) {
+    let profiles = running.with_relay(Relay::quic_profiles).unwrap_or_default();
+    if profiles.is_empty() {
+        return;
+    }
+    let open = profiles
+        .iter()
+        .map(|profile| (&*profile.name, profile.connections));
+    page.by(
+        "drover_quic_connections",
+        "gauge",
+        "QUIC connections, from handshake to closing.",
+        "profile",
+        open,
+    );
+    for (at, (name, help)) in COUNTERS.iter().enumerate() {
+        let values = profiles
+            .iter()
+            .map(|profile| (&*profile.name, profile.counters[at]));
+        page.by(
+            &format!("drover_quic_{name}_total"),
+            "counter",
+            help,
+            "profile",
+            values,
+        );
+    }
+    let table = ["/proc/net/udp", "/proc/net/udp6"]
+        .map(|path| std::fs::read_to_string(path).unwrap_or_default())
+        .concat();
+    let drops = profiles
+        .iter()
+        .map(|profile| (&*profile.name, kernel_drops(&table, profile.address.port())));
+    page.by(
+        "drover_quic_kernel_drops_total",
+        "counter",
+        "Packets that the kernel dropped on this UDP port.",
+        "profile",
+        drops,
+    );
+    for (at, (name, help)) in HISTOGRAMS.iter().enumerate() {
+        let name = format!("drover_quic_{name}");
+        page.family(&name, "histogram", help);
+        for profile in &profiles {
+            let (label, histogram) = (("profile", &*profile.name), &profile.histograms[at]);
+            for (bound, count) in &histogram.buckets {
+                let bound = bound.to_string().replace("inf", "+Inf");
+                page.sample(&format!("{name}_bucket"), &[label, ("le", &bound)], *count as f64);
+            }
+            let count = histogram.buckets.last().map_or(0, |(_, count)| *count);
+            page.sample(&format!("{name}_sum"), &[label], histogram.sum);
+            page.sample(&format!("{name}_count"), &[label], count as f64);
+        }
+    }
+}
+
+/// The sum of the last column of `/proc/net/udp` over the sockets of a local port.
+fn kernel_drops(table: &str, port: u16) -> u64 {
+    let suffix = format!(":{port:04X}");
+    let drops = |line: &str| {
+        let mut columns = line.split_whitespace();
+        columns.nth(1).filter(|local| local.ends_with(&suffix))?;
+        columns.next_back()?.parse::<u64>().ok()
+    };
+    table.lines().filter_map(drops).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn kernel_drops_are_summed_by_local_port() {
+        let table = "1: 00000000:20FB 00000000:0000 07 3\n2: 00000000:20FB 00000000:0000 07 4\n3: 0100007F:9000 0100007F:20FB 01 9";
+        assert_eq!(super::kernel_drops(table, 8443), 7);
+    }
+}

@@ -1,0 +1,177 @@
+//! The settings of the QUIC front end.
+
+use crate::config::table::*;
+use drover_transport::quic::{Congestion, Tuning};
+use std::net::IpAddr;
+
+/// The profile that `[quic]` itself describes.
+const DEFAULT: &str = "default";
+
+pub(crate) const SECTION: Section = Section {
+    intro: "See [quic.md](quic.md). A table `[quic.profile.NAME]` adds a UDP port. It needs `listen`, and may override \
+            every setting from there to `qlog_source`.",
+    profile_keys: PROFILE_KEYS,
+    check,
+    ..Section::new("QUIC", "quic", KEYS)
+};
+
+pub(super) const PROFILE_KEYS: &[Key] = &[
+    Key::QuicListen,
+    Key::QuicCongestion,
+    Key::QuicInitialWindow,
+    Key::QuicMtuDiscovery,
+    Key::QuicAckFrequency,
+    Key::QuicDatagramSendBuffer,
+    Key::QuicDatagramReceiveBuffer,
+    Key::QuicSendWindow,
+    Key::QuicStreamWindow,
+    Key::QuicConnectionWindow,
+    Key::QuicOffload,
+    Key::QuicQlogPercent,
+    Key::QuicQlogSource,
+];
+
+const fn between(min: u64, max: u64) -> Kind {
+    Kind::Number {
+        min,
+        max,
+        off: Off::Never,
+    }
+}
+
+/// From a few packets to the bound of an outbox.
+const BYTES: Kind = between(4096, 8 << 20);
+const ADDRESS: Kind = Kind::Checked("an IP address", |text| {
+    text.parse::<IpAddr>()
+        .map(drop)
+        .map_err(|_| "must be an IP address".into())
+});
+
+settings! {
+    Quic "DROVER_QUIC": Kind::Word(&["auto", "on", "off"]), Some("auto"), Plain,
+        "Serves QUIC and WebTransport. `auto`: if TLS is on, the profile is not hosted and the UDP port is free.";
+    QuicListen "DROVER_QUIC_LISTEN": Kind::HostPort, None, Plain, "The UDP address. Unset: that of the TCP listener.";
+    QuicCongestion "DROVER_QUIC_CONGESTION": Kind::Word(&["cubic", "new_reno", "bbr"]), Some("cubic"), Plain,
+        "The congestion controller.";
+    QuicInitialWindow "DROVER_QUIC_INITIAL_WINDOW": BYTES, Some("12000"), Plain, "The initial congestion window, in bytes.";
+    QuicMtuDiscovery "DROVER_QUIC_MTU_DISCOVERY": Kind::Flag, Some("on"), Plain,
+        "Probes for packets of up to 1452 bytes. Off: 1200.";
+    QuicAckFrequency "DROVER_QUIC_ACK_FREQUENCY": between(0, 1000), Some("0"), Plain,
+        "Asks clients that support it to acknowledge every so many packets. 0 leaves it to the client.";
+    QuicDatagramSendBuffer "DROVER_QUIC_DATAGRAM_SEND_BUFFER": BYTES, Some("65536"), Plain,
+        "Bytes of outgoing datagrams per connection. The oldest are dropped.";
+    QuicDatagramReceiveBuffer "DROVER_QUIC_DATAGRAM_RECEIVE_BUFFER": BYTES, Some("65536"), Plain,
+        "Bytes of incoming datagrams per connection. The oldest are dropped.";
+    QuicSendWindow "DROVER_QUIC_SEND_WINDOW": BYTES, Some("4194304"), Plain,
+        "Bytes of unacknowledged stream data per connection.";
+    QuicStreamWindow "DROVER_QUIC_STREAM_WINDOW": BYTES, Some("2097152"), Plain,
+        "The flow-control window of a client's stream, in bytes.";
+    QuicConnectionWindow "DROVER_QUIC_CONNECTION_WINDOW": BYTES, Some("8388608"), Plain,
+        "The flow-control window of all of a client's streams, in bytes.";
+    QuicOffload "DROVER_QUIC_OFFLOAD": Kind::Flag, Some("on"), Plain,
+        "Sends with segmentation offload (GSO). Some virtual network cards corrupt it.";
+    QuicQlogPercent "DROVER_QUIC_QLOG_PERCENT": between(0, 100), Some("100"), Plain,
+        "The share of connections that is traced.";
+    QuicQlogSource "DROVER_QUIC_QLOG_SOURCE": ADDRESS, None, Set, "Traces only connections from this address.";
+    QuicQlogDir "DROVER_QUIC_QLOG_DIR": Kind::Path, None, Plain, "The directory for qlog traces. Unset: no tracing.";
+    QuicQlogMaxMb "DROVER_QUIC_QLOG_MAX_MB": AT_LEAST_1, Some("256"), Plain,
+        "The size of all traces. The oldest are deleted.";
+    PlainListen "DROVER_PLAIN_LISTEN": Kind::HostPort, None, Plain,
+        "A further WebSocket listener without TLS, to compare transports on one relay. Not in the hosted profile.";
+}
+
+/// Every profile with its settings, the default one first.
+pub(super) fn profiles(config: &Config) -> Vec<(&str, Config)> {
+    [(DEFAULT, config.clone())]
+        .into_iter()
+        .chain(config.profiles(SECTION.table))
+        .collect()
+}
+
+fn check(config: &Config) -> Result<(), ConfigError> {
+    if config.word(Key::Quic) == "on" && config.word(Key::Tls) == "off" {
+        return Err(ConfigError::of_key(
+            Key::Quic,
+            "needs a certificate: set WEALD_RELAY_TLS to file or dev",
+        ));
+    }
+    if config.is_set(Key::PlainListen) && config.word(Key::Profile) == "hosted" {
+        return Err(ConfigError::of_key(
+            Key::PlainListen,
+            "must be unset with WEALD_RELAY_PROFILE=hosted",
+        ));
+    }
+    let listen = |profile: &Config| {
+        profile
+            .address(if profile.is_set(Key::QuicListen) {
+                Key::QuicListen
+            } else {
+                Key::Listen
+            })
+            .clone()
+    };
+    let profiles = profiles(config);
+    for (at, (name, profile)) in profiles.iter().enumerate().skip(1) {
+        let is_taken = profiles[..at]
+            .iter()
+            .any(|(_, other)| listen(other).overlaps(&listen(profile)));
+        let what = match *name {
+            DEFAULT => "is reserved: its settings belong under [quic]",
+            _ if is_taken || !profile.is_set(Key::QuicListen) => "needs a `listen` address of its own",
+            _ => continue,
+        };
+        return Err(ConfigError::of_name(&format!("quic.profile.{name}"), what));
+    }
+    Ok(())
+}
+
+pub(super) fn tuning(profile: &Config) -> Tuning {
+    let number = |key| profile.number(key) as u32;
+    let mut tuning = Tuning::default();
+    tuning.congestion = match profile.word(Key::QuicCongestion) {
+        "new_reno" => Congestion::NewReno,
+        "bbr" => Congestion::Bbr,
+        _ => Congestion::Cubic,
+    };
+    tuning.initial_window_bytes = number(Key::QuicInitialWindow);
+    tuning.mtu_discovery = profile.on(Key::QuicMtuDiscovery);
+    tuning.ack_frequency = number(Key::QuicAckFrequency);
+    tuning.datagram_send_bytes = number(Key::QuicDatagramSendBuffer);
+    tuning.datagram_receive_bytes = number(Key::QuicDatagramReceiveBuffer);
+    tuning.send_window_bytes = number(Key::QuicSendWindow);
+    tuning.stream_window_bytes = number(Key::QuicStreamWindow);
+    tuning.connection_window_bytes = number(Key::QuicConnectionWindow);
+    tuning.offload = profile.on(Key::QuicOffload);
+    tuning
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::check_settings;
+
+    #[test]
+    fn defaults_are_the_transports_and_each_profile_needs_its_own_port() {
+        let environment = [("WEALD_RELAY_HOSTNAME".into(), "relay.example".into())]
+            .into_iter()
+            .collect();
+        assert_eq!(
+            tuning(&Config::without_file(&environment).unwrap()),
+            Tuning::default()
+        );
+        let check = |toml: &str| check_settings(&environment, toml.as_bytes());
+        let first = "[quic.profile.a]\nlisten = '127.0.0.1:1'\n";
+        check(first).unwrap();
+        for second in [
+            "b]\ncongestion = 'bbr'",
+            "b]\nlisten = '0.0.0.0:1'",
+            "default]\nlisten = '127.0.0.1:2'",
+        ] {
+            assert!(
+                check(&format!("{first}[quic.profile.{second}"))
+                    .unwrap_err()
+                    .contains("quic.profile.")
+            );
+        }
+    }
+}
