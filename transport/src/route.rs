@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// A WebSocket path and the protocol behind it.
 #[derive(Clone)]
 pub struct Route {
-    /// The path, without a query. The protocol receives it as the connection's target.
+    /// The path, without a query. The protocol receives path and query as the connection's target.
     pub path: &'static str,
     /// The protocol that serves the connections.
     pub protocol: Protocol,
