@@ -154,8 +154,8 @@ impl HandoffPage {
                 content_type: "application/json",
                 body: serde_json::json!({
                     "blob": handoff.blob,
-                    "sealed_code": handoff.sealed_code,
                     "genesis_fingerprint": handoff.fingerprint,
+                    "sealed_code": handoff.sealed_code,
                 })
                 .to_string(),
             }

@@ -141,6 +141,8 @@ fn filter(level: LevelFilter) -> Targets {
     Targets::new()
         .with_default(level.min(LevelFilter::INFO))
         .with_target("drover", level)
+        // Peers can provoke its warnings, and they may hold addresses.
+        .with_target("quinn_proto", LevelFilter::OFF)
 }
 
 fn subscriber<W>(level: LevelFilter, json: bool, writer: W) -> Box<dyn tracing::Subscriber + Send + Sync>

@@ -96,6 +96,12 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
     router.with_state(surface)
 }
 
+/// A JSON response. Its keys are sorted, whichever features of serde_json a dependency turns on.
+fn sorted(mut document: Value) -> Json<Value> {
+    document.sort_all_objects();
+    Json(document)
+}
+
 const UNAUTHORIZED: (StatusCode, [(&str, &str); 1], &str) = (
     StatusCode::UNAUTHORIZED,
     [("www-authenticate", "Bearer")],
@@ -120,7 +126,7 @@ async fn readyz(State(surface): State<Arc<Surface>>, headers: HeaderMap) -> Resp
         true => ready.document(&surface.running).await,
         false => json!({ "ok": ready.verdict, "ready": ready.verdict }),
     };
-    (status, Json(document)).into_response()
+    (status, sorted(document)).into_response()
 }
 
 async fn metrics(State(surface): State<Arc<Surface>>) -> Response {
@@ -138,14 +144,14 @@ async fn quic_connections(State(surface): State<Arc<Surface>>, headers: HeaderMa
         return UNAUTHORIZED.into_response();
     }
     match tokio::task::spawn_blocking(move || crate::quic::report::connections(&surface.running)).await {
-        Ok(connections) => Json(connections).into_response(),
+        Ok(connections) => sorted(connections).into_response(),
         Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
 
 async fn version(State(surface): State<Arc<Surface>>) -> Json<Value> {
     let running = &surface.running;
-    Json(json!({
+    sorted(json!({
         "name": PROGRAM,
         "version": env!("CARGO_PKG_VERSION"),
         "digest": running.digest,
@@ -155,7 +161,7 @@ async fn version(State(surface): State<Arc<Surface>>) -> Json<Value> {
 
 async fn admitted(State(surface): State<Arc<Surface>>) -> Response {
     match surface.running.admitted().await {
-        Ok(admitted) => Json(json!({ "admitted": admitted })).into_response(),
+        Ok(admitted) => sorted(json!({ "admitted": admitted })).into_response(),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "no database\n").into_response(),
     }
 }
@@ -194,7 +200,7 @@ async fn inspected(
         Err(_) => Ok(None),
     };
     match answer {
-        Ok(Some(answer)) => Json(answer).into_response(),
+        Ok(Some(answer)) => sorted(answer).into_response(),
         Ok(None) => (StatusCode::NOT_FOUND, format!("{NO_SUCH}\n")).into_response(),
         Err(error) => {
             tracing::warn!(%error, "a workspace could not be looked at");
@@ -225,7 +231,7 @@ async fn snapshot(State(surface): State<Arc<Surface>>, headers: HeaderMap, body:
             .into_response();
     };
     match surface.running.snapshot(folder).await {
-        Ok(Some(Ok(copied))) => (StatusCode::CREATED, Json(copied)).into_response(),
+        Ok(Some(Ok(copied))) => (StatusCode::CREATED, sorted(copied)).into_response(),
         Ok(Some(Err(error))) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
         Ok(None) => (StatusCode::CONFLICT, "a copy is being made\n").into_response(),
         Err(error) => {
@@ -248,8 +254,8 @@ async fn new_workspace(State(surface): State<Arc<Surface>>, headers: HeaderMap, 
         Err(what) => return (StatusCode::BAD_REQUEST, format!("{what}\n")).into_response(),
     };
     match surface.running.mint(&realm, false).await {
-        Ok(Mint::Minted(banner)) => (StatusCode::CREATED, Json(banner.to_json())).into_response(),
-        Ok(Mint::Existed) => (StatusCode::OK, Json(json!({ "existed": true }))).into_response(),
+        Ok(Mint::Minted(banner)) => (StatusCode::CREATED, sorted(banner.to_json())).into_response(),
+        Ok(Mint::Existed) => (StatusCode::OK, sorted(json!({ "existed": true }))).into_response(),
         Err(error) => {
             tracing::warn!(%error, "a workspace could not be minted");
             (StatusCode::SERVICE_UNAVAILABLE, "no database\n").into_response()

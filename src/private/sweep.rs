@@ -1,7 +1,6 @@
 //! `POST /gc/sweep`: one pass of the collector, now (13 §c.1, c.5).
 
 use super::Surface;
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -21,7 +20,7 @@ pub(super) async fn sweep(State(surface): State<Arc<Surface>>, body: Bytes) -> R
         return BAD_BODY.into_response();
     };
     match surface.running.collect(listing).await {
-        Ok(collected) => Json(summary(&collected)).into_response(),
+        Ok(collected) => super::sorted(summary(&collected)).into_response(),
         Err(error) => {
             tracing::warn!(%error, "a pass of the collector that was asked for did not end");
             (StatusCode::SERVICE_UNAVAILABLE, "no database\n").into_response()

@@ -89,7 +89,9 @@ impl Schema {
     }
 
     fn parse(text: &str) -> Result<Self, Bad> {
-        let json: Json = serde_json::from_str(text).map_err(|error| Bad(error.to_string()))?;
+        let mut json: Json = serde_json::from_str(text).map_err(|error| Bad(error.to_string()))?;
+        // Fields are evaluated by name, not in the order they are written.
+        json.sort_all_objects();
         let Some(frames) = json["frames"].as_object() else {
             return bad("no frames");
         };

@@ -215,12 +215,14 @@ impl Report {
             skipped,
             not_run,
         } = self.counts();
-        json!({
+        let mut document = json!({
             "kept": kept, "failed": failed, "failed_required": self.failures(false).count(), "skipped": skipped,
             "not_run": not_run, "gone": self.gone,
             "seconds": self.took.as_secs_f64(), "missing": self.missing.iter().map(|(what, _)| what).collect::<Vec<_>>(),
             "rules": lines,
-        })
+        });
+        document.sort_all_objects();
+        document
     }
 
     /// JUnit XML: a suite for each form. What only this project decides counts as skipped when it fails, as does what

@@ -185,7 +185,9 @@ pub fn all(folder: Option<&Path>) -> Result<Vec<Script>, Bad> {
     let mut scripts = Vec::new();
     for (file, text) in &files {
         let within = |Bad(what): Bad| Bad(format!("{file}.json: {what}"));
-        let json: Json = serde_json::from_str(text).map_err(|error| within(Bad(error.to_string())))?;
+        let mut json: Json = serde_json::from_str(text).map_err(|error| within(Bad(error.to_string())))?;
+        // Fields are evaluated by name, not in the order they are written.
+        json.sort_all_objects();
         scripts.extend(parse(&json).map_err(within)?);
     }
     if scripts.iter().all(|script| script.probe) {
