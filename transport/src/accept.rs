@@ -242,7 +242,7 @@ impl<D: Driver> Turn<D> {
                         conn.permit = Some(permit);
                         conn.framer = Framer::WebSocket(Codec::new(route.message_bytes_max, route.text));
                         conn.force(accept, 0);
-                        let target = data.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
+                        let target = data[..].split(|byte| *byte == b' ').nth(1).unwrap_or_default();
                         let target = String::from_utf8_lossy(target).into();
                         bytes::Buf::advance(data, head_bytes);
                         return Some((route.protocol, opening(source, target, None)));
