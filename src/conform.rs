@@ -3,9 +3,9 @@
 use crate::cli::Failure;
 use crate::output::Output;
 use clap::{Args, ValueEnum};
+use drover_client::joining::pasted;
 use drover_client::{Endpoint, InviteLink, RelayUrl, Tls};
 use drover_vectors::{Error, Form, Invite, Options, PATIENCE, Target, conform};
-use drover_wire::weald::invite::canonical_code;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -19,27 +19,30 @@ pub(crate) struct ConformArgs {
     url: String,
     /// A bootstrap invite of the relay, not redeemed yet: its link and its code. A second one adds the rules about
     /// foreign workspaces
-    #[arg(long, num_args = 2, value_names = ["LINK", "CODE"], group = "invites")]
+    #[arg(long, num_args = 1..=2, value_names = ["LINK", "CODE"], group = "invites")]
     invite: Vec<String>,
-    /// The same from what the relay or `drover workspace new` printed
+    /// The code of an invite that was given as a link alone
+    #[arg(long, requires = "invite")]
+    code: Vec<String>,
+    /// Read invites from what the relay or `drover workspace new` printed
     #[arg(long, value_name = "FILE", group = "invites")]
     bootstrap_from_log: Vec<PathBuf>,
     /// Trust this certificate authority, or this self-signed certificate, for wss
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// Only rules whose name begins so, or that prove this case (W02.13)
+    /// Run only rules with this name prefix, or those that test this case (W02.13)
     #[arg(long, value_name = "RULE")]
     only: Vec<String>,
     /// Run the scripts of this folder instead of those built in
     #[arg(long, value_name = "DIR")]
     scripts: Option<PathBuf>,
-    /// Only this form; both otherwise
+    /// Test only this wire form (default: both)
     #[arg(long, value_enum)]
     form: Vec<FormArg>,
-    /// Also rules that wait out real time: deadlines and windows, some minutes
+    /// Include rules that wait for timeouts; adds several minutes
     #[arg(long)]
     slow: bool,
-    /// Rules that only this project decides count as well
+    /// Also fail on rules that are specific to Drover
     #[arg(long)]
     strict: bool,
     /// How long one answer may take
@@ -122,16 +125,23 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
         None => None,
     };
     let mut invites = Vec::new();
-    for pair in args.invite.chunks_exact(2) {
-        invites.push(invite(&pair[0], &pair[1])?);
+    let (mut words, mut codes) = (args.invite.iter().peekable(), args.code.iter());
+    while let Some(link) = words.next() {
+        let code = words
+            .next_if(|word| pasted::link(word).is_none())
+            .or_else(|| codes.next());
+        invites.push(invite(link, code.map_or("", String::as_str))?);
     }
     for path in &args.bootstrap_from_log {
-        let found = in_log(&String::from_utf8_lossy(&read(path)?))?;
+        let found = pasted::in_log(&read(path)?);
         if found.is_empty() {
             let what = "no invite in it; the code is printed at the first start only";
             return Err(Failure::usage(format!("{}: {what}", path.display())));
         }
-        invites.extend(found);
+        invites.extend(found.into_iter().map(|(link, code)| Invite {
+            token: link.token.0,
+            code,
+        }));
     }
     let forms = match args.form[..] {
         [] => Form::ALL.to_vec(),
@@ -165,50 +175,10 @@ fn invite(link: &str, code: &str) -> Result<Invite, Failure> {
     let link: InviteLink = link
         .parse()
         .map_err(|_| Failure::usage("--invite takes a link such as https://HOST/join/TOKEN and a code"))?;
-    // Said here, it does not count as a wrong guess there.
-    if canonical_code(code).is_none() {
-        let what = "the invite's code must be its twelve letters and digits, such as 28T5-CY4T-QKFF";
-        return Err(Failure::usage(what));
-    }
+    // Refused here, it does not count as a wrong guess at the relay.
+    let what = "the invite's code must be its twelve letters and digits, such as 28T5-CY4T-QKFF";
     Ok(Invite {
         token: link.token.0,
-        code: code.to_owned(),
+        code: pasted::code(code).ok_or_else(|| Failure::usage(what))?,
     })
-}
-
-/// Every link that is followed by a code, in order.
-fn in_log(text: &str) -> Result<Vec<Invite>, Failure> {
-    let mut link = None;
-    let mut invites = Vec::new();
-    for line in text.lines() {
-        let last = line.split_whitespace().last().unwrap_or_default();
-        if line.contains("invite link") {
-            link = Some(last);
-        } else if line.contains("invite code")
-            && let Some(link) = link.take()
-        {
-            invites.push(invite(link, last)?);
-        }
-    }
-    Ok(invites)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn invites_are_found_in_a_log() {
-        let log = "weald:   invite link  https://relay.example/join/00112233445566778899aabbccddeeff\n\
-                   weald:   invite code  28T5-CY4T-QKFF\nweald:   (both go into the app)\n\
-                   weald:   invite link  https://relay.example/join/ffffffffffffffffffffffffffffffff\n\
-                   weald:   genesis key  00\n";
-        let found = in_log(log).unwrap();
-        assert_eq!(found.len(), 1, "the second has no code any more");
-        assert_eq!(
-            (found[0].token[1], found[0].code.as_str()),
-            (0x11, "28T5-CY4T-QKFF")
-        );
-        assert!(in_log("weald:   invite link  nonsense\nweald: invite code  x").is_err());
-    }
 }

@@ -5,6 +5,7 @@ use crate::error::Error;
 use crate::link::Target;
 use crate::options::Options;
 use crate::peer::{Peer, encoded, public_key};
+use drover_client::joining::pasted;
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::access::{AccessState, LIST_MAX};
 use drover_wire::weald::frame::Frame;
@@ -68,6 +69,9 @@ impl Workspace {
     /// Redeems an invite: a bootstrap invite founds the workspace with this many devices, a member invite admits one
     /// device to the groups of its scope.
     pub(crate) fn join(target: &Target, invite: &str, code: &str, devices: usize) -> Result<Self, Error> {
+        let code = &pasted::code(code).ok_or_else(|| {
+            Error::Usage("an invite code has twelve letters and digits, such as 28T5-CY4T-QKFF".into())
+        })?;
         let token = parse_token(invite)
             .ok_or_else(|| Error::Usage(format!("--invite {invite}: no 32 hex digits at its end")))?;
         let founder = new_key();
@@ -265,7 +269,7 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 
 /// The token at the end of an invite link, or alone.
 pub(crate) fn parse_token(invite: &str) -> Option<Token> {
-    parse_hex(invite.rsplit('/').next()?).map(Token)
+    pasted::link(invite).map(|link| link.token)
 }
 
 fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {

@@ -1,5 +1,7 @@
 //! Redeeming an invite: link and code, a reserved seat, sealed bundles, scope by scope until the seat is taken (06 §4–§9).
 
+pub mod pasted;
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -7,7 +9,7 @@ use bytes::Bytes;
 use drover_wire::id::{GroupId, Hash, Nonce, PublicKey, Token};
 use drover_wire::weald::access::verify;
 use drover_wire::weald::frame::Frame;
-use drover_wire::weald::invite::{Record, canonical_code};
+use drover_wire::weald::invite::Record;
 use drover_wire::weald::join::{Request, Response};
 
 use crate::connection::{Exchange, Incoming, encode};
@@ -33,26 +35,7 @@ impl FromStr for InviteLink {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        const BAD: Error = Error::Invalid("not an invite link");
-        let (rest, fragment) = match text.trim().split_once('#') {
-            Some((rest, fragment)) => (rest, Some(fragment.to_owned()).filter(|f| !f.is_empty())),
-            None => (text.trim(), None),
-        };
-        let (host, token) = if let Some(token) = rest.strip_prefix("weald://join/") {
-            (None, token)
-        } else {
-            let rest = rest
-                .strip_prefix("https://")
-                .or_else(|| rest.strip_prefix("http://"))
-                .ok_or(BAD)?;
-            let (host, token) = rest.split_once("/join/").ok_or(BAD)?;
-            (Some(host.to_owned()).filter(|host| !host.is_empty()), token)
-        };
-        Ok(Self {
-            host,
-            token: token.trim_end_matches('/').parse_token().ok_or(BAD)?,
-            fragment,
-        })
+        pasted::link(text).ok_or(Error::Invalid("not an invite link"))
     }
 }
 
@@ -60,26 +43,6 @@ impl FromStr for InviteLink {
 impl fmt::Debug for InviteLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "InviteLink({:?})", self.host)
-    }
-}
-
-trait ParseToken {
-    fn parse_token(&self) -> Option<Token>;
-}
-
-impl ParseToken for str {
-    fn parse_token(&self) -> Option<Token> {
-        let digits: Vec<u8> = self
-            .chars()
-            .map(|c| Some(c.to_digit(16)? as u8))
-            .collect::<Option<_>>()?;
-        let bytes: Vec<u8> = digits
-            .chunks_exact(2)
-            .map(|pair| pair[0] << 4 | pair[1])
-            .collect();
-        (digits.len() == 2 * Token::LEN)
-            .then(|| Token::from_slice(&bytes))
-            .flatten()
     }
 }
 
@@ -163,8 +126,8 @@ impl Reservation {
         device: &Identity,
         nonce: Nonce,
     ) -> Result<Self, Error> {
-        let code = canonical_code(code).ok_or(Error::Invalid("not an invite code"))?;
-        let code = String::from_utf8_lossy(&code).into_owned();
+        let code = pasted::code(code).ok_or(Error::Invalid("not an invite code"))?;
+        let code = code.replace('-', "");
         let device = device.public();
         let request = Request::Reserve {
             token: &token.0,

@@ -28,6 +28,9 @@ pub enum Stop {
     },
 }
 
+/// Why a step fails at the relay's connection limit, which breaks no rule.
+pub(crate) const FULL: &str = "the relay is full or stopping (HTTP 503); check its connection limit";
+
 pub(crate) fn fail<T>(why: impl Into<String>) -> Result<T, Stop> {
     Err(Stop::Failed(why.into()))
 }
@@ -79,6 +82,7 @@ impl Link {
                 closed: false,
                 reserve: None,
             }),
+            Err(drover_client::Error::Unavailable { status: 503, .. }) => fail(FULL),
             Err(error) => fail(format!("no connection: {error}")),
         }
     }

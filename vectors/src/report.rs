@@ -119,8 +119,13 @@ impl Report {
         };
         let not_run = self.counts().not_run;
         let of = self.lines.len();
+        let what = if gone == crate::link::FULL {
+            "the run was cut short"
+        } else {
+            "the relay went away"
+        };
         Some(format!(
-            "the relay went away{during} ({gone}): {not_run} of {of} lines were not run to their end"
+            "{what}{during} ({gone}): {not_run} of {of} lines were not run to their end"
         ))
     }
 

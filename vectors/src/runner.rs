@@ -4,7 +4,7 @@
 use crate::founding::{Invite, found};
 use crate::frames::Form;
 use crate::interpret;
-use crate::link::{Link, Stop, Target};
+use crate::link::{FULL, Link, Stop, Target};
 use crate::report::{Line, Report, Verdict};
 use crate::run::Run;
 use crate::script::{self, Script};
@@ -201,6 +201,10 @@ impl Runner {
                 self.crashed(&script.rule).await
             }
             Ok(()) => Verdict::Kept,
+            Err(stop) if stop.to_string().contains(FULL) => {
+                self.gone.lock().await.get_or_insert_with(|| FULL.to_owned());
+                Verdict::CutOff(stop.to_string())
+            }
             Err(stop) if self.is_gone().await => Verdict::CutOff(stop.to_string()),
             Err(stop) => Verdict::Failed(stop.to_string()),
         };
@@ -218,6 +222,9 @@ impl Runner {
     /// The end that this rule asks for was the end of the relay.
     async fn crashed(&self, rule: &str) -> Verdict {
         let mut gone = self.gone.lock().await;
+        if gone.as_deref() == Some(FULL) {
+            return Verdict::Kept;
+        }
         let how = gone.take().unwrap_or_default();
         *gone = Some(format!("with the connection it had to end in {rule}: {how}"));
         Verdict::Failed(format!(

@@ -63,7 +63,7 @@ fn url(text: &str) {
 fn link(text: &str) {
     if let Ok(link) = text.parse::<InviteLink>() {
         let hex: String = link.token.0.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert!(text.to_ascii_lowercase().contains(&hex));
+        assert!(text.to_ascii_lowercase().replace(|c: char| !c.is_ascii_hexdigit(), "").contains(&hex));
         assert!(link.fragment.is_none_or(|fragment| !fragment.is_empty()));
     }
 }

@@ -1,0 +1,149 @@
+//! Invite links and codes as they come out of chats, mails and logs.
+//!
+//! ```
+//! use drover_client::joining::pasted;
+//!
+//! assert_eq!(pasted::code("“28t5–cy4t–qkff”.").as_deref(), Some("28T5-CY4T-QKFF"));
+//! assert!(pasted::link("<relay.example/join/00112233445566778899aabbccddeeff?utm_source=mail>").is_some());
+//! ```
+
+use super::InviteLink;
+use drover_wire::id::Token;
+use drover_wire::weald::invite::canonical_code;
+
+/// Undoes line wrapping, and removes blanks, invisible characters and surrounding punctuation.
+fn unwrap(text: &str) -> String {
+    let is_invisible = |c: &char| {
+        c.is_whitespace()
+            || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{feff}')
+    };
+    // Mail breaks lines with `=` and quotes them with `>`.
+    let text = text.trim().replace("=\r\n", "").replace("=\n", "");
+    let text: String = text
+        .lines()
+        .flat_map(|line| line.trim_start_matches(['>', ' ']).chars())
+        .filter(|c| !is_invisible(c))
+        .collect();
+    text.trim_matches(|c| "<>()[]\"'`*“”„‘’«».,;:!?。".contains(c))
+        .to_owned()
+}
+
+/// Parses a link, with or without its scheme, or a bare token.
+pub fn link(text: &str) -> Option<InviteLink> {
+    let text = unwrap(text);
+    // Markdown's `[label](link)` and Slack's `<link|label>`.
+    let text = text.rsplit("](").next()?.split('|').next()?;
+    let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
+    let text = text.split('?').next()?.trim_end_matches('/');
+    let (before, token) = text.rsplit_once("/join/").unwrap_or(("", text));
+    let host = match before.split_once(":/") {
+        Some((scheme, host)) if ["https", "http", "weald"].contains(&&*scheme.to_ascii_lowercase()) => {
+            host.trim_start_matches('/')
+        }
+        Some(_) => return None,
+        None => before,
+    };
+    let is_token = token.len() == 2 * Token::LEN && !token.starts_with('+');
+    let token = u128::from_str_radix(token, 16).ok().filter(|_| is_token)?;
+    let present = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    Some(InviteLink {
+        host: present(host),
+        token: Token(token.to_be_bytes()),
+        fragment: present(fragment),
+    })
+}
+
+/// A code in its printed form. `None` if the text cannot be a code; sending it would count as a wrong guess.
+pub fn code(text: &str) -> Option<String> {
+    let is_dash = |c| matches!(c, '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{fe63}' | '\u{ff0d}');
+    let symbols = canonical_code(&unwrap(text).replace(is_dash, ""))?;
+    Some(
+        symbols
+            .chunks(4)
+            .map(String::from_utf8_lossy)
+            .collect::<Vec<_>>()
+            .join("-"),
+    )
+}
+
+/// Every link that is followed by a code in a relay's output, which may be UTF-8 or UTF-16.
+pub fn in_log(bytes: &[u8]) -> Vec<(InviteLink, String)> {
+    // A container runtime's JSON log escapes the line ends.
+    let text = decode(bytes).replace("\\r", "").replace("\\n", "\n");
+    let invite = |part: &str| {
+        let (before, after) = part.split_once("invite code")?;
+        Some((wrapped(before, link)?, wrapped(after, code)?))
+    };
+    text.split("invite link").skip(1).filter_map(invite).collect()
+}
+
+/// Parses the start of `text`, which may continue on the next two lines.
+fn wrapped<T>(text: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
+    let ends = text
+        .match_indices(['\n', '"'])
+        .map(|(at, _)| at)
+        .chain([text.len()]);
+    ends.take(3).find_map(|end| parse(&text[..end]))
+}
+
+fn decode(bytes: &[u8]) -> String {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] | [1..=255, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..=255, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8_lossy(bytes).into_owned(),
+    };
+    String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LINK: &str = "https://relay.example/join/0f112233445566778899aabbccddeeff";
+    const CODE: &str = "28T5-CY4T-QKFF";
+
+    #[test]
+    fn decoration_and_line_breaks_change_nothing() {
+        let plain = link(LINK).expect("a link");
+        for form in ["<@>", "@.", "“@”,", " `@`\r\n", "(@)", "\u{feff}@\u{200b}"] {
+            assert_eq!(link(&form.replace('@', LINK)).as_ref(), Some(&plain), "{form}");
+            assert_eq!(code(&form.replace('@', CODE)).as_deref(), Some(CODE), "{form}");
+        }
+        for (from, to) in [
+            ("ff", "ff/?utm_source=x#"),
+            ("https://", ""),
+            ("http", "Http"),
+            ("55", "5\r\n> 5"),
+            ("55", "5=\n5"),
+        ] {
+            assert_eq!(link(&LINK.replace(from, to)).as_ref(), Some(&plain), "{to}");
+        }
+        let secret = link(&format!("<{LINK}?a=b#Se-cret_>.")).and_then(|link| link.fragment);
+        assert_eq!(secret.as_deref(), Some("Se-cret_"));
+        for dash in ["–", "‑", "—", "\u{a0}", "", "-\n"] {
+            assert_eq!(code(&CODE.replace('-', dash)).as_deref(), Some(CODE));
+        }
+        assert!(code(&CODE[1..]).is_none() && link(&format!("{LINK}0")).is_none());
+    }
+
+    #[test]
+    fn invites_are_found_in_logs() {
+        let log = format!(
+            "weald: invite link  {LINK}\nweald: invite link  {LINK}\nweald: invite code  {CODE}\nweald: more\n"
+        );
+        let utf16 = |unit: fn(u16) -> [u8; 2]| {
+            format!("\u{feff}{log}")
+                .encode_utf16()
+                .flat_map(unit)
+                .collect::<Vec<_>>()
+        };
+        for bytes in [
+            log.replace("55", "5\r\n5").into_bytes(),
+            format!("{log:?}").into_bytes(),
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+        ] {
+            assert_eq!(in_log(&bytes), [(link(LINK).expect("a link"), CODE.to_owned())]);
+        }
+    }
+}
