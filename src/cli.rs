@@ -45,6 +45,8 @@ commands! {
     Tools(tools::Command),
     Health(health::Command),
     Store(store::Command),
+    Archive(crate::archive::Command),
+    Blob(crate::blob::Command),
 }
 
 /// Where a command finds its settings.
@@ -87,7 +89,9 @@ Exit codes:
    0  success
    1  a check failed (conform, bench compare, healthcheck, status)
   64  bad arguments
+  65  the archive to import is missing or damaged
   69  the relay, the store or an address is unavailable; retrying may help
+  73  the archive could not be written
   74  the output could not be written
   75  the relay under test stopped or was full before the end
   78  the settings or the store are unusable; retrying will not help";
@@ -139,7 +143,7 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) if error.kind() == ErrorKind::DisplayHelp => return print(&error.to_string()),
-        Err(error) => return Err(usage(&error)),
+        Err(error) => return Err(crate::archive::name_command(args, usage(&error))),
     };
     if cli.version {
         return print(VERSION);

@@ -238,6 +238,12 @@ impl Config {
         value.to_str().filter(|value| !value.is_empty())
     }
 
+    /// Every variable of the environment that is text and not empty.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (String, String)> {
+        let names = self.environment.iter().filter_map(|(name, _)| name.to_str());
+        names.filter_map(|name| Some((name.to_owned(), self.variable(name)?.to_owned())))
+    }
+
     fn value(&self, key: Key) -> &Value {
         self.values
             .get(key.name)

@@ -22,12 +22,15 @@
 //! | [`store_check`] | looking at every byte of a store, and saving what is intact |
 //! | [`workspace`] | minting workspaces, and the banner |
 //! | [`handoff`] | the first invite sealed for the operator instead of printed |
+//! | [`blob`], [`archive`], [`progress`] | media objects; export and import; their progress bar |
 //! | [`demo`] | a relay and two devices, to be looked at |
 //! | [`conform`] | checking any relay by its URL |
 //! | [`digest`] | what this build calls itself |
 
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
 
+mod archive;
+mod blob;
 mod cli;
 mod config;
 mod conform;
@@ -43,6 +46,7 @@ mod operator_key;
 mod output;
 mod private;
 mod private_client;
+mod progress;
 mod quic;
 mod ringer;
 mod running;

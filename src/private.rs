@@ -85,11 +85,17 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         .route("/workspaces", get(workspaces).post(new_workspace))
         .route("/workspaces/{name}", get(workspace))
         .route("/workspaces/{name}/log", get(workspace_log));
+    let media = surface.running.media.get().cloned();
+    if let Some(media) = media.clone() {
+        let guard = middleware::from_fn_with_state(surface.clone(), manager_only);
+        router = router.merge(crate::blob::routes::commands(media).route_layer(guard));
+    }
     if token.is_some() {
         let operator = Router::new()
             .route("/version", get(version))
             .route("/admitted", get(admitted))
             .route("/gc/sweep", post(sweep::sweep))
+            .merge(media.map(crate::blob::routes::operator).unwrap_or_default())
             .route_layer(middleware::from_fn_with_state(surface.clone(), operator_only));
         router = router.merge(operator);
     }
@@ -110,6 +116,13 @@ const UNAUTHORIZED: (StatusCode, [(&str, &str); 1], &str) = (
 
 async fn operator_only(State(surface): State<Arc<Surface>>, request: Request, next: Next) -> Response {
     match surface.is_operator(request.headers()) {
+        true => next.run(request).await,
+        false => UNAUTHORIZED.into_response(),
+    }
+}
+
+async fn manager_only(State(surface): State<Arc<Surface>>, request: Request, next: Next) -> Response {
+    match surface.may_manage(request.headers()) {
         true => next.run(request).await,
         false => UNAUTHORIZED.into_response(),
     }

@@ -39,12 +39,14 @@ pub(crate) struct Running {
     /// `None` before it starts and once it drains.
     relay: RwLock<Option<Relay>>,
     services: OnceLock<Vec<Box<dyn Service>>>,
+    /// Set before the shards start, if Weald is served.
+    pub(crate) media: OnceLock<Arc<crate::blob::Media>>,
     stopping: AtomicBool,
     store: Embedded,
     /// A copy of the store is being made.
     copying: Arc<tokio::sync::Mutex<()>>,
     stores: Stores,
-    directory: Arc<Directory>,
+    pub(crate) directory: Arc<Directory>,
     /// With push on.
     pub(crate) ringer: Option<Arc<Ringer>>,
 }
@@ -85,6 +87,7 @@ impl Running {
             started: SystemTime::now(),
             relay: RwLock::new(None),
             services: OnceLock::new(),
+            media: OnceLock::new(),
             stopping: AtomicBool::new(false),
             store,
             copying: Arc::default(),
@@ -327,10 +330,17 @@ impl Running {
         }
     }
 
-    /// Whether blobs can be written. A bucket is not asked yet: nothing uses it.
+    /// Whether blobs can be written.
     pub(crate) async fn storage(&self) -> Health {
         let Storage::Folder(folder) = self.config.storage() else {
-            return Ok(());
+            let Some(media) = self.media.get().cloned() else {
+                return Ok(());
+            };
+            let probe = tokio::task::spawn_blocking(move || media.objects.probe()).await;
+            return probe
+                .ok()
+                .and_then(Result::ok)
+                .ok_or_else(|| "the bucket is unavailable".to_owned());
         };
         let probe = tokio::task::spawn_blocking(move || probe_folder(&folder));
         match tokio::time::timeout(PATIENCE, probe).await {

@@ -347,9 +347,6 @@ fn announce(running: &Running, public: SocketAddr, private: SocketAddr) {
         min_enc = %Safe(config.word(Key::MinEnc)),
         "wealdrelay listening"
     );
-    if matches!(config.storage(), Storage::S3 { .. }) {
-        tracing::warn!("no part of this build uses the bucket of WEALD_RELAY_STORAGE_URL yet");
-    }
 }
 
 /// Opens the embedded store, making its folder if need be. The store's own error is for those who can do something
@@ -383,7 +380,7 @@ pub(crate) fn store_failure(error: OpenError) -> Failure {
 
 /// A folder of our own: nobody else looks in. 69 if the disk is at fault, 78 if the setting `key` names no place where a
 /// folder can be.
-fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
+pub(crate) fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
     made.map_err(|error| {
         let what = format!(

@@ -62,7 +62,12 @@ impl Setup<'_> {
         }
         let is_served = |switch| alone.map_or(running.config.on(switch), |only| only == switch);
         let served = SERVICES.iter().filter(|(switch, _)| is_served(*switch));
-        served.map(|(_, attach)| attach(&mut self)).collect()
+        let media = alone.is_none().then_some(crate::blob::Media::attach as Attach);
+        media
+            .into_iter()
+            .chain(served.map(|(_, attach)| *attach))
+            .map(|attach| attach(&mut self))
+            .collect()
     }
 }
 

@@ -140,6 +140,12 @@ pub enum Error {
     /// The client was closed, or stopped earlier for the reason given.
     #[error("client stopped")]
     Stopped(#[source] Option<Arc<Error>>),
+    /// The server behind an object's URL answered with this status.
+    #[error("the object store answered with HTTP status {0}")]
+    Http(u16),
+    /// A local file could not be read or written.
+    #[error("file: {0}")]
+    File(#[source] Arc<io::Error>),
 }
 
 impl Error {

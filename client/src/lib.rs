@@ -38,6 +38,7 @@
 //! | [`wake`] | whether and for what a sleeping device is woken |
 //! | [`payload`] | what is inside an envelope: author chains, attestation. Relays never see it |
 //! | [`identity`], [`url`], [`tls`], [`clock`] | keys, addresses, certificates, clocks |
+//! | [`blob`] | uploading and downloading media objects |
 //! | [`raw`] | a socket without a session, for tools that send what no client would |
 //! | `bare` | the session without a socket; feature `bare` |
 //! | [`recon`], [`backoff`] | the pure parts, for other drivers |
@@ -51,6 +52,7 @@ pub mod access;
 pub mod backoff;
 #[cfg(feature = "bare")]
 pub mod bare;
+pub mod blob;
 pub mod call;
 pub mod client;
 pub mod clock;

@@ -110,7 +110,7 @@ async fn acknowledged(
     }
 }
 
-async fn ask(exchange: &mut impl Exchange, request: &Request<'_>) -> Result<Incoming, Error> {
+pub(crate) async fn ask(exchange: &mut impl Exchange, request: &Request<'_>) -> Result<Incoming, Error> {
     let payload = request.encode();
     let frame = encode(&Frame::Blob { payload: &payload });
     if frame.len() > FRAME_BYTES_MAX {
@@ -119,7 +119,7 @@ async fn ask(exchange: &mut impl Exchange, request: &Request<'_>) -> Result<Inco
     exchange.exchange(frame, BLOB).await
 }
 
-fn response(answer: &Incoming) -> Result<Response<'_>, Error> {
+pub(crate) fn response(answer: &Incoming) -> Result<Response<'_>, Error> {
     match answer.frame()? {
         Frame::Blob { payload } => {
             Response::decode(payload).map_err(|_| Error::Protocol("undecodable BLOB answer"))

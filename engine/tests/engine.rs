@@ -8,6 +8,7 @@ mod world;
 mod cases {
     mod access;
     mod admission;
+    mod blobs;
     mod calls;
     mod collector;
     mod commits;

@@ -145,7 +145,7 @@ pub(super) fn page(running: &Running, ready: &Readiness) -> String {
         frames(&mut page, &counters);
         engine(&mut page, &counters.engines);
         calls(&mut page, running, &counters);
-        collector(&mut page, &counters.engines);
+        collector(&mut page, running, &counters.engines);
     }
     wakes(&mut page, running);
     page.counter(
@@ -405,13 +405,16 @@ fn calls(page: &mut Page, running: &Running, counters: &Counters) {
     page.counter("weald_relay_copied_bytes_total", help, copied as f64);
 }
 
-fn collector(page: &mut Page, engines: &[std::sync::Arc<EngineMetrics>]) {
+fn collector(page: &mut Page, running: &Running, engines: &[std::sync::Arc<EngineMetrics>]) {
     page.gauge(
         "weald_relay_collector_last_success_timestamp_seconds",
         "When the last pass of the collector ended in which nothing failed; 0: none yet.",
         sum(engines, |e| &e.collector_passed_ms) as f64 / 1000.0,
     );
+    let (objects, uploads) = running.media.get().map_or((0, 0), |media| media.collected());
     let deleted = [
+        ("blob", objects),
+        ("multipart", uploads),
         ("handle", sum(engines, |e| &e.collected_handles)),
         ("prior_wrap", sum(engines, |e| &e.collected_prior_wraps)),
         ("handoff", sum(engines, |e| &e.collected_handoffs)),

@@ -28,6 +28,7 @@ mod migrate;
 mod readers;
 mod recovery;
 mod repair;
+mod replace;
 mod snapshot;
 mod synced;
 mod tables;

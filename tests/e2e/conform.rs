@@ -16,9 +16,6 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
-/// Capabilities Drover does not have yet: their scripts wait for it.
-const NOT_BUILT: [&str; 1] = ["blobs"];
-
 /// A rule that is not kept is told with its reason and is exit code 1, unless only this project decides it.
 #[test]
 fn what_counts_decides_the_exit_code() {
@@ -368,7 +365,6 @@ fn drover_keeps_every_rule_in_both_forms() {
     let left: Vec<_> = scripts
         .iter()
         .filter(|script| !script.probe && !script.slow)
-        .filter(|script| !script.needs.iter().any(|need| NOT_BUILT.contains(&need.as_str())))
         .flat_map(|script| {
             script
                 .forms

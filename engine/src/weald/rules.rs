@@ -78,6 +78,7 @@ impl Rules for Weald {
 
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
         self.now = now;
+        self.unblock_blob_tasks(fx);
         self.begin_schedule();
         for realm in std::mem::take(&mut self.preload) {
             self.realm_slot(&realm, fx);

@@ -118,7 +118,7 @@ pub(super) fn enter_existing(folder: &Path) -> Result<Folder, OpenError> {
     })
 }
 
-fn lock(folder: &Path) -> Result<Lock, OpenError> {
+pub(super) fn lock(folder: &Path) -> Result<Lock, OpenError> {
     let path = folder.join(LOCK);
     let mut options = File::options();
     let file = match options.create(true).truncate(false).write(true).open(&path) {
@@ -236,6 +236,19 @@ pub(super) fn finish(folder: &Path, format: &Format) -> Result<(), OpenError> {
     remove_creating(folder)
 }
 
+/// Turns a store into an interrupted copy, which does not open until [`finish`].
+pub(super) fn mark_unfinished(folder: &Path) -> Result<(), OpenError> {
+    let creating = folder.join(CREATING);
+    fs::write(&creating, COPY)
+        .and_then(|()| File::open(&creating)?.sync_all())
+        .map_err(|e| io(&creating, e))?;
+    sync_folder(folder)?;
+    match fs::remove_file(folder.join(FORMAT)) {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(io(folder, e)),
+        _ => sync_folder(folder),
+    }
+}
+
 fn remove_creating(folder: &Path) -> Result<(), OpenError> {
     let path = folder.join(CREATING);
     match fs::remove_file(&path) {
@@ -283,7 +296,7 @@ pub(super) fn is_store(folder: &Path) -> Result<bool, OpenError> {
     Ok(exists(&folder.join(FORMAT))? || exists(&folder.join(CREATING))?)
 }
 
-fn refuse_strangers(folder: &Path) -> Result<(), OpenError> {
+pub(super) fn refuse_strangers(folder: &Path) -> Result<(), OpenError> {
     for entry in fs::read_dir(folder).map_err(|e| io(folder, e))? {
         let name = entry.map_err(|e| io(folder, e))?.file_name();
         // A fresh file system of its own has lost+found; LOCK is left by a start that lost the race for the lock.

@@ -252,6 +252,7 @@ impl Weald {
         {
             let (_, resume) = self.blob_tasks.blocked.remove(at);
             self.enqueue(resume.0.slot, resume, fx);
+            self.settle(fx);
         }
     }
 }

@@ -1,0 +1,362 @@
+//! Media objects: uploads and downloads that report progress and resume after a broken connection.
+//!
+//! ```no_run
+//! # async fn example(mut client: drover_client::Client, group: drover_client::wire::id::GroupId)
+//! # -> Result<(), drover_client::Error> {
+//! let transfer = drover_client::blob::Transfer::new(group).on_progress(|done, total| println!("{done}/{total}"));
+//! let hash = transfer.upload(&mut client, "video.sealed".as_ref()).await?;
+//! transfer.download(&mut client, hash, "copy.sealed".as_ref()).await?;
+//! # Ok(()) }
+//! ```
+//!
+//! Files travel as they are, so encrypt them first. The relay deletes an object after a day unless a manifest names it
+//! ([`crate::retention::publish_manifest`]).
+
+mod http;
+
+use crate::backoff::Backoff;
+use crate::connection::Exchange;
+use crate::error::Error;
+use crate::retention::{ask, response};
+use crate::tls::Tls;
+use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::blob::{Request, Response};
+use drover_wire::weald::error::Code;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tokio::io::AsyncWriteExt as _;
+
+const UNEXPECTED: Error = Error::Protocol("unexpected BLOB answer");
+
+/// A workspace's media usage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quota {
+    /// Bytes of objects that a manifest has claimed.
+    pub stored_bytes: u64,
+    /// Bytes of objects that were announced and not claimed yet.
+    pub reserved_bytes: u64,
+    /// `None` is unlimited.
+    pub limit_bytes: Option<u64>,
+}
+
+/// The usage of the workspace that owns `group`.
+///
+/// # Errors
+/// [`Error::Refused`]; connection failures.
+pub async fn quota(exchange: &mut impl Exchange, group: GroupId) -> Result<Quota, Error> {
+    match response(&ask(exchange, &Request::Quota { group }).await?)? {
+        Response::Quota {
+            stored_bytes,
+            reserved_bytes,
+            limit_bytes,
+        } => Ok(Quota {
+            stored_bytes,
+            reserved_bytes,
+            limit_bytes,
+        }),
+        _ => Err(UNEXPECTED),
+    }
+}
+
+/// The first 4096 objects of a group with their lengths, ascending by hash.
+///
+/// # Errors
+/// [`Error::Refused`]; connection failures.
+pub async fn list(exchange: &mut impl Exchange, group: GroupId) -> Result<Vec<(Hash, u64)>, Error> {
+    match response(
+        &ask(
+            exchange,
+            &Request::List {
+                workspace: b"",
+                group,
+            },
+        )
+        .await?,
+    )? {
+        Response::Listing(all) => Ok(all
+            .iter()
+            .filter_map(|(hash, bytes)| Some((Hash::from_slice(hash)?, *bytes)))
+            .collect()),
+        _ => Err(UNEXPECTED),
+    }
+}
+
+/// Uploads and downloads objects of one group.
+#[derive(Clone)]
+pub struct Transfer {
+    group: GroupId,
+    tls: Option<Tls>,
+    retries: u32,
+    on_progress: Arc<dyn Fn(u64, u64) + Send + Sync>,
+}
+
+impl Transfer {
+    /// With the system's root certificates and up to 8 retries.
+    pub fn new(group: GroupId) -> Self {
+        Self {
+            group,
+            tls: None,
+            retries: 8,
+            on_progress: Arc::new(|_, _| {}),
+        }
+    }
+
+    /// How the certificate behind an `https` URL is verified; `None` for the system's roots.
+    #[must_use]
+    pub fn tls(mut self, tls: Option<Tls>) -> Self {
+        self.tls = tls;
+        self
+    }
+
+    /// How many consecutive failures without progress are retried.
+    #[must_use]
+    pub fn retries(mut self, retries: u32) -> Self {
+        self.retries = retries;
+        self
+    }
+
+    /// Calls `callback` with the bytes done and the total as a transfer advances.
+    #[must_use]
+    pub fn on_progress(mut self, callback: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
+        self.on_progress = Arc::new(callback);
+        self
+    }
+
+    /// Uploads a file and returns its hash. Continues an interrupted upload of the same content.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] for an empty file, one above 2 GiB or a full quota; file errors; the last failure when the retries
+    /// are used up.
+    pub async fn upload(&self, exchange: &mut impl Exchange, file: &Path) -> Result<Hash, Error> {
+        let (hash, total) = hash_file(file).await?;
+        let mut attempts = Attempts::new(self);
+        let mut finished = ([0; 16], 0);
+        while let Err(error) = attempts.upload(exchange, file, hash, total, &mut finished).await {
+            attempts.pause(error).await?;
+        }
+        (self.on_progress)(total, total);
+        Ok(hash)
+    }
+
+    /// Downloads an object into `file` and verifies its hash. Returns its length, or `None` if the relay does not have it.
+    /// Until then the bytes are in a hidden file beside `file`, from which a later call resumes.
+    ///
+    /// # Errors
+    /// [`Error::Protocol`] if the content does not match the hash; otherwise as [`Transfer::upload`].
+    pub async fn download(
+        &self,
+        exchange: &mut impl Exchange,
+        hash: Hash,
+        file: &Path,
+    ) -> Result<Option<u64>, Error> {
+        let name = file.file_name().ok_or(Error::Invalid("not a file name"))?;
+        let id = Hash::of(&[&hash.0, name.as_encoded_bytes()]);
+        let partial = file.with_file_name(format!(".{id:?}.partial"));
+        let mut attempts = Attempts::new(self);
+        let mut url = None;
+        loop {
+            match attempts.download(exchange, hash, &partial, &mut url).await {
+                Ok(true) => break,
+                Ok(false) => return Ok(None),
+                Err(error) => attempts.pause(error).await?,
+            }
+        }
+        let (actual, bytes) = hash_file(&partial).await?;
+        if actual != hash {
+            tokio::fs::remove_file(&partial).await.map_err(file_error)?;
+            return Err(Error::Protocol("the object does not match its hash"));
+        }
+        tokio::fs::rename(&partial, file).await.map_err(file_error)?;
+        Ok(Some(bytes))
+    }
+}
+
+/// One transfer across its retries.
+struct Attempts<'a> {
+    transfer: &'a Transfer,
+    backoff: Backoff,
+    failures: u32,
+    /// The furthest offset reached, now and at the last failure.
+    reached: Arc<AtomicU64>,
+    reached_before: u64,
+}
+
+impl<'a> Attempts<'a> {
+    fn new(transfer: &'a Transfer) -> Self {
+        Self {
+            transfer,
+            backoff: Backoff::default(),
+            failures: 0,
+            reached: Arc::default(),
+            reached_before: 0,
+        }
+    }
+
+    fn progress(&self, total: u64) -> impl Fn(u64) + Send + Sync + use<> {
+        let (reached, callback) = (self.reached.clone(), self.transfer.on_progress.clone());
+        move |done| {
+            reached.fetch_max(done, Relaxed);
+            callback(done, total);
+        }
+    }
+
+    /// Waits before the next attempt, or returns the error if there is none.
+    async fn pause(&mut self, error: Error) -> Result<(), Error> {
+        let reached = self.reached.load(Relaxed);
+        if std::mem::replace(&mut self.reached_before, reached) < reached {
+            self.failures = 0;
+            self.backoff.reset();
+        }
+        self.failures += 1;
+        let is_transient = match error {
+            // An expired URL, or an offset that another request has changed.
+            Error::Http(status) => status >= 500 || matches!(status, 403 | 408 | 409 | 429),
+            _ => error.is_transient() && error.code() != Some(Code::StorageExhausted),
+        };
+        if !is_transient || self.failures > self.transfer.retries {
+            return Err(error);
+        }
+        tokio::time::sleep(self.backoff.next(error.retry_after_s())).await;
+        Ok(())
+    }
+
+    /// `finished` is the multipart session and how many of its parts are uploaded.
+    async fn upload(
+        &self,
+        exchange: &mut impl Exchange,
+        file: &Path,
+        hash: Hash,
+        total: u64,
+        finished: &mut ([u8; 16], u32),
+    ) -> Result<(), Error> {
+        let put = Request::Put {
+            workspace: b"",
+            group: self.transfer.group,
+            hash,
+            ciphertext_bytes: total,
+        };
+        let (session, size) = match response(&ask(exchange, &put).await?)? {
+            Response::Exists => return Ok(()),
+            Response::Upload { url, .. } => return self.put(url, file, 0..total, total).await,
+            Response::Multipart {
+                session,
+                part_bytes: size @ 1..,
+                ..
+            } => (session, size),
+            _ => return Err(UNEXPECTED),
+        };
+        if finished.0 != session {
+            *finished = (session, 0);
+        }
+        let session = &session[..];
+        while let start = u64::from(finished.1).saturating_mul(size)
+            && start < total
+        {
+            let (part_number, part_bytes) = (finished.1 + 1, size.min(total - start));
+            let answer = ask(
+                exchange,
+                &Request::MultipartPart {
+                    session,
+                    part_number,
+                    part_bytes,
+                },
+            )
+            .await?;
+            let Response::PartUpload { url, .. } = response(&answer)? else {
+                return Err(UNEXPECTED);
+            };
+            self.put(url, file, start..start + part_bytes, total).await?;
+            finished.1 = part_number;
+        }
+        let parts = (1..=finished.1).map(|number| (number, &b""[..])).collect();
+        match response(&ask(exchange, &Request::MultipartComplete { session, parts }).await?)? {
+            Response::Completed => Ok(()),
+            _ => Err(UNEXPECTED),
+        }
+    }
+
+    /// Sends what the server lacks of a range of the file.
+    async fn put(&self, url: &str, file: &Path, range: Range<u64>, total: u64) -> Result<(), Error> {
+        let target = http::Target::new(url, self.transfer.tls.clone())?;
+        let length = range.end - range.start;
+        let received = target.received(length).await?;
+        if received == length {
+            return Ok(());
+        }
+        target.put(file, range, received, self.progress(total)).await
+    }
+
+    /// Whether the object exists. `url` is kept between attempts, because each new one is charged to the daily budget.
+    async fn download(
+        &self,
+        exchange: &mut impl Exchange,
+        hash: Hash,
+        partial: &Path,
+        url: &mut Option<String>,
+    ) -> Result<bool, Error> {
+        let get = Request::Get {
+            workspace: b"",
+            group: self.transfer.group,
+            hash,
+        };
+        let current = match url {
+            Some(url) => url,
+            None => match response(&ask(exchange, &get).await?)? {
+                Response::Download { url: new, .. } => url.insert(new.to_owned()),
+                Response::NotFound => return Ok(false),
+                _ => return Err(UNEXPECTED),
+            },
+        };
+        let mut done = tokio::fs::metadata(partial).await.map_or(0, |meta| meta.len());
+        let mut reply = http::Target::new(current, self.transfer.tls.clone())?
+            .get(done)
+            .await?;
+        match reply.status() {
+            200 => done = 0,
+            206 => {}
+            404 => return Ok(false),
+            416 => return Ok(true),
+            status => {
+                url.take_if(|_| status == 403);
+                return Err(Error::Http(status));
+            }
+        }
+        let file = tokio::fs::File::options()
+            .append(true)
+            .create(true)
+            .open(partial)
+            .await;
+        let mut file = file.map_err(file_error)?;
+        file.set_len(done).await.map_err(file_error)?;
+        let progress = self.progress(done.saturating_add(reply.length()));
+        while let Some(chunk) = reply.chunk().await? {
+            file.write_all(&chunk).await.map_err(file_error)?;
+            file.flush().await.map_err(file_error)?;
+            done += chunk.len() as u64;
+            progress(done);
+        }
+        file.sync_data().await.map_err(file_error)?;
+        Ok(true)
+    }
+}
+
+async fn hash_file(file: &Path) -> Result<(Hash, u64), Error> {
+    let file = PathBuf::from(file);
+    let hashed = tokio::task::spawn_blocking(move || {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update_reader(std::fs::File::open(file)?)?;
+        Ok((Hash(hasher.finalize().into()), hasher.count()))
+    });
+    hashed
+        .await
+        .map_err(io::Error::other)
+        .flatten()
+        .map_err(file_error)
+}
+
+fn file_error(error: io::Error) -> Error {
+    Error::File(Arc::new(error))
+}

@@ -1,0 +1,194 @@
+//! Requests to a signed URL, one connection each.
+
+use super::file_error;
+use crate::error::Error;
+use crate::limits::CONNECT_TIMEOUT;
+use crate::tls::Tls;
+use crate::transport::{self, Endpoint};
+use bytes::{Bytes, BytesMut};
+use futures_util::{TryStreamExt as _, stream};
+use http_body_util::{BodyExt as _, Empty, StreamBody};
+use hyper::body::{Body, Frame, Incoming};
+use hyper::http::request::Builder;
+use hyper::{Request, Response, Uri};
+use hyper_util::rt::TokioIo;
+use std::io::{self, ErrorKind, SeekFrom};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// A connection that moves nothing for this long is broken.
+const STALL: Duration = Duration::from_secs(90);
+const CHUNK_BYTES: usize = 256 << 10;
+const BAD_URL: Error = Error::Protocol("unusable object URL");
+
+pub(super) struct Target {
+    endpoint: Endpoint,
+    host: String,
+    path: String,
+}
+
+impl Target {
+    pub(super) fn new(url: &str, tls: Option<Tls>) -> Result<Self, Error> {
+        let uri: Uri = url.parse().map_err(|_| BAD_URL)?;
+        let host = uri.authority().ok_or(BAD_URL)?.to_string();
+        let scheme = match uri.scheme_str() {
+            Some("http") => "ws",
+            Some("https") => "wss",
+            _ => return Err(BAD_URL),
+        };
+        Ok(Self {
+            endpoint: Endpoint {
+                url: format!("{scheme}://{host}").parse()?,
+                tls,
+            },
+            host,
+            path: uri.path_and_query().ok_or(BAD_URL)?.to_string(),
+        })
+    }
+
+    /// How many bytes of this upload the server has. Only Drover's own URLs, which carry `len`, are asked: another
+    /// server might store the empty request as the object. A small upload is not worth the round trip.
+    pub(super) async fn received(&self, length: u64) -> Result<u64, Error> {
+        if length <= CHUNK_BYTES as u64 || !self.path.contains(&format!("&len={length}&")) {
+            return Ok(0);
+        }
+        let request = Request::put(&self.path).header("content-range", format!("bytes */{length}"));
+        let reply = self
+            .send(request.header("content-length", 0), Empty::new(), &Notify::new())
+            .await?;
+        let last = reply
+            .header("range")
+            .and_then(|range| range.strip_prefix("bytes=0-")?.parse::<u64>().ok());
+        match reply.status() {
+            200 => Ok(length),
+            308 => Ok(last.filter(|last| *last < length - 1).map_or(0, |last| last + 1)),
+            status => Err(Error::Http(status)),
+        }
+    }
+
+    /// Sends `range` of the file without its first `skip` bytes. `progress` is given file offsets.
+    pub(super) async fn put(
+        &self,
+        file: &Path,
+        range: Range<u64>,
+        skip: u64,
+        progress: impl Fn(u64) + Send + 'static,
+    ) -> Result<(), Error> {
+        let (length, mut offset) = (range.end - range.start, range.start + skip);
+        let mut file = tokio::fs::File::open(file).await.map_err(file_error)?;
+        file.seek(SeekFrom::Start(offset)).await.map_err(file_error)?;
+        let chunks = stream::try_unfold(file.take(length - skip), |mut file| async move {
+            let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+            match file.read_buf(&mut chunk).await? {
+                0 if file.limit() > 0 => Err(io::Error::from(ErrorKind::UnexpectedEof)),
+                0 => Ok(None),
+                _ => Ok(Some((chunk.freeze(), file))),
+            }
+        });
+        let moved = Arc::new(Notify::new());
+        let notify = moved.clone();
+        let frames = chunks.map_ok(move |chunk| {
+            offset += chunk.len() as u64;
+            progress(offset);
+            notify.notify_one();
+            Frame::data(chunk)
+        });
+        let mut request = Request::put(&self.path).header("content-length", length - skip);
+        if skip > 0 {
+            request = request.header("content-range", format!("bytes {skip}-{}/{length}", length - 1));
+        }
+        match self
+            .send(request, StreamBody::new(frames), &moved)
+            .await?
+            .status()
+        {
+            200..300 => Ok(()),
+            status => Err(Error::Http(status)),
+        }
+    }
+
+    pub(super) async fn get(&self, from: u64) -> Result<Reply, Error> {
+        let mut request = Request::get(&self.path);
+        if from > 0 {
+            request = request.header("range", format!("bytes={from}-"));
+        }
+        self.send(request, Empty::new(), &Notify::new()).await
+    }
+
+    /// Waits for the response as long as `moved` keeps being notified.
+    async fn send<B>(&self, request: Builder, body: B, moved: &Notify) -> Result<Reply, Error>
+    where
+        B: Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
+    {
+        let request = request
+            .header("host", &self.host)
+            .body(body)
+            .map_err(|_| BAD_URL)?;
+        let stream = timeout(CONNECT_TIMEOUT, connect(&self.endpoint))
+            .await
+            .map_err(|_| Error::Timeout)??;
+        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
+        let (mut sender, driver) = handshake.await.map_err(io::Error::other)?;
+        let mut connection = JoinSet::new();
+        connection.spawn(driver);
+        let stalled = async { while timeout(STALL, moved.notified()).await.is_ok() {} };
+        let response = tokio::select! {
+            response = sender.send_request(request) => response.map_err(io::Error::other)?,
+            () = stalled => return Err(Error::Timeout),
+        };
+        Ok(Reply {
+            response,
+            _connection: connection,
+        })
+    }
+}
+
+pub(super) struct Reply {
+    response: Response<Incoming>,
+    /// Closes the connection when dropped.
+    _connection: JoinSet<hyper::Result<()>>,
+}
+
+impl Reply {
+    pub(super) fn status(&self) -> u16 {
+        self.response.status().as_u16()
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.response.headers().get(name)?.to_str().ok()
+    }
+
+    /// Bytes of the body that are still to come.
+    pub(super) fn length(&self) -> u64 {
+        self.response.size_hint().lower()
+    }
+
+    pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
+        let frame = timeout(STALL, self.response.frame())
+            .await
+            .map_err(|_| Error::Timeout)?;
+        Ok(frame
+            .transpose()
+            .map_err(io::Error::other)?
+            .and_then(|frame| frame.into_data().ok()))
+    }
+}
+
+async fn connect(Endpoint { url, tls }: &Endpoint) -> Result<Box<dyn transport::Duplex>, Error> {
+    let tcp = tokio::net::TcpStream::connect((url.host(), url.port())).await?;
+    if !url.is_tls() {
+        return Ok(Box::new(tcp));
+    }
+    let connector = tokio_rustls::TlsConnector::from(tls.clone().map_or_else(Tls::system, Ok)?.config());
+    Ok(Box::new(
+        connector
+            .connect(url.host().to_owned().try_into().map_err(|_| BAD_URL)?, tcp)
+            .await?,
+    ))
+}

@@ -1,0 +1,88 @@
+//! `drover export` and `drover import`: one archive of all streams, control records and objects.
+
+pub(crate) mod database;
+mod export;
+mod import;
+mod manifest;
+mod reader;
+mod writer;
+
+use crate::cli::Context;
+use crate::failure::Failure;
+use crate::output::Output;
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Write everything the relay holds to an archive. The relay may be running
+    #[command(visible_alias = "backup")]
+    Export(export::Args),
+    /// Check an archive and load it into a stopped relay
+    #[command(visible_alias = "restore")]
+    Import(import::Args),
+}
+
+impl Command {
+    pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
+        crate::limits::raise();
+        crate::limits::avoid_huge_pages();
+        match self {
+            Self::Export(args) => export::run(&context.config()?, args, out),
+            Self::Import(args) => import::run(&context.config()?, args, out),
+        }
+    }
+}
+
+/// Scripts expect a usage error of `backup` or `restore` to name the command and to show its usage.
+pub(crate) fn name_command(args: &[std::ffi::OsString], failure: Failure) -> Failure {
+    let (command, flags) = match args.get(1).and_then(|first| first.to_str()) {
+        Some(command @ "backup") => (command, "--out FILE [--database-only]"),
+        Some(command @ "restore") => (command, "--from FILE [--replace] [--receipt FILE]"),
+        _ => return failure,
+    };
+    let problem = failure.message.split("\n\n").next().unwrap_or_default();
+    Failure::usage(format!("{command}: {problem}\n\nUsage: drover {command} {flags}"))
+}
+
+/// Where an archive or a receipt is.
+#[derive(Clone, Debug)]
+enum Location {
+    /// Standard input or output.
+    Pipe,
+    File(PathBuf),
+    S3 {
+        bucket: String,
+        key: String,
+    },
+}
+
+impl FromStr for Location {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => match rest.split_once('/') {
+                Some((bucket, key)) if !bucket.is_empty() && !key.is_empty() => Ok(Self::S3 {
+                    bucket: bucket.into(),
+                    key: key.into(),
+                }),
+                _ => Err("must name a bucket and a key: s3://BUCKET/KEY"),
+            },
+            _ if text.is_empty() => Err("must not be empty"),
+            _ if text == "-" => Ok(Self::Pipe),
+            _ => Ok(Self::File(text.into())),
+        }
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Pipe => f.write_str("-"),
+            Self::File(path) => path.display().fmt(f),
+            Self::S3 { bucket, key } => write!(f, "s3://{bucket}/{key}"),
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! How a command gets at the configured store, whether or not a relay is serving from it.
+
+use crate::cli::remote::{ask_patiently_as_operator, unexpected};
+use crate::config::Config;
+use crate::failure::Failure;
+use crate::serve::{open_embedded, store_failure};
+use drover_storage::Store;
+use drover_storage::archive::{Contents, Source, contents};
+use drover_storage::embedded::{Embedded, OpenError};
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The snapshot of a running relay's store during an export, in the data directory.
+const SNAPSHOT: &str = "export.tmp";
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// The store, opened for reading.
+pub(crate) enum Reading {
+    /// The embedded store of a stopped relay.
+    Frozen(Arc<dyn Store>),
+    /// A database, to which a relay may be writing.
+    Live(Arc<dyn Store>),
+    /// A running relay holds the embedded store.
+    Locked,
+}
+
+pub(crate) fn read(config: &Config) -> Result<Reading, Failure> {
+    if !Embedded::is_in(&config.store_dir()) {
+        return Err(Failure::unavailable(format!(
+            "there is no store in {}",
+            config.store_dir().display()
+        )));
+    }
+    match open_embedded(config)? {
+        Err(OpenError::Locked(_)) => Ok(Reading::Locked),
+        opened => Ok(Reading::Frozen(Arc::new(opened.map_err(store_failure)?))),
+    }
+}
+
+/// Lends `reader` the store, or a snapshot of it that the running relay writes.
+pub(super) fn read_consistently<T>(
+    config: &Config,
+    reader: impl FnOnce(&dyn Store, Source) -> T,
+) -> Result<T, Failure> {
+    let failed = |error: io::Error| Failure::unavailable(format!("no scratch space for the export: {error}"));
+    match read(config)? {
+        Reading::Frozen(store) => Ok(reader(&*store, Source::Frozen)),
+        Reading::Live(store) => Ok(reader(
+            &*store,
+            Source::Live(tempfile::tempfile().map_err(failed)?),
+        )),
+        Reading::Locked => {
+            // One export at a time, so each can remove what a killed one left.
+            let data_dir = File::open(config.data_dir()).map_err(failed)?;
+            data_dir.lock().map_err(failed)?;
+            let folder = std::path::absolute(config.data_dir().join(SNAPSHOT)).map_err(failed)?;
+            let _ = fs::remove_dir_all(&folder);
+            let read = snapshot(config, &folder).map(|store| reader(&store, Source::Frozen));
+            let _ = fs::remove_dir_all(&folder);
+            read
+        }
+    }
+}
+
+fn snapshot(config: &Config, folder: &Path) -> Result<Embedded, Failure> {
+    let body = serde_json::json!({ "folder": folder.to_string_lossy() }).to_string();
+    match ask_patiently_as_operator(config, "POST", "/snapshot", &body, SNAPSHOT_TIMEOUT)? {
+        answer if answer.status != 201 => Err(unexpected(&answer)),
+        _ if Embedded::is_in(folder) => Embedded::open(folder).map_err(store_failure),
+        _ => Err(Failure::unavailable(
+            "the relay sees its data directory under another path: run the export where it runs",
+        )),
+    }
+}
+
+/// Replaces the store with what `fill` writes into an empty one. `fill` returns its source's [`Store::first_seq`].
+pub(super) fn replace(
+    config: &Config,
+    may_replace: bool,
+    fill: impl FnOnce(&dyn Store) -> io::Result<u64>,
+) -> Result<(), Failure> {
+    let held = match open_embedded(config)? {
+        Err(error @ OpenError::Unusable { .. }) => Err(io::Error::other(error)),
+        opened => contents(&opened.map_err(store_failure)?),
+    };
+    confirm(held, may_replace)?;
+    Embedded::replace(&config.store_dir(), |store| fill(store)).map_err(store_failure)
+}
+
+/// Says what the store holds, and refuses to lose that without `--replace`.
+fn confirm(held: io::Result<Contents>, may_replace: bool) -> Result<(), Failure> {
+    let held = match held {
+        Ok(held) if held == Contents::default() => return Ok(()),
+        Ok(Contents {
+            realms,
+            control_records,
+            streams,
+            records,
+            ..
+        }) => {
+            format!(
+                "{realms} realm(s), {control_records} control record(s) and {records} message(s) in {streams} stream(s)"
+            )
+        }
+        Err(error) => format!("data that cannot be read ({error})"),
+    };
+    if !may_replace {
+        return Err(Failure::usage(format!(
+            "the store is not empty: it holds {held}. --replace discards that"
+        )));
+    }
+    let _ = writeln!(io::stderr(), "drover: replacing {held}");
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! `drover import`. The archive is read twice: once to check all of it, then to load it.
+
+use super::reader::{self, Member};
+use super::{Location, database};
+use crate::blob;
+use crate::config::Config;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::progress::Progress;
+use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
+use drover_storage::archive::Loader;
+use std::fs::File;
+use std::io::{self, BufReader, ErrorKind, Read};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A path, s3://BUCKET/KEY, or - for standard input
+    #[arg(required_unless_present = "from")]
+    file: Option<Location>,
+    /// The same as FILE
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with = "file",
+        required_unless_present = "file"
+    )]
+    from: Option<Location>,
+    /// Replace a store that is not empty
+    #[arg(long)]
+    replace: bool,
+    /// Only check the archive
+    #[arg(long, conflicts_with_all = ["replace", "receipt"])]
+    check: bool,
+    /// Write a JSON summary of the import
+    #[arg(long, value_name = "FILE")]
+    receipt: Option<Location>,
+}
+
+fn unusable(what: impl std::fmt::Display, error: &io::Error) -> Failure {
+    Failure {
+        code: 65,
+        message: format!("{what}: {error}"),
+    }
+}
+
+pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(), Failure> {
+    let from = args.file.or(args.from).unwrap_or(Location::Pipe);
+    let archive = fetch(config, &from)?;
+    let summary = reader::verify(&archive).map_err(|error| unusable(&from, &error))?;
+    let counts = format!("{} table(s), {} blob(s)", summary.chunks, summary.objects);
+    if args.check {
+        let _ = out.print(&format!("{from} is intact ({counts})\n"));
+        return Ok(());
+    }
+    if let Some(Location::File(path)) = &args.receipt
+        && !path.exists()
+    {
+        let writable = tempfile::tempfile_in(path.with_file_name("."));
+        writable.map_err(|error| unusable(format!("the receipt {}", path.display()), &error))?;
+    }
+    let objects = (summary.objects > 0).then(|| blob::open(config)).transpose()?;
+    database::replace(config, args.replace, |store| {
+        let mut loader = Loader::new(store);
+        reader::read(&archive, "importing", |member| match member {
+            Member::Chunk(chunk) => loader.load(&chunk),
+            Member::Object(name, content) => objects
+                .as_ref()
+                .ok_or(ErrorKind::InvalidData)?
+                .write(name.as_str(), content),
+        })?;
+        set_restore_marker(store, RESTORE_MARKER_PASSES).map_err(io::Error::other)?;
+        drover_engine::federation::mark_restored(store).map_err(io::Error::other)?;
+        Ok(loader.first_seq())
+    })?;
+    if let Some(to) = &args.receipt {
+        let receipt = serde_json::json!({
+            "restored_from": from.to_string(),
+            "tables": summary.chunks,
+            "blobs": summary.objects,
+            "relay_version": summary.relay_version,
+        });
+        let receipt = format!("{receipt:#}\n");
+        let written = match to {
+            Location::Pipe => out.print(&receipt),
+            Location::File(path) => std::fs::write(path, receipt),
+            Location::S3 { bucket, key } => {
+                blob::bucket(config, bucket, "")?.write(key, &mut receipt.as_bytes())
+            }
+        };
+        written.map_err(|error| unusable(format!("the import is complete, but the receipt {to}"), &error))?;
+    }
+    let _ = out.print(&format!(
+        "restored {} from {from} ({counts})\n",
+        config.hostname()
+    ));
+    Ok(())
+}
+
+/// The archive as a file that can be read twice. A stream is saved in an unnamed file, by preference in the data
+/// directory, because the temporary directory is often in memory.
+fn fetch(config: &Config, from: &Location) -> Result<File, Failure> {
+    let failed = |error: io::Error| Failure::unavailable(format!("cannot receive {from}: {error}"));
+    let stream: Box<dyn Read> = match from {
+        Location::Pipe => Box::new(io::stdin()),
+        Location::File(path) => match File::open(path).map_err(|error| unusable(from, &error))? {
+            file if path.is_file() || path.is_dir() => return Ok(file),
+            pipe => Box::new(pipe),
+        },
+        Location::S3 { bucket, key } => {
+            let found = blob::bucket(config, bucket, "")?.read(key).map_err(failed)?;
+            found
+                .ok_or_else(|| unusable(from, &ErrorKind::NotFound.into()))?
+                .1
+        }
+    };
+    let data_dir = config.data_dir();
+    let near =
+        tempfile::tempfile_in(&data_dir).or_else(|_| tempfile::tempfile_in(data_dir.with_file_name(".")));
+    let mut file = near.or_else(|_| tempfile::tempfile()).map_err(failed)?;
+    let progress = Progress::new("receiving");
+    io::copy(
+        &mut BufReader::with_capacity(256 << 10, progress.reader(stream, 0, None)),
+        &mut file,
+    )
+    .map_err(failed)?;
+    Ok(file)
+}

@@ -1,0 +1,50 @@
+//! Writing an archive: a tar stream of database chunks and objects, with the manifest last.
+
+use super::manifest::{Entries, Hashed, MANIFEST};
+use crate::progress::Progress;
+use std::io::{self, ErrorKind, Read, Write};
+
+pub(super) struct Writer<W: Write> {
+    tar: tar::Builder<W>,
+    entries: Entries,
+    progress: Progress,
+    bytes: u64,
+}
+
+impl<W: Write> Writer<W> {
+    pub(super) fn new(out: W) -> Self {
+        Self {
+            tar: tar::Builder::new(out),
+            entries: Entries::new(),
+            progress: Progress::new("exporting"),
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn add(&mut self, name: &str, bytes: u64, content: impl Read) -> io::Result<()> {
+        let mut content = Hashed::new(self.progress.reader(content.take(bytes), self.bytes, None));
+        self.tar.append_data(&mut header(bytes), name, &mut content)?;
+        let entry = content.entry(name);
+        if entry.bytes < bytes {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        self.bytes += bytes;
+        self.entries.push(&entry)
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        let (bytes, manifest) = self.entries.into_manifest()?;
+        self.tar.append_data(&mut header(bytes), MANIFEST, manifest)?;
+        self.tar.into_inner()?.flush()
+    }
+}
+
+fn header(bytes: u64) -> tar::Header {
+    let mut header = tar::Header::new_ustar();
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_size(bytes);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header
+}

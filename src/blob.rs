@@ -1,0 +1,240 @@
+//! Media in the process: the configured object store, its endpoints, operator routes and commands.
+
+mod http;
+mod orphans;
+pub(crate) mod routes;
+mod transfer;
+
+use crate::cli::Context;
+use crate::config::{Config, Key, Storage};
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::service::{Service, Setup};
+use drover_engine::core::Mail;
+use drover_engine::weald::blob::Blobs;
+use drover_storage::Store;
+use drover_storage::blob::{BlobStore, Job, UrlSigner};
+use drover_transport::{Relay, TlsSource};
+use drover_wire::id::Hash;
+use std::io::{self, ErrorKind, Write as _};
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use transfer::DeviceArgs;
+
+/// The key of signed URLs, in the data directory.
+const KEY_FILE: &str = "blob.key";
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Upload a file as it is (encrypt it first) and print its hash
+    Put {
+        /// The file, up to 2 GiB
+        file: PathBuf,
+        #[command(flatten)]
+        device: DeviceArgs,
+    },
+    /// Download an object and verify its hash
+    Get {
+        /// What `drover put` printed
+        #[arg(value_parser = transfer::parse_hash)]
+        hash: Hash,
+        /// Where to save it [default: the hash]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        device: DeviceArgs,
+    },
+    /// Maintain the object store
+    #[command(subcommand)]
+    Blob(Maintenance),
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Maintenance {
+    /// List the objects that no workspace knows. The relay may be running
+    Orphans {
+        /// Delete them too
+        #[arg(long)]
+        delete: bool,
+    },
+}
+
+impl Command {
+    pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
+        match self {
+            Self::Put { file, device } => transfer::put(&device, &file, out),
+            Self::Get { hash, file, device } => transfer::get(&device, hash, file, out),
+            Self::Blob(Maintenance::Orphans { delete }) => orphans::run(&context.config()?, delete, out),
+        }
+    }
+}
+
+/// Opens the configured object store for a command, and checks that it answers.
+pub(crate) fn open(config: &Config) -> Result<BlobStore, Failure> {
+    // Commands sign no URLs.
+    let store = open_with(config, [0; 32])?;
+    store.probe().map_err(|error| unavailable(config, &error))?;
+    Ok(store)
+}
+
+fn open_with(config: &Config, key: [u8; 32]) -> Result<BlobStore, Failure> {
+    match config.storage() {
+        Storage::S3 { bucket: name, prefix } => bucket(config, &name, &prefix),
+        Storage::Folder(folder) => {
+            // A stated folder must exist: it may be a missing mount.
+            if !config.is_stated(Key::StorageUrl) {
+                crate::serve::make_private(Key::DataDir, &folder)?;
+            }
+            BlobStore::directory(&folder, UrlSigner::new(key)).map_err(|error| unavailable(config, &error))
+        }
+    }
+}
+
+/// A bucket, with the endpoint and credentials of the `AWS_*` variables.
+pub(crate) fn bucket(config: &Config, name: &str, prefix: &str) -> Result<BlobStore, Failure> {
+    BlobStore::s3(name, prefix, config.variables())
+        .map_err(|error| Failure::config(format!("the AWS_* variables: {error}")))
+}
+
+pub(crate) fn unavailable(config: &Config, error: &io::Error) -> Failure {
+    Failure::unavailable(format!("the object store {}: {error}", config.storage()))
+}
+
+/// Reads the key, or creates it. A damaged key is replaced, which only invalidates open URLs.
+fn signing_key(data_dir: &Path) -> io::Result<[u8; 32]> {
+    match std::fs::read(data_dir.join(KEY_FILE)).map(<[u8; 32]>::try_from) {
+        Ok(Ok(key)) if key != [0; 32] => return Ok(key),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut key = [0; 32];
+    getrandom::fill(&mut key).map_err(io::Error::other)?;
+    let saved = tempfile::NamedTempFile::new_in(data_dir).and_then(|mut file| {
+        file.write_all(&key)?;
+        file.persist(data_dir.join(KEY_FILE))?.sync_all()
+    });
+    if let Err(error) = saved {
+        tracing::warn!(kind = %error.kind(), "blob.key could not be saved: object URLs end with this process");
+    }
+    Ok(key)
+}
+
+/// Media of a running relay.
+pub(crate) struct Media {
+    pub(crate) objects: Arc<BlobStore>,
+    records: Arc<dyn Store>,
+    shards: usize,
+    post: OnceLock<Box<dyn Fn(usize, Mail) + Send + Sync>>,
+    objects_deleted: AtomicU64,
+    uploads_aborted: AtomicU64,
+}
+
+impl Media {
+    /// Connects the object store to the shards and, if it is a directory, to the public listener.
+    pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure> {
+        let config = &setup.running.config;
+        let key = signing_key(&config.data_dir());
+        let key =
+            key.map_err(|error| Failure::unavailable(format!("{KEY_FILE} in DROVER_DATA_DIR: {error}")))?;
+        let objects = Arc::new(open_with(config, key)?);
+        if let Some(served) = objects.as_directory() {
+            served.signer().set_base(&url_base(setup));
+            setup.relay.serve_bulk(Arc::new(http::Endpoints::new(
+                objects.clone(),
+                !setup.running.writes(),
+            )));
+        } else {
+            let objects = objects.clone();
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = objects.probe() {
+                    tracing::warn!(%error, "the S3 storage is unavailable; BLOB requests get retry/backpressure until it answers");
+                }
+            });
+        }
+        let media = Arc::new(Self {
+            objects,
+            records: Arc::new(drover_storage::compat::Joined(
+                setup.stores.log.clone(),
+                setup.stores.control.clone(),
+            )),
+            shards: config.shards(),
+            post: OnceLock::new(),
+            objects_deleted: AtomicU64::new(0),
+            uploads_aborted: AtomicU64::new(0),
+        });
+        setup
+            .running
+            .directory
+            .attach_blobs(media.clone().for_shards(config));
+        Ok(Box::new(setup.running.media.get_or_init(|| media).clone()))
+    }
+
+    fn for_shards(self: Arc<Self>, config: &Config) -> Blobs {
+        let media = self.clone();
+        let mut blobs = Blobs::new(move |job, completion| {
+            let poster = media.clone();
+            media
+                .objects
+                .submit(job, move |output| poster.post(completion.mail(output)));
+        });
+        blobs.limit_bytes = config
+            .limit(Key::MaxStorageGb)
+            .map(|gigabytes| gigabytes.saturating_mul(1_000_000_000));
+        blobs.unclaimed_grace_ms = config
+            .number(Key::MediaUnclaimedGraceSeconds)
+            .saturating_mul(1000);
+        blobs.stray_age_ms = config.number(Key::GcMinObjectAgeSeconds).saturating_mul(1000);
+        blobs.on_pass = Box::new(move |collected| {
+            self.objects_deleted.fetch_add(collected.blobs_deleted, Relaxed);
+            self.uploads_aborted
+                .fetch_add(collected.multipart_aborted, Relaxed);
+            self.objects.submit(Job::ExpireStaged, drop);
+        });
+        blobs
+    }
+
+    /// Objects that the collector has deleted, and uploads that it has aborted.
+    pub(crate) fn collected(&self) -> (u64, u64) {
+        (
+            self.objects_deleted.load(Relaxed),
+            self.uploads_aborted.load(Relaxed),
+        )
+    }
+
+    fn post(&self, (shard, mail): (usize, Mail)) {
+        self.post.wait()(shard, mail);
+    }
+}
+
+impl Service for Arc<Media> {
+    fn started(&self, relay: &Relay) {
+        self.post.get_or_init(|| Box::new(relay.poster()));
+    }
+}
+
+fn url_base(setup: &Setup<'_>) -> String {
+    let config = &setup.running.config;
+    if let Some(url) = config.text(Key::PublicUrl) {
+        return url.to_owned();
+    }
+    if config.is_stated(Key::Hostname) {
+        return format!("https://{}", config.hostname());
+    }
+    let mut address = setup.relay.local_addr();
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    format!(
+        "{}://{address}",
+        if setup.tls == TlsSource::Off {
+            "http"
+        } else {
+            "https"
+        }
+    )
+}

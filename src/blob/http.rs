@@ -1,0 +1,287 @@
+//! `/blob/…` on the public listener: uploads and downloads of the directory store, authorised by a signed URL.
+
+use crate::workspace::now_ms;
+use drover_storage::blob::{Access, BlobStore, Directory, Grant, ObjectName, PART_BYTES};
+use drover_transport::{BulkService, HttpExchange, RequestHead};
+use rustix::process::{Resource, getrlimit};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
+use std::ops::Range;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Transfers at a time: half of the smallest half-open limit, which they count against.
+const TRANSFERS_MAX: u64 = 512;
+/// Bytes of an upload held in memory.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// The URL is the only credential, so any origin may use it.
+const CORS: &str = "Access-Control-Allow-Origin: *\r\n\
+    Access-Control-Expose-Headers: Accept-Ranges, Content-Length, Content-Range, ETag, Range, Retry-After\r\n";
+const PREFLIGHT: &str = "Access-Control-Allow-Methods: GET, HEAD, PUT\r\n\
+    Access-Control-Allow-Headers: Content-Range, Content-Type, If-Range, Range, *\r\nAccess-Control-Max-Age: 900\r\n";
+const CONTENT: &str = "Content-Type: application/octet-stream\r\nX-Content-Type-Options: nosniff\r\n\
+    Cache-Control: private\r\nAccept-Ranges: bytes\r\n";
+
+const OK: &str = "200 OK";
+const BAD_REQUEST: &str = "400 Bad Request";
+const CONFLICT: &str = "409 Conflict";
+const TOO_LARGE: &str = "413 Content Too Large";
+
+struct Response {
+    status: &'static str,
+    headers: String,
+    body: Option<(File, Range<u64>)>,
+}
+
+impl Response {
+    fn new(status: &'static str, headers: impl Into<String>) -> Self {
+        Self {
+            status,
+            headers: headers.into(),
+            body: None,
+        }
+    }
+
+    fn unavailable() -> Self {
+        Self::new("503 Service Unavailable", "Retry-After: 5\r\n")
+    }
+
+    /// Says how much of an upload the relay has.
+    fn received(status: &'static str, bytes: u64) -> Self {
+        let range = bytes
+            .checked_sub(1)
+            .map(|last| format!("Range: bytes=0-{last}\r\n"));
+        Self::new(status, range.unwrap_or_default())
+    }
+}
+
+impl From<&'static str> for Response {
+    fn from(status: &'static str) -> Self {
+        Self::new(status, "")
+    }
+}
+
+/// An error of the store.
+impl From<io::Error> for Response {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::InvalidInput => BAD_REQUEST.into(),
+            ErrorKind::ResourceBusy => CONFLICT.into(),
+            kind => {
+                tracing::warn!(%kind, "the blob directory failed a transfer");
+                Self::unavailable()
+            }
+        }
+    }
+}
+
+/// The endpoints.
+pub(super) struct Endpoints {
+    store: Arc<BlobStore>,
+    read_only: bool,
+    transfers: Semaphore,
+}
+
+impl Endpoints {
+    pub(super) fn new(store: Arc<BlobStore>, read_only: bool) -> Self {
+        // A transfer has up to two files open beside its socket.
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        Self {
+            store,
+            read_only,
+            transfers: Semaphore::new(TRANSFERS_MAX.min(descriptors / 16) as usize),
+        }
+    }
+
+    fn respond(&self, head: &RequestHead, exchange: &mut HttpExchange) -> Result<Response, Response> {
+        match head.method.as_str() {
+            "GET" | "HEAD" | "PUT" => {}
+            "OPTIONS" => return Ok(Response::new("204 No Content", PREFLIGHT)),
+            _ => {
+                return Err(Response::new(
+                    "405 Method Not Allowed",
+                    "Allow: GET, HEAD, PUT, OPTIONS\r\n",
+                ));
+            }
+        }
+        let directory = self.store.as_directory().ok_or_else(Response::unavailable)?;
+        let (grant, signature) = parse_target(&head.target, head.method == "PUT").ok_or(BAD_REQUEST)?;
+        if !directory.signer().verify(&grant, signature, now_ms() / 1000) {
+            return Err("403 Forbidden".into());
+        }
+        match grant.access {
+            Access::Get => download(directory, &grant.name, head),
+            Access::Put(_) if self.read_only => Err(Response::unavailable()),
+            Access::Put(total) => upload(directory, &grant.name, total, head, exchange),
+        }
+    }
+}
+
+impl BulkService for Endpoints {
+    fn serves(&self, path: &str) -> bool {
+        match path.matches('/').count() {
+            3 => path.starts_with("/blob-part/"),
+            4.. => path.starts_with("/blob/"),
+            _ => false,
+        }
+    }
+
+    fn serve(&self, head: &RequestHead, exchange: &mut HttpExchange) -> io::Result<()> {
+        let permit = self.transfers.try_acquire();
+        let (Ok(response) | Err(response)) = match permit {
+            Ok(_) => self.respond(head, exchange),
+            Err(_) => Err(Response::unavailable()),
+        };
+        let bytes = response
+            .body
+            .as_ref()
+            .map_or(0, |(_, range)| range.end - range.start);
+        exchange.respond(response.status, &(response.headers + CORS), bytes)?;
+        match response.body {
+            Some((file, range)) if head.method == "GET" => exchange.send_file(&file, range),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The grant that a request claims to have, and its signature.
+fn parse_target(target: &str, is_put: bool) -> Option<(Grant, &str)> {
+    let (path, query) = target.split_once('?')?;
+    let name = match path.strip_prefix("/blob-part/") {
+        Some(rest) => format!("_multipart/{}", rest.replacen('/', "/part-", 1)),
+        None => path.strip_prefix("/blob/")?.to_owned(),
+    };
+    let parameter = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name));
+    let grant = Grant {
+        name: ObjectName::parse(&percent_decode(&name)?)?,
+        access: match is_put {
+            true => Access::Put(parameter("len=").unwrap_or("0").parse().ok()?),
+            false => Access::Get,
+        },
+        expires_s: parameter("exp=")?.parse().ok()?,
+    };
+    Some((grant, parameter("sig=")?))
+}
+
+fn percent_decode(text: &str) -> Option<String> {
+    let mut pieces = text.split('%');
+    let mut bytes = pieces.next()?.as_bytes().to_vec();
+    for piece in pieces {
+        let (hex, rest) = piece.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(hex, 16).ok()?);
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
+fn download(directory: &Directory, name: &ObjectName, head: &RequestHead) -> Result<Response, Response> {
+    let file = directory.file(name)?.ok_or("404 Not Found")?;
+    let total = file.metadata()?.len();
+    let tag = entity_tag(name);
+    let headers = format!("{CONTENT}ETag: {tag}\r\n");
+    let asked = head
+        .header("range")
+        .filter(|_| head.header("if-range").is_none_or(|known| known == tag));
+    let (status, headers, range) = match asked.and_then(|range| parse_range(range, total)) {
+        None => (OK, headers, 0..total),
+        Some(range) if range.is_empty() => {
+            return Err(Response::new(
+                "416 Range Not Satisfiable",
+                format!("Content-Range: bytes */{total}\r\n"),
+            ));
+        }
+        Some(range) => {
+            let headers = format!(
+                "{headers}Content-Range: bytes {}-{}/{total}\r\n",
+                range.start,
+                range.end - 1
+            );
+            ("206 Partial Content", headers, range)
+        }
+    };
+    Ok(Response {
+        status,
+        headers,
+        body: Some((file, range)),
+    })
+}
+
+/// An object is named by the hash of its content.
+fn entity_tag(name: &ObjectName) -> String {
+    format!("\"{}\"", name.as_str().rsplit('/').next().unwrap_or_default())
+}
+
+/// A single byte range, empty if it is outside the object. Anything else is ignored, as RFC 9110 allows.
+fn parse_range(header: &str, total: u64) -> Option<Range<u64>> {
+    match header.strip_prefix("bytes=")?.split_once('-')? {
+        ("", suffix) => Some(total.saturating_sub(suffix.parse().ok()?)..total),
+        (first, "") => Some(first.parse().ok()?..total),
+        (first, last) => {
+            let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+            (first <= last).then(|| first..total.min(last.saturating_add(1)))
+        }
+    }
+}
+
+fn upload(
+    directory: &Directory,
+    name: &ObjectName,
+    total: u64,
+    head: &RequestHead,
+    exchange: &mut HttpExchange,
+) -> Result<Response, Response> {
+    let declared = exchange.body_bytes();
+    if declared.is_some_and(|bytes| bytes > PART_BYTES) {
+        return Err(TOO_LARGE.into());
+    }
+    let stored = Response::new(OK, format!("ETag: {}\r\n", entity_tag(name)));
+    let from = match head.header("content-range") {
+        None => 0,
+        Some(range) if range == format!("bytes */{total}") => {
+            return Ok(match directory.received(name, total)? {
+                received if received == total => stored,
+                received => Response::received("308 Resume Incomplete", received),
+            });
+        }
+        Some(range) => parse_remainder(range, total).ok_or(BAD_REQUEST)?,
+    };
+    if declared.is_some_and(|bytes| bytes != total - from) {
+        return Err(BAD_REQUEST.into());
+    }
+    let received = if from > 0 {
+        directory.received(name, total)?
+    } else {
+        0
+    };
+    if received == total {
+        return Ok(stored);
+    }
+    let mut upload = directory
+        .upload(name, from, total)?
+        .ok_or_else(|| Response::received(CONFLICT, received))?;
+    let mut buffer = vec![0; BUFFER_BYTES.min(total as usize + 1)];
+    let refusal = loop {
+        match exchange
+            .read(&mut buffer)
+            .map(|read| (read, upload.write(&buffer[..read])))
+        {
+            Ok((0, _)) => return Ok(upload.finish().map(|()| stored)?),
+            Ok((_, Ok(()))) => {}
+            Ok((_, Err(error))) => break error.into(),
+            Err(error) if error.kind() == ErrorKind::InvalidData => break BAD_REQUEST.into(),
+            // The connection broke: dropping the upload keeps its bytes.
+            Err(_) => return Err(BAD_REQUEST.into()),
+        }
+    };
+    upload.discard();
+    Err(refusal)
+}
+
+/// The start of a `Content-Range` that runs to the end of the upload.
+fn parse_remainder(header: &str, total: u64) -> Option<u64> {
+    let first = header
+        .strip_prefix("bytes ")?
+        .strip_suffix(&format!("-{}/{total}", total.checked_sub(1)?))?;
+    first.parse().ok().filter(|first| *first < total)
+}

@@ -1,0 +1,72 @@
+//! `drover blob orphans`: objects that no workspace knows. An upload in progress is never one, because its record is
+//! written before its URL is issued.
+
+use crate::archive::database::{self, Reading};
+use crate::cli::remote::{ask_patiently_as_operator, unexpected};
+use crate::config::Config;
+use crate::failure::Failure;
+use crate::output::Output;
+use drover_engine::weald::blob::References;
+use drover_storage::Store;
+use drover_storage::blob::BlobStore;
+use drover_storage::control::DirectoryKind;
+use std::io;
+use std::time::Duration;
+
+pub(super) const PATH: &str = "/media/orphans";
+/// Longest list of names; further orphans are counted and deleted all the same.
+const REPORT_BYTES_MAX: usize = 24 << 20;
+const TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) fn run(config: &Config, delete: bool, out: &mut Output<'_>) -> Result<(), Failure> {
+    let report = match database::read(config)? {
+        Reading::Frozen(store) | Reading::Live(store) => report(&*store, &super::open(config)?, delete)
+            .map_err(|error| super::unavailable(config, &error))?,
+        Reading::Locked => {
+            match ask_patiently_as_operator(config, if delete { "DELETE" } else { "GET" }, PATH, "", TIMEOUT)?
+            {
+                answer if answer.status == 200 => answer.body,
+                answer => return Err(unexpected(&answer)),
+            }
+        }
+    };
+    let _ = out.print(&report);
+    Ok(())
+}
+
+/// One line per orphan with its length, then the totals.
+pub(super) fn report(store: &dyn Store, objects: &BlobStore, delete: bool) -> io::Result<String> {
+    if delete
+        && store
+            .directory(DirectoryKind::Realm)
+            .map_err(io::Error::other)?
+            .is_empty()
+    {
+        return Err(io::Error::other(
+            "nothing was deleted: the database has no workspace, so it may be the wrong one",
+        ));
+    }
+    let (mut report, mut count, mut bytes) = (String::new(), 0_u64, 0);
+    for object in objects.list("")? {
+        let object = object?;
+        if References(store).knows(&object.name).map_err(io::Error::other)? != Some(false) {
+            continue;
+        }
+        if report.len() < REPORT_BYTES_MAX {
+            report += &format!("{} {}\n", object.name.as_str(), object.bytes);
+        }
+        (count, bytes) = (count + 1, bytes + object.bytes);
+        if !delete {
+            continue;
+        }
+        if let Some((upload, _)) = object.name.as_part() {
+            objects.delete_parts(upload)?;
+        } else if objects.delete(&[object.name])? != [true] {
+            return Err(io::Error::other("an object could not be deleted"));
+        }
+    }
+    Ok(format!(
+        "{report}{} {count} orphan(s), {bytes} bytes\n",
+        if delete { "deleted" } else { "found" }
+    ))
+}

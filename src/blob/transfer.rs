@@ -1,0 +1,237 @@
+//! `drover put` and `drover get`: the client library's transfers on the command line.
+
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::progress::Progress;
+use crate::serve::runtime;
+use crate::workspace::hex;
+use drover_client::blob::Transfer;
+use drover_client::{
+    Client, Connection, Endpoint, Error, Founding, Hello, Identity, RelayUrl, Tls, retention,
+};
+use drover_wire::id::{GroupId, Hash, Signature};
+use drover_wire::weald::access::LIST_MAX;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::retention::{Control, Manifest};
+use ed25519_dalek::SigningKey;
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+/// Who connects, and where.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeviceArgs {
+    /// The file with the relay's URL, the device's key and the group
+    #[arg(long, value_name = "FILE", default_value = "drover-device.json")]
+    device: PathBuf,
+    /// Found a workspace with this bootstrap invite, and create the device file
+    #[arg(long, num_args = 2, value_names = ["LINK", "CODE"], requires = "url")]
+    invite: Vec<String>,
+    /// The relay, such as wss://relay.example; overrides the device file
+    #[arg(long)]
+    url: Option<RelayUrl>,
+    /// Trust this certificate authority or self-signed certificate
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct DeviceFile {
+    url: String,
+    seed: String,
+    group: String,
+}
+
+struct Device {
+    endpoint: Endpoint,
+    identity: Identity,
+    group: GroupId,
+}
+
+/// Parses 64 hex digits.
+pub(super) fn parse_hash(text: &str) -> Result<Hash, &'static str> {
+    blake3::Hash::from_hex(text)
+        .map(|hash| Hash(hash.into()))
+        .map_err(|_| "64 hex digits are expected")
+}
+
+impl DeviceArgs {
+    fn load(&self, tls: Option<Tls>) -> anyhow::Result<Device> {
+        let file: DeviceFile = serde_json::from_slice(&fs::read(&self.device)?)?;
+        let bytes = |text| parse_hash(text).map(|hash| hash.0).map_err(anyhow::Error::msg);
+        Ok(Device {
+            endpoint: Endpoint {
+                url: self.url.clone().map_or_else(|| file.url.parse(), Ok)?,
+                tls,
+            },
+            identity: Identity::from_seed(&bytes(&file.seed)?),
+            group: GroupId(bytes(&file.group)?),
+        })
+    }
+
+    fn create(&self, url: &RelayUrl) -> io::Result<()> {
+        let random = || hex(&Identity::generate().seed());
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&self.device)?;
+        serde_json::to_writer_pretty(
+            &file,
+            &DeviceFile {
+                url: url.to_string(),
+                seed: random(),
+                group: random(),
+            },
+        )?;
+        file.sync_all()
+    }
+
+    async fn connect(&self, label: &'static str) -> Result<(Device, Client, Transfer), Failure> {
+        let tls = match &self.ca {
+            Some(path) => {
+                Some(Tls::ca_pem(&fs::read(path).map_err(|error| unusable(path, error))?).map_err(failure)?)
+            }
+            None => None,
+        };
+        // The key is saved first, because an invite works only once.
+        if let Some(url) = self
+            .url
+            .as_ref()
+            .filter(|_| !self.invite.is_empty() && !self.device.exists())
+        {
+            self.create(url).map_err(|error| unusable(&self.device, error))?;
+        }
+        let hint = |error| {
+            unusable(
+                &self.device,
+                format!("{error}; --url URL --invite LINK CODE creates a device file"),
+            )
+        };
+        let device = self.load(tls.clone()).map_err(hint)?;
+        let client = device.connect(&self.invite).await.map_err(failure)?;
+        let bar = Progress::new(label);
+        let transfer = Transfer::new(device.group)
+            .tls(tls)
+            .on_progress(move |done, total| bar.show(done, Some(total)));
+        Ok((device, client, transfer))
+    }
+}
+
+impl Device {
+    async fn connect(&self, invite: &[String]) -> Result<Client, Error> {
+        if let [link, code] = invite {
+            let founding = Founding::new(self.endpoint.clone(), &link.parse()?, code, self.group);
+            founding
+                .found(&self.identity, &Identity::generate().public())
+                .await?;
+        }
+        // Fails at once where a `Client` would keep retrying.
+        let mut first =
+            Connection::connect(&self.endpoint, &self.identity, &Hello::groups([self.group])).await?;
+        if !invite.is_empty() {
+            retention::publish_control(&mut first, &self.control()).await?;
+        }
+        first.close().await;
+        Client::builder(self.endpoint.clone(), self.identity.clone())
+            .groups([self.group])
+            .start()
+    }
+
+    fn key(&self) -> SigningKey {
+        SigningKey::from_bytes(&self.identity.seed())
+    }
+
+    /// The control that makes the device's key the group's retention key.
+    fn control(&self) -> Control {
+        let verifier = self.identity.public();
+        Control {
+            group: self.group,
+            epoch: 0,
+            verifier,
+            prev: None,
+            sig: Signature([0; 64]),
+        }
+        .signed(&self.key())
+    }
+
+    /// Adds `hash` to the group's manifest. `false` if that is full or signed by another key.
+    async fn claim(&self, client: &mut Client, hash: Hash) -> Result<bool, Error> {
+        let mut refused = None;
+        loop {
+            let mut position = retention::position(client, self.group).await?;
+            position.blobs.retain(|named| *named != hash);
+            position.blobs.push(hash);
+            if position.control_digest != Some(self.control().digest()) || position.blobs.len() > LIST_MAX {
+                return Ok(false);
+            }
+            let sequence = position.next_sequence;
+            let prev = position.prev_manifest.map(|digest| digest.0.to_vec());
+            let manifest = Manifest {
+                group: self.group,
+                epoch: 0,
+                sequence,
+                prev,
+                blobs: position.blobs,
+                sig: Signature([0; 64]),
+            };
+            match retention::publish_manifest(client, &manifest.signed(&self.key())).await {
+                // Another upload may have taken this sequence number.
+                Err(error)
+                    if error.code() == Some(Code::MalformedHeader)
+                        && refused.replace(sequence) != Some(sequence) => {}
+                published => return published.map(|()| true),
+            }
+        }
+    }
+}
+
+pub(super) fn put(args: &DeviceArgs, file: &Path, out: &mut Output<'_>) -> Result<(), Failure> {
+    let meta = fs::metadata(file).map_err(|error| unusable(file, error))?;
+    if !meta.is_file() || !(1..=drover_engine::weald::blob::OBJECT_BYTES_MAX).contains(&meta.len()) {
+        return Err(unusable(file, "an object is a file of 1 byte to 2 GiB"));
+    }
+    runtime()?.block_on(async {
+        let (device, mut client, transfer) = args.connect("uploading").await?;
+        let hash = transfer.upload(&mut client, file).await.map_err(failure)?;
+        drop(transfer);
+        if !device.claim(&mut client, hash).await.map_err(failure)? {
+            let _ = writeln!(io::stderr(), "drover: this device cannot add to the group's manifest; the object expires unless a manifest names it");
+        }
+        let _ = out.print(&format!("{}\n", hex(&hash.0)));
+        Ok(())
+    })
+}
+
+pub(super) fn get(
+    args: &DeviceArgs,
+    hash: Hash,
+    file: Option<PathBuf>,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let file = file.unwrap_or_else(|| hex(&hash.0).into());
+    if fs::metadata(&file).is_ok_and(|meta| !meta.is_file()) {
+        return Err(unusable(&file, "not a regular file"));
+    }
+    let bytes = runtime()?.block_on(async {
+        let (_, mut client, transfer) = args.connect("downloading").await?;
+        transfer.download(&mut client, hash, &file).await.map_err(failure)
+    })?;
+    let bytes = bytes.ok_or_else(|| Failure::found("the group has no such object"))?;
+    let _ = out.print(&format!("wrote {} ({bytes} bytes)\n", file.display()));
+    Ok(())
+}
+
+fn unusable(path: &Path, why: impl std::fmt::Display) -> Failure {
+    Failure::usage(format!("{}: {why}", path.display()))
+}
+
+fn failure(error: Error) -> Failure {
+    match error {
+        Error::Invalid(_) => Failure::usage(error.to_string()),
+        Error::File(_) => Failure::output(error.to_string()),
+        _ => Failure::unavailable(error.to_string()),
+    }
+}

@@ -1,0 +1,43 @@
+//! Replacing a stopped store with a new one.
+
+use super::{CONTROL, Embedded, LOG, OpenError, format};
+use crate::segments::mark_copied;
+use std::path::Path;
+use std::{fs, io};
+
+/// Where the new store is built: inside the old one's folder, which may be a mount point.
+const STAGED: &str = "import";
+
+impl Embedded {
+    /// Replaces the store in `folder`, which may be damaged, with one that `fill` writes. `fill` returns the
+    /// [`crate::Store::first_seq`] of its source. The old store is untouched until the new one is complete; if the process
+    /// ends during the final renames, the folder does not open until it is replaced again.
+    ///
+    /// # Errors
+    /// As [`Embedded::open`], and those of `fill`.
+    pub fn replace(folder: &Path, fill: impl FnOnce(&Self) -> io::Result<u64>) -> Result<(), OpenError> {
+        let failed = |error| format::io(folder, error);
+        if !format::is_store(folder)? && !folder.join(CONTROL).join(format::DB).exists() {
+            format::refuse_strangers(folder)?;
+        }
+        let _lock = format::lock(folder)?;
+        let staged = folder.join(STAGED);
+        format::remove_folder(&staged)?;
+        let built = Self::open(&staged).and_then(|store| {
+            let filled =
+                fill(&store).and_then(|first_seq| mark_copied(first_seq, &store).map_err(io::Error::other));
+            filled.map_err(failed)
+        });
+        let swapped = built.and_then(|()| {
+            let new = format::enter_existing(&staged)?;
+            format::mark_unfinished(folder)?;
+            for part in [CONTROL, LOG] {
+                format::remove_folder(&folder.join(part))?;
+                fs::rename(staged.join(part), folder.join(part)).map_err(failed)?;
+            }
+            format::sync_folder(folder)?;
+            format::finish(folder, &new.format)
+        });
+        swapped.and(format::remove_folder(&staged))
+    }
+}

@@ -1,0 +1,138 @@
+//! The S3 store, against a `versitygw` that each test starts on loopback.
+
+use crate::relay::free_address;
+use crate::support::*;
+use drover_client::SealedEnvelope;
+use drover_wire::weald::error::Code;
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+
+const SECRET: &str = "secret-of-the-test";
+
+struct Gateway(Child, tempfile::TempDir);
+
+impl Gateway {
+    fn start(address: &str) -> Option<Self> {
+        let Some(program) = std::env::var_os("VERSITYGW") else {
+            writeln!(
+                std::io::stderr(),
+                "skipped: VERSITYGW does not name the S3 server program"
+            )
+            .unwrap();
+            return None;
+        };
+        let root = tempfile::tempdir().unwrap();
+        for folder in ["data/media", "meta"] {
+            std::fs::create_dir_all(root.path().join(folder)).unwrap();
+        }
+        let mut command = Command::new(program);
+        command.args([
+            "--port",
+            address,
+            "--access",
+            "test",
+            "--secret",
+            SECRET,
+            "--quiet",
+            "posix",
+            "--sidecar",
+        ]);
+        command.args(["meta", "data"].map(|folder| root.path().join(folder)));
+        let mut gateway = Self(command.stdout(Stdio::null()).spawn().unwrap(), root);
+        for _ in 0..6000 {
+            if TcpStream::connect(address).is_ok() {
+                return Some(gateway);
+            }
+            assert_eq!(gateway.0.try_wait().unwrap(), None);
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        panic!("versitygw does not listen")
+    }
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+async fn site(address: &str) -> Site {
+    Site::new(&[
+        ("WEALD_RELAY_STORAGE_URL", "s3://media/a/prefix"),
+        ("WEALD_RELAY_MEDIA_UNCLAIMED_GRACE_SECONDS", "0"),
+        ("AWS_ENDPOINT_URL_S3", &format!("http://{address}")),
+        ("AWS_ACCESS_KEY_ID", "test"),
+        ("AWS_SECRET_ACCESS_KEY", SECRET),
+    ])
+    .await
+}
+
+#[tokio::test]
+async fn an_unreachable_bucket_stops_only_media() {
+    let address = free_address();
+    let mut site = site(&address).await;
+    let envelope = SealedEnvelope::new(site.member.group, 1, &b"text"[..]).unwrap();
+    site.member.conn.send_envelope(&envelope).await.unwrap();
+    assert_eq!(
+        site.member.upload(b"data").await.unwrap_err().code(),
+        Some(Code::Backpressure)
+    );
+    assert!(site.relay.private("/readyz").starts_with("HTTP/1.1 503"));
+
+    let Some(gateway) = Gateway::start(&address) else {
+        return;
+    };
+    site.member.upload_and_claim(b"data").await;
+    assert!(site.relay.private("/readyz").starts_with("HTTP/1.1 200"));
+    // A missing bucket answers 404 for every object.
+    std::fs::remove_dir_all(gateway.1.path().join("data/media")).unwrap();
+    assert_eq!(
+        site.member.upload(b"data").await.unwrap_err().code(),
+        Some(Code::Backpressure)
+    );
+    assert_eq!(site.member.usage().await, (4, 0));
+}
+
+/// W08.11
+#[tokio::test]
+async fn the_bucket_enforces_the_signed_request() {
+    let address = free_address();
+    let Some(_gateway) = Gateway::start(&address) else {
+        return;
+    };
+    let mut site = site(&address).await;
+    let url = site.member.put_url(b"data").await;
+    assert_eq!([&b""[..], b"dat", b"datas"].map(|body| put(&url, body)), [403; 3]);
+    assert_eq!(put(&url.replace("/prefix/", "/other/"), b"data"), 403);
+    assert_eq!(http("GET", &url, "", b"").status, 403);
+    assert_eq!(site.member.download(hash(b"data")).await, None);
+    assert_eq!(put(&url, b"data"), 200);
+    assert_eq!(site.member.download(hash(b"data")).await.unwrap(), b"data");
+}
+
+#[tokio::test]
+async fn objects_are_assembled_collected_and_archived() {
+    let address = free_address();
+    let Some(gateway) = Gateway::start(&address) else {
+        return;
+    };
+    let mut site = site(&address).await;
+    let (kept, unclaimed) = (content(PART + 7), content(PART + 8));
+    site.member.upload_and_claim(&kept).await;
+    let session = site.member.send_parts(&unclaimed, 8).await;
+    site.member.ask(&complete(&session)).await;
+    assert!(site.member.download(hash(&unclaimed)).await.is_some());
+    assert!(!gateway.1.path().join("data/media/a/prefix/_multipart").exists());
+    assert_eq!(site.sweep()["blobs_deleted"], 1);
+    assert_eq!(site.member.download(hash(&unclaimed)).await, None);
+
+    site.relay.command(&["export", "s3://media/backup.tar"]);
+    site.relay.kill();
+    site.relay.set("WEALD_RELAY_STORAGE_URL", "s3://media/moved");
+    site.relay
+        .command(&["import", "--replace", "s3://media/backup.tar"]);
+    site.restart().await;
+    assert!(site.member.download(hash(&kept)).await == Some(kept));
+}
