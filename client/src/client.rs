@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::clock::ClockSkew;
 use crate::connection::{Exchange, Hello, Incoming, SendAck, SessionInfo};
+use crate::dialer::{Dialer, Transport};
 use crate::envelope::SealedEnvelope;
 use crate::error::Error;
 use crate::events::{EventQueue, Subscription};
@@ -71,7 +72,7 @@ enum Command {
 /// What a client is made of; [`ClientBuilder::start`] makes one.
 #[derive(Clone)]
 pub struct ClientBuilder {
-    endpoint: Endpoint,
+    dialer: Dialer,
     identity: Identity,
     hello: Hello,
     store: Arc<dyn Store>,
@@ -100,6 +101,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Forces one transport instead of following the URL's scheme; see [`Dialer`].
+    #[must_use]
+    pub fn transport(mut self, transport: Transport) -> Self {
+        self.dialer = self.dialer.force(transport);
+        self
+    }
+
     /// Leave a relay that accepts plaintext envelopes.
     #[must_use]
     pub fn require_encryption(mut self) -> Self {
@@ -118,9 +126,10 @@ impl ClientBuilder {
         }
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
         let (status, watch) = watch::channel(Status::Connecting);
+        let dialer = self.dialer.detached();
         tokio::spawn(
             Driver::new(
-                self.endpoint,
+                dialer.clone(),
                 self.identity,
                 self.hello,
                 self.store,
@@ -130,6 +139,7 @@ impl ClientBuilder {
             .run(),
         );
         Ok(Client {
+            dialer,
             commands,
             status: watch,
             writes: Arc::new(Semaphore::new(OUTBOX_WRITES_MAX)),
@@ -142,6 +152,7 @@ impl ClientBuilder {
 /// clones share one connection, and the last one dropped closes it.
 #[derive(Clone)]
 pub struct Client {
+    dialer: Dialer,
     commands: mpsc::Sender<Command>,
     status: watch::Receiver<Status>,
     writes: Arc<Semaphore>,
@@ -152,7 +163,7 @@ impl Client {
     /// A client of this relay for this device.
     pub fn builder(endpoint: impl Into<Endpoint>, identity: Identity) -> ClientBuilder {
         ClientBuilder {
-            endpoint: endpoint.into(),
+            dialer: Dialer::new(endpoint),
             identity,
             hello: Hello::default(),
             store: Arc::new(MemoryStore::new()),
@@ -164,7 +175,14 @@ impl Client {
         self.status.borrow().clone()
     }
 
-    /// Waits until the client is online.
+    /// The client's dialer. It reports the transport in use and the server's text after a refused upgrade. Pass it to
+    /// [`crate::Connection::open_with`] so that a call reuses the choice of transport.
+    pub fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// Waits until the client is online. Network, HTTP and TLS failures are retried without limit; [`Client::status`]
+    /// shows the latest.
     ///
     /// # Errors
     /// [`Error::Stopped`] when it never will be, with the reason.

@@ -8,19 +8,21 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use drover_wire::cbor::Reader;
 use drover_wire::id::{GroupId, Hash};
+use drover_wire::quic::Features;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame, List32Buf, PROTOCOL_VERSION, Wake};
 use futures_util::{SinkExt, StreamExt};
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::clock::{ClockSkew, now_ms};
+use crate::dialer::{Dialer, Transport};
 use crate::envelope::SealedEnvelope;
 use crate::error::{Error, Refusal};
 use crate::identity::Identity;
 use crate::limits::{ANSWER_TIMEOUT, CONNECT_GROUPS_MAX, INBOX_BYTES_MAX, INBOX_FRAMES_MAX};
 use crate::recon::{Next, Reconciled, Reconciler};
 use crate::store::Store;
-use crate::transport::{self, Endpoint, WebSocket};
+use crate::transport::{self, Endpoint, Socket};
 
 /// What CONNECT says (02 §4).
 #[derive(Clone, Debug)]
@@ -131,9 +133,11 @@ pub fn encode(frame: &Frame<'_>) -> Bytes {
     out.into()
 }
 
-/// One WebSocket to a relay.
+/// One connection to a relay. End it with [`Connection::close`]: dropping a QUIC connection discards unsent frames.
 pub struct Connection {
-    socket: WebSocket,
+    socket: Socket,
+    /// The granted features, if the transport is QUIC.
+    quic: Option<Features>,
     info: Option<SessionInfo>,
     /// Frames that came while an answer was awaited.
     inbox: VecDeque<Incoming>,
@@ -147,9 +151,33 @@ impl Connection {
     /// # Errors
     /// [`Error::Unavailable`] when the upgrade is refused; network and TLS failures.
     pub async fn open(endpoint: &Endpoint) -> Result<Self, Error> {
-        let socket = transport::open(endpoint).await?;
+        Self::open_with(&Dialer::new(endpoint.clone())).await
+    }
+
+    /// Like [`Connection::open`], with the dialer's choice of transport. Over QUIC, MEDIA and received LIVE frames use
+    /// datagrams; all other frames keep their order on one stream.
+    ///
+    /// # Errors
+    /// As [`Connection::open`].
+    pub async fn open_with(dialer: &Dialer) -> Result<Self, Error> {
+        Self::dial(dialer, Features::MEDIA_DATAGRAMS | Features::LIVE_DATAGRAMS).await
+    }
+
+    /// What carries this connection.
+    pub fn transport(&self) -> Transport {
+        self.quic.map_or(Transport::WebSocket, |_| Transport::Quic)
+    }
+
+    pub(crate) fn has_group_streams(&self) -> bool {
+        self.quic
+            .is_some_and(|features| features.contains(Features::GROUP_STREAMS))
+    }
+
+    pub(crate) async fn dial(dialer: &Dialer, features: Features) -> Result<Self, Error> {
+        let (socket, quic) = dialer.dial(features).await?;
         Ok(Self {
             socket,
+            quic,
             info: None,
             inbox: VecDeque::new(),
             inbox_bytes: 0,
@@ -435,12 +463,12 @@ impl Connection {
     pub async fn close(mut self) {
         let bye = async {
             self.send(&Frame::Bye { reason: b"" }).await?;
-            self.socket.close(None).await.map_err(Error::from)
+            self.socket.close().await.map_err(Error::from)
         };
         let _ = tokio::time::timeout(std::time::Duration::from_secs(2), bye).await;
     }
 
-    pub(crate) fn into_socket(self) -> WebSocket {
+    pub(crate) fn into_socket(self) -> Socket {
         self.socket
     }
 }

@@ -166,7 +166,13 @@ impl Error {
         }
     }
 
-    /// Whether connecting again later can help, as opposed to a person having to act.
+    /// Whether a [`crate::Client`] stops reconnecting: the relay itself refused, or the fault is local. HTTP and TLS
+    /// failures are never final, because a proxy or a captive portal may have caused them.
+    pub fn is_final(&self) -> bool {
+        !self.is_transient() && !matches!(self, Error::Unavailable { .. } | Error::Tls(_))
+    }
+
+    /// Whether the failure usually clears by itself soon. See also [`Error::is_final`].
     pub fn is_transient(&self) -> bool {
         match self {
             Error::Refused(refusal) => {

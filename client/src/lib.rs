@@ -1,4 +1,4 @@
-//! Async client library for Weald relays: sealed envelopes over WebSocket, kept in sync by cursor and reconciliation.
+//! Async client library for Weald relays: sealed envelopes over WebSocket or QUIC, kept in sync across reconnects.
 //!
 //! ```no_run
 //! use drover_client::{Client, Cursor, Event, Identity, RelayUrl, SealedEnvelope};
@@ -28,6 +28,7 @@
 //! | --- | --- |
 //! | [`client`] | [`Client`]: reconnects, resends, subscribes, reconciles |
 //! | [`connection`] | [`Connection`]: one socket, driven by hand |
+//! | `dialer`, `dial`, `transport`, `quic` | [`Dialer`]: connecting, and the choice between QUIC and WebSocket |
 //! | [`events`] | what a [`Subscription`] delivers |
 //! | [`store`] | the [`Store`] of what the client holds |
 //! | [`access`] | [`Workspace`]: access sets, their successors, publication |
@@ -57,6 +58,8 @@ pub mod call;
 pub mod client;
 pub mod clock;
 pub mod connection;
+mod dial;
+mod dialer;
 mod envelope;
 mod error;
 pub mod events;
@@ -67,6 +70,7 @@ pub mod joining;
 pub mod keys;
 pub mod limits;
 pub mod payload;
+mod quic;
 mod random;
 pub mod raw;
 pub mod recon;
@@ -84,6 +88,7 @@ pub use access::{SetDraft, Workspace};
 pub use call::{Call, CallEvent};
 pub use client::{Client, ClientBuilder, Cursor, Status};
 pub use connection::{Connection, Exchange, Hello, Incoming, SendAck, SessionInfo};
+pub use dialer::{Dialer, Transport};
 pub use envelope::SealedEnvelope;
 pub use error::{Error, Refusal};
 pub use events::{Event, Subscription};

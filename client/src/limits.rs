@@ -53,6 +53,16 @@ pub const RECON_ROUNDS_MAX: u32 = 64;
 
 /// Time for TCP, TLS and the upgrade together.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an automatic choice waits for QUIC before it tries WebSocket too.
+pub const QUIC_HEAD_START: Duration = Duration::from_millis(300);
+/// Silence after which a QUIC connection is pinged. Keeps NAT bindings open and detects a restarted relay.
+pub const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// Silence after which a QUIC connection counts as dead.
+pub const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Added to the wait after a failure that rarely clears at once, such as HTTP 404 or an untrusted certificate.
+pub const BACKOFF_EXTRA: Duration = Duration::from_secs(2);
+/// The longest HTTP `Retry-After` that is honoured, since it may come from a proxy or a captive portal.
+pub const HTTP_RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 /// Time for one answer. The relay gives the whole handshake 10 s (02 §2).
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Silence after which the client pings. Below the idle timeouts of common proxies (60 s).

@@ -1,11 +1,13 @@
 //! One WebSocket and no protocol: for tools that send bytes no session would, and look at whatever comes back.
 
 use bytes::Bytes;
+use drover_wire::quic::Features;
 use futures_util::{SinkExt, StreamExt};
 use tokio_tungstenite::tungstenite::Message;
 
+use crate::dialer::{Dialer, Transport};
 use crate::error::Error;
-use crate::transport::{self, Endpoint, WebSocket};
+use crate::transport::{self, Endpoint, Socket};
 
 /// What is sent as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,8 +35,8 @@ pub enum Received {
     Closed(Option<u16>),
 }
 
-/// See the module.
-pub struct RawConnection(WebSocket);
+/// A connection without a session. A `quic://` URL uses the QUIC control stream only, and never falls back.
+pub struct RawConnection(Socket);
 
 impl RawConnection {
     /// Connects and upgrades.
@@ -42,7 +44,11 @@ impl RawConnection {
     /// # Errors
     /// No connection, a certificate that is not accepted, or a refused upgrade.
     pub async fn open(endpoint: &Endpoint) -> Result<Self, Error> {
-        Ok(Self(transport::open(endpoint).await?))
+        if !endpoint.url.is_quic() {
+            return Ok(Self(Box::new(transport::open(endpoint).await?)));
+        }
+        let dialer = Dialer::new(endpoint.clone()).force(Transport::Quic);
+        Ok(Self(dialer.dial(Features::NONE).await?.0))
     }
 
     /// Sends one message. That the relay has already gone is no error here: the next [`receive`](Self::receive) says

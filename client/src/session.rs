@@ -6,6 +6,10 @@
 //! | `ledger` | which answers are due, and whom an ERROR belongs to |
 //! | `outbox` | reliable writes: window, resend, patience |
 //! | `group` | one group's subscription, replay and reconciliation |
+//!
+//! With QUIC group streams, a group's replay and RECON answers are not ordered with other answers. Each RECON is then
+//! sent between two fences, so that an ERROR between their answers can only be its own, and each replay is followed by a
+//! reconciliation, whose answer comes behind it on the group's stream.
 
 mod group;
 mod ledger;
@@ -68,6 +72,8 @@ pub(crate) struct Session {
     rounds: VecDeque<(GroupId, Vec<u8>)>,
     beats: VecDeque<Bytes>,
     fence_wanted: bool,
+    /// Whether the current connection has QUIC group streams.
+    pub(crate) group_streams: bool,
     /// Named in every CONNECT.
     base: Vec<GroupId>,
     /// To be named in the next one, because the relay did not know them.
@@ -95,6 +101,7 @@ impl Session {
             rounds: VecDeque::new(),
             beats: VecDeque::new(),
             fence_wanted: false,
+            group_streams: false,
             base,
             fresh: Vec::new(),
             named: HashSet::new(),
@@ -257,6 +264,11 @@ impl Session {
     /// The next message to send, if any.
     pub(crate) fn poll_transmit(&mut self, now: Instant) -> Option<Bytes> {
         let barriers = self.version? >= BARRIER_VERSION;
+        let needs_fence = self.group_streams && self.ledger.needs_fence(!self.rounds.is_empty());
+        if needs_fence || (self.rounds.is_empty() && std::mem::take(&mut self.fence_wanted)) {
+            self.ledger.push(Due::Fence);
+            return Some(encode(&Frame::Wake(Wake::Query)));
+        }
         if let Some((group, payload)) = self.rounds.pop_front() {
             self.ledger.push(Due::Recon(group));
             return Some(encode(&Frame::Recon {
@@ -264,12 +276,9 @@ impl Session {
                 payload: &payload,
             }));
         }
-        if std::mem::take(&mut self.fence_wanted) {
-            self.ledger.push(Due::Fence);
-            return Some(encode(&Frame::Wake(Wake::Query)));
-        }
         for group in self.groups.values_mut() {
             let id = group.id;
+            group.has_stream = self.group_streams;
             match group.next(&*self.store, barriers, now) {
                 Some(Want::Sub { from }) => {
                     self.ledger.push(Due::Sub(id));
@@ -283,11 +292,8 @@ impl Session {
                     return Some(encode(&Frame::Wake(Wake::Query)));
                 }
                 Some(Want::Recon { payload }) => {
-                    self.ledger.push(Due::Recon(id));
-                    return Some(encode(&Frame::Recon {
-                        group: id,
-                        payload: &payload,
-                    }));
+                    self.rounds.push_back((id, payload));
+                    return self.poll_transmit(now);
                 }
                 None => {}
             }
@@ -338,12 +344,17 @@ impl Session {
                     .settle(|due| matches!(due, Due::Sub(id) if *id == group), now)?
                     .is_some();
                 if let Some(group) = self.groups.get_mut(&group) {
+                    if self.group_streams && !answered {
+                        group.stream_was_reset()?;
+                    }
                     group.sub_ack(answered, head_seq, barriers);
                 }
             }
             Frame::Recon { group, payload } => {
-                self.settle(|due| matches!(due, Due::Recon(id) if *id == group), now)?
-                    .ok_or(Error::Protocol("RECON not asked for"))?;
+                if !self.group_streams {
+                    self.settle(|due| matches!(due, Due::Recon(id) if *id == group), now)?
+                        .ok_or(Error::Protocol("RECON not asked for"))?;
+                }
                 let ranges = drover_wire::weald::recon::decode(payload)
                     .map_err(|_| Error::Protocol("undecodable RECON"))?;
                 if let Some(group) = self.groups.get_mut(&group)
@@ -355,11 +366,14 @@ impl Session {
             Frame::Wake(Wake::Capability { .. }) => {
                 let hit =
                     |due: &Due| matches!(due, Due::Barrier(_) | Due::Fence | Due::Request { tag: 25, .. });
+                if self.group_streams {
+                    self.ledger.pass_recon();
+                }
                 // Unasked is legal: a barrier whose replay failed was settled by that failure.
                 match self.settle(hit, now)? {
                     Some(Due::Barrier(group)) => {
                         if let Some(group) = self.groups.get_mut(&group) {
-                            group.replayed(false);
+                            group.replayed(self.group_streams);
                         }
                     }
                     Some(Due::Request { done, .. }) => {

@@ -1,4 +1,4 @@
-//! TLS for `wss`: 1.3 only, aws-lc-rs, roots from the system, certificates from a file, or one pinned certificate for
+//! TLS 1.3, or 1.2 for proxies: roots from the system, certificates from a file, or one pinned certificate for
 //! development.
 
 use std::fmt;
@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
@@ -30,7 +30,7 @@ impl Tls {
         }
         let roots = roots(rustls_native_certs::load_native_certs().certs)?;
         let config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
+            .with_safe_default_protocol_versions()
             .map_err(text)?
             .with_root_certificates(roots)
             .with_no_client_auth();
@@ -65,7 +65,7 @@ impl Tls {
 
     fn verified_by(verifier: impl ServerCertVerifier + 'static) -> Result<Self, Error> {
         let config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
+            .with_safe_default_protocol_versions()
             .map_err(text)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
@@ -193,11 +193,16 @@ impl ServerCertVerifier for Pinned {
 
     fn verify_tls12_signature(
         &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("TLS 1.2 is not spoken".into()))
+        verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(

@@ -1,13 +1,16 @@
 //! From an address to an open WebSocket: TCP, TLS, upgrade, each bounded in time and size.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use futures_util::{Sink, Stream};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, Message};
 
+use crate::dial;
 use crate::error::Error;
 use crate::limits::{CONNECT_TIMEOUT, MESSAGE_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};
 use crate::tls::Tls;
@@ -18,7 +21,7 @@ use crate::url::RelayUrl;
 pub struct Endpoint {
     /// The address.
     pub url: RelayUrl,
-    /// For `wss`; `None` means [`Tls::system`].
+    /// For `wss` and `quic`; `None` means [`Tls::system`].
     pub tls: Option<Tls>,
 }
 
@@ -33,40 +36,64 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Duplex for T {}
 
 pub(crate) type WebSocket = WebSocketStream<Box<dyn Duplex>>;
 
+/// Messages in both directions, over WebSocket or QUIC.
+pub(crate) trait Messages:
+    Stream<Item = Result<Message, tungstenite::Error>> + Sink<Message, Error = tungstenite::Error> + Unpin + Send
+{
+}
+impl<T> Messages for T where
+    T: Stream<Item = Result<Message, tungstenite::Error>>
+        + Sink<Message, Error = tungstenite::Error>
+        + Unpin
+        + Send
+{
+}
+
+pub(crate) type Socket = Box<dyn Messages>;
+
+impl Endpoint {
+    pub(crate) fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
+        Ok(self.tls.clone().map_or_else(Tls::system, Ok)?.config())
+    }
+}
+
 /// Connects and upgrades.
 pub(crate) async fn open(endpoint: &Endpoint) -> Result<WebSocket, Error> {
-    tokio::time::timeout(CONNECT_TIMEOUT, upgrade(endpoint))
+    let upgrade = async {
+        let (url, stream) = (endpoint.url.websocket(), connect(endpoint).await?);
+        Ok(
+            tokio_tungstenite::client_async_with_config(url, stream, Some(limits()))
+                .await?
+                .0,
+        )
+    };
+    tokio::time::timeout(CONNECT_TIMEOUT, upgrade)
         .await
         .map_err(|_| Error::Timeout)?
 }
 
-async fn upgrade(endpoint: &Endpoint) -> Result<WebSocket, Error> {
+/// Opens a TCP connection, with TLS if the URL asks for it.
+pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Box<dyn Duplex>, Error> {
     let url = &endpoint.url;
-    let tcp = TcpStream::connect((url.host(), url.port())).await?;
-    // Small frames must not wait for acknowledgements of earlier ones.
-    tcp.set_nodelay(true)?;
-    let stream: Box<dyn Duplex> = if url.is_tls() {
-        let tls = match &endpoint.tls {
-            Some(tls) => tls.clone(),
-            None => Tls::system()?,
-        };
-        let name = ServerName::try_from(url.host().to_owned())
-            .map_err(|_| Error::Tls("host is no valid server name".into()))?;
-        let connector = tokio_rustls::TlsConnector::from(tls.config());
-        Box::new(connector.connect(name, tcp).await.map_err(tls_or_io)?)
-    } else {
-        Box::new(tcp)
-    };
-    let config = WebSocketConfig::default()
-        .max_message_size(Some(MESSAGE_BYTES_MAX))
-        .max_frame_size(Some(MESSAGE_BYTES_MAX))
-        .max_write_buffer_size(WRITE_BUFFER_BYTES_MAX);
-    let (socket, _) =
-        tokio_tungstenite::client_async_with_config(url.to_string(), stream, Some(config)).await?;
-    Ok(socket)
+    let tcp = dial::tcp(url.host(), url.port()).await?;
+    if !url.is_tls() {
+        return Ok(Box::new(tcp));
+    }
+    let name = ServerName::try_from(url.host().to_owned())
+        .map_err(|_| Error::Tls("host is no valid server name".into()))?;
+    let connector = tokio_rustls::TlsConnector::from(endpoint.tls_config()?);
+    Ok(Box::new(connector.connect(name, tcp).await.map_err(tls_or_io)?))
 }
 
-/// A certificate that is not accepted stays unaccepted; a reset connection may work next time.
+/// The size limits of a WebSocket.
+pub(crate) fn limits() -> WebSocketConfig {
+    WebSocketConfig::default()
+        .max_message_size(Some(MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(MESSAGE_BYTES_MAX))
+        .max_write_buffer_size(WRITE_BUFFER_BYTES_MAX)
+}
+
+/// Separates TLS failures from network failures.
 fn tls_or_io(error: std::io::Error) -> Error {
     match error
         .get_ref()

@@ -1,4 +1,4 @@
-//! Where a relay is: `ws://host[:port][/path]` or `wss://…`.
+//! Where a relay is: `ws://host[:port][/path]`, `wss://…` or `quic://…`.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -6,10 +6,13 @@ use std::str::FromStr;
 
 use crate::error::Error;
 
-/// A relay's address. The path defaults to `/relay` (02 §1), the port to 80 (`ws`) or 443 (`wss`).
+/// A relay's address. The path defaults to `/relay` (02 §1), the port to 80 (`ws`) or 443.
+///
+/// `quic://` prefers QUIC and falls back to `wss` with the same port and path; see [`crate::Dialer`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RelayUrl {
     tls: bool,
+    quic: bool,
     /// Without the brackets of an IPv6 literal.
     host: String,
     port: u16,
@@ -17,7 +20,7 @@ pub struct RelayUrl {
 }
 
 impl RelayUrl {
-    /// Whether the connection is encrypted (`wss`).
+    /// Whether the connection is encrypted (`wss` or `quic`).
     pub fn is_tls(&self) -> bool {
         self.tls
     }
@@ -27,12 +30,28 @@ impl RelayUrl {
         &self.host
     }
 
-    /// TCP port.
+    /// TCP or UDP port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Host and port as in a `Host` header.
+    /// Whether the scheme is `quic`.
+    pub fn is_quic(&self) -> bool {
+        self.quic
+    }
+
+    /// The URL of the upgrade request. It omits a default port, because proxies match the `Host` header literally.
+    pub(crate) fn websocket(&self) -> String {
+        let (scheme, default) = if self.tls { ("wss", ":443") } else { ("ws", ":80") };
+        let authority = self.authority();
+        format!(
+            "{scheme}://{}{}",
+            authority.strip_suffix(default).unwrap_or(&authority),
+            self.path
+        )
+    }
+
+    /// Host and port.
     pub(crate) fn authority(&self) -> String {
         match self.host.contains(':') {
             true => format!("[{}]:{}", self.host, self.port),
@@ -47,8 +66,12 @@ impl FromStr for RelayUrl {
     fn from_str(text: &str) -> Result<Self, Error> {
         let (tls, rest) = match text.split_once("://") {
             Some(("ws", rest)) => (false, rest),
-            Some(("wss", rest)) => (true, rest),
-            _ => return Err(Error::Invalid("relay URL does not begin with ws:// or wss://")),
+            Some(("wss" | "quic", rest)) => (true, rest),
+            _ => {
+                return Err(Error::Invalid(
+                    "relay URL does not begin with ws://, wss:// or quic://",
+                ));
+            }
         };
         let (authority, path) = match rest.find('/') {
             Some(at) if &rest[at..] != "/" => (&rest[..at], rest[at..].to_owned()),
@@ -103,6 +126,7 @@ impl FromStr for RelayUrl {
         }
         Ok(Self {
             tls,
+            quic: text.starts_with("quic:"),
             host: host.to_owned(),
             port,
             path,
@@ -115,7 +139,11 @@ impl fmt::Display for RelayUrl {
         write!(
             f,
             "{}://{}{}",
-            if self.tls { "wss" } else { "ws" },
+            match (self.quic, self.tls) {
+                (true, _) => "quic",
+                (_, true) => "wss",
+                _ => "ws",
+            },
             self.authority(),
             self.path
         )
@@ -133,6 +161,7 @@ mod tests {
             ("wss://relay.example", "wss://relay.example:443/relay"),
             ("wss://relay.example/", "wss://relay.example:443/relay"),
             ("ws://relay.example/other", "ws://relay.example:80/other"),
+            ("quic://relay.example", "quic://relay.example:443/relay"),
             ("ws://[::1]:9/relay", "ws://[::1]:9/relay"),
             ("wss://[fe80::1]", "wss://[fe80::1]:443/relay"),
             ("ws://[fe80::1%eth0]", "ws://[fe80::1%eth0]:80/relay"),
@@ -140,6 +169,25 @@ mod tests {
             let url: RelayUrl = text.parse().expect(text);
             assert_eq!(url.to_string(), full);
             assert_eq!(full.parse::<RelayUrl>().expect(full), url);
+        }
+    }
+
+    #[test]
+    fn the_host_header_has_no_default_port() {
+        use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+        for (text, host) in [
+            ("wss://a:443", "a"),
+            ("quic://a", "a"),
+            ("ws://[::80]", "[::80]"),
+            ("ws://a:443", "a:443"),
+            ("wss://a:8443", "a:8443"),
+        ] {
+            let request = text
+                .parse::<RelayUrl>()
+                .expect(text)
+                .websocket()
+                .into_client_request();
+            assert_eq!(request.expect(text).headers()["host"], host);
         }
     }
 

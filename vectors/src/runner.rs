@@ -144,7 +144,9 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
             .get(&(form, "map form".to_owned()))
             .map(|_| "the relay does not speak the map form".to_owned());
         let slow = (script.slow && !options.slow).then(|| "waits out real time (--slow)".to_owned());
-        match map_off.or(lacking).or(slow) {
+        let websocket = (options.target.endpoint.url.is_quic() && script.needs_websocket())
+            .then(|| "applies to WebSocket only".to_owned());
+        match map_off.or(lacking).or(slow).or(websocket) {
             Some(why) => lines.push(Line::new(index, &script, form, Verdict::Skipped(why))),
             None => ready.push((index, (script, form))),
         }

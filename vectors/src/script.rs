@@ -353,15 +353,33 @@ impl Script {
 
     /// Whether the relay has to end a connection in it: what a relay that crashes does as well.
     pub fn has_an_end(&self) -> bool {
-        fn is_in(steps: &[Step]) -> bool {
-            steps.iter().any(|step| match &step.what {
-                What::Closed { .. } | What::Closes | What::Refused { closes: true, .. } => true,
-                What::Repeats { steps, .. } => is_in(steps),
-                _ => false,
-            })
-        }
-        is_in(&self.steps)
+        any(&self.steps, |what| {
+            matches!(
+                what,
+                What::Closed { .. } | What::Closes | What::Refused { closes: true, .. }
+            )
+        })
     }
+
+    /// Whether it uses text messages, pings or close statuses, which QUIC does not have.
+    pub fn needs_websocket(&self) -> bool {
+        any(&self.steps, |what| {
+            matches!(
+                what,
+                What::Sends {
+                    message: Message::Text(_) | Message::Ping,
+                    ..
+                } | What::Closed { status: Some(_) }
+            )
+        })
+    }
+}
+
+fn any(steps: &[Step], is_wanted: fn(&What) -> bool) -> bool {
+    steps.iter().any(|step| match &step.what {
+        What::Repeats { steps, .. } => any(steps, is_wanted),
+        what => is_wanted(what),
+    })
 }
 
 impl Step {

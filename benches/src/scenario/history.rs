@@ -16,6 +16,7 @@ use std::time::Duration;
 /// The default lengths of the history.
 const ENVELOPES: [usize; 2] = [300_000, 3_000_000];
 const SIZE_BYTES: usize = 256;
+const SETTLE: Duration = Duration::from_millis(1500);
 
 /// Measures each length on a relay of its own.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
@@ -89,6 +90,14 @@ fn beside_sends(
         net.add(bench.workspace.connect(&bench.target, number, group)?)?;
     }
     let length = Duration::from_secs_f64(args.seconds);
+    // The relay returns the memory of its recovery to the system after a delay.
+    let mut settled_mib = f64::INFINITY;
+    while let mib = bench.memory_mib()?
+        && mib < settled_mib - 1.0
+    {
+        settled_mib = mib;
+        steady::turn_for(&mut net, &mut load, SETTLE)?;
+    }
     steady::turn_for(&mut net, &mut load, RAMP)?;
     load.latencies.reset();
     steady::turn_for(&mut net, &mut load, length)?;

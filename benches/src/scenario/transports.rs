@@ -59,7 +59,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         args.calls.push(CALLS);
     }
     let plain = spawn::public_address()?;
-    args.env.insert(0, format!("DROVER_PLAIN_LISTEN={plain}"));
+    if transports.contains(&Transport::Ws) {
+        args.env.insert(0, format!("DROVER_PLAIN_LISTEN={plain}"));
+    }
     let plans = media::Plan::all(&args)?;
     let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
     let mut bench = Bench::enter(&args, media::devices(&plans).max(subscribers + 1))?;

@@ -6,6 +6,7 @@ use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use drover_wire::quic::Features;
 use drover_wire::weald::frame::Frame;
 use futures_util::{Sink, SinkExt, StreamExt};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -14,12 +15,15 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use crate::backoff::Backoff;
 use crate::client::{Command, Status};
 use crate::connection::{Connection, Hello, Incoming, encode};
+use crate::dialer::Dialer;
 use crate::error::Error;
 use crate::identity::Identity;
-use crate::limits::{ANSWER_TIMEOUT, PING_AFTER, PONG_WITHIN};
+use crate::limits::{
+    ANSWER_TIMEOUT, BACKOFF_EXTRA, BACKOFF_FIRST, HTTP_RETRY_AFTER_MAX, PING_AFTER, PONG_WITHIN,
+};
 use crate::session::{Done, Leave, Session};
 use crate::store::Store;
-use crate::transport::{self, Endpoint, WebSocket};
+use crate::transport::{self, Socket};
 
 /// A connection that lived this long was a good one: the next wait is short.
 const PROVEN_AFTER: Duration = Duration::from_secs(10);
@@ -34,7 +38,7 @@ enum Exit {
 }
 
 pub(super) struct Driver {
-    endpoint: Endpoint,
+    dialer: Dialer,
     identity: Identity,
     hello: Hello,
     session: Session,
@@ -46,7 +50,7 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(
-        endpoint: Endpoint,
+        dialer: Dialer,
         identity: Identity,
         hello: Hello,
         store: Arc<dyn Store>,
@@ -56,7 +60,7 @@ impl Driver {
         let drained = Arc::new(Notify::new());
         let session = Session::new(store, hello.groups.clone(), drained.clone());
         Self {
-            endpoint,
+            dialer,
             identity,
             hello,
             session,
@@ -73,8 +77,14 @@ impl Driver {
             let wait = match self.once().await {
                 Exit::Closed(closer) => break (None, closer),
                 Exit::Again => continue,
-                Exit::Error(error) if error.is_transient() => {
-                    let wait = self.backoff.next(error.retry_after_s());
+                Exit::Error(error) if !error.is_final() => {
+                    let mut wait = self.backoff.next(error.retry_after_s());
+                    if matches!(error, Error::Unavailable { .. }) {
+                        wait = wait.clamp(BACKOFF_FIRST / 2, HTTP_RETRY_AFTER_MAX);
+                    }
+                    if !error.is_transient() {
+                        wait += BACKOFF_EXTRA;
+                    }
                     self.status.send_replace(Status::Waiting(error));
                     wait
                 }
@@ -99,8 +109,12 @@ impl Driver {
             groups: self.session.connect_groups(),
             ..self.hello.clone()
         };
-        let (endpoint, identity) = (self.endpoint.clone(), self.identity.clone());
-        let attempt = async move { Connection::connect(&endpoint, &identity, &hello).await };
+        let (dialer, identity) = (self.dialer.clone(), self.identity.clone());
+        let attempt = async move {
+            let mut connection = Connection::dial(&dialer, Features::ALL).await?;
+            connection.authenticate(&identity, &hello).await?;
+            Ok(connection)
+        };
         let connection = match self.idle(attempt).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(error)) => return Exit::Error(error),
@@ -110,6 +124,7 @@ impl Driver {
             return Exit::Error(Error::Protocol("no session"));
         };
         self.session.connected(info.version);
+        self.session.group_streams = connection.has_group_streams();
         self.status.send_replace(Status::Online(Arc::new(info)));
         let since = Instant::now();
         let exit = self.serve(connection.into_socket()).await;
@@ -167,7 +182,7 @@ impl Driver {
 
     /// Moves messages until the connection is to be left. Reading and writing go on side by side: a relay whose answer
     /// queue is full stops reading until we read (02, decision 1).
-    async fn serve(&mut self, socket: WebSocket) -> Exit {
+    async fn serve(&mut self, socket: Socket) -> Exit {
         let (mut sink, mut stream) = socket.split();
         let mut outgoing: Option<Message> = None;
         let mut dirty = false;

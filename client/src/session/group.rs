@@ -73,6 +73,8 @@ pub(super) struct Group {
     next_handshake: u64,
     sub: Sub,
     barrier_wanted: bool,
+    /// Whether its frames may come on a QUIC stream of their own.
+    pub(super) has_stream: bool,
     recon: Recon,
     /// A RECON frame is in flight, whether its answer is still of use or not.
     recon_in_flight: bool,
@@ -98,6 +100,7 @@ impl Group {
             next_handshake: store.handshakes(id),
             sub: Sub::Off,
             barrier_wanted: false,
+            has_stream: false,
             recon: Recon::Idle,
             recon_in_flight: false,
             recon_again: false,
@@ -249,6 +252,18 @@ impl Group {
                 self.want_recon();
             }
         }
+    }
+
+    /// A downgrade reset the group's stream, which discards handshakes too, so the SUB is repeated.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if an answer may have been discarded; only a new connection settles that.
+    pub(super) fn stream_was_reset(&mut self) -> Result<(), Error> {
+        if self.recon_in_flight || matches!(self.sub, Sub::Asked { .. } | Sub::Replaying { .. }) {
+            return Err(Error::Lost);
+        }
+        self.sub = Sub::Wanted;
+        Ok(())
     }
 
     /// The barrier was answered, or there is none (`unsure`): the replay is over.
@@ -413,6 +428,8 @@ impl Group {
                 return Some(payload);
             }
             Next::Done => self.finish(reconciler.summary()),
+            // Paging relies on barriers, which a stream of its own does not obey.
+            Next::GiveUp if self.has_stream && reconciler.received > 0 => self.recon = Recon::Wanted,
             Next::GiveUp => {
                 self.recon = Recon::Idle;
                 self.paging = Some(self.floor);

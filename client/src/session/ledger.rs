@@ -119,6 +119,20 @@ impl Ledger {
         }
     }
 
+    /// Whether a fence has to be sent now so that every RECON stands between two.
+    pub(super) fn needs_fence(&self, before_recon: bool) -> bool {
+        match self.due.back() {
+            Some(Due::Recon(_)) => true,
+            Some(Due::Fence) | None => false,
+            Some(_) => before_recon,
+        }
+    }
+
+    /// A fence was answered, so a RECON just before it was not refused: its answer is on the group's stream.
+    pub(super) fn pass_recon(&mut self) {
+        self.due.pop_front_if(|due| matches!(due, Due::Recon(_)));
+    }
+
     /// An ERROR came.
     pub(super) fn refuse(&mut self, refusal: &Refusal) -> Refused {
         let answered = self.due.iter().position(|due| !matches!(due, Due::Beat));

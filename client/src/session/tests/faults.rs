@@ -114,3 +114,59 @@ impl Random {
         (self.0 >> 33) as usize % bound.max(1)
     }
 }
+
+/// With group streams, the answer to a RECON may arrive before or after the answers and errors of other requests.
+#[test]
+fn a_recon_answer_out_of_order_confuses_no_other_request() {
+    for is_early in [true, false] {
+        let mut relay = Model::default();
+        let mut rig = Rig::new(&mut relay, 1);
+        rig.session.group_streams = true;
+        let mut answers = Vec::new();
+        let mut exchange = |rig: &mut Rig| {
+            while let Some(message) = rig.session.poll_transmit(rig.now) {
+                deliver(relay.frame(1, &message), &mut [&mut *rig]);
+            }
+            answers.extend(rig.inbox.drain(..));
+        };
+        let mut before = rig.send(G, b"before");
+        exchange(&mut rig);
+        let (done, mut reconciled) = oneshot::channel();
+        rig.session.reconcile(G, done);
+        exchange(&mut rig);
+        let mut after = rig.send(G, b"after");
+        rig.session.poll_transmit(rig.now).expect("a SEND");
+        answers.push(bytes(&Frame::Error {
+            code: Code::GroupFrozen,
+            retry_after_s: 0,
+            detail: &[],
+        }));
+        answers.sort_by_key(|answer| {
+            matches!(
+                Frame::decode(answer),
+                Ok(Frame::Push { .. } | Frame::Recon { .. })
+            ) != is_early
+        });
+        rig.inbox.extend(answers);
+        settle(&mut relay, &mut [&mut rig]);
+        assert!(rig.left.is_none(), "{:?}", rig.left);
+        assert!(matches!(before.try_recv(), Ok(Ok(_))));
+        assert!(matches!(reconciled.try_recv(), Ok(Ok(_))));
+        assert!(matches!(after.try_recv(), Ok(Err(error)) if error.code() == Some(Code::GroupFrozen)));
+    }
+}
+
+#[test]
+fn a_reset_group_stream_repeats_the_sub() {
+    let mut relay = Model::default();
+    let mut rig = Rig::new(&mut relay, 1);
+    rig.session.group_streams = true;
+    let _subscription = rig.subscribe();
+    let first = settle(&mut relay, &mut [&mut rig]);
+    assert_eq!(first, [7, 25, 9, 25], "SUB, barrier, RECON, fence");
+    rig.inbox.push_back(bytes(&Frame::SubAck {
+        group: G,
+        head_seq: 0,
+    }));
+    assert_eq!(settle(&mut relay, &mut [&mut rig]), first);
+}

@@ -1,0 +1,90 @@
+//! Connecting to a host with several addresses ("Happy Eyeballs", RFC 8305).
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::TcpStream;
+
+/// How long an attempt runs before the next address is tried beside it.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// Opens a TCP connection to the first address of `host` that answers.
+pub(crate) async fn tcp(host: &str, port: u16) -> io::Result<TcpStream> {
+    let stream = first(resolve(host, port).await?, TcpStream::connect).await?;
+    // Small frames must not wait for the acknowledgement of earlier ones.
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// The addresses of `host` in the order to try them.
+pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    Ok(alternate(tokio::net::lookup_host((host, port)).await?.collect()))
+}
+
+/// Alternates the address families, starting with the one that the resolver prefers.
+fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let (preferred, other): (Vec<SocketAddr>, Vec<_>) = addresses
+        .iter()
+        .partition(|address| address.is_ipv6() == addresses[0].is_ipv6());
+    (0..addresses.len())
+        .flat_map(|at| [preferred.get(at), other.get(at)])
+        .flatten()
+        .copied()
+        .collect()
+}
+
+/// Returns the first attempt that succeeds, or the last error. The next one starts after a failure or a delay.
+pub(crate) async fn first<T, E: From<io::Error>, F: Future<Output = Result<T, E>>>(
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> Result<T, E> {
+    let mut addresses = addresses.into_iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host has no address").into();
+    loop {
+        attempts.extend(addresses.next().map(&connect));
+        match tokio::time::timeout(ATTEMPT_DELAY, attempts.next()).await {
+            Ok(Some(Ok(connected))) => return Ok(connected),
+            Ok(Some(Err(failure))) => error = failure,
+            Ok(None) => return Err(error),
+            Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addresses(text: &str) -> Vec<SocketAddr> {
+        text.split(' ')
+            .map(|address| address.parse().expect(address))
+            .collect()
+    }
+
+    #[test]
+    fn families_alternate() {
+        let ordered = alternate(addresses("[::1]:1 [::1]:2 [::1]:3 127.0.0.1:4"));
+        assert_eq!(ordered, addresses("[::1]:1 127.0.0.1:4 [::1]:2 [::1]:3"));
+    }
+
+    #[tokio::test]
+    async fn a_silent_or_refusing_address_does_not_block_the_next() {
+        let connect = async |address: SocketAddr| match address.port() {
+            1 => std::future::pending().await,
+            2 => Err(io::Error::from(io::ErrorKind::ConnectionRefused)),
+            port => Ok(port),
+        };
+        assert_eq!(
+            first(addresses("[::1]:1 127.0.0.1:2 [::1]:3"), &connect)
+                .await
+                .ok(),
+            Some(3)
+        );
+        let refused = first(addresses("[::1]:2"), &connect).await.expect_err("refused");
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    }
+}
