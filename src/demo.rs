@@ -2,6 +2,9 @@
 //! what happened; the last one says what the relay could see of it. The relay is a process of its own, started as
 //! `drover serve` would be, so that it can be killed.
 
+mod browser;
+mod relay;
+
 use crate::cli::Failure;
 use crate::output::Output;
 use anyhow::{Context, bail};
@@ -9,33 +12,48 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use drover_client::wire::error::Code;
 use drover_client::wire::id::GroupId;
 use drover_client::{
-    Client, Connection, Cursor, Event, Founding, Hello, Identity, InviteLink, RelayUrl, Reservation,
-    SealedEnvelope, Subscription, Workspace, invites, joining,
+    Client, Connection, Cursor, Event, Founding, Hello, Identity, InviteLink, Reservation, SealedEnvelope,
+    Subscription, Workspace, invites, joining,
 };
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
+use relay::Relay;
+use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use tempfile::TempDir;
 
 /// Longer than any machine should take.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// A word that stands in every message, so that it can be looked for where it must not be.
 const SENTINEL: &str = "the launch code is swordfish";
 
+/// Options of `drover demo`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DemoArgs {
+    /// Connect the devices over QUIC
+    #[arg(long)]
+    quic: bool,
+
+    /// Serve a page that joins a call over WebTransport and WebSocket and plots the jitter of both
+    #[arg(long, conflicts_with = "quic")]
+    browser: bool,
+}
+
 /// Runs the demonstration and tells it to `out`.
 ///
 /// # Errors
 /// 69 if anything in it fails.
-pub(crate) fn demo(out: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build();
     let runtime =
         runtime.map_err(|error| Failure::unavailable(format!("cannot start the runtime: {error}")))?;
-    let shown = runtime.block_on(async { tokio::time::timeout(PATIENCE, show(out)).await });
+    let shown = runtime.block_on(async {
+        match args.browser {
+            true => Ok(browser::show(out).await),
+            false => tokio::time::timeout(PATIENCE, show(args.quic, out)).await,
+        }
+    });
     runtime.shutdown_background();
     match shown {
         Ok(Ok(())) => Ok(()),
@@ -45,19 +63,19 @@ pub(crate) fn demo(out: &mut Output<'_>) -> Result<(), Failure> {
     }
 }
 
-async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
-    let mut relay = Relay::start()?;
+async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
+    let mut relay = Relay::start(quic, &[])?;
     writeln!(
         out,
         "1. A relay serves on {}. Its first start printed an invite, the code only this once:\n",
-        relay.url
+        relay.endpoint.url
     )?;
     writeln!(out, "     {}\n     {}\n", relay.link, relay.code)?;
 
     let [laptop, phone, tablet, recovery] = std::array::from_fn(|_| Identity::generate());
     let team = GroupId(Identity::generate().public().0);
     let link: InviteLink = relay.link.parse()?;
-    let founding = Founding::new(relay.url.clone(), &link, &relay.code, team);
+    let founding = Founding::new(relay.endpoint.clone(), &link, &relay.code, team);
     let mut workspace = founding
         .found(&laptop, &recovery.public())
         .await
@@ -111,6 +129,8 @@ async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
         .await?;
     relay.kill_and_restart()?;
     let stored = sealer.send(&desk, team, "and after it came back").await?;
+    // Over QUIC a silent client would notice the restart only at its next keep-alive.
+    pocket.reconcile(team).await?;
     writeln!(
         out,
         "5. The relay was killed (SIGKILL) and started again. The devices came back by themselves; the next"
@@ -143,7 +163,7 @@ async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
 
     let (replacement, successor) = (Identity::generate(), Identity::generate());
     let set = workspace.recovery_rotation(&recovery, &replacement.public(), &successor.public(), [])?;
-    let mut spare = Connection::connect(&relay.url.clone().into(), &recovery, &Hello::groups([team])).await?;
+    let mut spare = Connection::connect(&relay.endpoint, &recovery, &Hello::groups([team])).await?;
     workspace.publish(&mut spare, set).await.context("recovery")?;
     let found = relay.client(&replacement, team)?;
     let mut on_replacement = found.subscribe(team, Cursor::Stored).await?;
@@ -194,7 +214,7 @@ async fn publish(
 
 /// Connects as a device that must not get in.
 async fn refused(relay: &Relay, device: &Identity, group: GroupId) -> anyhow::Result<()> {
-    match Connection::connect(&relay.url.clone().into(), device, &Hello::groups([group])).await {
+    match Connection::connect(&relay.endpoint, device, &Hello::groups([group])).await {
         Err(error) if error.code() == Some(Code::WriterNotInAccessSet) => Ok(()),
         Err(error) => Err(error).context("another refusal than expected"),
         Ok(_) => bail!("a revoked device got in"),
@@ -225,13 +245,13 @@ async fn invite(
     let issued = invites::create_invite(desk, issuer, &draft)
         .await
         .context("creating an invite")?;
-    let mut door = Connection::open(&relay.url.clone().into()).await?;
+    let mut door = Connection::open(&relay.endpoint).await?;
     let seat = Reservation::reserve(&mut door, issued.token, &issued.code, guest)
         .await
         .context("reserving")?;
     let bundles = seat.bundles(&mut door, group).await?;
     seat.commit(&mut door, group).await.context("committing")?;
-    Connection::connect(&relay.url.clone().into(), guest, &Hello::groups([group]))
+    Connection::connect(&relay.endpoint, guest, &Hello::groups([group]))
         .await?
         .close()
         .await;
@@ -274,88 +294,6 @@ impl Sealer {
             }
         }
     }
-}
-
-/// The relay's process and its folder.
-struct Relay {
-    data: TempDir,
-    child: Child,
-    listen: String,
-    url: RelayUrl,
-    link: String,
-    code: String,
-}
-
-impl Relay {
-    fn start() -> anyhow::Result<Self> {
-        let data = tempfile::tempdir()?;
-        let listen = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-        let (child, banner) = spawn(data.path(), &listen)?;
-        let word = |label: &str| {
-            let line = banner.iter().find(|line| line.contains(label));
-            let word = line.and_then(|line| line.split_whitespace().last());
-            word.map(str::to_owned)
-                .with_context(|| format!("the relay printed no {label}"))
-        };
-        let (link, code) = (word("invite link")?, word("invite code")?);
-        let url = format!("ws://{listen}").parse()?;
-        Ok(Self {
-            data,
-            child,
-            listen,
-            url,
-            link,
-            code,
-        })
-    }
-
-    fn client(&self, identity: &Identity, group: GroupId) -> anyhow::Result<Client> {
-        Ok(Client::builder(self.url.clone(), identity.clone())
-            .groups([group])
-            .start()?)
-    }
-
-    fn kill_and_restart(&mut self) -> anyhow::Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
-        (self.child, _) = spawn(self.data.path(), &self.listen)?;
-        Ok(())
-    }
-}
-
-impl Drop for Relay {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Starts a relay with nothing of this machine's settings; answers the lines it said before it was listening.
-fn spawn(data: &Path, listen: &str) -> anyhow::Result<(Child, Vec<String>)> {
-    let mut child = Command::new(std::env::current_exe()?)
-        .arg("serve")
-        .env_clear()
-        .env("WEALD_RELAY_LISTEN", listen)
-        .env("WEALD_RELAY_OBSERVABILITY_LISTEN", "127.0.0.1:0")
-        .env("DROVER_DATA_DIR", data)
-        .current_dir(data)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let output = BufReader::new(child.stdout.take().context("the relay has no output")?);
-    let mut lines = output.lines();
-    let mut said = Vec::new();
-    for line in lines.by_ref() {
-        let line = line?;
-        if line.contains("wealdrelay listening") {
-            // It must not block on a full pipe.
-            std::thread::spawn(move || lines.for_each(drop));
-            return Ok((child, said));
-        }
-        said.push(line);
-    }
-    bail!("the relay ended before it was listening: {}", said.join(" / "))
 }
 
 /// Looks for `needle` in every file below `folder`: files, bytes, hits.

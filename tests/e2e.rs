@@ -23,3 +23,5 @@ mod services;
 mod shards;
 #[path = "e2e/story.rs"]
 mod story;
+#[path = "e2e/transports.rs"]
+mod transports;

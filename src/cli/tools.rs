@@ -9,7 +9,7 @@ use crate::{conform, demo, limits, serve};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Run a temporary relay with a simulated team of devices
-    Demo,
+    Demo(demo::DemoArgs),
     /// Measure a relay: rates, latencies, server CPU time, memory
     Bench(Box<drover_benches::BenchCommand>),
     /// Test any relay against the protocol. Exits 0 if it conforms, 1 if not, 75 if the run was cut short
@@ -19,9 +19,9 @@ pub(crate) enum Command {
 impl Command {
     pub(crate) fn run(self, _: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
         match self {
-            Self::Demo => {
+            Self::Demo(args) => {
                 limits::raise();
-                demo::demo(out)
+                demo::demo(&args, out)
             }
             Self::Bench(args) => {
                 // Each connection it makes is an open file of its own.

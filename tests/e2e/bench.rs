@@ -18,24 +18,24 @@ fn command(line: &str) -> Command {
 }
 
 /// Runs it; fails the test unless it ends with this code.
-fn bench(line: &str, code: i32) -> Output {
+pub(crate) fn bench(line: &str, code: i32) -> Output {
     let done = command(line).output().unwrap();
     let said = String::from_utf8_lossy(&done.stderr);
     assert_eq!(done.status.code(), Some(code), "{line}: {said}");
     done
 }
 
-fn read(path: &Path) -> Value {
+pub(crate) fn read(path: &Path) -> Value {
     serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
 /// Rows of this name.
-fn rows<'a>(document: &'a Value, name: &str) -> Vec<&'a Value> {
+pub(crate) fn rows<'a>(document: &'a Value, name: &str) -> Vec<&'a Value> {
     let rows = document["rows"].as_array().unwrap();
     rows.iter().filter(|row| row["name"] == name).collect()
 }
 
-fn figure(row: &Value, name: &str) -> f64 {
+pub(crate) fn figure(row: &Value, name: &str) -> f64 {
     row["median"][name]
         .as_f64()
         .unwrap_or_else(|| panic!("{name} of {row:#}"))
@@ -260,6 +260,50 @@ fn arguments_that_cannot_be_used_are_told_at_once() {
         bench(wrong, 64);
     }
     bench("compare /nowhere.json /nowhere.json", 69);
+}
+
+/// Runs a short measurement and returns its JSON report.
+pub(crate) fn measured(line: &str) -> Value {
+    let files = Files::new();
+    bench(
+        &format!("{line} --seconds 0.5 --runs 1 --json {}", files.shown("a.json")),
+        0,
+    );
+    read(&files.path("a.json"))
+}
+
+#[test]
+fn history_reports_the_first_send_and_its_neighbours() {
+    let report = measured("history --spawn --envelopes 500");
+    let send = rows(&report, "history-send")[0];
+    assert!(figure(send, "p50_ms") > 0.0 && figure(send, "others_max_ms") > 0.0);
+    assert_eq!(figure(rows(&report, "history-recon")[0], "ops"), 1.0);
+}
+
+#[test]
+fn hosted_reports_each_shard_and_compares_numbers_of_workspaces() {
+    let report = measured("hosted --spawn --workspaces 1,2 --rate 50 --env DROVER_SHARDS=3");
+    let row = rows(&report, "hosted")[1];
+    assert_eq!(row["settings"]["transport"], "wss");
+    assert!(figure(row, "catch_up_p99_ms") > 0.0 && figure(row, "memory_mib") > 0.0);
+    assert!(
+        (0..3)
+            .map(|shard| figure(row, &format!("shard_{shard}_cores")))
+            .sum::<f64>()
+            > 0.0
+    );
+    assert_eq!(report["variants"][0]["row"], "hosted wss 2 workspaces");
+}
+
+#[test]
+fn peers_are_measured_where_they_are_installed() {
+    let report = measured("peers --spawn --connections 2 --window 2 --rate 50 --calls 2");
+    for (program, row) in [("redis-server", "redis-pubsub-paced"), ("turnserver", "coturn")] {
+        match Command::new(program).arg("--version").output() {
+            Ok(_) => assert!(figure(rows(&report, row)[0], "ops") > 0.0),
+            Err(_) => eprintln!("skipped: {program} is not installed"),
+        }
+    }
 }
 
 /// A bench that is told to end takes its relay with it, and what that has stored.

@@ -1,0 +1,85 @@
+//! `drover demo --browser`: one page that listens to a call over WebTransport and WebSocket and plots the jitter of both.
+//!
+//! This process serves the page on loopback and speaks in the call. The page gets the keys of two throwaway devices.
+
+use super::relay::{Relay, free_address};
+use crate::output::Output;
+use aws_lc_rs::digest::{SHA256, digest};
+use axum::routing::get;
+use axum::{Json, Router, response::Html};
+use drover_client::wire::id::{CallId, GroupId};
+use drover_client::{Call, Connection, Founding, Hello, Identity, call};
+use std::io::Write;
+use std::time::{Duration, Instant};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::MissedTickBehavior;
+
+const FRAME_INTERVAL: Duration = Duration::from_millis(20);
+const FRAME_BYTES: usize = 160;
+
+/// Runs until SIGINT or SIGTERM.
+pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+        failed = serve(out) => failed,
+    }
+}
+
+async fn serve(out: &mut Output<'_>) -> anyhow::Result<()> {
+    // A page can pin a self-signed certificate for WebTransport but not for WebSocket, which therefore goes without TLS.
+    let plain = free_address()?;
+    let relay = Relay::start(true, &[("DROVER_PLAIN_LISTEN", &plain)])?;
+    let [speaker, recovery] = std::array::from_fn(|_| Identity::generate());
+    let (group, call_id, seeds) = (GroupId(random()?), CallId(random()?), [random()?, random()?]);
+    let listeners = seeds.map(|seed| Identity::from_seed(&seed).public());
+    Founding::new(relay.endpoint.clone(), &relay.link.parse()?, &relay.code, group)
+        .members(listeners)
+        .found(&speaker, &recovery.public())
+        .await?;
+    let connection = Connection::connect(&relay.endpoint, &speaker, &Hello::groups([group])).await?;
+    let mut call = Call::join(connection, call_id, group, 1, call::OFFER, b"").await?;
+
+    let settings = serde_json::json!({
+        "group": group.0,
+        "call": call_id.0,
+        "certificate": digest(&SHA256, &relay.certificate).as_ref(),
+        "WebTransport": { "url": format!("https://{}/v1", relay.listen), "seed": seeds[0], "key": listeners[0].0 },
+        "WebSocket": { "url": format!("ws://{plain}/relay"), "seed": seeds[1], "key": listeners[1].0 },
+    });
+    let pages = Router::new()
+        .route("/", get(Html(include_str!("browser.html"))))
+        .route("/settings.json", get(Json(settings)));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    writeln!(
+        out,
+        "Open http://{}/ in Chromium or Chrome. Ctrl-C stops the demo.",
+        listener.local_addr()?
+    )?;
+    out.flush()?;
+    tokio::spawn(axum::serve(listener, pages).into_future());
+
+    let (started, mut seq) = (Instant::now(), 0);
+    let mut frames = tokio::time::interval(FRAME_INTERVAL);
+    frames.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    loop {
+        tokio::select! {
+            event = call.next() => drop(event?),
+            _ = frames.tick() => {
+                // In place of audio, a frame holds its send time in milliseconds.
+                let mut frame = (started.elapsed().as_secs_f64() * 1e3).to_be_bytes().to_vec();
+                frame.resize(FRAME_BYTES, 0);
+                call.send([0; 4], seq, &frame).await?;
+                seq += 1;
+            }
+        }
+    }
+}
+
+fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes)?;
+    Ok(bytes)
+}
