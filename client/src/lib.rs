@@ -44,6 +44,7 @@
 //! | `bare` | the session without a socket; feature `bare` |
 //! | [`recon`], [`backoff`] | the pure parts, for other drivers |
 //! | [`limits`] | every ceiling and its reason |
+//! | [`trueseal`] | push and receive clients for TrueSeal |
 //!
 //! References such as "02 §6" are to the sections of spec/weald.
 
@@ -79,6 +80,7 @@ mod session;
 pub mod store;
 pub mod tls;
 mod transport;
+pub mod trueseal;
 pub mod url;
 pub mod wake;
 

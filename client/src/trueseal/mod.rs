@@ -1,0 +1,61 @@
+//! Clients of a TrueSeal relay. Envelopes are opaque here: sealing them is the application's job.
+//!
+//! ```no_run
+//! use drover_client::trueseal::{Keypair, Kind, Outbox, RelayAddress, Verdict, receive};
+//! use std::time::SystemTime;
+//!
+//! # async fn run(relay: RelayAddress, device: Keypair) -> Result<(), drover_client::trueseal::Error> {
+//! let mut outbox = Outbox::default();
+//! outbox.add(device.public(), "sealed bytes".into(), Kind::App, SystemTime::now());
+//! outbox.flush(&relay, |id, outcome| println!("{id:?}: {outcome:?}")).await?;
+//!
+//! // Reconnects by itself, and acknowledges each blob when the handler returns.
+//! Err(receive(&relay, &device, |blob| async move {
+//!     println!("{} bytes", blob.envelope.len());
+//!     Verdict::Done
+//! })
+//! .await)
+//! # }
+//! ```
+//!
+//! [`PushSession`] and [`ReceiveSession`] are single connections without retries.
+
+mod link;
+mod outbox;
+mod push;
+mod receiver;
+
+use std::time::Duration;
+
+pub use drover_wire::trueseal::{BlobId, Key, Keypair, Reason, RelayAddress, message_id};
+pub use outbox::{EntryId, Kind, Outbox, Outcome};
+pub use push::PushSession;
+pub use receiver::{Blob, ReceiveSession, Verdict, receive};
+
+/// Why a session ended or could not be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The connection failed, timed out or was closed. A push port also closes when the address has the wrong key.
+    #[error("the connection to the relay failed: {0}")]
+    Io(#[from] std::io::Error),
+    /// The relay speaks other transport versions. This reply is not authenticated.
+    #[error("the relay supports transport versions {min} to {max}")]
+    Unsupported {
+        /// The lowest.
+        min: u16,
+        /// The highest.
+        max: u16,
+    },
+    /// The relay proved a key other than the one in its address.
+    #[error("the relay's key differs from the one in its address")]
+    WrongRelay,
+    /// The relay sent something that does not decrypt or does not belong in this session.
+    #[error("the relay violated the protocol")]
+    Protocol,
+}
+
+/// The wait after so many consecutive failures: 1 s, doubling up to 5 minutes.
+fn backoff(failures: u32) -> Duration {
+    Duration::from_secs((1 << failures.saturating_sub(1).min(9)).min(300))
+}
