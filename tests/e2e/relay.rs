@@ -81,6 +81,11 @@ impl Relay {
         format!("{scheme}://{}", self.listen).parse().unwrap()
     }
 
+    /// What the current process has printed so far.
+    pub(crate) fn log(&self) -> String {
+        self.said.lock().unwrap().join("\n")
+    }
+
     /// Where clients connect to.
     pub(crate) fn address(&self) -> String {
         self.listen.clone()

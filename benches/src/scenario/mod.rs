@@ -17,6 +17,7 @@ mod stamped;
 mod steady;
 pub(crate) mod table;
 mod transports;
+mod trueseal;
 mod writer;
 
 use crate::error::Error;

@@ -219,6 +219,19 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         )
         .over(Transport::ALL, &[Transport::Ws, Transport::Wss])
         .with_calls(),
+    Scenario::new(
+        "trueseal",
+        "TrueSeal push, delivery and idle sessions, beside Weald (needs --spawn)",
+        super::trueseal::run,
+    )
+    .beside(
+        super::trueseal::baselines,
+        &[
+            ("trueseal-push", "weald-send-wss"),
+            ("trueseal-deliver", "weald-replay-wss"),
+        ],
+    )
+    .over(&[], &[]),
     Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
     Scenario::new(
         "peers",

@@ -44,6 +44,8 @@ targets! {
     text 8_000,
     websocket 4_000,
     http 4_000,
+    trueseal 8_000,
+    noise 1_000,
     session 1_500,
     client 2_000,
     store 400,

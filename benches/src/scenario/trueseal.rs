@@ -1,0 +1,223 @@
+//! TrueSeal through the client library: durable pushes, delivery of a full inbox, and idle receive sessions. Each is
+//! measured on a fresh relay; Weald's SEND and replay over TLS are the baselines.
+
+use super::{WARM_UP, ingest, replay};
+use crate::error::{Doing, Error};
+use crate::inflight::latencies;
+use crate::measure::{Row, Run, Window};
+use crate::options::{Options, Transport};
+use crate::process::Process;
+use crate::spawn::{Relay, free_address};
+use drover_client::trueseal::{Key, Keypair, PushSession, Reason, ReceiveSession, RelayAddress};
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::task::{JoinSet, LocalSet};
+use tokio::time::sleep;
+
+const SIZE_BYTES: usize = 1024;
+const PUSHERS: usize = 64;
+const INBOX_BLOBS: usize = 10_000;
+const IDLE_SESSIONS: usize = 10_000;
+const RAISED_LIMITS: &str = "PUSH_RATE=1000000000 PUSH_BURST=1000000000 MAX_INBOX_BLOBS=1000000000 \
+    MAX_INBOX_BYTES=1000000000000 MAX_CONNECTIONS=unlimited MAX_RECEIVE_SESSIONS=1000 PUSH_DEADLINE=24h RECEIVE_IDLE=24h";
+
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    if !args.is_spawned() {
+        return Err(Error::Usage("trueseal needs --spawn".into()));
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .doing("start the runtime")?;
+    LocalSet::new().block_on(&runtime, async {
+        Ok(vec![push(args).await?, deliver(args).await?, idle(args).await?])
+    })
+}
+
+pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
+    let args = Options {
+        transports: vec![Transport::Wss],
+        size: vec![args.size_or(SIZE_BYTES)],
+        envelopes: args.envelopes.or(Some(INBOX_BLOBS)),
+        ..args.clone()
+    };
+    Ok(vec![
+        Row {
+            name: "weald-send-wss",
+            ..ingest::run(&args)?
+        },
+        Row {
+            name: "weald-replay-wss",
+            ..replay::run(&args)?
+        },
+    ])
+}
+
+struct Spawned {
+    address: RelayAddress,
+    process: Process,
+    _relay: Relay,
+}
+
+fn spawn(args: &Options) -> Result<Spawned, Error> {
+    let (keypair, folder) = (
+        Keypair::generate(),
+        tempfile::tempdir().doing("make a temporary directory")?,
+    );
+    let (receive, push) = (free_address()?, free_address()?);
+    let own = [
+        format!("KEYPAIR_PATH={}", folder.path().join("key").display()),
+        format!("KEYPAIR_HEX={}", keypair.secret_hex()),
+        format!("LISTEN_RECEIVE={receive}"),
+        format!("LISTEN_PUSH={push}"),
+        "LISTEN_HEALTH=127.0.0.1:0".to_owned(),
+    ];
+    let settings = own.iter().map(String::as_str).chain(RAISED_LIMITS.split(' '));
+    let env = settings
+        .map(|setting| format!("TRUESEAL_RELAY_{setting}"))
+        .chain(args.env.clone())
+        .collect();
+    let relay = Relay::start(&Options { env, ..args.clone() })?;
+    let push_port = push.rsplit(':').next().unwrap_or_default();
+    let address = format!("trueseal://{}@{receive}?push={push_port}", keypair.public())
+        .parse()
+        .map_err(failed)?;
+    Ok(Spawned {
+        address,
+        process: Process::new(relay.pid())?,
+        _relay: relay,
+    })
+}
+
+fn failed(error: impl ToString) -> Error {
+    Error::Unexpected(error.to_string())
+}
+
+fn refused(reason: Reason) -> Error {
+    failed(format!("a push was refused with reason {:#04x}", reason.0))
+}
+
+/// Pushes `count` envelopes with `args.window` in flight, and reports the latency of each.
+async fn pusher(
+    args: &Options,
+    relay: &RelayAddress,
+    to: Key,
+    count: usize,
+    mut acknowledged: impl FnMut(Duration),
+) -> Result<(), Error> {
+    let mut session = PushSession::connect(relay).await.map_err(failed)?;
+    let (mut envelope, mut sent) = (vec![0; args.size_or(SIZE_BYTES)], VecDeque::new());
+    fastrand::fill(&mut envelope);
+    let mut now = Instant::now();
+    for left in (1..=count).rev() {
+        while sent.len() < args.window.clamp(1, left) {
+            session.queue(to, &envelope).map_err(refused)?;
+            sent.push_back(now);
+        }
+        session.reply().await.map_err(failed)?.map_err(refused)?;
+        now = Instant::now();
+        acknowledged(now - sent.pop_front().unwrap_or(now));
+    }
+    Ok(())
+}
+
+async fn push(args: &Options) -> Result<Row, Error> {
+    let (relay, connections) = (spawn(args)?, args.connections.unwrap_or(PUSHERS).max(1));
+    let (mut pushers, tally) = (JoinSet::new(), Rc::new((Cell::new(0), RefCell::new(latencies()))));
+    for _ in 0..connections {
+        let (args, address, tally) = (args.clone(), relay.address.clone(), tally.clone());
+        let acknowledged = move |latency: Duration| {
+            tally.0.update(|count| count + 1);
+            tally.1.borrow_mut().saturating_record(latency.as_nanos() as u64);
+        };
+        pushers.spawn_local(async move {
+            pusher(
+                &args,
+                &address,
+                Keypair::generate().public(),
+                usize::MAX,
+                acknowledged,
+            )
+            .await
+        });
+    }
+    sleep(WARM_UP).await;
+    tally.0.set(0);
+    tally.1.borrow_mut().reset();
+    let window = Window::open(Some(&relay.process))?;
+    sleep(Duration::from_secs_f64(args.seconds)).await;
+    let run = window.close(tally.0.get(), tally.1.replace(latencies()))?;
+    if let Some(ended) = pushers.try_join_next() {
+        ended.map_err(failed)??;
+    }
+    let what = format!(
+        "durable push, {connections} connections and inboxes, {} B, window {}",
+        args.size_or(SIZE_BYTES),
+        args.window
+    );
+    Ok(Row::new("trueseal-push", what, vec![run]))
+}
+
+/// Each pass is a new session, handshake included. Nothing is acknowledged, so the inbox stays full.
+async fn deliver(args: &Options) -> Result<Row, Error> {
+    let (relay, device, blobs) = (
+        spawn(args)?,
+        Keypair::generate(),
+        args.envelopes.unwrap_or(INBOX_BLOBS),
+    );
+    pusher(args, &relay.address, device.public(), blobs, drop).await?;
+    let (window, mut passes) = (Window::open(Some(&relay.process))?, latencies());
+    while window.elapsed().as_secs_f64() < args.seconds {
+        let began = Instant::now();
+        let mut session = ReceiveSession::connect(&relay.address, &device)
+            .await
+            .map_err(failed)?;
+        for _ in 0..blobs {
+            session.next().await.map_err(failed)?;
+        }
+        passes.saturating_record(began.elapsed().as_nanos() as u64);
+    }
+    let what = format!(
+        "delivery of an inbox of {blobs} blobs of {} B",
+        args.size_or(SIZE_BYTES)
+    );
+    Ok(Row::new(
+        "trueseal-deliver",
+        what,
+        vec![window.close(passes.len() * blobs as u64, passes)?],
+    ))
+}
+
+async fn idle(args: &Options) -> Result<Row, Error> {
+    let (relay, count) = (spawn(args)?, args.connections.unwrap_or(IDLE_SESSIONS).max(1));
+    let (mut sessions, mut resident) = (Vec::new(), Vec::new());
+    // The first sessions take up the memory that the relay needs once, or has freed since it started.
+    for more in [count / 2, count] {
+        for _ in 0..more {
+            sessions.push(
+                ReceiveSession::connect(&relay.address, &Keypair::generate())
+                    .await
+                    .map_err(failed)?,
+            );
+        }
+        sleep(WARM_UP).await;
+        resident.push(relay.process.resident_bytes()? as f64);
+    }
+    let window = Window::open(Some(&relay.process))?;
+    sleep(Duration::from_secs_f64(args.seconds.min(1.0))).await;
+    let extra = vec![(
+        "kib_per_connection",
+        (resident[1] - resident[0]) / count as f64 / 1024.0,
+    )];
+    let run = Run {
+        extra,
+        ..window.close(0, latencies())?
+    };
+    Ok(Row::new(
+        "trueseal-idle",
+        format!("{count} idle receive sessions, each with its own inbox"),
+        vec![run],
+    ))
+}
