@@ -138,7 +138,7 @@ impl Relay {
     }
 
     /// The relay's program with its environment and these arguments.
-    fn command(&self, arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.command.get_program());
         let environment = self
             .command
@@ -175,6 +175,22 @@ impl Relay {
         Ok(paths
             .filter(|path| path.extension().is_some_and(|e| e == "seg"))
             .collect())
+    }
+
+    /// Its data directory.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.dir.path().join("data")
+    }
+
+    /// Runs a pass of its collector and returns the summary.
+    pub(crate) fn sweep(&self) -> Option<String> {
+        private_request(
+            "POST",
+            &self.private,
+            "/gc/sweep",
+            Some(&self.token),
+            Duration::from_secs(600),
+        )
     }
 
     /// Its process id.
@@ -247,10 +263,20 @@ pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&
 
 /// A page of a relay's private listener, if it has it.
 pub(crate) fn private_page(address: &str, path: &str, bearer: Option<&str>) -> Option<String> {
+    private_request("GET", address, path, bearer, START_TIMEOUT)
+}
+
+fn private_request(
+    method: &str,
+    address: &str,
+    path: &str,
+    bearer: Option<&str>,
+    timeout: Duration,
+) -> Option<String> {
     let mut stream = network::at_relay(|| TcpStream::connect(address).doing("connect")).ok()?;
-    stream.set_read_timeout(Some(START_TIMEOUT)).ok()?;
+    stream.set_read_timeout(Some(timeout)).ok()?;
     let bearer = bearer.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{bearer}Connection: close\r\n\r\n");
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\n{bearer}Connection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
@@ -274,7 +300,7 @@ fn lines_of(child: &mut Child) -> Result<Receiver<String>, Error> {
     Ok(lines)
 }
 
-fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), &'static str> {
+pub(crate) fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), &'static str> {
     while TcpStream::connect(address).is_err() {
         if Instant::now() > deadline {
             return Err("it does not listen");

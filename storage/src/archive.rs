@@ -4,6 +4,8 @@
 
 mod dump;
 mod load;
+#[cfg(test)]
+mod tests;
 
 pub use dump::{Contents, Source, contents, dump};
 pub use load::{Loader, check};

@@ -1,6 +1,7 @@
 //! What is measured, and what every scenario has in common.
 
 mod access;
+mod blob;
 mod drop;
 mod fanout;
 mod history;

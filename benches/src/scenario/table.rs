@@ -232,6 +232,24 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         ],
     )
     .over(&[], &[]),
+    Scenario::new(
+        "blob",
+        "Media transfers beside dd and nginx (needs --spawn)",
+        super::blob::run,
+    )
+    .beside(nothing, &[("blob-upload", "dd"), ("blob-download", "nginx")])
+    .over(&[Transport::Ws], &[]),
+    Scenario::new(
+        "blob-collect",
+        "The collector on 100 000 objects (needs --spawn)",
+        super::blob::upkeep::collect,
+    ),
+    Scenario::new(
+        "archive",
+        "Memory of export and import (needs --spawn)",
+        super::blob::upkeep::archive,
+    )
+    .over(&[Transport::Ws], &[]),
     Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
     Scenario::new(
         "peers",

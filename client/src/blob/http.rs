@@ -130,7 +130,7 @@ impl Target {
             .header("host", &self.host)
             .body(body)
             .map_err(|_| BAD_URL)?;
-        let stream = timeout(CONNECT_TIMEOUT, connect(&self.endpoint))
+        let stream = timeout(CONNECT_TIMEOUT, transport::connect(&self.endpoint))
             .await
             .map_err(|_| Error::Timeout)??;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
@@ -178,17 +178,4 @@ impl Reply {
             .map_err(io::Error::other)?
             .and_then(|frame| frame.into_data().ok()))
     }
-}
-
-async fn connect(Endpoint { url, tls }: &Endpoint) -> Result<Box<dyn transport::Duplex>, Error> {
-    let tcp = tokio::net::TcpStream::connect((url.host(), url.port())).await?;
-    if !url.is_tls() {
-        return Ok(Box::new(tcp));
-    }
-    let connector = tokio_rustls::TlsConnector::from(tls.clone().map_or_else(Tls::system, Ok)?.config());
-    Ok(Box::new(
-        connector
-            .connect(url.host().to_owned().try_into().map_err(|_| BAD_URL)?, tcp)
-            .await?,
-    ))
 }

@@ -1,0 +1,292 @@
+//! Media transfers on the directory store: 1 GiB up beside `dd`, 1 GiB down beside nginx, and SENDs during transfers.
+//! An operation is one MiB.
+
+pub(super) mod upkeep;
+
+use super::steady::{self, Steady};
+use super::{Bench, RAMP, joined, row};
+use crate::children;
+use crate::error::{Doing, Error};
+use crate::inflight::latencies;
+use crate::measure::{Row, Run, Window};
+use crate::net::Net;
+use crate::options::Options;
+use crate::peer::{Peer, encoded};
+use crate::spawn::free_address;
+use crate::workspace::random;
+use drover_wire::id::Hash;
+use drover_wire::weald::blob::{Request, Response};
+use drover_wire::weald::frame::Frame;
+use std::fs;
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
+
+const MIB: usize = 1 << 20;
+const PART_MIB: u64 = 64;
+const OBJECT_MIB: u64 = 1024;
+const TRANSFERS: usize = 8;
+/// Time per MiB at which the transfers together fill a 1 Gbit/s link.
+const GIGABIT_PACE: Duration = Duration::from_millis(67);
+
+/// One device's connection.
+struct Device<'a>(&'a Bench, Peer);
+
+impl<'a> Device<'a> {
+    fn connect(bench: &'a Bench, number: usize) -> Result<Self, Error> {
+        Ok(Self(
+            bench,
+            bench
+                .workspace
+                .connect(&bench.target, number, bench.workspace.root())?,
+        ))
+    }
+
+    /// The URL or the session in the answer.
+    fn ask(&mut self, request: &Request<'_>) -> Result<Vec<u8>, Error> {
+        self.1.send(&encoded(&Frame::Blob {
+            payload: &request.encode(),
+        }))?;
+        self.1.answer(|frame| {
+            let Frame::Blob { payload } = frame else {
+                return None;
+            };
+            match Response::decode(payload).ok()? {
+                Response::Upload { url, .. }
+                | Response::PartUpload { url, .. }
+                | Response::Download { url, .. } => Some(url.into()),
+                Response::Multipart { session, .. } => Some(session.into()),
+                other => (other == Response::Completed).then(Vec::new),
+            }
+        })
+    }
+
+    fn put(&mut self, hash: Hash, mib: u64) -> Result<Vec<u8>, Error> {
+        self.ask(&Request::Put {
+            workspace: b"",
+            group: self.0.workspace.root(),
+            hash,
+            ciphertext_bytes: mib << 20,
+        })
+    }
+
+    /// Uploads a multipart object, one part after another, and returns its download URL.
+    fn upload(&mut self, mib: u64) -> Result<Vec<u8>, Error> {
+        let hash = Hash(random());
+        let session = &self.put(hash, mib)?[..];
+        let mut parts = Vec::new();
+        for (part_number, from) in (1..).zip((0..mib).step_by(PART_MIB as usize)) {
+            let part_mib = PART_MIB.min(mib - from);
+            let url = self.ask(&Request::MultipartPart {
+                session,
+                part_number,
+                part_bytes: part_mib << 20,
+            })?;
+            transfer(&url, part_mib, || true).doing("upload a part")?;
+            parts.push((part_number, &b""[..]));
+        }
+        self.ask(&Request::MultipartComplete { session, parts })?;
+        self.ask(&Request::Get {
+            workspace: b"",
+            group: self.0.workspace.root(),
+            hash,
+        })
+    }
+}
+
+/// A PUT of `mib` random MiB, or with 0 a GET. `goes_on` is asked after each MiB. Returns the MiB received.
+fn transfer(url: &[u8], mib: u64, mut goes_on: impl FnMut() -> bool) -> io::Result<u64> {
+    static PAYLOAD: std::sync::LazyLock<Vec<u8>> =
+        std::sync::LazyLock::new(|| (0..MIB).map(|_| fastrand::u8(..)).collect());
+    let url = String::from_utf8_lossy(url);
+    let (host, path) = url
+        .trim_start_matches("http://")
+        .split_once('/')
+        .unwrap_or_default();
+    let mut stream = TcpStream::connect(host)?;
+    let method = if mib > 0 { "PUT" } else { "GET" };
+    let head = format!(
+        "{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+        mib << 20
+    );
+    stream.write_all(head.as_bytes())?;
+    for _ in 0..mib {
+        stream.write_all(&PAYLOAD)?;
+        if !goes_on() {
+            return Ok(0);
+        }
+    }
+    let (mut stream, mut status) = (BufReader::new(stream), String::new());
+    stream.read_line(&mut status)?;
+    if !status.starts_with("HTTP/1.1 200") {
+        return Err(io::Error::other(status));
+    }
+    let (mut buffer, mut received) = (vec![0; MIB], 0);
+    while stream.read_exact(&mut buffer).is_ok() && goes_on() {
+        received += 1;
+    }
+    Ok(received)
+}
+
+/// The file behind an object's URL.
+fn object_path(bench: &Bench, url: &[u8]) -> Result<PathBuf, Error> {
+    let url = String::from_utf8_lossy(url);
+    let name = url
+        .split_once("/blob/")
+        .and_then(|(_, rest)| rest.split('?').next());
+    Ok(bench
+        .spawned()?
+        .data_dir()
+        .join("blobs")
+        .join(name.unwrap_or_default()))
+}
+
+fn timed<T>(ops: u64, work: impl FnOnce() -> Result<T, Error>) -> Result<(Run, T), Error> {
+    let window = Window::open(None)?;
+    let value = work()?;
+    Ok((window.close(ops, latencies())?, value))
+}
+
+/// The second of two downloads, so that the file is in the page cache.
+fn download(url: &[u8]) -> Result<Run, Error> {
+    let once = || match transfer(url, 0, || true).doing("download")? {
+        OBJECT_MIB => Ok(()),
+        short => Err(Error::Unexpected(format!("a download of {short} MiB"))),
+    };
+    once()?;
+    Ok(timed(OBJECT_MIB, once)?.0)
+}
+
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let bench = Bench::enter(args, steady::WRITERS)?;
+    let scratch = bench.spawned()?.data_dir();
+    let mut device = Device::connect(&bench, 0)?;
+    let (up, url) = timed(OBJECT_MIB, || device.upload(OBJECT_MIB))?;
+    let file = object_path(&bench, &url)?;
+    let mut rows = vec![
+        row("blob-upload", "MiB of a 1 GiB upload, synced".into(), vec![up]),
+        row(
+            "blob-download",
+            "MiB of a 1 GiB download".into(),
+            vec![download(&url)?],
+        ),
+    ];
+    rows.extend(
+        nginx(&file, &scratch)?.map(|run| row("nginx", "the same file from nginx".into(), vec![run])),
+    );
+    let mut dd = Command::new("dd");
+    dd.arg(format!("if={}", file.display()))
+        .args(["of=copy", "bs=1M", "conv=fsync"])
+        .current_dir(&scratch);
+    match timed(OBJECT_MIB, || dd.output().doing("run dd"))? {
+        (run, done) if done.status.success() => {
+            rows.push(row("dd", "the same bytes, dd conv=fsync".into(), vec![run]))
+        }
+        (_, done) => return Err(Error::Spawn(String::from_utf8_lossy(&done.stderr).into())),
+    }
+    for (name, uploads, pace) in [
+        ("blob-send-gigabit", TRANSFERS / 2, GIGABIT_PACE),
+        ("blob-send-down", 0, Duration::ZERO),
+        ("blob-send-mixed", TRANSFERS / 2, Duration::ZERO),
+    ] {
+        let mut jobs = vec![(url.clone(), 0); TRANSFERS];
+        for job in &mut jobs[..uploads] {
+            *job = (device.put(Hash(random()), PART_MIB)?, PART_MIB);
+        }
+        let what = format!(
+            "SEND during {uploads} uploads and {} downloads",
+            TRANSFERS - uploads
+        );
+        rows.push(row(name, what, vec![sends_beside(args, &bench, &jobs, pace)?]));
+    }
+    Ok(rows)
+}
+
+fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
+    let address = free_address()?;
+    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path nginx;"))
+        .concat();
+    let config = format!(
+        "daemon off; master_process off; pid nginx.pid; events {{}} http {{ access_log off; sendfile on; tcp_nopush on; \
+         {temporary} server {{ listen {address}; location = /object {{ alias {file:?}; }} }} }}"
+    );
+    fs::write(scratch.join("nginx.conf"), config).doing("configure nginx")?;
+    let mut command = Command::new("nginx");
+    command
+        .args(["-e", "stderr", "-c", "nginx.conf", "-p"])
+        .arg(scratch)
+        .stdin(Stdio::null());
+    let Ok(mut child) = command.spawn() else {
+        crate::tell!("NOT MEASURED: nginx is not installed (Debian: apt-get install nginx-light)");
+        return Ok(None);
+    };
+    children::remember(child.id(), None);
+    let listening = crate::spawn::wait_for_listener(&address, Instant::now() + super::DRAIN_TIMEOUT);
+    let run = listening
+        .map_err(|what| Error::Spawn(what.into()))
+        .and_then(|()| download(format!("http://{address}/object").as_bytes()));
+    let _ = child.kill().and_then(|()| child.wait());
+    children::forget(child.id());
+    run.map(Some)
+}
+
+/// Steady SENDs, first alone and then while each job repeats its transfer, pausing `pace` after each MiB.
+fn sends_beside(
+    args: &Options,
+    bench: &Bench,
+    jobs: &[(Vec<u8>, u64)],
+    pace: Duration,
+) -> Result<Run, Error> {
+    let groups = bench.workspace.groups(steady::WRITERS);
+    let (mut net, mut load) = (Net::new()?, Steady::new(groups.iter().copied()));
+    for (number, group) in groups.into_iter().enumerate() {
+        net.add(bench.workspace.connect(&bench.target, number, group)?)?;
+    }
+    let (stop, moved_mib) = (AtomicBool::new(false), AtomicU64::new(0));
+    let mut measure = || {
+        steady::turn_for(&mut net, &mut load, RAMP)?;
+        load.latencies.reset();
+        moved_mib.store(0, Relaxed);
+        let window = Window::open(None)?;
+        steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;
+        Ok::<_, Error>((
+            window.close(load.latencies.len(), load.take_latencies())?,
+            bench.memory_mib()?,
+        ))
+    };
+    let repeat = |(url, mib): &(Vec<u8>, u64)| {
+        // These stand for clients on other machines, so they yield the CPU.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::nice(19);
+        thread::sleep(pace.mul_f64(fastrand::f64()));
+        while !stop.load(Relaxed) {
+            transfer(url, *mib, || {
+                moved_mib.fetch_add(1, Relaxed);
+                thread::sleep(pace);
+                !stop.load(Relaxed)
+            })?;
+        }
+        io::Result::Ok(())
+    };
+    let (idle, idle_mib) = measure()?;
+    let (mut busy, busy_mib) = thread::scope(|scope| {
+        let threads: Vec<_> = jobs.iter().map(|job| scope.spawn(|| repeat(job))).collect();
+        let measured = measure();
+        stop.store(true, Relaxed);
+        threads.into_iter().try_for_each(joined).doing("transfer")?;
+        measured
+    })?;
+    let p99_ms = |run: &Run| run.latency_ms(0.99).unwrap_or(f64::NAN);
+    busy.extra = vec![
+        ("p99_ms_idle", p99_ms(&idle)),
+        ("p99_times", p99_ms(&busy) / p99_ms(&idle)),
+        ("transfer_mib_per_s", moved_mib.into_inner() as f64 / args.seconds),
+        ("memory_mib_each", (busy_mib - idle_mib) / jobs.len() as f64),
+    ];
+    Ok(busy)
+}

@@ -1,0 +1,114 @@
+//! The collector on many objects, and the memory of export and import.
+
+use super::{Device, object_path, timed};
+use crate::error::{Doing, Error};
+use crate::inflight::{latencies, record};
+use crate::measure::{Row, Run, Window};
+use crate::options::Options;
+use crate::peer::encoded;
+use crate::process::parse_kib;
+use crate::scenario::ingest::Ingest;
+use crate::scenario::{Bench, LOADERS, joined, row};
+use crate::workspace::{Workspace, random};
+use drover_wire::id::Hash;
+use drover_wire::weald::frame::{Frame, Wake};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+const OBJECTS: usize = 100_000;
+/// A device's budget for one minute.
+const PUTS_PER_DEVICE: usize = 50;
+const PROBE_PAUSE: Duration = Duration::from_micros(200);
+const ENVELOPE_BYTES: usize = 4096;
+
+/// Loads and collects a workspace of `--envelopes` unclaimed objects, while another one on the same shard asks a question
+/// that needs no store. The longest round trip, plus the pause between two, bounds the longest turn.
+pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
+    let mut args = args.clone();
+    args.env
+        .extend(["DROVER_SHARDS=1", "WEALD_RELAY_MEDIA_UNCLAIMED_GRACE_SECONDS=0"].map(String::from));
+    let devices = args.envelopes.unwrap_or(OBJECTS).div_ceil(PUTS_PER_DEVICE);
+    let mut bench = Bench::enter(&args, devices)?;
+    for number in 0..devices {
+        let mut device = Device::connect(&bench, number)?;
+        for _ in 0..PUTS_PER_DEVICE {
+            let path = object_path(&bench, &device.put(Hash(random()), 1)?)?;
+            fs::create_dir_all(path.with_file_name(""))
+                .and_then(|()| fs::write(path, ""))
+                .doing("create an object")?;
+        }
+    }
+    bench.restart()?;
+    let relay = bench.spawned()?;
+    let (invite, code) = relay.mint("probe.example")?;
+    let other = Workspace::join(&bench.target, &invite, &code, 1)?;
+    let mut probe = other.connect(&bench.target, 0, other.root())?;
+    let (window, mut waits) = (Window::open(None)?, latencies());
+    let summary = thread::scope(|scope| {
+        let pass = scope.spawn(|| relay.sweep());
+        while !pass.is_finished() {
+            let asked = Instant::now();
+            probe.send(&encoded(&Frame::Wake(Wake::Query)))?;
+            probe.answer(|_| Some(()))?;
+            record(&mut waits, asked.elapsed().as_nanos() as u64, 1);
+            thread::sleep(PROBE_PAUSE);
+        }
+        Ok::<_, Error>(joined(pass).unwrap_or_default())
+    })?;
+    let objects = devices * PUTS_PER_DEVICE;
+    if !summary.contains(&format!("\"blobs_deleted\":{objects},")) {
+        return Err(Error::Unexpected(format!("the pass reported {summary}")));
+    }
+    let mut run = window.close(objects as u64, waits)?;
+    run.extra = vec![("max_ms", run.latencies.max() as f64 / 1e6)];
+    Ok(vec![row(
+        "blob-collect",
+        format!("{objects} objects collected; round trips beside it"),
+        vec![run],
+    )])
+}
+
+/// Exports a running relay and imports the archive, at 200 MiB and at 2 GiB. Half is envelopes, half is one object.
+pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
+    let mut rows = Vec::new();
+    for (mib, names) in [
+        (200, ["export-200m", "import-200m"]),
+        (2048, ["export-2g", "import-2g"]),
+    ] {
+        let bench = Bench::enter(args, LOADERS)?;
+        Ingest::fill(
+            &bench,
+            bench.workspace.root(),
+            ENVELOPE_BYTES,
+            (mib as usize / 2) * (super::MIB / ENVELOPE_BYTES),
+        )?;
+        Device::connect(&bench, 0)?.upload(mib / 2)?;
+        let relay = bench.spawned()?;
+        let mut commands = ["export", "import"].map(|command| relay.command(&[command, "archive.tar"]));
+        commands[1].env("DROVER_DATA_DIR", relay.data_dir().join("imported"));
+        for (name, mut command) in names.into_iter().zip(commands) {
+            let run = peak_memory(command.current_dir(relay.data_dir()), mib)?;
+            rows.push(row(name, format!("MiB of an archive of {mib} MiB"), vec![run]));
+        }
+    }
+    Ok(rows)
+}
+
+fn peak_memory(command: &mut Command, ops: u64) -> Result<Run, Error> {
+    let (mut run, bytes) = timed(ops, || {
+        let mut child = command.stdout(Stdio::null()).spawn().doing("start the command")?;
+        let mut peak = 0;
+        loop {
+            let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+            peak = parse_kib(&status, "VmHWM:").unwrap_or(peak);
+            match child.try_wait().doing("wait for the command")? {
+                Some(ended) if ended.success() => return Ok(peak),
+                Some(ended) => return Err(Error::Unexpected(ended.to_string())),
+                None => thread::sleep(Duration::from_millis(5)),
+            }
+        }
+    })?;
+    run.extra = vec![("memory_mib", bytes as f64 / super::MIB as f64)];
+    Ok(run)
+}
