@@ -2,7 +2,7 @@
 //! every file of the store, which does not survive being refused one.
 
 use crate::cli::Failure;
-use drover_transport::DESCRIPTORS_RESERVED;
+use drover_transport::{DESCRIPTORS_RESERVED, descriptors_of_shards};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Fewest open files with which the store lives: half of them are its own, for journals, tables being written and
@@ -14,23 +14,27 @@ const OPEN_FILES_MIN: u64 = 128;
 ///
 /// # Errors
 /// 69 if it is too little for the store.
-pub(crate) fn raise_open_files(max_connections: Option<u64>) -> Result<(), Failure> {
+pub(crate) fn raise_open_files(max_connections: Option<u64>, shards: usize) -> Result<(), Failure> {
     let limit = raise();
+    let for_shards = descriptors_of_shards(shards);
+    // The shards' files come out of the half that clients get, of which 16 must remain.
+    let needed = OPEN_FILES_MIN.max(2 * (for_shards + 16));
     if let Some(open_files) = limit
-        && open_files < OPEN_FILES_MIN
+        && open_files < needed
     {
         return Err(Failure::unavailable(format!(
-            "the limit on open files is {open_files}, and the store needs at least {OPEN_FILES_MIN}: raise it \
+            "the limit on open files is {open_files}, and with {shards} shards the store needs at least {needed}: raise it \
              (ulimit -n, LimitNOFILE=)"
         )));
     }
     if let (Some(open_files), Some(max_connections)) = (limit, max_connections)
-        && is_too_low(open_files, max_connections)
+        && is_too_low(open_files - for_shards, max_connections)
     {
         tracing::warn!(
             open_files,
             max_connections,
             reserved = DESCRIPTORS_RESERVED,
+            for_shards,
             "the limit on open files (ulimit -n, LimitNOFILE=) is too low for WEALD_RELAY_MAX_CONNECTIONS: clients are \
              turned away before that many are connected"
         );

@@ -1,7 +1,9 @@
 //! Starting and stopping (13 §f). The store is opened before a port is bound, and the one-time code is printed only by a
 //! process that is about to serve. On a signal readiness goes first, then the shards finish what is under way.
 
+pub(crate) mod connections;
 pub(crate) mod preflight;
+mod reload;
 mod signals;
 
 pub(crate) use signals::{Signals, on_interruption};
@@ -65,13 +67,12 @@ pub(crate) fn alone(config: Config, switch: Key) -> Result<(), Failure> {
 
 fn run(config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Failure> {
     logging::install(&config);
-    limits::raise_open_files(config.limit(Key::MaxConnections))?;
+    limits::raise_open_files(config.limit(Key::MaxConnections), config.shards())?;
     limits::avoid_huge_pages();
     preflight::before_start(&config)?;
     let runtime = runtime()?;
     let served = runtime.block_on(async {
         let mut signals = Signals::new()?;
-        signals::reload_on_hangup(config.clone())?;
         let mut server = Server::start(config, alone, out).await?;
         let running = server.running.clone();
         let how = tokio::select! {
@@ -134,7 +135,7 @@ pub(crate) struct Server {
     posting: Option<Posting>,
     surface: JoinHandle<()>,
     /// Dropped to end it.
-    end_surface: oneshot::Sender<()>,
+    end_surface: Vec<oneshot::Sender<()>>,
 }
 
 impl Server {
@@ -169,6 +170,7 @@ impl Server {
             Relay::bind
         };
         let mut bound = bind(relay_config).map_err(bind_failure)?;
+        *bound.policy() = connections::policy(&config);
         let address = config.address(Key::ObservabilityListen).clone();
         let (listener, private) = match listen_http(&address) {
             // The server that this one replaces had no such port, so a taken default must not stop it.
@@ -197,7 +199,8 @@ impl Server {
             tls,
             alone,
         };
-        let services = setup.attach_all()?;
+        let mut services = setup.attach_all()?;
+        services.push(reload::start(&running.config, bound.public_certificates())?);
         let relay = bound.start();
         running.set_relay(
             relay.map_err(|error| Failure::unavailable(format!("cannot start a shard: {error}")))?,
@@ -215,13 +218,35 @@ impl Server {
         } else {
             first_workspace(&running, out).await;
             announce(&running, public, private);
-            logging::flush();
         }
+        logging::flush();
         // Until here, who asks the private listener waits: whoever gets an answer finds the line above in the log.
         let router = private::router(running.clone(), &key);
-        let (end_surface, ended) = oneshot::channel::<()>();
-        let serve = private::listener::serve(listener, router, private::listener::HEADERS, ended);
-        let surface = tokio::spawn(serve);
+        let mut end_surface = Vec::new();
+        let mut serve = |listener| {
+            let (end, ended) = oneshot::channel();
+            end_surface.push(end);
+            tokio::spawn(private::listener::serve(
+                listener,
+                router.clone(),
+                private::listener::HEADERS,
+                ended,
+            ))
+        };
+        // A name such as `localhost` may have further addresses.
+        let host = running.config.address(Key::ObservabilityListen).host.clone();
+        for address in tokio::net::lookup_host(format!("{host}:{}", private.port()))
+            .await
+            .into_iter()
+            .flatten()
+        {
+            if address != private
+                && let Ok(listener) = tokio::net::TcpListener::bind(address).await
+            {
+                serve(listener);
+            }
+        }
+        let surface = serve(listener);
         Ok(Self {
             running,
             public,

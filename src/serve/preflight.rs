@@ -11,6 +11,11 @@ use std::path::Path;
 /// Everything a start would refuse or warn about, as far as that is known without opening the store or a port.
 pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     let mut warnings = config.warnings();
+    if let (Some(cert), Some(key)) = (config.text(Key::TlsCertFile), config.text(Key::TlsKeyFile)) {
+        let inspected =
+            drover_transport::Certificates::inspect(cert.as_ref(), key.as_ref(), config.hostname());
+        warnings.extend(inspected.map_err(|error| super::bind_failure(error.into()))?);
+    }
     // Only a warning: the service may run as another user than this check.
     warnings.extend(check_owners(config).err().map(|failure| failure.message));
     Ok(warnings)

@@ -1,9 +1,7 @@
 //! Signals: SIGTERM and SIGINT stop the relay, SIGHUP reloads, SIGUSR1, SIGUSR2 and SIGXFSZ are ignored.
 
 use super::runtime;
-use crate::config::{Config, Key};
 use crate::failure::Failure;
-use crate::logging;
 use std::thread;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -42,7 +40,7 @@ pub(crate) fn on_interruption(clean_up: fn()) -> Result<(), Failure> {
 /// SIGXFSZ, the same number on Linux, macOS and the BSDs.
 const SIGXFSZ: i32 = 25;
 
-fn listen(kind: SignalKind) -> Result<Signal, Failure> {
+pub(super) fn listen(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::unavailable(format!("cannot handle signals: {error}")))
 }
 
@@ -77,30 +75,4 @@ impl Signals {
             _ = self.interrupt.recv() => "interrupt",
         }
     }
-}
-
-/// Reloads the settings at every SIGHUP.
-pub(super) fn reload_on_hangup(config: Config) -> Result<(), Failure> {
-    let mut hangup = listen(SignalKind::hangup())?;
-    tokio::spawn(async move {
-        while hangup.recv().await.is_some() {
-            tokio::task::block_in_place(|| reload(&config));
-        }
-    });
-    Ok(())
-}
-
-fn reload(config: &Config) {
-    let (new, changed) = match config.reload() {
-        Ok(reloaded) => reloaded,
-        Err(error) => return tracing::warn!(%error, "SIGHUP: the settings are invalid and were not reloaded"),
-    };
-    logging::set_level(&new);
-    for key in changed.into_iter().filter(|key| *key != Key::LogLevel) {
-        tracing::warn!("SIGHUP: {} has changed and needs a restart", key.name);
-    }
-    tracing::info!(
-        log_level = new.word(Key::LogLevel),
-        "SIGHUP: reloaded the log level"
-    );
 }

@@ -9,6 +9,7 @@ use crate::http::{self, Asked};
 use crate::listen;
 use crate::route::Site;
 use crate::sockets::Socket;
+use crate::source::ProxyHeader;
 use crate::timers::Deadline;
 use crate::tls::TlsSession;
 use crate::turn::Turn;
@@ -24,7 +25,7 @@ const ACCEPTS_MAX: usize = 32;
 
 /// The source that a directly connected peer counts for.
 pub(crate) fn source(peer: SocketAddr) -> Box<str> {
-    peer.ip().to_canonical().to_string().into()
+    crate::source::of_address(peer.ip())
 }
 
 impl Listener {
@@ -86,10 +87,17 @@ impl<D: Driver> Turn<D> {
     /// Registers a new socket, or counts why it is refused.
     fn admit(&mut self, service: &Service, socket: D::Socket, peer: SocketAddr) -> Option<()> {
         let (shared, metrics, now_ms) = (&self.io.shared, &self.io.metrics, self.io.now.mono_ms);
-        let admitted = shared.limits.iter().map(|limit| limit.taken()).sum();
-        let (conn, timeout_ms) = match service {
+        let admitted = shared.connections();
+        let is_proxy = shared
+            .policy
+            .proxy_protocol_from
+            .iter()
+            .any(|network| network.contains(peer.ip()));
+        let (mut conn, timeout_ms) = match service {
             Service::Http(site) => {
-                let permit = shared.half_open_limit.enter(peer.ip(), admitted);
+                let permit = shared
+                    .half_open_limit
+                    .enter_from((!is_proxy).then(|| peer.ip()), admitted);
                 let permit = permit.map_err(|refusal| match refusal {
                     Refusal::HalfOpen => metrics.accept_half_open.add(1),
                     Refusal::Descriptors => metrics.accept_descriptor_limit.add(1),
@@ -123,6 +131,9 @@ impl<D: Driver> Turn<D> {
                 (conn, listener.handshake_timeout_ms)
             }
         };
+        if let Phase::Handshake(pending) = &mut conn.phase {
+            pending.proxy_header = is_proxy.then(BytesMut::new);
+        }
         metrics.accepted.add(1);
         let watched = self.io.sockets.tcp.watch(socket, self.io.conns.next_id().slot);
         watched.map_err(|_| metrics.accept_errors.add(1)).ok()?;
@@ -130,6 +141,44 @@ impl<D: Driver> Turn<D> {
         let id = self.io.conns.insert(conn);
         self.io.timers.start(Deadline::Handshake, now_ms + timeout_ms, id);
         Some(())
+    }
+
+    /// Reads the PROXY protocol header, which precedes TLS. Once it is complete, returns the bytes that follow it.
+    pub(crate) fn proxy_header(&mut self, id: ConnId, data: &[u8]) -> Option<BytesMut> {
+        static WARNED: std::sync::Once = std::sync::Once::new();
+        let conn = self.io.conns.get_mut(id)?;
+        let Phase::Handshake(pending) = &mut conn.phase else {
+            return None;
+        };
+        let header = pending.proxy_header.as_mut()?;
+        header.extend_from_slice(data);
+        match ProxyHeader::parse(header) {
+            Some(ProxyHeader::Partial) => return None,
+            Some(ProxyHeader::Complete(length, client)) => {
+                pending.peer = client.unwrap_or(pending.peer);
+                // From here on the socket counts for the client's address.
+                let shared = &self.io.shared;
+                let enter = |old| {
+                    drop(old);
+                    shared
+                        .half_open_limit
+                        .enter(pending.peer.ip(), shared.connections())
+                };
+                if let Ok(permit) = conn.half_open.take().map(enter).transpose() {
+                    conn.half_open = permit;
+                    return Some(pending.proxy_header.take()?.split_off(length));
+                }
+                self.io.metrics.accept_half_open.add(1);
+            }
+            None => {
+                self.io.metrics.refused_malformed.add(1);
+                WARNED.call_once(|| {
+                    tracing::warn!("an address in DROVER_PROXY_PROTOCOL_FROM sent no valid PROXY header")
+                });
+            }
+        }
+        self.io.end(id);
+        None
     }
 
     /// Advances the handshake, which may arrive in pieces. Once the connection is open, returns the bytes that follow it.
@@ -249,6 +298,7 @@ impl<D: Driver> Turn<D> {
                     }
                     Err(refusal) => {
                         metrics.refused(refusal);
+                        self.io.shared.make_room(limit, self.io.now.mono_ms);
                         http::refusal()
                     }
                 }

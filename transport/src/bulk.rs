@@ -49,7 +49,7 @@ impl RequestHead {
         };
         Self {
             method: request.method.unwrap_or_default().into(),
-            target: request.path.unwrap_or_default().into(),
+            target: crate::http::target(request).into(),
             headers: request.headers.iter().map(header).collect(),
         }
     }

@@ -74,6 +74,28 @@ pub enum TlsSource {
     },
 }
 
+/// Settings for the connections of all listeners. See [`Bound::policy`](crate::Bound::policy).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ConnectionPolicy {
+    /// TCP connections from these addresses must begin with a PROXY protocol header.
+    pub proxy_protocol_from: Vec<crate::source::Network>,
+    /// An authenticated WebSocket that was sent nothing for this long is pinged.
+    pub ping_interval_ms: u64,
+    /// The limit on bytes queued for all connections together.
+    pub outbound_bytes_max: usize,
+}
+
+impl Default for ConnectionPolicy {
+    fn default() -> Self {
+        Self {
+            proxy_protocol_from: Vec::new(),
+            ping_interval_ms: 45_000,
+            outbound_bytes_max: 512 << 20,
+        }
+    }
+}
+
 /// Why the relay can't start serving.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {

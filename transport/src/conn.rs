@@ -4,6 +4,8 @@
 use crate::connection_limit::Permit;
 use crate::framing::Framer;
 use crate::half_open_limit::HalfOpenPermit;
+use crate::liveness::Liveness;
+use crate::outbound_limit::Holding;
 use crate::route::Site;
 use crate::schedule::Account;
 use crate::sockets::Socket;
@@ -38,6 +40,7 @@ impl Phase {
             accepted_ms,
             peer,
             seen: 0,
+            proxy_header: None,
         }))
     }
 }
@@ -58,6 +61,8 @@ pub(crate) struct Pending {
     pub(crate) peer: SocketAddr,
     /// Bytes of the head that were looked at.
     pub(crate) seen: usize,
+    /// What has arrived of a PROXY protocol header, while one is expected.
+    pub(crate) proxy_header: Option<BytesMut>,
 }
 
 /// Where a connection goes.
@@ -85,6 +90,8 @@ pub(crate) struct Conn<S> {
     /// The engine wants no further message for now.
     pub(crate) paused: bool,
     pub(crate) account: Account,
+    pub(crate) liveness: Liveness,
+    pub(crate) holding: Holding,
     /// What its peer said when it closed, to be said back.
     pub(crate) farewell: Option<Box<Bytes>>,
     /// Bytes read and dropped since its end began.
@@ -114,6 +121,8 @@ impl<S> Conn<S> {
             dirty: false,
             paused: false,
             account: Account::default(),
+            liveness: Liveness::default(),
+            holding: Holding::default(),
             farewell: None,
             dropped_bytes: 0,
             watched: false,
@@ -147,6 +156,16 @@ impl<S> Conn<S> {
             Phase::Handshake(_) => true,
             _ => false,
         }
+    }
+
+    /// The cost of what is queued, about its bytes.
+    pub(crate) fn queued(&self) -> usize {
+        drover_engine::outbox::COST_MAX - self.outbox.room().cost
+    }
+
+    /// Whether part of a message or TLS record has arrived.
+    pub(crate) fn is_mid_message(&self) -> bool {
+        self.framer.kept_bytes() > 0 || self.tls.as_ref().is_some_and(|tls| tls.has_kept())
     }
 
     /// Whether anything waits to be written.

@@ -68,6 +68,7 @@ impl Shares {
 /// A limit on open connections, over all shards.
 pub struct ConnectionLimit {
     refused: AtomicU64,
+    next_probe_ms: AtomicU64,
     pub(crate) ceiling: Option<u64>,
     share: Option<u64>,
     taken: AtomicU64,
@@ -85,6 +86,7 @@ impl ConnectionLimit {
     pub fn with_share(ceiling: Option<u64>, share: Option<u64>) -> Arc<Self> {
         Arc::new(Self {
             refused: AtomicU64::new(0),
+            next_probe_ms: AtomicU64::new(0),
             ceiling,
             share: share.map(|share| share.max(1)),
             taken: AtomicU64::new(0),
@@ -119,6 +121,16 @@ impl ConnectionLimit {
         Ok(permit)
     }
 
+    /// Whether to look for dead connections: true a few times a second while the limit is reached.
+    pub(crate) fn probe_due(&self, now_ms: u64) -> bool {
+        let advance = |due_ms| (due_ms <= now_ms).then_some(now_ms + 250);
+        Some(self.taken()) == self.ceiling
+            && self
+                .next_probe_ms
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance)
+                .is_ok()
+    }
+
     /// Connections refused at the ceiling so far.
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
@@ -143,6 +155,10 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
+    pub(crate) fn is_of(&self, limit: &Arc<ConnectionLimit>) -> bool {
+        Arc::ptr_eq(&self.limit, limit)
+    }
+
     /// The connection has authenticated: it no longer counts for its source.
     pub(crate) fn authenticated(&mut self) {
         if std::mem::take(&mut self.unauthenticated) {

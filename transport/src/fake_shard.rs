@@ -122,7 +122,7 @@ impl Shard {
             ("refuse", _) => return Flow::Refused,
             ("activity", _) => {
                 let activity = self.known[&conn].activity;
-                fx.send(conn, framed(&[activity as u8]));
+                fx.send(conn, framed(&[activity.min(255) as u8]));
             }
             // Answered, and the next message taken, once a store has been asked.
             ("pause", _) => {

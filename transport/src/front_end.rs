@@ -3,7 +3,6 @@
 use crate::config::{BindError, TlsSource};
 use crate::connection_limit::ConnectionLimit;
 use crate::framing::NewFraming;
-use crate::listen;
 use crate::pages::PublicPages;
 use crate::relay::Bound;
 use crate::route::{Route, Site};
@@ -38,7 +37,6 @@ pub struct WebSocketListener {
 impl Transport for WebSocketListener {
     fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError> {
         let certificates = relay.certificates(&self.tls)?;
-        let (sockets, address) = listen::bind(&self.listen, relay.config.shards)?;
         relay.add_limits(self.routes.iter().flat_map(|route| &route.limit));
         let site = Site {
             routes: self.routes,
@@ -49,8 +47,7 @@ impl Transport for WebSocketListener {
             trusted_proxy_hops: relay.config.trusted_proxy_hops,
             handshake_timeout_ms: self.handshake_timeout_ms,
         };
-        relay.listeners.push((Service::Http(Arc::new(site)), sockets));
-        Ok(address)
+        relay.add_listener(&self.listen, Service::Http(Arc::new(site)))
     }
 }
 
@@ -70,10 +67,8 @@ pub struct FramedListener {
 
 impl Transport for FramedListener {
     fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError> {
-        let (sockets, address) = listen::bind(&self.listen, relay.config.shards)?;
         relay.add_limits([&self.limit]);
-        relay.listeners.push((Service::Framed(Arc::new(self)), sockets));
-        Ok(address)
+        relay.add_listener(&self.listen.clone(), Service::Framed(Arc::new(self)))
     }
 }
 

@@ -56,10 +56,19 @@ impl HalfOpenLimit {
 
     /// Takes a permit for a socket from `address`. `admitted`: sockets that have upgraded.
     pub(crate) fn enter(self: &Arc<Self>, address: IpAddr, admitted: u64) -> Result<HalfOpenPermit, Refusal> {
-        let share = match self.share {
-            Some(share) => Some(
+        self.enter_from(Some(address), admitted)
+    }
+
+    /// The same where the client's address may not be known yet.
+    pub(crate) fn enter_from(
+        self: &Arc<Self>,
+        address: Option<IpAddr>,
+        admitted: u64,
+    ) -> Result<HalfOpenPermit, Refusal> {
+        let share = match self.share.zip(address) {
+            Some((share, address)) => Some(
                 self.addresses
-                    .take(network(address), share)
+                    .take(crate::source::site(address), share)
                     .ok_or(Refusal::HalfOpen)?,
             ),
             None => None,
@@ -87,15 +96,10 @@ impl HalfOpenLimit {
     }
 }
 
-/// What counts as one address: of IPv6 the /64, which is the least that anybody is given.
-fn network(address: IpAddr) -> [u8; 8] {
-    let mut network = [0; 8];
-    match address.to_canonical() {
-        // No IPv6 network in use begins with four zero bytes.
-        IpAddr::V4(v4) => network[4..].copy_from_slice(&v4.octets()),
-        IpAddr::V6(v6) => network.copy_from_slice(&v6.octets()[..8]),
-    }
-    network
+/// Descriptors that so many shards need beyond [`DESCRIPTORS_RESERVED`], which covers two. Each has a listener, a poller,
+/// a waker and a spare.
+pub fn descriptors_of_shards(shards: usize) -> u64 {
+    4 * shards.saturating_sub(2) as u64
 }
 
 /// How many sockets of clients there may be under the process's present limit on open files.

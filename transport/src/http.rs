@@ -4,9 +4,8 @@
 use crate::pages::{Page, PublicPages};
 use bytes::Bytes;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
-use tungstenite::handshake::machine::TryParse;
-use tungstenite::handshake::server::{Request, create_response, write_response};
+use std::sync::Once;
+use tungstenite::handshake::derive_accept_key;
 
 /// Longest request head. Browsers stay far below; a proxy's forwarded chain fits.
 pub const HEAD_BYTES_MAX: usize = 16_384;
@@ -47,7 +46,7 @@ pub fn ask(
     public: Option<&dyn PublicPages>,
 ) -> Asked {
     parse(bytes, seen, |request, path, head_bytes| match path {
-        "/relay" => upgrade(request, bytes, head_bytes, peer, trusted_proxy_hops),
+        "/relay" => upgrade(request, head_bytes, peer, trusted_proxy_hops),
         _ => public_page(request, path, public),
     })
 }
@@ -73,7 +72,7 @@ pub(crate) fn parse(
         }
         Err(_) => return Asked::Answer(answer("400 Bad Request", "", TEXT, "")),
     };
-    let path = request.path.unwrap_or_default();
+    let path = target(&request);
     let path = path.split_once('?').map_or(path, |(path, _)| path);
     respond(&request, path, head_bytes)
 }
@@ -127,7 +126,6 @@ pub(crate) fn further_page(
 /// The tests before an upgrade, in the order of 02 §1, as far as they need only the request.
 pub(crate) fn upgrade(
     request: &httparse::Request<'_, '_>,
-    bytes: &[u8],
     head_bytes: usize,
     peer: SocketAddr,
     trusted_proxy_hops: usize,
@@ -143,17 +141,17 @@ pub(crate) fn upgrade(
         let more = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
         return Asked::Malformed(answer("426 Upgrade Required", more, TEXT, ""));
     }
-    let mut accept = Vec::with_capacity(160);
-    let accepted = Request::try_parse(&bytes[..head_bytes])
-        .and_then(|parsed| parsed.map(|(_, request)| create_response(&request)).transpose())
-        .and_then(|response| {
-            response
-                .map(|response| write_response(&mut accept, &response))
-                .transpose()
-        });
-    if !matches!(accepted, Ok(Some(()))) {
+    let has =
+        |name, token: &[u8]| elements(request.headers, name).any(|item| item.eq_ignore_ascii_case(token));
+    let is_upgrade = version.is_some() && has("connection", b"upgrade") && has("upgrade", b"websocket");
+    let key = elements(request.headers, "sec-websocket-key").next();
+    let Some(key) = key.filter(|key| is_upgrade && is_websocket_key(key)) else {
         return Asked::Malformed(answer("400 Bad Request", "", TEXT, "not a WebSocket upgrade\n"));
-    }
+    };
+    let accept = format!(
+        "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: {}\r\n\r\n",
+        derive_accept_key(key)
+    );
     match source(request.headers, peer, trusted_proxy_hops) {
         Some(source) => Asked::Upgrade {
             accept: accept.into(),
@@ -169,36 +167,63 @@ pub(crate) fn upgrade(
     }
 }
 
-/// The source a request counts for: the transport peer, or with `hops` trusted proxies in front the element they
-/// vouch for (13 §h). `None` if the forwarded chain is too short.
-fn source(headers: &[httparse::Header<'_>], peer: SocketAddr, hops: usize) -> Option<Box<str>> {
-    let forwarded = headers
+/// Whether `key` is the base64 of 16 bytes.
+fn is_websocket_key(key: &[u8]) -> bool {
+    key.len() == 24
+        && key.ends_with(b"==")
+        && key[..22]
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(byte))
+}
+
+/// The comma-separated elements of all header lines with this name.
+fn elements<'a>(headers: &[httparse::Header<'a>], name: &str) -> impl Iterator<Item = &'a [u8]> {
+    headers
         .iter()
-        .filter(|header| header.name.eq_ignore_ascii_case("x-forwarded-for"));
-    if hops == 0 {
-        if forwarded.count() > 0 {
-            warn_of_untrusted_chain();
-        }
-        return Some(peer.ip().to_canonical().to_string().into());
-    }
-    let elements: Vec<&[u8]> = forwarded
+        .filter(move |header| header.name.eq_ignore_ascii_case(name))
         .flat_map(|header| header.value.split(|byte| *byte == b','))
         .map(<[u8]>::trim_ascii)
         .filter(|element| !element.is_empty())
-        .collect();
-    let at = elements.len().checked_sub(hops)?;
-    Some(String::from_utf8_lossy(elements[at]).into())
 }
 
-/// Says once that a proxy seems to be in front which the configuration doesn't know of (13 §h).
-fn warn_of_untrusted_chain() {
-    static SAID: AtomicBool = AtomicBool::new(false);
-    if !SAID.swap(true, Ordering::Relaxed) {
-        tracing::warn!(
-            "a request came with X-Forwarded-For, but WEALD_RELAY_TRUSTED_PROXY_HOPS is 0: all clients behind that \
-             proxy count as one source"
-        );
+/// Path and query of a request, also if it names them in absolute form (`GET http://host/path`).
+pub(crate) fn target<'a>(request: &httparse::Request<'_, 'a>) -> &'a str {
+    let target = request.path.unwrap_or_default();
+    match target.split_once("://") {
+        Some((_, rest)) if !target.starts_with('/') => rest.find(['/', '?']).map_or("/", |at| &rest[at..]),
+        _ => target,
     }
+}
+
+/// The source a request counts for: the peer, or the `X-Forwarded-For` entry that `hops` trusted proxies vouch for.
+/// `None` if there are too few entries.
+fn source(headers: &[httparse::Header<'_>], peer: SocketAddr, hops: usize) -> Option<Box<str>> {
+    static TOO_LOW: Once = Once::new();
+    static TOO_HIGH: Once = Once::new();
+    let forwarded: Vec<_> = elements(headers, "x-forwarded-for").collect();
+    let entries = forwarded.len();
+    if hops == 0 {
+        if entries > 0 {
+            TOO_LOW.call_once(|| {
+            tracing::warn!(
+                "a request came with X-Forwarded-For, but WEALD_RELAY_TRUSTED_PROXY_HOPS is 0: all clients behind that \
+                 proxy count as one source"
+            );
+        });
+        }
+        return Some(crate::source::of_address(peer.ip()));
+    }
+    if entries < hops {
+        TOO_HIGH.call_once(|| {
+            tracing::warn!(
+                entries,
+                hops,
+                "refused a request with fewer X-Forwarded-For entries than WEALD_RELAY_TRUSTED_PROXY_HOPS"
+            )
+        });
+        return None;
+    }
+    Some(crate::source::of_forwarded(forwarded[entries - hops]))
 }
 
 /// The answer to an upgrade there is no room for.
@@ -239,8 +264,13 @@ fn page_with(status: &str, method: &str, more: &str, kind: &str, body: &str) -> 
 }
 
 pub(crate) fn answer(status: &str, more: &str, kind: &str, body: &str) -> Bytes {
+    let last = match status.get(..3) {
+        Some("401") => "WWW-Authenticate: Bearer\r\nConnection: close",
+        Some("426") => "Connection: Upgrade, close",
+        _ => "Connection: close",
+    };
     format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{more}Connection: close\r\n\r\n{body}",
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{more}{last}\r\n\r\n{body}",
         body.len()
     )
     .into()
@@ -287,6 +317,21 @@ mod tests {
         assert!(accept.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="));
         assert!(!accept.contains("protocol:") && !accept.contains("extensions"));
         assert_eq!((&*source, head_bytes), ("192.0.2.7", head.len()));
+    }
+
+    #[test]
+    fn http_as_proxies_write_it() {
+        let lines = GOOD.replace("keep-alive, ", "keep-alive\r\nConnection: ");
+        assert_eq!(
+            status(&format!("GET http://relay:80/relay?a HTTP/1.1\r\n{lines}\r\n"), 0),
+            "101 192.0.2.7"
+        );
+        assert_eq!(
+            status("GET /x?to=http://relay/healthz HTTP/1.1\r\n\r\n", 0),
+            "404"
+        );
+        let old = format!("{:?}", asked("GET /relay HTTP/1.0\r\n\r\n", 0));
+        assert!(old.contains("Upgrade: websocket") && old.contains("Connection: Upgrade"));
     }
 
     #[test]
@@ -383,6 +428,7 @@ mod tests {
         let head = asked("HEAD /one", "right");
         assert!(head.contains("Content-Length: 8\r\n") && head.ends_with("\r\n\r\n"));
         assert!(asked("GET /one", "wrong").starts_with("HTTP/1.1 401 "));
+        assert!(asked("GET /one", "wrong").contains("WWW-Authenticate: Bearer\r\n"));
         assert!(asked("POST /one", "right").starts_with("HTTP/1.1 405 "));
         assert!(asked("GET /two", "right").starts_with("HTTP/1.1 404 "));
         assert!(asked("GET /healthz", "wrong").ends_with("ok\n"));

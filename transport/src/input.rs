@@ -19,12 +19,16 @@ const DROPPED_BYTES_MAX: (usize, usize) = (16 << 10, 2 << 20);
 
 impl<D: Driver> Turn<D> {
     /// Bytes of one connection.
-    pub(crate) fn received(&mut self, slot: u32, mut data: BytesMut) {
+    pub(crate) fn received(&mut self, slot: u32, data: BytesMut) {
         let Some(id) = self.io.conns.id_at(slot) else {
             return;
         };
-        let turn = self.io.metrics.turns.get();
         self.io.metrics.bytes_in.add(data.len() as u64);
+        self.input(id, data);
+    }
+
+    fn input(&mut self, id: ConnId, mut data: BytesMut) {
+        let turn = self.io.metrics.turns.get();
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
@@ -39,6 +43,13 @@ impl<D: Driver> Turn<D> {
             }
             return;
         }
+        if matches!(&conn.phase, Phase::Handshake(pending) if pending.proxy_header.is_some()) {
+            if let Some(rest) = self.proxy_header(id, &data).filter(|rest| !rest.is_empty()) {
+                self.input(id, rest);
+            }
+            return;
+        }
+        conn.liveness.heard(self.io.now.mono_ms);
         if conn.account.receive(turn) && conn.is_open() && !conn.paused {
             match conn.tls.is_some() {
                 true => self.charged(id, |turn| turn.records(id, data)),
@@ -64,6 +75,14 @@ impl<D: Driver> Turn<D> {
         {
             self.io.sockets.pause(conn.socket);
             self.io.metrics.deferred(Class::Long).add(1);
+        }
+        if self
+            .io
+            .conns
+            .get(id)
+            .is_some_and(|conn| conn.known && !conn.paused && conn.is_mid_message())
+        {
+            self.io.active.push_back(id);
         }
         self.io.weigh(id);
     }
@@ -229,7 +248,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Drops the connection, unless its protocol answers an oversized message with a close of its own.
+    /// Closes with the matching WebSocket status, unless its protocol answers an oversized message with a close of its own.
     fn framing_failed(&mut self, id: ConnId, failure: Failure) {
         match failure {
             Failure::Oversize => {
@@ -243,6 +262,15 @@ impl<D: Driver> Turn<D> {
         };
         let reply = match (&conn.framer, failure) {
             (Framer::Other(framed), Failure::Oversize) => framed.framing.oversize_reply(),
+            (Framer::WebSocket(codec), _) => {
+                let code = match failure {
+                    Failure::Oversize => 1009,
+                    Failure::Protocol if codec.saw_invalid_utf8 => 1007,
+                    Failure::Protocol => 1002,
+                };
+                let frame = conn.framer.close_frame(Some(code));
+                return self.io.leave(id, frame);
+            }
             _ => None,
         };
         let Some(reply) = reply else {
@@ -363,6 +391,7 @@ impl<D: Driver> Turn<D> {
                     let flow = self.shard.pinged(now, id, pong, &mut self.io);
                     self.obey(id, flow);
                 }
+                Item::Pong if std::mem::take(&mut conn.liveness.own_ping) => {}
                 Item::Pong => {
                     self.shard.handle(now, Event::Activity { conn: id }, &mut self.io);
                 }

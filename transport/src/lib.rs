@@ -41,6 +41,7 @@ pub mod http;
 mod input;
 mod io;
 mod listen;
+mod liveness;
 #[cfg(target_os = "linux")]
 mod locked;
 mod mailbox;
@@ -48,6 +49,7 @@ mod metrics;
 mod migration;
 pub mod noise;
 mod offload;
+mod outbound_limit;
 mod pages;
 pub mod quic;
 mod relay;
@@ -56,6 +58,7 @@ mod schedule;
 mod shard_io;
 mod slab;
 mod sockets;
+pub mod source;
 mod stop;
 mod timers;
 mod tls;
@@ -78,13 +81,16 @@ pub(crate) use drover_engine::Shard;
 pub(crate) use fake_shard::Shard;
 
 pub use bulk::{BulkService, HttpExchange, RequestHead};
-pub use config::{BindError, COPY_BELOW, RelayConfig, TURN_US_MAX, TlsError, TlsSource, WakeSink};
+pub use config::{
+    BindError, COPY_BELOW, ConnectionPolicy, RelayConfig, TURN_US_MAX, TlsError, TlsSource, WakeSink,
+};
 pub use connection_limit::ConnectionLimit;
 pub use framing::{Framing, Handshake, NewFraming};
 pub use front_end::{FramedListener, Transport, WebSocketListener};
-pub use half_open_limit::DESCRIPTORS_RESERVED;
+pub use half_open_limit::{DESCRIPTORS_RESERVED, descriptors_of_shards};
 pub use io::{Io, IoDriver};
 pub use metrics::{CLOSE_REASON_LABELS, Snapshot};
 pub use pages::{Page, PublicPages};
 pub use relay::{Bound, Relay};
 pub use route::{Gate, Route, Upgrade};
+pub use tls::Certificates;

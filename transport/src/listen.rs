@@ -1,7 +1,7 @@
 //! Binding the public port, once per shard, and accepting when the process is out of descriptors.
 
 use crate::config::BindError;
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 use std::fs::File;
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Connections the kernel may hold ready for us, per shard. A whole fleet can come back in the same second.
 const BACKLOG: i32 = 4096;
+/// A peer that acknowledges neither data nor keep-alive probes for this long is disconnected.
+const DEAD_AFTER: Duration = Duration::from_secs(30);
 /// How long accepting pauses once the descriptors are used up.
 pub(crate) const BACK_OFF_MS: u64 = 100;
 /// How many waiting connections are closed with the spare descriptor before backing off.
@@ -31,6 +33,18 @@ pub(crate) fn bind(listen: &str, shards: usize) -> Result<(Vec<TcpListener>, Soc
 /// Tries `open` on each address of `listen`, and waits as [`bind`] does for a port that is taken.
 pub(crate) fn bind_with<T>(listen: &str, open: impl Fn(SocketAddr) -> io::Result<T>) -> Result<T, BindError> {
     bind_patiently(listen, open, || thread::sleep(TAKEN_PAUSE))
+}
+
+/// Binds the other addresses of a name such as `localhost`, as far as this machine has them, on the port of `first`.
+pub(crate) fn bind_further(listen: &str, first: SocketAddr, shards: usize) -> Vec<Vec<TcpListener>> {
+    let others = listen
+        .to_socket_addrs()
+        .into_iter()
+        .flatten()
+        .filter(|address| address.ip() != first.ip());
+    others
+        .filter_map(|address| Some(bind_all((address.ip(), first.port()).into(), shards).ok()?.0))
+        .collect()
 }
 
 fn bind_patiently<T>(
@@ -92,8 +106,16 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
     // A restart finds connections of its predecessor in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    // Linux hands this on to the connections that are accepted.
+    // Linux hands these on to the connections that are accepted.
     socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(
+        &TcpKeepalive::new()
+            .with_time(DEAD_AFTER / 2)
+            .with_interval(DEAD_AFTER / 6)
+            .with_retries(3),
+    )?;
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(DEAD_AFTER))?;
     Ok(socket)
 }
 
@@ -144,6 +166,18 @@ pub(crate) fn is_about_one_connection(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn accepted_sockets_detect_dead_peers() {
+        let (listeners, address) = bind("127.0.0.1:0", 1).unwrap();
+        let _client = std::net::TcpStream::connect(address).unwrap();
+        listeners[0].set_nonblocking(false).unwrap();
+        let accepted = Socket::from(listeners[0].accept().unwrap().0);
+        assert!(accepted.keepalive().unwrap());
+        assert_eq!(accepted.tcp_keepalive_time().unwrap(), DEAD_AFTER / 2);
+        assert_eq!(accepted.tcp_user_timeout().unwrap(), Some(DEAD_AFTER));
+    }
 
     #[test]
     fn shards_share_the_port_that_was_free_and_nobody_else_gets_in() {

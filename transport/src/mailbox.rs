@@ -41,6 +41,8 @@ pub(crate) enum ShardEvent {
     QuicPaths(std::sync::mpsc::Sender<Vec<crate::quic::PathReport>>),
     /// The relay is stopping.
     Drain,
+    /// This limit is reached: look for dead connections.
+    Probe(std::sync::Arc<crate::ConnectionLimit>),
     /// Look at the shared state of the stop again.
     Look,
 }

@@ -2,7 +2,7 @@
 
 use crate::Shard;
 use crate::clock;
-use crate::config::{BindError, RelayConfig, TlsSource};
+use crate::config::{BindError, ConnectionPolicy, RelayConfig, TlsSource};
 use crate::connection_limit::ConnectionLimit;
 use crate::driver::{Driver, Waker};
 use crate::epoll::Epoll;
@@ -13,6 +13,7 @@ use crate::listen;
 use crate::mailbox::{Mailbox, ShardEvent};
 use crate::metrics::{Metrics, Snapshot};
 use crate::offload::Offload;
+use crate::outbound_limit::OutboundLimit;
 use crate::quic::{self, Links, PathReport, Port, Profile, ProfileReport};
 use crate::route::{Route, Site};
 use crate::shard_io::{ShardIo, Shared};
@@ -39,6 +40,9 @@ pub struct Bound {
     pub(crate) public: Site,
     /// One per shard, or none.
     public_sockets: Vec<TcpListener>,
+    /// The same for each further address of the host name.
+    further_public_sockets: Vec<Vec<TcpListener>>,
+    policy: ConnectionPolicy,
     /// Further listeners, with one socket per shard.
     pub(crate) listeners: Vec<(Service, Vec<TcpListener>)>,
     /// By shard: its part of each QUIC listener.
@@ -121,6 +125,8 @@ impl Relay {
     pub fn bind(config: RelayConfig) -> Result<Bound, BindError> {
         let mut bound = Self::unbound(config)?;
         (bound.public_sockets, bound.address) = listen::bind(&bound.config.listen, bound.config.shards)?;
+        bound.further_public_sockets =
+            listen::bind_further(&bound.config.listen, bound.address, bound.config.shards);
         Ok(bound)
     }
 
@@ -153,10 +159,13 @@ impl Relay {
                 handshake_timeout_ms: config.engine.handshake_timeout_ms,
             },
             public_sockets: Vec::new(),
+            further_public_sockets: Vec::new(),
+            policy: ConnectionPolicy::default(),
             listeners: Vec::new(),
             quic: (0..shards).map(|_| Vec::new()).collect(),
             limits: vec![ConnectionLimit::new(config.max_connections)],
-            sockets_max: half_open_limit::sockets_max(),
+            sockets_max: half_open_limit::sockets_max()
+                .saturating_sub(half_open_limit::descriptors_of_shards(shards)),
             protocols: Vec::new(),
             config,
         })
@@ -262,6 +271,27 @@ impl Bound {
         self.address
     }
 
+    /// The settings for connections, to be changed before [`Bound::start`].
+    pub fn policy(&mut self) -> &mut ConnectionPolicy {
+        &mut self.policy
+    }
+
+    /// The configured certificate, if TLS is on.
+    pub fn public_certificates(&self) -> Option<Arc<Certificates>> {
+        self.public.certificates.clone()
+    }
+
+    /// Binds every address of `listen` for a service, and returns the first.
+    pub(crate) fn add_listener(&mut self, listen: &str, service: Service) -> Result<SocketAddr, BindError> {
+        let (sockets, address) = listen::bind(listen, self.config.shards)?;
+        let all = [sockets]
+            .into_iter()
+            .chain(listen::bind_further(listen, address, self.config.shards));
+        self.listeners
+            .extend(all.map(|sockets| (service.clone(), sockets)));
+        Ok(address)
+    }
+
     /// Adds a protocol. `rules` is called once on each shard's thread, with the shard's index.
     pub fn add_protocol(&mut self, rules: impl Fn(usize) -> Box<dyn Rules> + Send + Sync + 'static) {
         self.protocols.push(Arc::new(rules));
@@ -323,11 +353,18 @@ impl Bound {
             connection_limit: self.limits[0].clone(),
             limits: self.limits,
             wakes: config.wakes.clone(),
+            outbound_limit: OutboundLimit::new(self.policy.outbound_bytes_max),
+            policy: self.policy,
         });
         let challenges = Arc::new(Challenges::new().map_err(io::Error::other)?);
         let certificates = self.public.certificates.clone();
-        self.listeners
-            .insert(0, (Service::Http(Arc::new(self.public)), Vec::new()));
+        let public = Service::Http(Arc::new(self.public));
+        self.listeners.extend(
+            self.further_public_sockets
+                .into_iter()
+                .map(|sockets| (public.clone(), sockets)),
+        );
+        self.listeners.insert(0, (public, Vec::new()));
         let stop = Stop::new(seeds.len());
         let mut relay = Relay {
             address: self.address,

@@ -140,7 +140,7 @@ impl Site {
             route = self.routes.iter().find(|route| route.path == path);
             match route {
                 Some(route) => {
-                    let asked = http::upgrade(request, bytes, head_bytes, peer, self.trusted_proxy_hops);
+                    let asked = http::upgrade(request, head_bytes, peer, self.trusted_proxy_hops);
                     route.admit(asked, peer, self.certificates.is_some(), request.headers)
                 }
                 None if self.is_public => http::public_page(request, path, self.pages.as_deref()),

@@ -2,7 +2,7 @@
 //! engine's [`Effects`] on both. Whatever must be told to the engine in return is noted here and told by the loop
 //! ([`crate::turn`]), never within an effect.
 
-use crate::config::WakeSink;
+use crate::config::{ConnectionPolicy, WakeSink};
 use crate::conn::{Conn, Moving, Phase};
 use crate::connection_limit::ConnectionLimit;
 use crate::driver::Driver;
@@ -11,6 +11,7 @@ use crate::half_open_limit::HalfOpenLimit;
 use crate::mailbox::{Mailbox, ShardEvent};
 use crate::metrics::{Metrics, position};
 use crate::offload::Offload;
+use crate::outbound_limit::OutboundLimit;
 use crate::slab::Slab;
 use crate::sockets::{Socket, Sockets};
 use crate::timers::{Deadline, FLUSH_MS, LINGER_MS, Timers};
@@ -51,19 +52,30 @@ pub(crate) struct Shared {
     /// That limit and those of other listeners and routes.
     pub(crate) limits: Vec<Arc<ConnectionLimit>>,
     pub(crate) wakes: Option<WakeSink>,
+    pub(crate) policy: ConnectionPolicy,
+    pub(crate) outbound_limit: OutboundLimit,
 }
 
 impl Shared {
-    /// The TLS configuration for a new connection. Also has changed certificate files reloaded, off this thread.
+    /// Counts what a connection has queued against the outbound limit.
+    pub(crate) fn count_queued<S>(&self, conn: &mut Conn<S>) {
+        let queued = conn.queued() + conn.holding.on_streams as usize;
+        self.outbound_limit
+            .update(&mut conn.holding, queued, || self.connections());
+    }
+
+    /// Admitted connections of all listeners.
+    pub(crate) fn connections(&self) -> u64 {
+        self.limits.iter().map(|limit| limit.taken()).sum()
+    }
+
+    /// The TLS configuration for a new connection. Picks up renewed certificate files.
     pub(crate) fn certificate(
         &self,
         certificates: &Arc<Certificates>,
         now_ms: u64,
     ) -> Arc<rustls::ServerConfig> {
-        if certificates.check_due(now_ms) {
-            let certificates = certificates.clone();
-            self.offload.run(move || certificates.check());
-        }
+        certificates.check_if_touched(now_ms);
         certificates.current()
     }
 }
@@ -91,6 +103,10 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) roomy: VecDeque<ConnId>,
     /// The engine is to be told that all their output is written.
     pub(crate) written: VecDeque<ConnId>,
+    /// The engine is to be told that their bytes are moving.
+    pub(crate) active: VecDeque<ConnId>,
+    /// When [`ShardIo::keep_alive`] is due.
+    pub(crate) keep_alive_ms: Option<u64>,
     /// They may be read again.
     pub(crate) resumed: VecDeque<ConnId>,
     /// They are to be sent to another shard.
@@ -127,6 +143,8 @@ impl<D: Driver> ShardIo<D> {
             closed: VecDeque::new(),
             roomy: VecDeque::new(),
             written: VecDeque::new(),
+            active: VecDeque::new(),
+            keep_alive_ms: None,
             resumed: VecDeque::new(),
             moving: VecDeque::new(),
             scratch: write::Scratch::default(),
@@ -156,6 +174,11 @@ impl<D: Driver> ShardIo<D> {
 
     fn open(&mut self, id: ConnId) -> Option<&mut Conn<D::Socket>> {
         self.conns.get_mut(id).filter(|conn| conn.is_open())
+    }
+
+    /// The connection, if it is open and within its share of the outbound limit.
+    fn accepting(&mut self, id: ConnId) -> Option<&mut Conn<D::Socket>> {
+        self.open(id).filter(|conn| !conn.holding.throttled)
     }
 
     /// Puts the connection on the list of those to be written.
@@ -196,7 +219,11 @@ impl<D: Driver> ShardIo<D> {
             self.link_flush(link, id);
             return None;
         }
-        let conn = self.conns.get_mut(id).filter(|conn| !conn.blocked)?;
+        let conn = self.conns.get_mut(id)?;
+        if conn.blocked {
+            self.shared.count_queued(conn);
+            return None;
+        }
         let shed = conn.outbox.expire_media(self.now.mono_ms);
         self.metrics.media_shed.add(shed as u64);
         Some(Flush::of(id))
@@ -235,6 +262,7 @@ impl<D: Driver> ShardIo<D> {
             return false;
         }
         let moved = flush.has_written || conn.outbox.is_empty();
+        self.note_flush(flush.id, flush.has_written);
         self.flushed(flush.id, moved);
         true
     }
@@ -244,7 +272,8 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
-        if conn.watched && moved && conn.outbox.room().is_quarter() {
+        self.shared.count_queued(conn);
+        if conn.watched && moved && !conn.holding.throttled && conn.outbox.room().is_quarter() {
             conn.watched = false;
             self.roomy.push_back(id);
         }
@@ -285,7 +314,8 @@ impl<D: Driver> ShardIo<D> {
 
     /// Takes a connection out of the table and the counts.
     pub(crate) fn remove(&mut self, id: ConnId) -> Option<Box<Conn<D::Socket>>> {
-        let conn = self.conns.remove(id)?;
+        let mut conn = self.conns.remove(id)?;
+        self.shared.outbound_limit.release(&mut conn.holding);
         self.hoarded_bytes -= conn.hoard_bytes;
         self.metrics.sockets.sub(1);
         Some(conn)
@@ -361,7 +391,7 @@ impl<D: Driver> ShardIo<D> {
 
 impl<D: Driver> Effects for ShardIo<D> {
     fn room(&mut self, id: ConnId) -> Room {
-        let Some(conn) = self.open(id) else {
+        let Some(conn) = self.accepting(id) else {
             return Room::NONE;
         };
         let room = conn.outbox.room();
@@ -369,11 +399,13 @@ impl<D: Driver> Effects for ShardIo<D> {
             return room;
         }
         self.flush(id);
-        self.open(id).map_or(Room::NONE, |conn| conn.outbox.room())
+        self.accepting(id).map_or(Room::NONE, |conn| conn.outbox.room())
     }
 
     fn send(&mut self, id: ConnId, out: Outbound) -> bool {
-        let Some(conn) = self.open(id) else { return false };
+        let Some(conn) = self.accepting(id) else {
+            return false;
+        };
         let messages = u64::from(out.messages);
         if !conn.outbox.push(out) {
             return false;
@@ -391,12 +423,15 @@ impl<D: Driver> Effects for ShardIo<D> {
     }
 
     fn room_on(&mut self, id: ConnId, stream: StreamNumber) -> Room {
+        if self.accepting(id).is_none() {
+            return Room::NONE;
+        }
         self.link_room(id, stream).unwrap_or_else(|| self.room(id))
     }
 
     fn send_on(&mut self, id: ConnId, stream: StreamNumber, lane: Lane, out: Outbound) -> bool {
         match self.link(id) {
-            Some(_) => self.link_send(id, stream, lane, out),
+            Some(_) => self.accepting(id).is_some() && self.link_send(id, stream, lane, out),
             None => self.send(id, out),
         }
     }
@@ -439,6 +474,16 @@ impl<D: Driver> Effects for ShardIo<D> {
         self.metrics.messages_out.add(1);
     }
 
+    fn reserve(&mut self, id: ConnId, bytes: usize) -> usize {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return bytes;
+        };
+        let queued = conn.queued();
+        self.shared
+            .outbound_limit
+            .reserve(&mut conn.holding, queued, bytes)
+    }
+
     fn watch_room(&mut self, id: ConnId) {
         if let Some(conn) = self.open(id) {
             conn.watched = true;
@@ -474,6 +519,7 @@ impl<D: Driver> Effects for ShardIo<D> {
             self.sockets.quic.with(link, |link| link.ping());
         }
         let Some(conn) = self.open(id) else { return };
+        conn.liveness.own_ping = false;
         // With no slot left it counts as sent: the probe's deadline runs all the same (02 §9).
         if conn.outbox.room().messages > 0
             && let Some(ping) = conn.framer.ping_frame()
@@ -500,6 +546,8 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
         let socket = conn.socket;
         self.sockets.settle(socket);
+        self.keep_alive_ms
+            .get_or_insert(self.now.mono_ms + self.shared.policy.ping_interval_ms);
     }
 
     fn migrate(&mut self, id: ConnId, shard: usize, session: Box<Session>) {

@@ -1,6 +1,7 @@
 //! The shard loop through real sockets, with the engine's [fake](crate::fake_shard) behind it.
 
 mod front_ends;
+mod policy;
 mod tls;
 
 use crate::{COPY_BELOW, Io, Relay, RelayConfig, Snapshot, TURN_US_MAX, TlsSource};
@@ -229,16 +230,22 @@ fn what_is_queued_leaves_before_the_close_frame() {
 }
 
 #[test]
-fn an_oversize_message_or_a_broken_frame_drops_the_connection() {
+fn a_broken_frame_is_answered_with_its_close_code() {
     let served = Served::new();
-    let mut client = served.client();
-    let _ = client.send(Message::binary(vec![0; 1_056_769]));
-    assert!(client.read().is_err());
-    let mut client = served.client();
-    tcp(&client).write_all(&[0x82, 0x01, 0x00]).unwrap();
-    assert!(client.read().is_err());
+    for (frame, code) in [
+        (
+            &[0x82, 0xff, 0, 0, 0, 0, 0, 0x10, 0x20, 1, 0, 0, 0, 0][..],
+            CloseCode::Size,
+        ),
+        (&[0x82, 0x01, 0x00], CloseCode::Protocol),
+        (&[0x81, 0x81, 0, 0, 0, 0, 0xff], CloseCode::Invalid),
+    ] {
+        let mut client = served.client();
+        tcp(&client).write_all(frame).unwrap();
+        assert_eq!(closed(&mut client), Some(code));
+    }
     let m = served.until(|m| m.sockets == 0);
-    assert_eq!((m.oversize, m.transport_failures), (1, 1));
+    assert_eq!((m.oversize, m.transport_failures), (1, 2));
 }
 
 /// Nobody's flood is handled in one go: others have their turn in between, and nothing of it is lost or out of order.

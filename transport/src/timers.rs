@@ -18,6 +18,10 @@ pub(crate) enum Deadline {
     Flush,
     /// The peer has not closed.
     Linger,
+    /// The peer has not answered a probe.
+    Probe,
+    /// The socket was full.
+    RetryWrite,
 }
 
 /// See the module.

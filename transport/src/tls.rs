@@ -2,11 +2,13 @@
 //!
 //! | Module | Story |
 //! | --- | --- |
+//! | [`identity`] | parsing and checking a certificate chain and its key |
 //! | [`source`] | certificates: from files or made for development, and what is offered with them |
 //! | [`session`] | one connection's records, without I/O |
 
+mod identity;
 mod session;
 mod source;
 
 pub(crate) use session::{Step, TlsSession};
-pub(crate) use source::Certificates;
+pub use source::Certificates;

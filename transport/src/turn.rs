@@ -132,6 +132,7 @@ impl<D: Driver> Turn<D> {
         let next = [
             self.shard.next_wake_ms(),
             self.io.timers.next_ms(),
+            self.io.keep_alive_ms,
             self.io.sockets.quic.next_ms(),
             accept,
             stop,
@@ -145,7 +146,14 @@ impl<D: Driver> Turn<D> {
     /// Whether this turn has left something for the next.
     fn has_leftovers(&self) -> bool {
         let io = &self.io;
-        let lists = [&io.roomy, &io.written, &io.closed, &io.resumed, &io.moving];
+        let lists = [
+            &io.active,
+            &io.roomy,
+            &io.written,
+            &io.closed,
+            &io.resumed,
+            &io.moving,
+        ];
         self.schedule.has_backlog()
             || io.sockets.quic.has_leftovers()
             || !io.dirty.is_empty()
@@ -216,6 +224,7 @@ impl<D: Driver> Turn<D> {
                 }
                 ShardEvent::Quic(notes) => self.quic_posted(notes),
                 ShardEvent::QuicPaths(reply) => drop(reply.send(self.io.sockets.quic.paths())),
+                ShardEvent::Probe(limit) => self.io.probe(&limit),
                 ShardEvent::Look => {}
             }
             self.settle();
@@ -250,6 +259,10 @@ impl<D: Driver> Turn<D> {
                     conn.account.backlogged = true;
                     self.serve(id);
                 }
+            } else if let Some(id) = self.io.active.pop_front() {
+                if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
+                    self.shard.handle(now, Event::Activity { conn: id }, &mut self.io);
+                }
             } else if let Some(id) = self.io.roomy.pop_front() {
                 if self.io.conns.get_mut(id).is_some_and(|conn| conn.is_open()) {
                     self.shard.handle(now, Event::Room { conn: id }, &mut self.io);
@@ -267,11 +280,18 @@ impl<D: Driver> Turn<D> {
                 continue;
             };
             match (deadline, &conn.phase) {
-                (Deadline::Handshake, Phase::Handshake(_)) => self.io.metrics.head_deadline.add(1),
-                (Deadline::Flush, Phase::Leaving) | (Deadline::Linger, Phase::Lingering) => {}
-                _ => continue,
+                (Deadline::Handshake, Phase::Handshake(_)) => {
+                    self.io.metrics.head_deadline.add(1);
+                    self.io.end(id);
+                }
+                (Deadline::Flush, Phase::Leaving) | (Deadline::Linger, Phase::Lingering) => self.io.end(id),
+                (Deadline::Probe, _) => self.io.probe_expired(id),
+                (Deadline::RetryWrite, _) => self.io.retry_write(id),
+                _ => {}
             }
-            self.io.end(id);
+        }
+        if self.io.keep_alive_ms.is_some_and(|at_ms| at_ms <= now.mono_ms) {
+            self.io.keep_alive();
         }
         if self
             .shard

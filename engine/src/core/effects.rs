@@ -113,6 +113,12 @@ pub trait Effects {
     /// Asks for one [`crate::Rules::written`] once everything queued so far has been handed to the kernel.
     fn watch_written(&mut self, _conn: ConnId) {}
 
+    /// Reserves outbound memory for reading up to `bytes` from the store, in place of the connection's last reservation.
+    /// Returns how many may be read; if none, ask again after [`Effects::watch_written`]. Reserve 0 once the read is back.
+    fn reserve(&mut self, _conn: ConnId, bytes: usize) -> usize {
+        bytes
+    }
+
     /// Sets the size limit of the connection's next inbound messages.
     fn message_limit(&mut self, _conn: ConnId, _bytes_max: usize) {}
 

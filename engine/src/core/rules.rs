@@ -43,7 +43,7 @@ pub trait Rules: Send {
         Flow::Continue
     }
 
-    /// A sign of life that is not a message, such as a pong.
+    /// A sign of life that is not a message: a pong, part of a message, or a full socket that drains.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
     /// A WebSocket text message on a route that takes binary messages.

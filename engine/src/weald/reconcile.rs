@@ -120,6 +120,12 @@ impl Weald {
     fn read_missing(&mut self, conn: ConnId, slot: u32, answer: (Round, Vec<u64>), fx: &mut dyn Effects) {
         let (round, missing) = answer;
         let (frames, bytes) = batch_room(fx.room_on(conn, StreamNumber(slot)));
+        // When memory is short the round is smaller, down to one envelope.
+        let bytes = if missing.is_empty() {
+            bytes
+        } else {
+            fx.reserve(conn, bytes).max(1).min(bytes)
+        };
         let round = Recon {
             group: slot,
             round,
@@ -161,7 +167,10 @@ impl Weald {
         };
         match result {
             Ok(records) => self.finish_recon(conn, *round, &records, fx),
-            Err(_) => self.answered_refusal(conn, Code::Backpressure.into(), fx),
+            Err(_) => {
+                fx.reserve(conn, 0);
+                self.answered_refusal(conn, Code::Backpressure.into(), fx);
+            }
         }
     }
 
@@ -169,6 +178,7 @@ impl Weald {
     /// still owed are reopened (03 §7).
     fn finish_recon(&mut self, conn: ConnId, mut round: Recon, records: &[Record], fx: &mut dyn Effects) {
         let slot = round.group;
+        fx.reserve(conn, 0);
         let fits = batch_len(records.iter(), fx.room_on(conn, StreamNumber(slot)));
         let sent = &records[..fits];
         let map = self.session(conn).is_some_and(|s| s.map);

@@ -103,6 +103,8 @@ impl Weald {
             },
             read: VecDeque::new(),
             reading: None,
+            page_bytes: None,
+            allowance: None,
         }));
         if !session.subscribed.contains(&slot) {
             session.subscribed.push(slot);
@@ -194,21 +196,17 @@ impl Weald {
                 replay.next_handshake = seq + 1;
                 continue;
             }
-            let stream = |kind| Stream {
-                kind,
-                key: self.groups[slot as usize].id.0,
-            };
             if next_handshake < self.handshake_count(slot) {
-                let request = Request::Read {
-                    stream: stream(Kind::HANDSHAKES),
-                    from: next_handshake,
-                    records_max: PAGE_RECORDS,
-                    bytes_max: PAGE_BYTES,
-                };
-                return self.read_for_replay(conn, Kind::HANDSHAKES, request, fx);
+                return self.read_for_replay(
+                    conn,
+                    Kind::HANDSHAKES,
+                    next_handshake,
+                    (PAGE_RECORDS, PAGE_BYTES),
+                    fx,
+                );
             }
             let above = match phase {
-                Phase::Handshakes { from_seq, head } => {
+                Phase::Handshakes { from_seq, head } | Phase::Backfill { from_seq, head } => {
                     match self.first_at(slot, from_seq).filter(|&first| first <= head) {
                         Some(_) => {
                             self.set_phase(conn, Phase::Backfill { from_seq, head });
@@ -222,7 +220,6 @@ impl Weald {
                     }
                     continue;
                 }
-                Phase::Backfill { .. } => return, // its page is on the way
                 Phase::CatchUp { above } => above,
             };
             if above == u64::MAX || self.first_at(slot, above + 1).is_none() {
@@ -235,10 +232,15 @@ impl Weald {
         }
     }
 
+    fn replay(&mut self, conn: ConnId) -> Option<&mut Replay> {
+        match &mut self.session(conn)?.waiting {
+            Waiting::Replay(replay) => Some(replay),
+            _ => None,
+        }
+    }
+
     fn set_phase(&mut self, conn: ConnId, phase: Phase) {
-        if let Some(session) = self.session(conn)
-            && let Waiting::Replay(replay) = &mut session.waiting
-        {
+        if let Some(replay) = self.replay(conn) {
             replay.phase = phase;
         }
     }
@@ -249,27 +251,41 @@ impl Weald {
         if frames == 0 || bytes == 0 {
             return false;
         }
-        let stream = Stream {
-            kind: Kind::ENVELOPES,
-            key: self.groups[slot as usize].id.0,
-        };
-        let request = Request::Read {
-            stream,
-            from,
-            records_max: frames,
-            bytes_max: bytes,
-        };
-        self.read_for_replay(conn, Kind::ENVELOPES, request, fx);
+        self.read_for_replay(conn, Kind::ENVELOPES, from, (frames, bytes), fx);
         true
     }
 
-    fn read_for_replay(&mut self, conn: ConnId, kind: Kind, request: Request, fx: &mut dyn Effects) {
-        if let Some(session) = self.session(conn)
-            && let Waiting::Replay(replay) = &mut session.waiting
-        {
-            replay.reading = Some(kind);
-            self.pending.ask(Pending::Replay { conn }, request, fx);
+    /// Reads as much of a batch as there is memory for. If there is none, the replay resumes when its queue is written.
+    fn read_for_replay(
+        &mut self,
+        conn: ConnId,
+        kind: Kind,
+        from: u64,
+        (records_max, bytes): (usize, usize),
+        fx: &mut dyn Effects,
+    ) {
+        let Some(replay) = self.replay(conn) else { return };
+        let bytes_max = fx.reserve(conn, bytes);
+        if bytes_max == 0 {
+            return fx.watch_written(conn);
         }
+        replay.reading = Some(kind);
+        replay.page_bytes = (bytes_max < bytes).then_some(bytes_max);
+        let slot = replay.group;
+        let stream = Stream {
+            kind,
+            key: self.groups[slot as usize].id.0,
+        };
+        self.pending.ask(
+            Pending::Replay { conn },
+            Request::Read {
+                stream,
+                from,
+                records_max,
+                bytes_max,
+            },
+            fx,
+        );
     }
 
     pub(super) fn replay_read(
@@ -283,6 +299,8 @@ impl Weald {
             return;
         };
         let kind = replay.reading.take();
+        let (page_bytes, allowance) = (replay.page_bytes, replay.allowance);
+        fx.reserve(conn, 0);
         let (slot, phase) = (replay.group, replay.phase);
         let Ok(records) = result else {
             // The subscription stays live; the client reconciles or asks again (02 §8).
@@ -307,7 +325,21 @@ impl Weald {
             Phase::CatchUp { above } => above,
             Phase::Handshakes { .. } => return,
         };
-        let fits = batch_len(records.iter(), fx.room_on(conn, StreamNumber(slot)));
+        let mut room = fx.room_on(conn, StreamNumber(slot));
+        if let (Phase::Backfill { .. }, Some(left)) = (phase, allowance) {
+            room = Room {
+                messages: room.messages.min(left.messages),
+                cost: room.cost.min(left.cost),
+            };
+            // Only the first record of the whole backfill may exceed its bound.
+            if records
+                .first()
+                .is_some_and(|first| cost(first.bytes.len()) > batch_room(room).1)
+            {
+                room = Room::NONE;
+            }
+        }
+        let fits = batch_len(records.iter(), room);
         let sent = &records[..fits];
         if let (Some(first), Some(last)) = (sent.first(), sent.last()) {
             let map = self.session(conn).is_some_and(|s| s.map);
@@ -317,7 +349,22 @@ impl Weald {
             }
         }
         let last = sent.last().map(|r| r.seq);
+        let bytes: usize = sent.iter().map(|record| record.bytes.len()).sum();
+        let is_full_page = page_bytes.is_some_and(|page| bytes >= page);
         match phase {
+            Phase::Backfill { head, .. } if is_full_page && last < Some(head) => {
+                if let (Some(replay), Some(last)) = (self.replay(conn), last) {
+                    let left = allowance.unwrap_or(room);
+                    replay.allowance = Some(Room {
+                        messages: left.messages - fits,
+                        cost: left.cost.saturating_sub(bytes + fits * cost(0)),
+                    });
+                    replay.phase = Phase::Backfill {
+                        from_seq: last + 1,
+                        head,
+                    };
+                }
+            }
             // What a backfill leaves out, the client sees from the head it was told; what came after the head is
             // never left out silently.
             Phase::Backfill { .. } => self.set_phase(

@@ -141,8 +141,14 @@ impl Rules for Weald {
         if let Some(session) = self.session(conn) {
             session.active_ms = now.mono_ms;
             session.probe_ms = None;
+            // A stalled connection is not read, so this is its queue draining.
+            session.stalled_ms = session.stalled_ms.map(|_| now.mono_ms);
         }
         self.settle(fx);
+    }
+
+    fn written(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.room(now, conn, fx);
     }
 
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {

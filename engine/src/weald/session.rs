@@ -219,6 +219,10 @@ pub(crate) struct Replay {
     pub(crate) read: VecDeque<Record>,
     /// The stream a page of which is being read.
     pub(crate) reading: Option<Kind>,
+    /// The size of that page, if memory was too short for the whole batch.
+    pub(crate) page_bytes: Option<usize>,
+    /// What is left of the backfill's bound after its earlier pages.
+    pub(crate) allowance: Option<crate::core::outbox::Room>,
 }
 
 /// See [`Replay`].
@@ -226,7 +230,7 @@ pub(crate) struct Replay {
 pub(crate) enum Phase {
     /// Sending handshakes, then the backfill from here.
     Handshakes { from_seq: u64, head: u64 },
-    /// The backfill page is being read.
+    /// Sending the backfill from here.
     Backfill { from_seq: u64, head: u64 },
     /// Envelopes committed since SUB, above this number.
     CatchUp { above: u64 },

@@ -164,7 +164,7 @@ pub(crate) struct Output {
     /// Groups with something to write.
     active: VecDeque<StreamNumber>,
     /// The cost of all group queues.
-    shared: usize,
+    pub(super) shared: usize,
     /// Of groups with messages in the outbox.
     fences: Vec<Fence>,
     /// Only the media lane of this outbox is used.

@@ -92,6 +92,7 @@ impl<D: Driver> Turn<D> {
             }
             Err(refusal) => {
                 io.metrics.refused(refusal);
+                io.shared.make_room(&profile.limit, io.now.mono_ms);
                 CloseCode::AtCapacity.code()
             }
             Ok(permit) => {
@@ -251,6 +252,7 @@ impl<D: Driver> ShardIo<D> {
                 conn.outbox.expire_media(self.now.mono_ms) + link.output.expire_media(self.now.mono_ms);
             self.metrics.media_shed.add(shed as u64);
             let bytes = link.output.write(&mut link.quic, &mut conn.outbox, framed);
+            conn.holding.on_streams = link.output.shared as u32;
             (!link.quic.is_closed()).then_some((bytes, link.output.has_backlog()))
         });
         let Some((bytes, has_backlog)) = written.flatten() else {
@@ -258,6 +260,7 @@ impl<D: Driver> ShardIo<D> {
         };
         conn.blocked = conn.has_output();
         self.metrics.bytes_out.add(bytes as u64);
+        self.note_flush(id, bytes > 0);
         self.flushed(id, bytes > 0 || !has_backlog);
     }
 

@@ -56,6 +56,14 @@ fn served() -> Served {
 }
 
 fn connection(served: &Served, versions: &[&'static rustls::SupportedProtocolVersion]) -> ClientConnection {
+    offering(served, versions, &["h2", "http/1.1"])
+}
+
+fn offering(
+    served: &Served,
+    versions: &[&'static rustls::SupportedProtocolVersion],
+    alpn: &[&str],
+) -> ClientConnection {
     let cert = CertificateDer::from_pem_file(served.dir.path().join("dev-cert.pem")).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)
@@ -64,7 +72,7 @@ fn connection(served: &Served, versions: &[&'static rustls::SupportedProtocolVer
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Pinned(cert)))
         .with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
     ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap()
 }
 
@@ -179,4 +187,14 @@ fn the_handshake_costs_no_delayed_ack() {
     let (on, off) = (took(false), took(true));
     eprintln!("median open: Nagle on {on:?}, off {off:?}");
     assert!(on < off + Duration::from_millis(25), "{on:?} against {off:?}");
+}
+
+#[test]
+fn a_client_without_http_1_1_gets_the_matching_alert() {
+    let served = served();
+    let mut tcp = TcpStream::connect(served.address).unwrap();
+    let error = offering(&served, &[&rustls::version::TLS13], &["h2"])
+        .complete_io(&mut tcp)
+        .unwrap_err();
+    assert!(error.to_string().contains("NoApplicationProtocol"), "{error}");
 }

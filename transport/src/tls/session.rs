@@ -119,12 +119,14 @@ impl TlsSession {
         }
     }
 
-    /// After an error rustls has an alert to send.
+    /// After an error rustls has an alert to send, perhaps behind handshake messages.
     fn queue_alert(&mut self) {
-        let from = self.unsent.len();
-        if let Ok(ConnectionState::EncodeTlsData(mut data)) = self.rustls.process_tls_records(&mut []).state
+        while self.rustls.wants_write()
+            && let Ok(ConnectionState::EncodeTlsData(mut data)) =
+                self.rustls.process_tls_records(&mut []).state
             && let Err(EncodeError::InsufficientSize(size)) = data.encode(&mut [])
         {
+            let from = self.unsent.len();
             self.unsent.resize(from + size.required_size, 0);
             if data.encode(&mut self.unsent[from..]).is_err() {
                 self.unsent.truncate(from);
@@ -138,6 +140,10 @@ impl TlsSession {
             self.incoming.extend_from_slice(cipher);
         }
         *cipher = BytesMut::new();
+    }
+
+    pub(crate) fn has_kept(&self) -> bool {
+        !self.incoming.is_empty()
     }
 
     /// Takes back what was put aside.

@@ -1,54 +1,121 @@
 //! Certificates and keys: read from files and read again when those change, or made once for development.
 
+use super::identity::{DAY_S, Identity, Leaf};
 use crate::config::{TlsError, TlsSource};
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-/// How often the files are looked at, at most.
-const CHECK_MS: u64 = 3_000;
+/// Device, inode and change time of both files. Unlike the modification time, these cannot be preserved by a copy.
+type Stamps = [Option<(u64, u64, i64, i64)>; 2];
 
-/// What tells one version of a file from another.
-type Stamp = Option<(SystemTime, u64)>;
-
-/// The certificate in use.
-pub(crate) struct Certificates {
+/// The certificate in use, and the files it is renewed from.
+pub struct Certificates {
     current: ArcSwap<ServerConfig>,
-    /// Looked at again when changed.
-    files: Option<(PathBuf, PathBuf)>,
-    stamps: ArcSwap<(Stamp, Stamp)>,
-    next_check_ms: AtomicU64,
+    files: Files,
+    state: Mutex<State>,
+    leaf: ArcSwap<Leaf>,
     failures: AtomicU64,
+}
+
+struct Files {
+    cert: PathBuf,
+    key: PathBuf,
+    hostname: String,
+}
+
+#[derive(Default)]
+struct State {
+    stamps: Stamps,
+    stamped_ms: u64,
+    /// The contents that were tried last; `None` if they could not be read.
+    tried: Option<[blake3::Hash; 2]>,
+    /// What was logged last, so that it is not repeated.
+    warnings: Vec<String>,
+}
+
+impl Files {
+    fn stamps(&self) -> Stamps {
+        [&self.cert, &self.key].map(|path| {
+            fs::metadata(path)
+                .ok()
+                .map(|file| (file.dev(), file.ino(), file.ctime(), file.ctime_nsec()))
+        })
+    }
+
+    fn read(&self) -> Result<[Vec<u8>; 2], TlsError> {
+        Ok([read(&self.cert)?, read(&self.key)?])
+    }
+
+    fn load(&self, [cert, key]: &[Vec<u8>; 2]) -> Result<(ServerConfig, Leaf), TlsError> {
+        let Identity { chain, key, leaf } =
+            Identity::parse((&self.cert, cert), (&self.key, key), &self.hostname)?;
+        Ok((server_config(chain, key)?, leaf))
+    }
+}
+
+fn hashes(contents: &[Vec<u8>; 2]) -> [blake3::Hash; 2] {
+    contents.each_ref().map(|content| blake3::hash(content))
+}
+
+fn now_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 impl Certificates {
     /// Loads or makes what the source names; `None` if TLS is off.
     pub(crate) fn open(source: &TlsSource, hostname: &str) -> Result<Option<Arc<Self>>, TlsError> {
-        let (cert, key, watch) = match source {
+        let (cert, key) = match source {
             TlsSource::Off => return Ok(None),
-            TlsSource::File { cert, key } => (cert.clone(), key.clone(), true),
-            TlsSource::Dev { dir } => {
-                let (cert, key) = make_dev(dir, hostname)?;
-                (cert, key, false)
-            }
+            TlsSource::File { cert, key } => (cert.clone(), key.clone()),
+            TlsSource::Dev { dir } => make_dev(dir, hostname)?,
         };
-        let stamps = (stamp(&cert), stamp(&key));
-        let current = load(&cert, &key)?;
-        Ok(Some(Arc::new(Self {
-            current: ArcSwap::from_pointee(current),
-            files: watch.then_some((cert, key)),
-            stamps: ArcSwap::from_pointee(stamps),
-            next_check_ms: AtomicU64::new(0),
+        let files = Files {
+            cert,
+            key,
+            hostname: hostname.into(),
+        };
+        let contents = files.read()?;
+        let (config, leaf) = files.load(&contents)?;
+        let certificates = Self {
+            current: ArcSwap::from_pointee(config),
+            files,
+            state: Mutex::new(State {
+                tried: Some(hashes(&contents)),
+                ..State::default()
+            }),
+            leaf: ArcSwap::from_pointee(leaf),
             failures: AtomicU64::new(0),
-        })))
+        };
+        certificates.check();
+        Ok(Some(Arc::new(certificates)))
+    }
+
+    /// Checks two PEM files as a start would, and returns the warnings it would log.
+    ///
+    /// # Errors
+    /// They cannot be read, or cannot be used together.
+    pub fn inspect(cert: &Path, key: &Path, hostname: &str) -> Result<Vec<String>, TlsError> {
+        let files = Files {
+            cert: cert.into(),
+            key: key.into(),
+            hostname: hostname.into(),
+        };
+        Ok(files.load(&files.read()?)?.1.warnings(cert, now_s()))
+    }
+
+    /// Days until the certificate in use expires; negative once it has.
+    pub fn days_left(&self) -> Option<f64> {
+        let (_, until) = self.leaf.load().validity?;
+        Some((until as f64 - now_s() as f64) / DAY_S as f64)
     }
 
     /// What new connections are served with.
@@ -56,47 +123,56 @@ impl Certificates {
         self.current.load_full()
     }
 
-    /// Whether it is time for somebody to call [`Self::check`]: true for one caller every few seconds.
-    pub(crate) fn check_due(&self, mono_ms: u64) -> bool {
-        let due = self.next_check_ms.load(Ordering::Relaxed);
-        self.files.is_some()
-            && mono_ms >= due
-            && self
-                .next_check_ms
-                .compare_exchange(due, mono_ms + CHECK_MS, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
+    /// Reloads at once if a file was touched, so that the first client after a renewal gets the new certificate.
+    /// Costs two `stat` calls, at most once a millisecond.
+    pub(crate) fn check_if_touched(&self, mono_ms: u64) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut state.stamped_ms, mono_ms) != mono_ms && state.stamps != self.files.stamps()
+        {
+            self.reload(&mut state);
+        }
     }
 
-    /// Reads the files again if they have changed. What can't be used is counted and leaves the old ones in use.
-    pub(crate) fn check(&self) {
-        let Some((cert, key)) = &self.files else { return };
-        let stamps = (stamp(cert), stamp(key));
-        if **self.stamps.load() == stamps {
-            return;
-        }
-        match load(cert, key) {
-            Ok(config) => {
-                self.current.store(Arc::new(config));
-                tracing::info!("the TLS certificate has changed and is in use");
+    /// Reads the files, uses them if their contents have changed, and logs new warnings. If they are unusable, the
+    /// old certificate stays in use.
+    pub fn check(&self) {
+        self.reload(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    fn reload(&self, state: &mut State) {
+        state.stamps = self.files.stamps();
+        let contents = self.files.read();
+        let found = contents.as_ref().ok().map(hashes);
+        if std::mem::replace(&mut state.tried, found) != found {
+            match contents.and_then(|contents| self.files.load(&contents)) {
+                Ok((config, leaf)) => {
+                    if leaf.public_key != self.leaf.load().public_key {
+                        tracing::warn!(
+                            "the renewed TLS certificate has a new key: clients that pinned the old one will refuse it"
+                        );
+                    }
+                    self.current.store(Arc::new(config));
+                    self.leaf.store(Arc::new(leaf));
+                    state.warnings.clear();
+                    tracing::info!("the TLS certificate has changed and is in use");
+                }
+                Err(error) => {
+                    self.failures.fetch_add(1, Ordering::Relaxed);
+                    tracing::warn!(%error, "the changed TLS certificate can't be used; the old one stays");
+                }
             }
-            Err(error) => {
-                self.failures.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(%error, "the changed TLS certificate can't be used; the old one stays");
-            }
         }
-        // Also after a failure: the same broken files are not tried again every few seconds.
-        self.stamps.store(Arc::new(stamps));
+        let warnings = self.leaf.load().warnings(&self.files.cert, now_s());
+        for warning in warnings.iter().filter(|new| !state.warnings.contains(new)) {
+            tracing::warn!("{warning}");
+        }
+        state.warnings = warnings;
     }
 
     /// Changed files that could not be used.
     pub(crate) fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
-}
-
-fn stamp(path: &Path) -> Stamp {
-    let meta = fs::metadata(path).ok()?;
-    Some((meta.modified().ok()?, meta.len()))
 }
 
 /// aws-lc-rs with TLS 1.3 suites only, AES-128-GCM first: the cheapest with AES hardware, and as strong as the key
@@ -119,19 +195,10 @@ fn provider() -> CryptoProvider {
     }
 }
 
-fn load(cert: &Path, key: &Path) -> Result<ServerConfig, TlsError> {
-    let chain = CertificateDer::pem_slice_iter(&read(cert)?)
-        .collect::<Result<Vec<_>, _>>()
-        .ok()
-        .filter(|chain| !chain.is_empty())
-        .ok_or_else(|| TlsError::Missing {
-            path: cert.into(),
-            what: "certificate",
-        })?;
-    let key = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|_| TlsError::Missing {
-        path: key.into(),
-        what: "private key",
-    })?;
+fn server_config(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<ServerConfig, TlsError> {
     let mut config = ServerConfig::builder_with_provider(Arc::new(provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
@@ -249,9 +316,6 @@ mod tests {
             key: key.clone(),
         };
         let certificates = Certificates::open(&source, "relay.example").unwrap().unwrap();
-        assert!(
-            certificates.check_due(1) && !certificates.check_due(2) && certificates.check_due(1 + CHECK_MS)
-        );
 
         let first = certificates.current();
         certificates.check();

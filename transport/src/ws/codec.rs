@@ -131,6 +131,8 @@ pub struct Codec {
     bytes_max: u32,
     /// Text and binary swap their roles.
     text: bool,
+    /// The failure was text that is not UTF-8.
+    pub(crate) saw_invalid_utf8: bool,
     /// The beginning of a frame, or what a paused connection has not looked at yet.
     pub(crate) tail: BytesMut,
     /// There while a fragmented message is open.
@@ -150,6 +152,7 @@ impl Codec {
             text,
             tail: BytesMut::new(),
             slow: None,
+            saw_invalid_utf8: false,
         };
         codec.set_limit(bytes_max);
         codec
@@ -234,7 +237,7 @@ impl Codec {
             .slow
             .take()
             .unwrap_or_else(|| Slow::new(self.bytes_max as usize));
-        let item = slow.frame(head, &frame, self.text)?;
+        let item = slow.frame(head, &frame, self.text, &mut self.saw_invalid_utf8)?;
         if slow.in_message() {
             self.slow = Some(slow);
         }

@@ -39,7 +39,13 @@ impl Slow {
     }
 
     /// Reads one whole frame.
-    pub(super) fn frame(&mut self, head: Head, frame: &[u8], text: bool) -> Result<Option<Item>, Failure> {
+    pub(super) fn frame(
+        &mut self,
+        head: Head,
+        frame: &[u8],
+        text: bool,
+        invalid_utf8: &mut bool,
+    ) -> Result<Option<Item>, Failure> {
         let (fin, opcode) = (head.first & 0x80 != 0, head.first & 0x0f);
         if opcode < 8 {
             self.in_message = !fin;
@@ -64,6 +70,10 @@ impl Slow {
                 Ok(Some(Item::Close(echo.freeze())))
             }
             Err(Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            Err(Error::Utf8(_)) => {
+                *invalid_utf8 = true;
+                Err(Failure::Protocol)
+            }
             Err(Error::Capacity(_)) => Err(Failure::Oversize),
             Ok(Message::Frame(_)) | Err(_) => Err(Failure::Protocol),
         }

@@ -39,7 +39,8 @@ impl Pool {
     /// would have to send within one turn to use them up.
     pub(super) fn new(files: usize) -> io::Result<Self> {
         let entries = (files / 8).clamp(SLOTS_MIN, SLOTS_MAX).next_power_of_two();
-        let layout = Layout::array::<BufRingEntry>(entries).and_then(|layout| layout.align_to(4_096));
+        let layout = Layout::array::<BufRingEntry>(entries)
+            .and_then(|layout| layout.align_to(rustix::param::page_size()));
         let layout = layout.map_err(io::Error::other)?;
         // SAFETY: the layout is not empty.
         let memory = unsafe { alloc::alloc_zeroed(layout) };

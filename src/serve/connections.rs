@@ -1,0 +1,28 @@
+//! Settings for the connections of all protocols.
+
+use crate::config::table::*;
+use drover_transport::ConnectionPolicy;
+use drover_transport::source::Network;
+
+pub(crate) const SECTION: Section = Section::new("Connections", "relay", KEYS);
+
+settings! {
+    ProxyProtocolFrom "DROVER_PROXY_PROTOCOL_FROM": Kind::Checked("addresses or CIDR ranges, comma-separated", |text| Network::list(text).map(drop)), None, Plain,
+        "TCP proxies in front of the relay. Client connections from these addresses must begin with a PROXY protocol header (version 1 or 2). From any other address the header is refused.";
+    PingInterval "DROVER_PING_INTERVAL": Kind::Duration, Some("45s"), Plain,
+        "An authenticated WebSocket that was sent nothing for this long is pinged. Keep it below your proxy's idle timeout.";
+    OutboundMib "DROVER_OUTBOUND_MIB": Kind::Number { min: 1, max: 1 << 20, off: Off::Never }, Some("512"), Plain,
+        "Limit on messages queued for all clients together, in MiB. See [memory](operations.md#memory).";
+}
+
+/// The settings as the transport takes them.
+pub(crate) fn policy(config: &Config) -> ConnectionPolicy {
+    let mut policy = ConnectionPolicy::default();
+    policy.proxy_protocol_from = config
+        .text(Key::ProxyProtocolFrom)
+        .and_then(|text| Network::list(text).ok())
+        .unwrap_or_default();
+    policy.ping_interval_ms = config.duration(Key::PingInterval).as_millis().max(1) as u64;
+    policy.outbound_bytes_max = usize::try_from(config.number(Key::OutboundMib) << 20).unwrap_or(usize::MAX);
+    policy
+}

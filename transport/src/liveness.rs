@@ -1,0 +1,157 @@
+//! Telling live peers from dead ones. TCP keep-alive (see [`crate::listen`]) finds most dead peers. This module pings
+//! quiet connections so that proxies keep them, and probes silent ones when the connection limit is reached.
+
+use crate::connection_limit::ConnectionLimit;
+use crate::driver::Driver;
+use crate::mailbox::ShardEvent;
+use crate::shard_io::{ShardIo, Shared};
+use crate::timers::Deadline;
+use drover_engine::ConnId;
+use drover_engine::effects::{CloseHow, CloseReason, Effects as _};
+use std::sync::Arc;
+
+/// Connections that one shard probes at a time.
+const PROBES_MAX: usize = 32;
+/// Time to answer a probe.
+const PROBE_MS: u64 = 2_500;
+/// A connection is probed at most this often, and not this soon after its socket was full.
+const PROBE_AGAIN_MS: u64 = 10_000;
+/// How often a full socket is written to anyway. The kernel reports it writable only once a third of its buffer is
+/// free, which takes a slow reader longer than the protocols' timeouts.
+const RETRY_WRITE_MS: u64 = 500;
+
+/// When a connection last showed life.
+#[derive(Default)]
+pub(crate) struct Liveness {
+    heard_ms: u64,
+    written_ms: u64,
+    probe_from_ms: u64,
+    /// A probe is unanswered.
+    probed: bool,
+    /// The last write filled the socket.
+    was_blocked: bool,
+    /// A [`Deadline::RetryWrite`] is pending.
+    retrying: bool,
+    /// The next pong answers a ping that the protocol did not ask for.
+    pub(crate) own_ping: bool,
+}
+
+impl Liveness {
+    pub(crate) fn heard(&mut self, now_ms: u64) {
+        (self.heard_ms, self.probed) = (now_ms, false);
+    }
+}
+
+impl Shared {
+    /// A client was refused. If `limit` is reached, has every shard look for dead connections.
+    pub(crate) fn make_room(&self, limit: &Arc<ConnectionLimit>, now_ms: u64) {
+        if limit.probe_due(now_ms) {
+            for mailbox in &self.mailboxes {
+                mailbox.post(ShardEvent::Probe(limit.clone()));
+            }
+        }
+    }
+}
+
+impl<D: Driver> ShardIo<D> {
+    /// Notes the result of a flush. A full socket that takes bytes again shows that its peer reads.
+    pub(crate) fn note_flush(&mut self, id: ConnId, has_written: bool) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+        let (life, now_ms) = (&mut conn.liveness, self.now.mono_ms);
+        if has_written {
+            life.written_ms = now_ms;
+            if life.was_blocked {
+                life.heard(now_ms);
+                life.probe_from_ms = now_ms + PROBE_AGAIN_MS;
+                self.active.push_back(id);
+            }
+        }
+        life.was_blocked = conn.blocked;
+        if conn.blocked && conn.known && !life.retrying {
+            life.retrying = true;
+            self.timers
+                .start(Deadline::RetryWrite, now_ms + RETRY_WRITE_MS, id);
+        }
+    }
+
+    pub(crate) fn retry_write(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+        conn.liveness.retrying = false;
+        if std::mem::take(&mut conn.blocked) {
+            self.mark_dirty(id);
+        }
+    }
+
+    fn own_ping(&mut self, id: ConnId) {
+        self.ping(id);
+        if let Some(conn) = self.conns.get_mut(id) {
+            conn.liveness.own_ping = true;
+            conn.liveness.written_ms = self.now.mono_ms;
+        }
+    }
+
+    /// Pings the connections that were sent nothing for the ping interval, and schedules the next round.
+    pub(crate) fn keep_alive(&mut self) {
+        let (now_ms, interval_ms) = (self.now.mono_ms, self.shared.policy.ping_interval_ms);
+        let mut next_ms = None;
+        for id in self.conns.ids() {
+            let Some(conn) = self
+                .conns
+                .get(id)
+                .filter(|conn| conn.known && conn.framer.ping_frame().is_some())
+            else {
+                continue;
+            };
+            let mut due_ms = conn.liveness.written_ms + interval_ms;
+            if due_ms <= now_ms {
+                due_ms = now_ms + interval_ms;
+                if !conn.has_output() {
+                    self.own_ping(id);
+                }
+            }
+            next_ms = Some(due_ms.min(next_ms.unwrap_or(u64::MAX)));
+        }
+        // A round visits every connection, so rounds are spaced out.
+        self.keep_alive_ms = next_ms.map(|at_ms| at_ms.max(now_ms + interval_ms / 32));
+    }
+
+    /// Pings the connections under `limit` that have been silent longest.
+    pub(crate) fn probe(&mut self, limit: &Arc<ConnectionLimit>) {
+        let now_ms = self.now.mono_ms;
+        let candidate = |id| {
+            let conn = self.conns.get(id)?;
+            let can_answer = conn.is_listening() && !conn.has_output() && conn.framer.ping_frame().is_some();
+            let is_due = conn.known && conn.liveness.probe_from_ms <= now_ms;
+            (can_answer && is_due && conn.permit.as_ref()?.is_of(limit))
+                .then_some((conn.liveness.heard_ms, id))
+        };
+        let mut silent: Vec<_> = self.conns.ids().into_iter().filter_map(candidate).collect();
+        if silent.len() > PROBES_MAX {
+            silent.select_nth_unstable(PROBES_MAX);
+        }
+        for (_, id) in silent.into_iter().take(PROBES_MAX) {
+            self.own_ping(id);
+            self.timers.start(Deadline::Probe, now_ms + PROBE_MS, id);
+            if let Some(conn) = self.conns.get_mut(id) {
+                conn.liveness.probed = true;
+                conn.liveness.probe_from_ms = now_ms + PROBE_AGAIN_MS;
+            }
+        }
+    }
+
+    /// Drops the connection if it has not answered its probe.
+    pub(crate) fn probe_expired(&mut self, id: ConnId) {
+        if let Some(conn) = self.conns.get(id)
+            && conn.liveness.probed
+            && conn.is_listening()
+            && !conn.account.backlogged
+        {
+            self.close(id, CloseHow::Evict, CloseReason::IdleDeadline);
+            self.end(id);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! One limit on the bytes queued for all connections of the process.
+//!
+//! | In use | Effect |
+//! | --- | --- |
+//! | up to an eighth | stored messages are read a whole batch ahead |
+//! | above that | they are read a page at a time, as the socket takes them |
+//! | above half | a connection that holds more than an equal share of the other half gets nothing new |
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// What a connection with an empty queue may always read ahead.
+const PAGE_BYTES: usize = 512 << 10;
+
+pub(crate) struct OutboundLimit {
+    bytes_max: usize,
+    used: AtomicUsize,
+}
+
+/// What one connection counts for.
+#[derive(Default)]
+pub(crate) struct Holding {
+    queued: u32,
+    /// The part that waits on QUIC streams of its own.
+    pub(crate) on_streams: u32,
+    /// For a read from the store that is under way.
+    reserved: u32,
+    /// It is over its share. Changes only at a flush, so that room a protocol was told of does not vanish.
+    pub(crate) throttled: bool,
+}
+
+impl OutboundLimit {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            used: AtomicUsize::new(0),
+        }
+    }
+
+    fn set(&self, part: &mut u32, bytes: usize) {
+        // Nearly always both are zero, and shards share nothing.
+        if *part as usize != bytes {
+            self.used.fetch_add(bytes.wrapping_sub(*part as usize), Relaxed);
+            *part = bytes as u32;
+        }
+    }
+
+    /// Records what the socket has not taken.
+    pub(crate) fn update(&self, holding: &mut Holding, queued: usize, connections: impl FnOnce() -> u64) {
+        self.set(&mut holding.queued, queued);
+        let half = self.bytes_max / 2;
+        holding.throttled =
+            queued > 0 && self.used.load(Relaxed) > half && queued > half / connections().max(1) as usize;
+    }
+
+    /// Replaces the connection's reservation. See [`drover_engine::Effects::reserve`].
+    pub(crate) fn reserve(&self, holding: &mut Holding, queued: usize, wanted: usize) -> usize {
+        let granted = match self.used.load(Relaxed).saturating_add(wanted) <= self.bytes_max / 8 {
+            true => wanted.min(u32::MAX as usize),
+            false if queued < PAGE_BYTES / 2 => wanted.min(PAGE_BYTES),
+            false => 0,
+        };
+        self.set(&mut holding.reserved, granted);
+        self.set(&mut holding.queued, queued + holding.on_streams as usize);
+        granted
+    }
+
+    pub(crate) fn release(&self, holding: &mut Holding) {
+        self.set(&mut holding.queued, 0);
+        self.set(&mut holding.reserved, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn greedy_connections_stay_within_the_limit_and_the_last_gets_its_share() {
+        const MESSAGE: usize = 1000;
+        let limit = OutboundLimit::new(10_000_000);
+        let mut all: Vec<_> = (0..100).map(|_| Holding::default()).collect();
+        for holding in &mut all {
+            while !holding.throttled {
+                limit.update(holding, holding.queued as usize + MESSAGE, || 100);
+            }
+            assert!(holding.queued >= 50_000);
+        }
+        assert!(limit.used.load(Relaxed) <= 10_000_000 + 100 * MESSAGE);
+        assert_eq!(limit.reserve(&mut all[0], 1 << 20, 1 << 20), 0);
+        assert_eq!(limit.reserve(&mut all[1], 0, 1 << 20), PAGE_BYTES);
+        all.iter_mut().for_each(|holding| limit.release(holding));
+        assert_eq!(limit.used.load(Relaxed), 0);
+        assert_eq!(limit.reserve(&mut all[0], 0, 1 << 20), 1 << 20);
+    }
+}

@@ -1,0 +1,112 @@
+//! Keep-alive pings, dead and slow peers, the PROXY protocol.
+
+use super::*;
+use crate::ConnectionPolicy;
+use std::net::ToSocketAddrs as _;
+
+fn served(max_connections: u64, change: impl FnOnce(&mut ConnectionPolicy)) -> Served {
+    Served::bound(
+        |config, _| config.max_connections = Some(max_connections),
+        |config| {
+            let mut bound = Relay::bind(config).unwrap();
+            change(bound.policy());
+            bound
+        },
+    )
+}
+
+fn member(served: &Served) -> Client {
+    let mut client = served.client();
+    say(&mut client, "authenticated");
+    heard(&mut client);
+    client
+}
+
+/// How often the protocol was told of activity.
+fn activity(client: &mut Client) -> u8 {
+    say(client, "activity");
+    loop {
+        if let Message::Binary(count) = client.read().unwrap() {
+            return count[0];
+        }
+    }
+}
+
+#[test]
+fn a_quiet_connection_is_pinged_again_and_again() {
+    let served = served(1, |policy| policy.ping_interval_ms = 50);
+    let mut client = member(&served);
+    for _ in 0..3 {
+        assert!(client.read().unwrap().is_ping());
+    }
+}
+
+#[test]
+fn at_the_limit_a_dead_peer_makes_room_and_a_live_one_stays() {
+    let served = served(2, |_| {});
+    let (_dead, mut live) = (member(&served), member(&served));
+    assert!(served.try_client().is_err());
+    assert!(live.read().unwrap().is_ping());
+    live.flush().unwrap();
+    served.until(|m| m.connections == 1);
+    member(&served);
+    assert_eq!(
+        activity(&mut live),
+        0,
+        "the pong does not reset the protocol's idle timer"
+    );
+}
+
+#[test]
+fn part_of_a_message_is_activity() {
+    let served = Served::new();
+    let mut client = member(&served);
+    let before = served.relay().metrics().bytes_in;
+    tcp(&client).write_all(b"\x82\x84\0\0\0\0no").unwrap();
+    served.until(|m| m.bytes_in > before);
+    tcp(&client).write_all(b"op").unwrap();
+    assert_eq!(activity(&mut client), 1);
+}
+
+#[test]
+fn a_backlog_that_drains_is_activity_and_survives_the_outbound_limit() {
+    let served = served(1, |policy| policy.outbound_bytes_max = 100_000);
+    let mut client = member(&served);
+    let turns = served.relay().metrics().turns;
+    say(&mut client, "flood 1500");
+    // Turns go on while the full socket is retried.
+    served.until(|m| m.turns > turns + 3);
+    for _ in 0..1500 {
+        assert_eq!(heard(&mut client).len(), 10_000);
+    }
+    assert!(activity(&mut client) > 0);
+}
+
+#[test]
+fn the_proxy_protocol_names_the_source_and_is_taken_from_listed_addresses_only() {
+    let through = |served: &Served, client: &str| {
+        let mut stream = TcpStream::connect(served.address).unwrap();
+        stream
+            .write_all(format!("PROXY TCP4 {client} 127.0.0.1 5 443\r\n").as_bytes())
+            .unwrap();
+        tungstenite::client("ws://relay/relay", stream).ok()
+    };
+    // One unauthenticated connection per source.
+    let listed = served(4, |policy| {
+        policy.proxy_protocol_from = vec!["127.0.0.0/8".parse().unwrap()]
+    });
+    let held = ["192.0.2.1", "192.0.2.2", "192.0.2.1"].map(|client| through(&listed, client));
+    assert_eq!(held.map(|socket| socket.is_some()), [true, true, false]);
+    assert!(listed.try_client().is_err());
+    assert!(through(&Served::new(), "192.0.2.1").is_none());
+}
+
+#[test]
+fn localhost_listens_on_all_its_addresses() {
+    let served = Served::with(|config, _| config.listen = "localhost:0".into());
+    for address in ("localhost", served.address.port()).to_socket_addrs().unwrap() {
+        if std::net::TcpListener::bind((address.ip(), 0)).is_ok() {
+            connect(format!("ws://{address}/relay")).unwrap();
+        }
+    }
+}

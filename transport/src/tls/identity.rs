@@ -1,0 +1,217 @@
+//! A certificate chain and its key: parsed as people save them, checked, and faults explained.
+
+use crate::config::TlsError;
+use rustls::crypto::aws_lc_rs;
+use rustls::server::ParsedCertificate;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use std::io;
+use std::path::Path;
+use x509_cert::der::Decode as _;
+
+pub(super) const DAY_S: u64 = 86_400;
+/// Expiry is announced this long before, or in the last fifth of a short-lived certificate.
+const NOTICE_S: u64 = 14 * DAY_S;
+
+pub(super) struct Identity {
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) key: PrivateKeyDer<'static>,
+    pub(super) leaf: Leaf,
+}
+
+/// What matters about the relay's own certificate.
+pub(super) struct Leaf {
+    pub(super) public_key: Vec<u8>,
+    /// Start and end of its validity, in Unix seconds.
+    pub(super) validity: Option<(u64, u64)>,
+    covers_hostname: bool,
+}
+
+impl Identity {
+    /// Parses the contents of two PEM files.
+    pub(super) fn parse(
+        (cert_path, cert): (&Path, &[u8]),
+        (key_path, key): (&Path, &[u8]),
+        hostname: &str,
+    ) -> Result<Self, TlsError> {
+        let missing = |path: &Path, what| TlsError::Missing {
+            path: path.into(),
+            what,
+        };
+        let invalid = |path: &Path, cause: &str| TlsError::File {
+            path: path.into(),
+            source: io::Error::new(io::ErrorKind::InvalidData, cause),
+        };
+        let (cert, key) = (normalize(cert), normalize(key));
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert.as_bytes()).collect();
+        let chain = chain.map_err(|_| invalid(cert_path, "a certificate is truncated or damaged"))?;
+        let first = chain.first().ok_or_else(|| missing(cert_path, "certificate"))?;
+        if key.contains("BEGIN ENCRYPTED") || key.contains(",ENCRYPTED") {
+            return Err(invalid(
+                key_path,
+                "the key is encrypted; decrypt it with openssl pkey -in FILE -out NEW",
+            ));
+        }
+        let key =
+            PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| missing(key_path, "private key"))?;
+        let signer = aws_lc_rs::sign::any_supported_type(&key).map_err(|_| {
+            invalid(
+                key_path,
+                "the key must be ECDSA, Ed25519, or RSA of 2048 bits or more",
+            )
+        })?;
+        let parsed = ParsedCertificate::try_from(first)
+            .map_err(|error| invalid(cert_path, &format!("not a usable X.509 v3 certificate ({error})")))?;
+        let matches_key = |cert| {
+            ParsedCertificate::try_from(cert)
+                .is_ok_and(|cert| Some(cert.subject_public_key_info()) == signer.public_key())
+        };
+        match chain.iter().position(matches_key) {
+            Some(0) => {}
+            Some(_) => {
+                return Err(invalid(
+                    cert_path,
+                    "the relay's own certificate must come first, before its issuers",
+                ));
+            }
+            None => {
+                return Err(invalid(
+                    key_path,
+                    &format!(
+                        "the key does not match the certificate in {}",
+                        cert_path.display()
+                    ),
+                ));
+            }
+        }
+        let validity = x509_cert::Certificate::from_der(first).ok().map(|cert| {
+            let validity = cert.tbs_certificate().validity();
+            [validity.not_before, validity.not_after]
+                .map(|time| time.to_unix_duration().as_secs())
+                .into()
+        });
+        let without_port = hostname.rsplit_once(':').map_or(hostname, |(host, _)| host);
+        let covers_hostname = [hostname, without_port].iter().any(|host| {
+            ServerName::try_from(host.trim_matches(['[', ']']))
+                .is_ok_and(|name| rustls::client::verify_server_name(&parsed, &name).is_ok())
+        });
+        let leaf = Leaf {
+            public_key: parsed.subject_public_key_info().to_vec(),
+            validity,
+            covers_hostname,
+        };
+        Ok(Self { chain, key, leaf })
+    }
+}
+
+/// Puts every PEM marker on its own line, and drops indentation, byte order marks and the zero bytes of UTF-16.
+fn normalize(bytes: &[u8]) -> String {
+    let text: String = bytes
+        .iter()
+        .filter(|byte| matches!(byte, 1..128))
+        .map(|byte| char::from(*byte))
+        .collect();
+    let text = text.replace("-----BEGIN", "\n-----BEGIN");
+    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
+}
+
+impl Leaf {
+    /// Why clients may refuse the certificate now or soon.
+    pub(super) fn warnings(&self, path: &Path, now_s: u64) -> Vec<String> {
+        let time = self
+            .validity
+            .and_then(|(from, until)| match until.checked_sub(now_s) {
+                None => Some(format!("expired {} days ago", (now_s - until) / DAY_S)),
+                Some(_) if now_s < from => Some("is not yet valid; check this machine's clock".to_owned()),
+                Some(left) if left < NOTICE_S.min((until - from) / 5) => {
+                    Some(format!("expires in {} days", left / DAY_S))
+                }
+                Some(_) => None,
+            });
+        let name =
+            (!self.covers_hostname).then(|| "does not cover the hostname in WEALD_RELAY_HOSTNAME".to_owned());
+        time.into_iter()
+            .chain(name)
+            .map(|what| format!("the TLS certificate {} {what}", path.display()))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A certificate for the year 1971, and its key.
+    fn pair() -> (String, String) {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["*.relay.example".to_owned()]).unwrap();
+        (params.not_before, params.not_after) =
+            (rcgen::date_time_ymd(1971, 1, 1), rcgen::date_time_ymd(1972, 1, 1));
+        (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+    }
+
+    fn parse(cert: &str, key: &str, hostname: &str) -> Result<Identity, TlsError> {
+        Identity::parse(
+            (Path::new("c.pem"), cert.as_bytes()),
+            (Path::new("k.pem"), key.as_bytes()),
+            hostname,
+        )
+    }
+
+    #[test]
+    fn byte_order_marks_and_a_missing_newline_are_accepted() {
+        let (cert, key) = pair();
+        let chain = format!("\u{feff}{}{}", cert.trim(), pair().0.replace('\n', "\r\n"));
+        assert_eq!(
+            parse(&chain, &format!("\u{feff}{key}"), "h").unwrap().chain.len(),
+            2
+        );
+    }
+
+    #[test]
+    fn errors_name_the_file_and_the_cause() {
+        let ((cert, key), other) = (pair(), pair());
+        for (cert, key, expected) in [
+            (
+                &cert,
+                &other.1,
+                "k.pem: the key does not match the certificate in c.pem",
+            ),
+            (
+                &(other.0 + &cert),
+                &key,
+                "c.pem: the relay's own certificate must come first",
+            ),
+            (
+                &cert,
+                &key.replace("PRIVATE", "ENCRYPTED PRIVATE"),
+                "k.pem: the key is encrypted",
+            ),
+            (&key, &cert, "c.pem holds no certificate"),
+        ] {
+            let error = parse(cert, key, "h").err().unwrap().to_string();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn dates_and_names_are_warned_about() {
+        let (cert, key) = pair();
+        let warnings = |host, day| {
+            parse(&cert, &key, host)
+                .unwrap()
+                .leaf
+                .warnings(Path::new("c"), day * DAY_S)
+                .concat()
+        };
+        assert_eq!(warnings("a.relay.example:8443", 400), "");
+        assert!(warnings("other.example", 400).contains("hostname"));
+        for (day, expected) in [
+            (1, "not yet valid"),
+            (720, "expires in 10 days"),
+            (733, "expired 3 days ago"),
+        ] {
+            assert!(warnings("a.relay.example", day).contains(expected));
+        }
+    }
+}
