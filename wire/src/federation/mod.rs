@@ -37,3 +37,5 @@ pub const SUBPROTOCOL: &str = "federation-envelope.v1";
 pub const ALPN: &[u8] = b"fed-env/1";
 /// The `target_edge` that addresses the hub's control plane.
 pub const CONTROL_PLANE: &str = "hub";
+/// The highest frame size limit that a hub can be configured with.
+pub const FRAME_BYTES_MAX: usize = 4 << 20;

@@ -8,6 +8,7 @@ mod blobs;
 mod cbor;
 mod drops;
 mod envelopes;
+mod federation;
 mod frames;
 mod invite_admin;
 mod invites;
