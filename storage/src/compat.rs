@@ -369,3 +369,9 @@ impl Image {
             .collect()
     }
 }
+
+impl AsStore for crate::scylla::Scylla {
+    fn as_store(&self) -> &dyn Store {
+        self
+    }
+}

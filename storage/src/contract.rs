@@ -37,9 +37,12 @@ pub trait Subject {
 /// One `#[test]` for each rule, on a subject made by the given function.
 #[macro_export]
 macro_rules! contract {
-    ($fresh:expr) => {
-        $crate::contract!(
-            $fresh;
+    (@array; $($rule:ident),* $(,)?) => {
+        [$($crate::contract::$rule as fn(&_)),*]
+    };
+    (@rules $($mode:tt)*) => {
+        $crate::contract! {
+            $($mode)*;
             records_come_back_as_appended_and_in_order,
             streams_do_not_mix,
             a_batch_is_seen_whole_or_not_at_all,
@@ -64,8 +67,11 @@ macro_rules! contract {
             many_threads_append_without_loss,
             answers_of_one_caller_come_in_order,
             dropping_the_store_answers_everything,
-            a_snapshot_is_one_moment,
-        );
+        }
+    };
+    ($fresh:expr) => {
+        $crate::contract!(@rules $fresh);
+        $crate::contract!($fresh; a_snapshot_is_one_moment);
     };
     ($fresh:expr; $($rule:ident),* $(,)?) => {
         $(
@@ -75,6 +81,15 @@ macro_rules! contract {
             }
         )*
     };
+}
+
+/// Every rule of both macros but that of snapshots. Each needs an empty store.
+pub fn rules<S: Subject>() -> Vec<fn(&S)> {
+    [
+        &crate::contract!(@rules @array)[..],
+        &crate::store_contract!(@array),
+    ]
+    .concat()
 }
 
 /// Calls and waits for the answer.

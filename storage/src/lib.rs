@@ -26,6 +26,7 @@ mod health;
 pub mod log;
 pub mod memory;
 pub mod report;
+pub mod scylla;
 mod segments;
 mod store;
 pub mod stream;

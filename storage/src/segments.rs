@@ -52,7 +52,7 @@ use self::disk::{Disk, DiskFile};
 use self::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind, batch_bytes};
 use self::index::Of;
 use self::maintenance::{Maintenance, Task};
-pub(crate) use self::manifest::{PARTITION, mark_copied};
+pub(crate) use self::manifest::{PARTITION, beyond, mark_copied};
 use self::reader::Reader;
 use self::synced::Synced;
 use self::view::Files;

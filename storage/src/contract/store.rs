@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 /// One `#[test]` for each rule that a [`Store`] must keep in addition to those of [`contract!`](crate::contract!).
 #[macro_export]
 macro_rules! store_contract {
-    ($fresh:expr) => {
-        $crate::contract!(
-            $fresh;
+    ($($fresh:tt)*) => {
+        $crate::contract! {
+            $($fresh)*;
             a_head_outlives_its_records,
             pages_agree_with_a_model,
             listings_are_complete_in_any_page_size,
             a_partition_is_scanned_in_pages,
             lookup_finds_each_owner,
-        );
+        }
     };
 }
 

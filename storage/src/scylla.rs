@@ -1,0 +1,394 @@
+//! The store on ScyllaDB or Apache Cassandra. docs/scylladb.md describes the tables and the guarantees.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `schema` | tables, statements, and the checks at start |
+//! | `dialect` | what differs between the two databases |
+//! | `session` | sending requests, retries, classifying errors |
+//! | `lease` | one writer per keyspace; its renewal is also the health check |
+//! | `buckets` | the partitions of a stream: opening, sealing, dropping |
+//! | `log` | appending, deleting and reading records |
+//! | `control` | conditional commits |
+//! | `directory` | unique names, changed together with a commit |
+//! | `queue` | bounds and order of waiting requests |
+//! | `cache` | per-stream and per-partition state |
+//! | `metrics` | counters and latency histograms |
+
+mod buckets;
+mod cache;
+mod control;
+mod dialect;
+mod directory;
+mod lease;
+mod log;
+mod metrics;
+mod queue;
+mod schema;
+mod session;
+
+pub use schema::Replication;
+
+use self::cache::Cache;
+use self::queue::{Lane, Queue};
+use self::session::Cql;
+use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
+use crate::log::{IndexEntry, Record};
+use crate::stream::{Kind, Listed, Part, Stream};
+use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, Store, StoreError, wait};
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+type Result<T, E = StoreError> = std::result::Result<T, E>;
+
+/// Where the database is and how to use it.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Options {
+    /// Contact points, as `host` or `host:port`.
+    pub hosts: Vec<String>,
+    /// The keyspace: letters, digits and underscores.
+    pub keyspace: String,
+    /// User and password.
+    pub credentials: Option<(String, String)>,
+    /// Encrypts connections. Certificates are checked against each node's IP address.
+    pub tls: Option<Arc<rustls::ClientConfig>>,
+    /// The local datacenter.
+    pub datacenter: Option<String>,
+    /// Uses `QUORUM` and `SERIAL` in place of `LOCAL_QUORUM` and `LOCAL_SERIAL`.
+    pub global_quorum: bool,
+    /// Replication of a new keyspace. `None`: one replica per node, at most three.
+    pub replication: Option<Replication>,
+    /// A keyspace with fewer replicas in a datacenter is refused.
+    pub replicas_min: usize,
+    /// How long one request may take.
+    pub timeout: Duration,
+    /// A value that no two running processes can have at once. A lease held under the same value is taken over at once;
+    /// any other has to expire first.
+    pub identity: Option<i64>,
+    /// A bucket is rotated at this many records.
+    pub bucket_records: usize,
+}
+
+impl Options {
+    /// The defaults.
+    pub fn new(hosts: Vec<String>, keyspace: &str) -> Self {
+        Self {
+            hosts,
+            keyspace: keyspace.to_ascii_lowercase(),
+            credentials: None,
+            tls: None,
+            datacenter: None,
+            global_quorum: false,
+            replication: None,
+            replicas_min: 1,
+            timeout: Duration::from_secs(5),
+            identity: None,
+            bucket_records: 16_384,
+        }
+    }
+}
+
+/// Why the store could not be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// The database did not answer. Trying again may help.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The keyspace or the settings cannot be used. The text says what to change.
+    #[error("{0}")]
+    Unusable(String),
+    /// A running process holds the keyspace's lease.
+    #[error("another process is using this keyspace: stop it first")]
+    InUse,
+}
+
+impl From<StoreError> for ConnectError {
+    fn from(error: StoreError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Write,
+    Read,
+    Migrate,
+}
+
+/// What the requests share.
+struct Database {
+    cql: Cql,
+    first_seq: u64,
+    streams: Cache<Stream, buckets::Slot>,
+    partitions: Cache<RealmId, control::Slot>,
+}
+
+impl Database {
+    async fn open(options: Options, mode: Mode) -> Result<Self, ConnectError> {
+        let cql = Cql::connect(options, mode).await?;
+        if cql.is_writer {
+            cql.acquire_lease().await?;
+        }
+        let first_seq = cql.first_seq().await?;
+        Ok(Self {
+            cql,
+            first_seq,
+            streams: Cache::default(),
+            partitions: Cache::default(),
+        })
+    }
+}
+
+/// The store. It runs on a thread of its own. Dropping it answers every request and then releases the keyspace.
+pub struct Scylla {
+    db: Arc<Database>,
+    queue: Arc<Queue>,
+    /// Dropping the sender ends the thread.
+    thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+impl Scylla {
+    /// Connects, creates the schema in an empty keyspace, and takes the keyspace's lease. Blocks.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    pub fn open(options: Options) -> Result<Self, ConnectError> {
+        let store = Self::start(options, Mode::Write)?;
+        wait(|done| store.query(done, |db| async move { db.recover_directory().await }))?;
+        Ok(store)
+    }
+
+    /// Connects to an existing store, which a relay may be using. Every write is refused. Blocks.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    pub fn open_read_only(options: Options) -> Result<Self, ConnectError> {
+        Self::start(options, Mode::Read)
+    }
+
+    /// Creates the keyspace, tables and columns that are missing. Blocks.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    pub fn migrate(options: Options) -> Result<(), ConnectError> {
+        Self::start(options, Mode::Migrate).map(drop)
+    }
+
+    /// Removes all data. No other request may be in flight. Blocks.
+    ///
+    /// # Errors
+    /// If a node of the database is down; some tables may be empty then.
+    pub fn clear(&self) -> Result<()> {
+        wait(|done| {
+            self.query(done, |db| async move {
+                db.streams.clear();
+                db.partitions.clear();
+                db.cql.truncate().await
+            })
+        })
+    }
+
+    /// Marks this as a copy of a store with the given [`Store::first_seq`]: the next [`Self::open`] continues above
+    /// every number that the original can have used. Blocks.
+    ///
+    /// # Errors
+    /// If the database does not take the write.
+    pub fn mark_copied(&self, first_seq: u64) -> Result<()> {
+        wait(|done| {
+            self.query(done, |db| async move {
+                db.cql.set_first_seq(first_seq.max(db.first_seq), true).await
+            })
+        })
+    }
+
+    fn start(options: Options, mode: Mode) -> Result<Self, ConnectError> {
+        let system = |error: std::io::Error| ConnectError::Unavailable(error.to_string());
+        let (report, opened) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel::<()>();
+        let run = move || {
+            let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime,
+                Err(error) => return drop(report.send(Err(system(error)))),
+            };
+            runtime.block_on(async {
+                let db = match Database::open(options, mode).await {
+                    Ok(db) => Arc::new(db),
+                    Err(error) => return drop(report.send(Err(error))),
+                };
+                let queue = Arc::new(Queue::new());
+                drop(report.send(Ok((db.clone(), queue.clone()))));
+                let closed = async {
+                    let _ = stopped.await;
+                    queue.drained().await;
+                };
+                db.cql.hold_lease_until(closed).await;
+            });
+            // A name lookup may still be blocked.
+            runtime.shutdown_background();
+        };
+        let thread = thread::Builder::new()
+            .name("drover-cql".into())
+            .spawn(run)
+            .map_err(system)?;
+        let (db, queue) = opened.recv().map_err(|_| StoreError::Unknown)??;
+        Ok(Self {
+            db,
+            queue,
+            thread: Some((stop, thread)),
+        })
+    }
+
+    /// Runs a request that waits for no other.
+    fn query<T: Send + 'static, F>(&self, done: Done<T>, run: impl FnOnce(Arc<Database>) -> F)
+    where
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.queue.read(done, run(self.db.clone()));
+    }
+}
+
+impl Drop for Scylla {
+    fn drop(&mut self) {
+        let Some((stop, thread)) = self.thread.take() else {
+            return;
+        };
+        drop(stop);
+        if thread.thread().id() != thread::current().id() && thread.join().is_err() {
+            tracing::error!("the database thread panicked");
+        }
+    }
+}
+
+impl Store for Scylla {
+    fn append(&self, parts: Vec<Part>, done: Appended) {
+        let (db, count) = (self.db.clone(), parts.len());
+        let lanes = parts.iter().map(|part| Lane::Log(part.realm.clone())).collect();
+        let bytes = parts
+            .iter()
+            .flat_map(|part| &part.appends)
+            .map(|it| it.bytes.len())
+            .sum();
+        let done: Done<_> =
+            Box::new(move |result| done(result.unwrap_or_else(|error| vec![Err(error); count])));
+        self.queue
+            .write(lanes, bytes, done, async move { Ok(db.append(&parts).await) });
+    }
+
+    fn head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.query(done, |db| async move { Ok(db.view(stream).await?.layout.head) });
+    }
+
+    fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>) {
+        self.query(done, |db| async move {
+            db.index(&db.view(stream).await?, from, max).await
+        });
+    }
+
+    fn read(&self, stream: Stream, from: u64, max: usize, bytes_max: usize, done: Done<Vec<Record>>) {
+        self.query(
+            done,
+            |db| async move { db.read(stream, from, max, bytes_max).await },
+        );
+    }
+
+    fn read_seqs(&self, stream: Stream, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>) {
+        self.query(
+            done,
+            |db| async move { db.read_seqs(stream, &seqs, bytes_max).await },
+        );
+    }
+
+    fn usage(&self, realm: RealmId, done: Done<u64>) {
+        self.query(done, |db| async move { db.usage(&realm).await });
+    }
+
+    fn streams(&self, kind: Option<Kind>, after: Option<Stream>, max: usize, done: Done<Vec<Listed>>) {
+        self.query(done, |db| async move { db.list_streams(kind, after, max).await });
+    }
+
+    fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>) {
+        self.query(done, |db| async move { db.list_usages(after, max).await });
+    }
+
+    fn first_seq(&self) -> u64 {
+        self.db.first_seq
+    }
+
+    fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>) {
+        self.query(done, |db| async move {
+            db.scan(&partition.name(), from, bytes_max).await
+        });
+    }
+
+    fn get(&self, partition: Partition, key: Vec<u8>, done: Done<Option<Bytes>>) {
+        self.query(done, |db| async move { db.get(&partition.name(), &key).await });
+    }
+
+    fn commit(&self, partition: Partition, generation: Generation, batch: ControlBatch, done: Done<Outcome>) {
+        let (db, name) = (self.db.clone(), partition.name());
+        let bytes = batch
+            .writes
+            .iter()
+            .flat_map(|write| &write.value)
+            .map(Bytes::len)
+            .sum();
+        let commit = async move { db.commit(&name, generation, batch).await };
+        self.queue
+            .write(vec![Lane::Control(partition.realm)], bytes, done, commit);
+    }
+
+    fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>) {
+        self.query(
+            done,
+            |db| async move { db.list_partitions(&prefix, after, max).await },
+        );
+    }
+
+    fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
+        let (db, name) = (self.db.clone(), owner.name());
+        let claim =
+            async move { all_or_unknown(join_all(keys.iter().map(|key| db.claim(&name, key))).await) };
+        self.queue.write(vec![Lane::Control(owner.realm)], 0, done, claim);
+    }
+
+    fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>) {
+        self.query(done, |db| async move {
+            try_join_all(keys.into_iter().map(|key| db.lookup(key))).await
+        });
+    }
+
+    fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>> {
+        wait(|done| self.query(done, |db| async move { db.directory(kind).await }))
+    }
+
+    fn health(&self) -> Health {
+        self.db.cql.health()
+    }
+
+    fn metrics(&self, out: &mut String) {
+        self.db.cql.metrics.render(out);
+    }
+}
+
+/// The outcome of several writes as one: not committed only if none was.
+fn all_or_unknown<T>(results: Vec<Result<T>>) -> Result<Vec<T>> {
+    let is_untouched = results
+        .iter()
+        .all(|it| matches!(it, Err(StoreError::NotCommitted)));
+    let error = if is_untouched {
+        StoreError::NotCommitted
+    } else {
+        StoreError::Unknown
+    };
+    results.into_iter().map(|it| it.or(Err(error))).collect()
+}
+
+/// A version, bucket id or lease holder that nobody has used.
+fn unique() -> Result<i64> {
+    Ok(getrandom::u64().or(Err(StoreError::NotCommitted))? as i64)
+}

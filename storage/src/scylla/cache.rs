@@ -1,0 +1,69 @@
+//! A bounded map of shared per-key state.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Entries that are added between two sweeps. A sweep drops what was not used since the one before.
+const SWEEP_EVERY: usize = 32_768;
+
+/// State that can usually be loaded again.
+pub(super) trait Cached: Default {
+    /// Whether it knows something that the database does not.
+    fn is_pinned(&self) -> bool {
+        false
+    }
+}
+
+pub(super) struct Cache<K, V>(Mutex<Entries<K, V>>);
+
+struct Entries<K, V> {
+    /// With whether each was used since the last sweep.
+    map: HashMap<K, (Arc<V>, bool)>,
+    sweep_at: usize,
+}
+
+impl<K, V> Default for Cache<K, V> {
+    fn default() -> Self {
+        Self(Mutex::new(Entries {
+            map: HashMap::new(),
+            sweep_at: SWEEP_EVERY,
+        }))
+    }
+}
+
+impl<K: Hash + Eq, V: Cached> Cache<K, V> {
+    /// The key's state. Everybody gets the same value for as long as anybody holds it.
+    pub(super) fn get(&self, key: K) -> Arc<V> {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if entries.map.len() >= entries.sweep_at {
+            entries.map.retain(|_, (value, used)| {
+                std::mem::take(used) || Arc::strong_count(value) > 1 || value.is_pinned()
+            });
+            entries.sweep_at = entries.map.len() + SWEEP_EVERY;
+        }
+        let (value, used) = entries.map.entry(key).or_default();
+        *used = true;
+        value.clone()
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).map.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Cached for u8 {}
+
+    #[test]
+    fn idle_entries_are_dropped_and_held_ones_are_not() {
+        let cache = Cache::<usize, u8>::default();
+        let (held, idle) = (cache.get(0), Arc::downgrade(&cache.get(1)));
+        (2..3 * SWEEP_EVERY).for_each(|key| drop(cache.get(key)));
+        assert!(Arc::ptr_eq(&held, &cache.get(0)));
+        assert!(idle.upgrade().is_none());
+    }
+}

@@ -1,0 +1,112 @@
+//! Everything that differs between ScyllaDB and Cassandra.
+
+use super::Result;
+use scylla::response::{PagingState, PagingStateResponse};
+use scylla::value::Row;
+
+/// Statements in one plain batch.
+pub(super) const BATCH_ROWS: usize = 512;
+/// Payload of one plain batch. The databases' batch thresholds differ, but both exempt a batch within one partition of
+/// one table, which only has to fit half a commit log segment.
+const BATCH_BYTES: usize = 1 << 20;
+/// Values of one `IN`: ScyllaDB's default limit.
+pub(super) const IN_VALUES: usize = 100;
+/// Before release 2025.4, ScyllaDB has no lightweight transactions on tablets. Cassandra rejects the option.
+pub(super) const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
+
+/// How many records of these sizes go into the next batch. A large one goes alone.
+pub(super) fn batch_len(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut bytes = 0;
+    let fitting = sizes.take(BATCH_ROWS).take_while(|size| {
+        bytes += size;
+        bytes <= BATCH_BYTES
+    });
+    fitting.count().max(1)
+}
+
+/// Whether a conditional write was applied. ScyllaDB returns a row per statement, with the old values; Cassandra
+/// returns other columns on success than on failure. Only `[applied]` is common to all.
+pub(super) fn applied<'a>(mut columns: impl Iterator<Item = &'a str>, rows: &[Row]) -> Option<bool> {
+    let column = columns.position(|name| name == "[applied]")?;
+    rows.first()?.columns.get(column)?.as_ref()?.as_boolean()
+}
+
+/// Reads a whole result. ScyllaDB cuts pages by size and by tombstones, so a short or empty page is not the end.
+pub(super) async fn all_pages<R, F>(mut fetch: impl FnMut(PagingState) -> F) -> Result<Vec<R>>
+where
+    F: Future<Output = Result<(Vec<R>, PagingStateResponse)>>,
+{
+    let (mut rows, mut next) = fetch(PagingState::start()).await?;
+    while let PagingStateResponse::HasMorePages { state } = next {
+        let page;
+        (page, next) = fetch(state).await?;
+        rows.extend(page);
+    }
+    Ok(rows)
+}
+
+/// What to do about a conditional write that was rejected because of tablets.
+pub(super) fn tablets_advice(message: &str, keyspace: &str) -> Option<String> {
+    message.contains("tablets").then(|| format!(
+        "keyspace {keyspace} uses tablets, on which this ScyllaDB release has no lightweight transactions. \
+         Upgrade to 2025.4 or later, or drop the keyspace and run: CREATE KEYSPACE {keyspace} WITH replication = \
+         {{'class': 'NetworkTopologyStrategy', 'replication_factor': 3}}{WITHOUT_TABLETS}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scylla::value::CqlValue;
+
+    #[test]
+    fn both_shapes_of_a_conditional_result_are_understood() {
+        let row = |flag, width| {
+            let mut columns = vec![Some(CqlValue::Boolean(flag))];
+            columns.resize(width, None);
+            Row { columns }
+        };
+        let names = |width| ["[applied]", "name", "key", "version"].into_iter().take(width);
+        assert_eq!(applied(names(1), &[row(true, 1)]), Some(true), "Cassandra");
+        assert_eq!(applied(names(4), &[row(false, 4)]), Some(false), "Cassandra");
+        for flag in [true, false] {
+            assert_eq!(
+                applied(names(4), &[row(flag, 4), row(flag, 4)]),
+                Some(flag),
+                "ScyllaDB"
+            );
+        }
+        assert_eq!(applied(names(1), &[]), None);
+        assert_eq!(applied(names(4).skip(1), &[row(true, 3)]), None);
+    }
+
+    #[tokio::test]
+    async fn short_and_empty_pages_do_not_end_a_result() {
+        let pages = [vec![], vec![1], vec![], vec![2, 3]];
+        let rows = all_pages(|state| {
+            let at = state.as_bytes_slice().map_or(0, |bytes| bytes[0]);
+            let state = PagingState::new_from_raw_bytes(vec![at + 1]);
+            let next = if at < 3 {
+                PagingStateResponse::HasMorePages { state }
+            } else {
+                PagingStateResponse::NoMorePages
+            };
+            std::future::ready(Ok((pages[usize::from(at)].clone(), next)))
+        });
+        assert_eq!(rows.await, Ok(vec![1, 2, 3]));
+    }
+
+    #[test]
+    fn a_batch_is_bounded_in_rows_and_bytes() {
+        for (size, rows) in [(0, BATCH_ROWS), (BATCH_BYTES / 4, 4), (BATCH_BYTES + 1, 1)] {
+            assert_eq!(batch_len(std::iter::repeat(size)), rows);
+        }
+    }
+
+    #[test]
+    fn a_refusal_because_of_tablets_gets_the_statement_that_helps() {
+        let advice = tablets_advice("LWT is not yet supported with tablets", "relay").unwrap();
+        assert!(advice.contains("CREATE KEYSPACE relay") && advice.ends_with(WITHOUT_TABLETS));
+        assert_eq!(tablets_advice("Undefined column name", "relay"), None);
+    }
+}

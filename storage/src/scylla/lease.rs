@@ -1,0 +1,215 @@
+//! One process writes to a keyspace at a time: the one that holds the lease in the `meta` row.
+//!
+//! No wall clocks are compared. The holder counts from before it sent a renewal; a successor waits until it has seen
+//! the row unchanged for a whole lease. A renewal is a durable quorum write, so it is the health check too.
+
+use super::schema::{Query, Schema};
+use super::session::{Cql, Fault};
+use super::{ConnectError, Result, unique};
+use crate::{Health, StoreError};
+use scylla::errors::DbError;
+use scylla::policies::timestamp_generator::TimestampGenerator as _;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+/// How long a successor waits.
+const LEASE: Duration = Duration::from_secs(8);
+/// How long the holder relies on a renewal. The rest of the lease allows for clock drift.
+const VALID: Duration = Duration::from_secs(6);
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+const RETRY_EVERY: Duration = Duration::from_millis(200);
+/// At most one failed request is logged in this time.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+
+const DOWN: Health = Health::Degraded("the database is unreachable or does not accept writes");
+const INCOMPLETE: Health = Health::Degraded("a table or a column is missing: run drover migrate");
+const LOST: Health = Health::Failed("another process has taken over the keyspace");
+
+pub(super) struct Lease {
+    holder: i64,
+    state: Mutex<State>,
+    /// Asks for a health check now.
+    failure: Notify,
+}
+
+struct State {
+    valid_until: Instant,
+    health: Health,
+    /// A statement was rejected, so the schema may have changed.
+    check_schema: bool,
+    next_log: Instant,
+}
+
+impl Lease {
+    pub(super) fn new() -> Result<Self> {
+        let state = State {
+            valid_until: Instant::now(),
+            health: Health::Ready,
+            check_schema: false,
+            next_log: Instant::now(),
+        };
+        Ok(Self {
+            holder: unique()?,
+            state: Mutex::new(state),
+            failure: Notify::new(),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        Instant::now() < self.state().valid_until
+    }
+
+    /// Notes a failed request. The server's message is left out, because it can quote keys.
+    pub(super) fn report(&self, query: Query, fault: Fault, error: Option<&DbError>) {
+        let mut state = self.state();
+        state.check_schema |= fault == Fault::Rejected;
+        if state.next_log <= Instant::now() {
+            state.next_log = Instant::now() + LOG_EVERY;
+            tracing::warn!(
+                ?query,
+                ?fault,
+                error = error.map(tracing::field::display),
+                "a database request failed"
+            );
+        }
+        self.failure.notify_one();
+    }
+}
+
+impl Cql {
+    pub(super) fn health(&self) -> Health {
+        let health = self.lease.state().health;
+        if health == Health::Ready && self.is_writer && !self.lease.is_valid() {
+            DOWN
+        } else {
+            health
+        }
+    }
+
+    pub(super) async fn acquire_lease(&self) -> Result<(), ConnectError> {
+        let read = || self.row::<(Option<i64>, Option<i64>, Option<i64>)>(Query::Lease.with(()));
+        let first = read().await?.unwrap_or_default();
+        let ((mut holder, identity, mut beat), since) = (first, Instant::now());
+        let is_ours = identity.is_some() && identity == self.options.identity;
+        while holder.is_some() && !is_ours && since.elapsed() < LEASE {
+            sleep(RETRY_EVERY).await;
+            (holder, _, beat) = read().await?.unwrap_or_default();
+            if holder.is_some() && beat != first.2 {
+                return Err(ConnectError::InUse);
+            }
+        }
+        // A beat is a write timestamp. Ours must be above the last holder's, even if its clock was ahead.
+        let unseen = if holder.is_some() && !is_ours {
+            VALID.as_micros() as i64
+        } else {
+            1
+        };
+        self.clock.0.fetch_max(beat.unwrap_or(0) + unseen, Relaxed);
+        let sent = Instant::now();
+        let take = (
+            self.lease.holder,
+            self.options.identity,
+            self.clock.next_timestamp(),
+            holder,
+            beat,
+        );
+        if !self.conditional(&[Query::TakeLease.with(take)]).await? {
+            return Err(ConnectError::InUse);
+        }
+        self.lease.state().valid_until = sent + VALID;
+        Ok(())
+    }
+
+    /// Renews the lease until `closed`, then releases it.
+    pub(super) async fn hold_lease_until(&self, closed: impl Future<Output = ()>) {
+        if !self.is_writer {
+            return closed.await;
+        }
+        tokio::select! {
+            () = closed => {}
+            _ = async { tokio::join!(self.monitor(), self.reconnect_while_down()) } => {}
+        }
+        let _ = timeout(RENEW_EVERY, self.set_holder(None)).await;
+    }
+
+    async fn set_holder(&self, holder: Option<i64>) -> Result<bool> {
+        self.conditional(&[Query::RenewLease.with((holder, self.clock.next_timestamp(), self.lease.holder))])
+            .await
+    }
+
+    async fn monitor(&self) {
+        while self.health() != LOST {
+            sleep(RETRY_EVERY).await;
+            let _ = timeout(RENEW_EVERY - RETRY_EVERY, self.lease.failure.notified()).await;
+            // A single failure may be that of a single node.
+            let health = match self.check().await {
+                DOWN => self.check().await,
+                health => health,
+            };
+            if std::mem::replace(&mut self.lease.state().health, health) != health {
+                match health.problem() {
+                    Some(problem) => tracing::error!("{problem}"),
+                    None => tracing::info!("the database works again"),
+                }
+            }
+        }
+    }
+
+    async fn check(&self) -> Health {
+        let sent = Instant::now();
+        match self.set_holder(Some(self.lease.holder)).await {
+            Ok(true) => self.lease.state().valid_until = sent + VALID,
+            Ok(false) => {
+                self.lease.state().valid_until = sent;
+                return LOST;
+            }
+            Err(_) => return DOWN,
+        }
+        if self.lease.state().check_schema {
+            let connection = self.connection.load_full();
+            match Schema(&connection.session, &self.options).is_complete().await {
+                Ok(true) => self.lease.state().check_schema = false,
+                Ok(false) => return INCOMPLETE,
+                Err(_) => return DOWN,
+            }
+        }
+        Health::Ready
+    }
+
+    async fn reconnect_while_down(&self) {
+        loop {
+            sleep(RETRY_EVERY).await;
+            let cluster = self.connection.load().session.get_cluster_state();
+            if self.health() == DOWN && !cluster.get_nodes_info().iter().any(|node| node.is_connected()) {
+                let _ = timeout(3 * self.options.timeout, self.reconnect()).await;
+            }
+        }
+    }
+
+    /// [`crate::Store::first_seq`]. A copy chooses it when a writer first opens it.
+    pub(super) async fn first_seq(&self) -> Result<u64> {
+        let (first, copied): (Option<i64>, Option<bool>) =
+            self.row(Query::FirstSeq.with(())).await?.unwrap_or_default();
+        let mut first = first.unwrap_or(1) as u64;
+        if self.is_writer && copied == Some(true) {
+            first = crate::segments::beyond(first, SystemTime::now());
+            self.set_first_seq(first, false).await?;
+        }
+        Ok(first)
+    }
+
+    pub(super) async fn set_first_seq(&self, first: u64, copied: bool) -> Result<()> {
+        let set = Query::SetFirstSeq.with((first as i64, copied, self.lease.holder));
+        self.conditional(&[set])
+            .await?
+            .then_some(())
+            .ok_or(StoreError::NotCommitted)
+    }
+}

@@ -1,0 +1,377 @@
+//! Appending, deleting and reading records. Streams are written in parallel and each stream's batches one after the
+//! other, so a failure leaves a prefix.
+
+use super::buckets::{self, Layout, View};
+use super::schema::Query;
+use super::{Database, Result, all_or_unknown, dialect};
+use crate::log::{IndexEntry, Record};
+use crate::stream::{Append, Kind, Listed, Part, Stream};
+use crate::{Generation, Health, RealmId, StoreError};
+use bytes::Bytes;
+use drover_wire::id::Hash;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A bucket is rotated once it holds this many bytes.
+const BUCKET_BYTES: usize = 32 << 20;
+/// Records in a read of a stream whose record size is not known yet.
+const FIRST_READ_RECORDS: usize = 8;
+/// What one request aims to return at most.
+const READ_BYTES: usize = 4 << 20;
+
+/// What a part does to one stream.
+#[derive(Default)]
+struct Change<'a> {
+    appends: Vec<&'a Append>,
+    deletes: Vec<RangeInclusive<u64>>,
+}
+
+impl Database {
+    pub(super) async fn append(&self, parts: &[Part]) -> Vec<Result<()>> {
+        let mut realms = HashMap::<_, Vec<usize>>::new();
+        for (at, part) in parts.iter().enumerate() {
+            realms.entry(&part.realm).or_default().push(at);
+        }
+        let realms = join_all(realms.into_values().map(|positions| async move {
+            let mut outcomes = Vec::new();
+            for at in positions {
+                outcomes.push((at, self.append_part(&parts[at]).await));
+            }
+            outcomes
+        }));
+        let outcomes: BTreeMap<_, _> = realms.await.into_iter().flatten().collect();
+        outcomes.into_values().collect()
+    }
+
+    async fn append_part(&self, part: &Part) -> Result<()> {
+        if self.cql.health() != Health::Ready {
+            return Err(StoreError::NotCommitted);
+        }
+        let mut changes = BTreeMap::<Stream, Change<'_>>::new();
+        for run in part.appends.chunk_by(|a, b| a.stream == b.stream) {
+            changes.entry(run[0].stream).or_default().appends.extend(run);
+        }
+        for delete in &part.deletes {
+            changes
+                .entry(delete.stream())
+                .or_default()
+                .deletes
+                .extend(delete.ranges());
+        }
+        let writes = join_all(
+            changes
+                .iter()
+                .map(|(stream, change)| self.change(*stream, part.generation, change)),
+        );
+        all_or_unknown(writes.await)?;
+        let Some(bytes) = part.usage else { return Ok(()) };
+        let written = self
+            .cql
+            .write(&[Query::SetUsage.with((bytes as i64, &*part.realm.0))])
+            .await;
+        if changes.is_empty() {
+            written
+        } else {
+            written.or(Err(StoreError::Unknown))
+        }
+    }
+
+    async fn change(&self, stream: Stream, generation: Generation, change: &Change<'_>) -> Result<()> {
+        let slot = self.streams.get(stream);
+        let _deleting = if change.deletes.is_empty() {
+            None
+        } else {
+            Some(slot.deleting.write().await)
+        };
+        let mut cached = slot.layout.lock().await;
+        let mut layout = self.take_layout(stream, &mut cached).await?;
+        let ascends = layout
+            .head
+            .into_iter()
+            .chain(change.appends.iter().map(|it| it.seq))
+            .is_sorted_by(|a, b| a < b);
+        if generation < layout.generation || !ascends {
+            tracing::error!(ascends, "refused a write from an outdated owner of a stream");
+            return Err(StoreError::NotCommitted);
+        }
+        let mut rest = &change.appends[..];
+        while !rest.is_empty() {
+            match self.write_batch(&mut layout, generation, rest).await {
+                Ok(count) => rest = &rest[count..],
+                Err(error) if rest.len() == change.appends.len() => return Err(error),
+                Err(_) => return Err(StoreError::Unknown),
+            }
+        }
+        if !change.deletes.is_empty() {
+            Box::pin(self.delete(&mut layout, &change.deletes))
+                .await
+                .or(Err(StoreError::Unknown))?;
+        }
+        *cached = Some(layout);
+        Ok(())
+    }
+
+    /// Writes as many of the records as fit one batch, and returns how many.
+    async fn write_batch(
+        &self,
+        layout: &mut Layout,
+        generation: Generation,
+        records: &[&Append],
+    ) -> Result<usize> {
+        let records_max = self.cql.options.bucket_records;
+        let is_near = |first: u64, record: &Append| record.seq - first < i32::MAX as u64;
+        let has_room = layout.open.is_some_and(|(bucket, fill)| {
+            fill.records < records_max && fill.bytes < BUCKET_BYTES && is_near(bucket.first, records[0])
+        });
+        if !has_room || generation > layout.generation {
+            layout.generation = generation;
+            Box::pin(self.rotate(layout, Some(records[0].seq)))
+                .await
+                .or(Err(StoreError::NotCommitted))?;
+        }
+        let (bucket, fill) = layout.open.as_mut().ok_or(StoreError::NotCommitted)?;
+        let near = records.partition_point(|record| is_near(bucket.first, record));
+        let count = dialect::batch_len(
+            records[..near.min(records_max - fill.records)]
+                .iter()
+                .map(|it| it.bytes.len()),
+        );
+        let mut statements = Vec::with_capacity(count + 1);
+        let confirm = Query::Confirm.with((bucket.last, &layout.name, bucket.id));
+        for record in &records[..count] {
+            bucket.last = (record.seq - bucket.first) as i32;
+            fill.bytes += record.bytes.len();
+            let (size, budget) = (record.bytes.len() as i32, record.budget_bytes as i32);
+            statements.push(Query::Insert.with((
+                &layout.name,
+                bucket.id,
+                bucket.last,
+                &record.id.0,
+                size,
+                budget,
+                &record.bytes[..],
+            )));
+        }
+        statements.push(confirm);
+        self.cql.write(&statements).await?;
+        fill.records += count;
+        layout.head = bucket.head();
+        self.cql.metrics.batches.add(1);
+        self.cql.metrics.batch_rows.record(count as u64);
+        Ok(count)
+    }
+
+    /// Writes range tombstones. A read covers one bucket, so it cannot meet enough of them to fail.
+    async fn delete(&self, layout: &mut Layout, ranges: &[RangeInclusive<u64>]) -> Result<()> {
+        let name = layout.name;
+        for bucket in layout.clone().buckets() {
+            let positions: Vec<_> = ranges.iter().filter_map(|range| bucket.clip(range)).collect();
+            for chunk in positions.chunks(dialect::BATCH_ROWS) {
+                let mut statements: Vec<_> = chunk
+                    .iter()
+                    .map(|&(from, to)| Query::DeleteRange.with((name, bucket.id, from, to)))
+                    .collect();
+                // Keeps the head if the newest record goes.
+                statements.push(Query::Confirm.with((bucket.last, name, bucket.id)));
+                self.cql.write(&statements).await?;
+            }
+            if !positions.is_empty() && layout.open.is_none_or(|(open, _)| open.id != bucket.id) {
+                self.drop_if_empty(layout, bucket).await?;
+            }
+        }
+        let highest = ranges.iter().map(|range| *range.end()).max();
+        if highest > layout.head {
+            layout.head = highest;
+            self.save_layout(layout, Vec::new()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn index(&self, view: &View, from: u64, max: usize) -> Result<Vec<IndexEntry>> {
+        let mut entries = Vec::new();
+        for bucket in view.layout.buckets() {
+            let Some((first, last)) = bucket.clip(&(from..=u64::MAX)).filter(|_| entries.len() < max) else {
+                continue;
+            };
+            let limit = i32::try_from(max - entries.len()).unwrap_or(i32::MAX);
+            let query = Query::Index.with((view.layout.name, bucket.id, first, last, limit));
+            for (position, id, size, budget) in self.cql.rows::<(i32, Bytes, i32, i32)>(query).await? {
+                let id = Hash::from_slice(&id).ok_or(StoreError::Damaged)?;
+                entries.push(IndexEntry {
+                    seq: bucket.seq(position),
+                    id,
+                    bytes: size as u32,
+                    budget_bytes: budget as u32,
+                });
+            }
+        }
+        Ok(entries)
+    }
+
+    pub(super) async fn read(
+        &self,
+        stream: Stream,
+        from: u64,
+        max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Record>> {
+        let view = self.view(stream).await?;
+        let mut page = Page::new(&view, max, bytes_max);
+        for bucket in view.layout.buckets() {
+            let Some((mut first, last)) = bucket.clip(&(from..=u64::MAX)) else {
+                continue;
+            };
+            while first <= last && !page.is_full() {
+                let limit = page.wanted();
+                let query = Query::Read.with((view.layout.name, bucket.id, first, last, limit as i32));
+                let rows: Vec<(i32, Bytes)> = self.cql.rows(query).await?;
+                first = rows.get(limit - 1).map_or(last, |row| row.0) + 1;
+                page.extend(
+                    rows.into_iter()
+                        .map(|(position, bytes)| (bucket.seq(position), bytes)),
+                );
+            }
+        }
+        Ok(page.records)
+    }
+
+    pub(super) async fn read_seqs(
+        &self,
+        stream: Stream,
+        mut seqs: &[u64],
+        bytes_max: usize,
+    ) -> Result<Vec<Record>> {
+        let view = self.view(stream).await?;
+        let mut page = Page::new(&view, seqs.len(), bytes_max);
+        while !seqs.is_empty() && !page.is_full() {
+            let chunk;
+            (chunk, seqs) = seqs.split_at(page.wanted().min(dialect::IN_VALUES).min(seqs.len()));
+            let mut found = HashMap::new();
+            for bucket in view.layout.buckets() {
+                let positions: Vec<_> = chunk
+                    .iter()
+                    .filter_map(|&seq| Some(bucket.clip(&(seq..=seq))?.0))
+                    .collect();
+                if !positions.is_empty() {
+                    let rows: Vec<(i32, Bytes)> = self
+                        .cql
+                        .rows(Query::ReadSome.with((view.layout.name, bucket.id, positions)))
+                        .await?;
+                    found.extend(
+                        rows.into_iter()
+                            .map(|(position, bytes)| (bucket.seq(position), bytes)),
+                    );
+                }
+            }
+            page.extend(
+                chunk
+                    .iter()
+                    .filter_map(|seq| Some((*seq, found.get(seq)?.clone()))),
+            );
+        }
+        Ok(page.records)
+    }
+
+    pub(super) async fn usage(&self, realm: &RealmId) -> Result<u64> {
+        let row: Option<(i64,)> = self.cql.row(Query::Usage.with((&*realm.0,))).await?;
+        Ok(row.map_or(0, |row| row.0 as u64))
+    }
+
+    pub(super) async fn list_usages(
+        &self,
+        after: Option<RealmId>,
+        max: usize,
+    ) -> Result<Vec<(RealmId, u64)>> {
+        let item = |name: String| async move {
+            let realm = RealmId(name.into());
+            let bytes = self.usage(&realm).await?;
+            Ok((bytes > 0).then_some((realm, bytes)))
+        };
+        self.cql
+            .list(
+                [Query::Usages, Query::UsagesAfter],
+                after.map(|realm| realm.0.to_string()),
+                max,
+                item,
+            )
+            .await
+    }
+
+    pub(super) async fn list_streams(
+        &self,
+        kind: Option<Kind>,
+        after: Option<Stream>,
+        max: usize,
+    ) -> Result<Vec<Listed>> {
+        let item = |name: Vec<u8>| async move {
+            let stream = buckets::stream(&name).ok_or(StoreError::Damaged)?;
+            if kind.is_some_and(|kind| kind != stream.kind) {
+                return Ok(None);
+            }
+            let view = self.view(stream).await?;
+            let is_empty = self.index(&view, 0, 1).await?.is_empty();
+            Ok(view.layout.head.map(|head| Listed {
+                stream,
+                head,
+                is_empty,
+            }))
+        };
+        self.cql
+            .list(
+                [Query::Streams, Query::StreamsAfter],
+                after.map(|stream| buckets::name(stream).to_vec()),
+                max,
+                item,
+            )
+            .await
+    }
+}
+
+/// Collects records up to a count and a size. CQL limits only rows, so requests are sized by the records seen last.
+struct Page<'a> {
+    view: &'a View,
+    records: Vec<Record>,
+    records_max: usize,
+    bytes_left: usize,
+}
+
+impl<'a> Page<'a> {
+    fn new(view: &'a View, records_max: usize, bytes_max: usize) -> Self {
+        Self {
+            view,
+            records: Vec::new(),
+            records_max,
+            bytes_left: bytes_max,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.records.len() >= self.records_max || (self.bytes_left == 0 && !self.records.is_empty())
+    }
+
+    fn wanted(&self) -> usize {
+        let fitting = self
+            .bytes_left
+            .min(READ_BYTES)
+            .checked_div(self.view.slot.record_bytes.load(Relaxed));
+        fitting
+            .map_or(FIRST_READ_RECORDS, |count| count + 1)
+            .min(self.records_max - self.records.len())
+    }
+
+    fn extend(&mut self, rows: impl Iterator<Item = (u64, Bytes)>) {
+        let (mut count, mut total) = (0, 0);
+        for (seq, bytes) in rows {
+            (count, total) = (count + 1, total + bytes.len());
+            if !self.is_full() {
+                self.bytes_left = self.bytes_left.saturating_sub(bytes.len());
+                self.records.push(Record { seq, bytes });
+            }
+        }
+        if let Some(mean) = total.checked_div(count) {
+            self.view.slot.record_bytes.store(mean.max(1), Relaxed);
+        }
+    }
+}

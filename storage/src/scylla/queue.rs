@@ -1,0 +1,103 @@
+//! Bounds the requests that wait for the database, and keeps each realm's writes in order.
+
+use super::Result;
+use crate::answer::{Answer, guarded};
+use crate::{Done, RealmId, StoreError};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+
+/// Reads that may wait, and as many writes. More are refused.
+const REQUESTS_MAX: u32 = 16_384;
+/// A write counts once more for each of these, which bounds waiting payloads at 256 MiB.
+const REQUEST_BYTES: usize = 16 << 10;
+/// Reads that run at once. The rest of the session's capacity stays free for writes.
+const READERS: usize = 32;
+
+/// Writes that share a lane run one after the other.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum Lane {
+    Log(RealmId),
+    Control(RealmId),
+}
+
+pub(super) struct Queue {
+    runtime: Handle,
+    reads: Arc<Semaphore>,
+    writes: Arc<Semaphore>,
+    readers: Semaphore,
+    /// The newest write of each busy lane. Its channel closes once it is answered.
+    newest: Mutex<HashMap<Lane, watch::Receiver<()>>>,
+}
+
+impl Queue {
+    /// Runs requests on the current runtime.
+    pub(super) fn new() -> Self {
+        let limit = || Arc::new(Semaphore::new(REQUESTS_MAX as usize));
+        Self {
+            runtime: Handle::current(),
+            reads: limit(),
+            writes: limit(),
+            readers: Semaphore::new(READERS),
+            newest: Mutex::default(),
+        }
+    }
+
+    pub(super) fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        done: Done<T>,
+        run: impl Future<Output = Result<T>> + Send + 'static,
+    ) {
+        let Ok(permit) = self.reads.clone().try_acquire_owned() else {
+            return done(Err(StoreError::NotCommitted));
+        };
+        let (queue, done) = (self.clone(), Answer::new(done));
+        self.runtime.spawn(async move {
+            let _permits = (permit, queue.readers.acquire().await);
+            done.give(run.await);
+        });
+    }
+
+    pub(super) fn write<T: Send + 'static>(
+        self: &Arc<Self>,
+        lanes: Vec<Lane>,
+        bytes: usize,
+        done: Done<T>,
+        run: impl Future<Output = Result<T>> + Send + 'static,
+    ) {
+        let cost = (1 + bytes / REQUEST_BYTES).min(REQUESTS_MAX as usize) as u32;
+        let Ok(permit) = self.writes.clone().try_acquire_many_owned(cost) else {
+            return done(Err(StoreError::NotCommitted));
+        };
+        let (running, this) = watch::channel(());
+        let earlier: Vec<_> = {
+            let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            let earlier = lanes
+                .iter()
+                .filter_map(|lane| newest.insert(lane.clone(), this.clone()));
+            earlier.filter(|other| !other.same_channel(&this)).collect()
+        };
+        let (queue, done) = (self.clone(), Answer::new(done));
+        self.runtime.spawn(async move {
+            let _held = (permit, running);
+            for mut write in earlier {
+                let _ = write.changed().await;
+            }
+            let result = run.await;
+            guarded("an answer to a commit", || done.give(result));
+            let mut newest = queue.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            for lane in &lanes {
+                if newest.get(lane).is_some_and(|last| last.same_channel(&this)) {
+                    newest.remove(lane);
+                }
+            }
+        });
+    }
+
+    /// Waits until every request is answered.
+    pub(super) async fn drained(&self) {
+        drop(self.writes.acquire_many(REQUESTS_MAX).await);
+        drop(self.reads.acquire_many(REQUESTS_MAX).await);
+    }
+}

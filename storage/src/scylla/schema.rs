@@ -1,0 +1,356 @@
+//! The tables, every statement on them, and the checks at start.
+//!
+//! `records` and `usage` take only plain writes, the other tables only conditional ones: the databases do not order
+//! the two kinds against each other.
+
+use super::session::startup_error;
+use super::{ConnectError, Mode, Options, dialect};
+use futures_util::future::try_join_all;
+use scylla::client::session::Session;
+use scylla::deserialize::row::DeserializeRow;
+use scylla::statement::prepared::PreparedStatement;
+use scylla::statement::{Consistency, Statement};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The schema version that this release reads and writes.
+const VERSION: i32 = 1;
+/// Schema changes and `TRUNCATE` are much slower than other requests.
+const DDL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Name, columns, primary key. `meta` is created last, so it marks a complete schema.
+#[rustfmt::skip]
+pub(super) const TABLES: [(&str, &str, &str); 6] = [
+    ("directory", "kind tinyint, name blob, owner text, value blob, pending bigint, pending_value blob", "(kind, name)"),
+    ("control", "name text, key blob, value blob, version bigint static, generation bigint static", "name, key"),
+    ("streams", "stream blob, bucket bigint, first_seq bigint, last_seq bigint, head bigint static, \
+                 version bigint static, generation bigint static", "stream, bucket"),
+    ("records", "stream blob, bucket bigint, position int, id blob, size int, budget int, data blob, \
+                 confirmed int static", "(stream, bucket), position"),
+    ("usage", "realm text, bytes bigint", "realm"),
+    ("meta", "id int, version int, holder bigint, identity bigint, beat bigint, first_seq bigint, copied boolean", "id"),
+];
+
+macro_rules! statements {
+    ($($name:ident $text:literal)*) => {
+        /// A prepared statement.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(super) enum Query { $($name),* }
+        /// `$` stands for the keyspace.
+        const STATEMENTS: &[(Query, &str)] = &[$((Query::$name, $text)),*];
+    };
+}
+
+statements! {
+    Lease "SELECT holder, identity, beat FROM $.meta WHERE id = 0"
+    TakeLease "UPDATE $.meta SET holder = ?, identity = ?, beat = ? WHERE id = 0 IF holder = ? AND beat = ?"
+    RenewLease "UPDATE $.meta SET holder = ?, beat = ? WHERE id = 0 IF holder = ?"
+    FirstSeq "SELECT first_seq, copied FROM $.meta WHERE id = 0"
+    SetFirstSeq "UPDATE $.meta SET first_seq = ?, copied = ? WHERE id = 0 IF holder = ?"
+
+    Layout "SELECT version, generation, head, bucket, first_seq, last_seq FROM $.streams WHERE stream = ?"
+    FenceStream "UPDATE $.streams SET version = ?, generation = ?, head = ? WHERE stream = ? IF version = ?"
+    PutBucket "INSERT INTO $.streams (stream, bucket, first_seq, last_seq) VALUES (?, ?, ?, ?)"
+    RemoveBucket "DELETE FROM $.streams WHERE stream = ? AND bucket = ?"
+    Streams "SELECT DISTINCT stream FROM $.streams LIMIT ?"
+    StreamsAfter "SELECT DISTINCT stream FROM $.streams WHERE token(stream) > token(?) LIMIT ?"
+
+    Insert "INSERT INTO $.records (stream, bucket, position, id, size, budget, data) VALUES (?, ?, ?, ?, ?, ?, ?)"
+    Confirm "UPDATE $.records SET confirmed = ? WHERE stream = ? AND bucket = ?"
+    Confirmed "SELECT DISTINCT stream, bucket, confirmed FROM $.records WHERE stream = ? AND bucket = ?"
+    Tail "SELECT position, id, size, budget, data FROM $.records WHERE stream = ? AND bucket = ? AND position > ?"
+    Index "SELECT position, id, size, budget FROM $.records \
+           WHERE stream = ? AND bucket = ? AND position >= ? AND position <= ? LIMIT ?"
+    Read "SELECT position, data FROM $.records \
+          WHERE stream = ? AND bucket = ? AND position >= ? AND position <= ? LIMIT ?"
+    ReadSome "SELECT position, data FROM $.records WHERE stream = ? AND bucket = ? AND position IN ?"
+    DeleteRange "DELETE FROM $.records WHERE stream = ? AND bucket = ? AND position >= ? AND position <= ?"
+    DeleteBucket "DELETE FROM $.records WHERE stream = ? AND bucket = ?"
+
+    Usage "SELECT bytes FROM $.usage WHERE realm = ?"
+    SetUsage "UPDATE $.usage SET bytes = ? WHERE realm = ?"
+    Usages "SELECT realm FROM $.usage LIMIT ?"
+    UsagesAfter "SELECT realm FROM $.usage WHERE token(realm) > token(?) LIMIT ?"
+
+    Header "SELECT version, generation FROM $.control WHERE name = ? LIMIT 1"
+    Fence "UPDATE $.control SET version = ?, generation = ? WHERE name = ? IF version = ?"
+    Get "SELECT value FROM $.control WHERE name = ? AND key = ?"
+    Scan "SELECT key, value FROM $.control WHERE name = ? AND key >= ? LIMIT ?"
+    Put "INSERT INTO $.control (name, key, value) VALUES (?, ?, ?)"
+    Remove "DELETE FROM $.control WHERE name = ? AND key = ?"
+    Partitions "SELECT DISTINCT name FROM $.control LIMIT ?"
+    PartitionsAfter "SELECT DISTINCT name FROM $.control WHERE token(name) > token(?) LIMIT ?"
+
+    Entry "SELECT owner, value, pending, pending_value FROM $.directory WHERE kind = ? AND name = ?"
+    Entries "SELECT kind, name, owner, value, pending FROM $.directory"
+    SetEntry "UPDATE $.directory SET owner = ?, value = ?, pending = ?, pending_value = ? \
+              WHERE kind = ? AND name = ? IF owner = ? AND pending = ?"
+}
+
+/// Prepares every statement, in the order of [`Query`].
+pub(super) async fn prepare(
+    session: &Session,
+    options: &Options,
+) -> Result<Vec<PreparedStatement>, ConnectError> {
+    let prepare = |&(query, text): &(Query, &str)| {
+        let mut statement = Statement::new(qualified(text, options));
+        // A serial read first completes a conditional write that was interrupted.
+        if matches!(query, Query::Header | Query::Entry | Query::Lease) {
+            statement.set_consistency(if options.global_quorum {
+                Consistency::Serial
+            } else {
+                Consistency::LocalSerial
+            });
+        }
+        session.prepare(statement)
+    };
+    let prepared = try_join_all(STATEMENTS.iter().map(prepare)).await;
+    prepared.map_err(|error| startup_error(&error.into(), options))
+}
+
+fn qualified(text: &str, options: &Options) -> String {
+    text.replace('$', &format!("\"{}\"", options.keyspace))
+}
+
+/// Replicas per datacenter: `3` for all of them, or `east:3,west:3`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replication(Vec<(String, usize)>);
+
+const EVERY_DATACENTER: &str = "replication_factor";
+
+impl std::str::FromStr for Replication {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let factor = |item: &str| {
+            let (name, count) = item.trim().split_once(':').unwrap_or((EVERY_DATACENTER, text));
+            let is_name = !name.is_empty()
+                && name
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+            let count = count.trim().parse().ok().filter(|count| is_name && *count > 0)?;
+            Some((name.to_owned(), count))
+        };
+        let factors: Option<_> = text.split(',').map(factor).collect();
+        factors
+            .map(Self)
+            .ok_or_else(|| "must be a number of replicas, or a list such as east:3,west:3".to_owned())
+    }
+}
+
+impl Replication {
+    /// The fewest replicas in any datacenter that has some.
+    pub fn weakest(&self) -> usize {
+        self.0
+            .iter()
+            .map(|it| it.1)
+            .filter(|count| *count > 0)
+            .min()
+            .unwrap_or(0)
+    }
+
+    fn uniform(count: usize) -> Self {
+        Self(vec![(EVERY_DATACENTER.to_owned(), count)])
+    }
+
+    fn cql(&self) -> String {
+        let factors: Vec<_> = self
+            .0
+            .iter()
+            .map(|(name, count)| format!("'{name}': {count}"))
+            .collect();
+        format!(
+            "replication = {{'class': 'NetworkTopologyStrategy', {}}}",
+            factors.join(", ")
+        )
+    }
+}
+
+/// Unprepared requests about the keyspace as a whole.
+pub(super) struct Schema<'a>(pub(super) &'a Session, pub(super) &'a Options);
+
+impl Schema<'_> {
+    /// Creates what `mode` allows, and checks that the keyspace can be used.
+    pub(super) async fn ensure(&self, mode: Mode) -> Result<(), ConnectError> {
+        let keyspace = &self.1.keyspace;
+        let refuse = |what: String| Err(ConnectError::Unusable(format!("keyspace {keyspace} {what}")));
+        if !keyspace.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+            return refuse("must be named with letters, digits and underscores".into());
+        }
+        let columns = self.columns().await?;
+        let is_new = !columns.iter().any(|(table, ..)| table == "meta");
+        if is_new && mode == Mode::Read {
+            return refuse("holds no store yet: no relay ever ran on it".into());
+        }
+        self.ensure_keyspace().await?;
+        let version = match is_new {
+            true => None,
+            false => self
+                .select::<(Option<i32>,)>("SELECT version FROM $.meta WHERE id = 0")
+                .await?
+                .pop()
+                .and_then(|row| row.0),
+        };
+        if let Some(version) = version.filter(|version| *version > VERSION) {
+            return refuse(format!(
+                "has schema version {version}, and this release knows {VERSION}: upgrade Drover"
+            ));
+        }
+        for (what, statement) in missing(&columns)? {
+            if !is_new && mode != Mode::Migrate {
+                return refuse(format!("lacks {what}: run drover migrate"));
+            }
+            self.execute(&statement).await?;
+        }
+        if version.is_none() && mode != Mode::Read {
+            // Also shows whether conditional writes work here.
+            self.execute(&format!(
+                "UPDATE $.meta SET version = {VERSION} WHERE id = 0 IF version = null"
+            ))
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Whether every table and column is there.
+    pub(super) async fn is_complete(&self) -> Result<bool, ConnectError> {
+        Ok(missing(&self.columns().await?).is_ok_and(|missing| missing.is_empty()))
+    }
+
+    async fn ensure_keyspace(&self) -> Result<(), ConnectError> {
+        let Self(session, options) = self;
+        let (keyspace, replicas_min) = (&options.keyspace, options.replicas_min);
+        let cluster = session.get_cluster_state();
+        let mut nodes = BTreeMap::<_, usize>::new();
+        for node in cluster.get_nodes_info() {
+            *nodes
+                .entry(node.datacenter.as_deref().unwrap_or_default())
+                .or_default() += 1;
+        }
+        let is_located = match &options.datacenter {
+            Some(name) => nodes.contains_key(name.as_str()),
+            None => nodes.len() == 1 || options.global_quorum,
+        };
+        if !is_located {
+            return Err(ConnectError::Unusable(format!(
+                "set DROVER_SCYLLA_DATACENTER to one of {:?}",
+                nodes.keys()
+            )));
+        }
+        let query = format!(
+            "SELECT replication, durable_writes FROM system_schema.keyspaces WHERE keyspace_name = '{keyspace}'"
+        );
+        if let Some((factors, is_durable)) = self
+            .select::<(BTreeMap<String, String>, bool)>(&query)
+            .await?
+            .pop()
+        {
+            let factors = factors
+                .into_iter()
+                .filter_map(|(name, count)| Some((name, count.parse().ok()?)));
+            let wanted = options
+                .replication
+                .clone()
+                .filter(|it| it.weakest() >= replicas_min)
+                .unwrap_or(Replication::uniform(replicas_min));
+            let change = match is_durable {
+                false => "durable_writes = true".to_owned(),
+                true if Replication(factors.collect()).weakest() < wanted.weakest() => wanted.cql(),
+                true => return Ok(()),
+            };
+            return Err(ConnectError::Unusable(format!(
+                "keyspace {keyspace} is less durable than required. Run: ALTER KEYSPACE {keyspace} WITH {change}; then repair it"
+            )));
+        }
+        let smallest = nodes.values().copied().min().unwrap_or(1);
+        let replication = options
+            .replication
+            .clone()
+            .unwrap_or(Replication::uniform(smallest.min(3).max(replicas_min)));
+        for (name, count) in &replication.0 {
+            let available = nodes.get(name.as_str()).copied().unwrap_or(smallest);
+            if !(replicas_min..=available).contains(count) {
+                return Err(ConnectError::Unusable(format!(
+                    "cannot create keyspace {keyspace} with {count} replicas: at least {replicas_min} are required, and the datacenter has {available} node(s)"
+                )));
+            }
+        }
+        let create = format!("CREATE KEYSPACE IF NOT EXISTS $ WITH {}", replication.cql());
+        match self
+            .execute(&format!("{create}{}", dialect::WITHOUT_TABLETS))
+            .await
+        {
+            Err(ConnectError::Unusable(_)) => self.execute(&create).await,
+            created => created,
+        }
+    }
+
+    async fn columns(&self) -> Result<Vec<Column>, ConnectError> {
+        let keyspace = &self.1.keyspace;
+        self.select(&format!("SELECT table_name, column_name, type FROM system_schema.columns WHERE keyspace_name = '{keyspace}'")).await
+    }
+
+    async fn select<R: for<'a> DeserializeRow<'a, 'a>>(&self, text: &str) -> Result<Vec<R>, ConnectError> {
+        let mut statement = Statement::new(qualified(text, self.1));
+        if text.contains("system_schema") {
+            statement.set_consistency(Consistency::One);
+        }
+        let result = self.0.query_unpaged(statement, ()).await;
+        Ok(super::session::decode(
+            result.map_err(|error| startup_error(&error, self.1))?,
+        )?)
+    }
+
+    pub(super) async fn execute(&self, text: &str) -> Result<(), ConnectError> {
+        let mut statement = Statement::new(qualified(text, self.1));
+        statement.set_request_timeout(Some(DDL_TIMEOUT));
+        let result = self.0.query_unpaged(statement, ()).await;
+        result.map(drop).map_err(|error| startup_error(&error, self.1))
+    }
+}
+
+/// Table, name and type.
+type Column = (String, String, String);
+
+/// What the keyspace lacks, with the statement that adds it.
+fn missing(found: &[Column]) -> Result<Vec<(String, String)>, ConnectError> {
+    let mut missing = Vec::new();
+    for (table, columns, key) in TABLES {
+        if !found.iter().any(|column| column.0 == table) {
+            let create = format!("CREATE TABLE IF NOT EXISTS $.{table} ({columns}, PRIMARY KEY ({key}))");
+            missing.push((format!("table {table}"), create));
+            continue;
+        }
+        for (name, kind) in columns.split(", ").filter_map(|column| column.split_once(' ')) {
+            match found.iter().find(|column| column.0 == table && column.1 == name) {
+                None => missing.push((
+                    format!("column {table}.{name}"),
+                    format!("ALTER TABLE $.{table} ADD {name} {kind}"),
+                )),
+                Some((.., found)) if found == kind.trim_end_matches(" static") => {}
+                Some(_) => {
+                    return Err(ConnectError::Unusable(format!(
+                        "column {table}.{name} is not {kind}: give Drover a keyspace of its own"
+                    )));
+                }
+            }
+        }
+    }
+    Ok(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replication_is_a_number_or_a_list_of_datacenters() {
+        assert_eq!("3".parse(), Ok(Replication::uniform(3)));
+        let two: Replication = "east:3, eu-west:2".parse().unwrap();
+        assert_eq!(two.weakest(), 2);
+        assert!(two.cql().ends_with("'east': 3, 'eu-west': 2}"));
+        for bad in ["", "0", "3,3", "east", ":3", "east:0", "a'b:3"] {
+            assert!(bad.parse::<Replication>().is_err(), "{bad}");
+        }
+    }
+}

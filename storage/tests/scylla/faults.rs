@@ -1,0 +1,323 @@
+//! Outages, unknown outcomes, rival writers and unusable keyspaces.
+
+use crate::Keyspace;
+use crate::proxy::{Fault, Proxy};
+use drover_storage::StoreError::{self, NotCommitted, Unknown};
+use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wait};
+use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Outcome, Write};
+use drover_storage::scylla::{ConnectError, Options, Scylla};
+use drover_storage::stream::{Delete, Part};
+use drover_storage::{Generation, Health, Partition, Store};
+use std::time::{Duration, Instant};
+
+/// In every control record, and in nothing else.
+const VALUE: &[u8] = b"a control value";
+
+fn proxied() -> Option<(Keyspace, Proxy, Scylla)> {
+    let keyspace = Keyspace::new()?;
+    let proxy = Proxy::start(&keyspace.0.hosts[0]);
+    let mut options = keyspace.0.clone();
+    options.hosts = vec![proxy.address.to_string()];
+    Some((keyspace, proxy, Scylla::open(options).unwrap()))
+}
+
+/// One record for a queue with a realm of its own.
+fn one(key: u8, seq: u64, length: usize) -> Part {
+    part(&key.to_string(), vec![sample(queue(key), seq, length)], vec![])
+}
+
+fn append(store: &Scylla, seq: u64) -> Result<(), StoreError> {
+    outcomes(store, vec![one(1, seq, 1)])[0]
+}
+
+/// Number and length of each record of a queue.
+fn stored(store: &Scylla, key: u8) -> Vec<(u64, usize)> {
+    let records = wait(|done| store.read(queue(key), 0, usize::MAX, usize::MAX, done)).unwrap();
+    records
+        .iter()
+        .map(|record| (record.seq, record.bytes.len()))
+        .collect()
+}
+
+fn token(key: u8) -> DirectoryKey {
+    DirectoryKey {
+        kind: DirectoryKind::Token,
+        name: vec![key],
+    }
+}
+
+/// Commits a record together with a directory entry.
+fn commit(store: &Scylla, key: u8, generation: u64) -> Result<Outcome, StoreError> {
+    let batch = ControlBatch {
+        checks: vec![],
+        writes: vec![Write {
+            key: vec![key],
+            value: Some(VALUE.into()),
+        }],
+        directory: vec![(token(key), Some("entry".into()))],
+    };
+    wait(|done| store.commit(Partition::main(realm("a")), Generation(generation), batch, done))
+}
+
+fn is_committed(store: &Scylla, key: u8) -> bool {
+    let record = wait(|done| store.get(Partition::main(realm("a")), vec![key], done)).unwrap();
+    let owners = wait(|done| store.claim(Partition::main(realm("b")), vec![token(key)], done)).unwrap();
+    let entry = wait(|done| store.lookup(vec![token(key)], done))
+        .unwrap()
+        .remove(0)
+        .unwrap();
+    assert_eq!(
+        (owners == [realm("a")], entry.value == "entry"),
+        (record.is_some(), record.is_some()),
+        "half a commit"
+    );
+    record.is_some()
+}
+
+fn until(holds: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < Duration::from_secs(60));
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn counter(store: &Scylla, name: &str) -> u64 {
+    let mut page = String::new();
+    store.metrics(&mut page);
+    let name = format!("weald_relay_scylla_{name} ");
+    page.lines()
+        .find_map(|line| line.strip_prefix(&name))
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+fn unusable(options: &Options) -> String {
+    match Scylla::open(options.clone()).err() {
+        Some(ConnectError::Unusable(reason)) => reason,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_silent_server_does_not_hold_up_the_start() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut options = Options::new(vec![silent.local_addr().unwrap().to_string()], "k");
+    options.timeout = Duration::from_millis(100);
+    assert!(matches!(Scylla::open(options), Err(ConnectError::Unavailable(_))));
+}
+
+#[test]
+fn writes_are_refused_during_an_outage_or_on_a_full_disk_and_work_afterwards() {
+    let Some((_keyspace, proxy, store)) = proxied() else {
+        return;
+    };
+    for seq in [1, 2] {
+        if seq == 1 {
+            proxy.cut()
+        } else {
+            proxy.fail(b"", Fault::Reject)
+        }
+        until(|| matches!(store.health(), Health::Degraded(_)));
+        assert_eq!(
+            (append(&store, seq), commit(&store, 1, 1)),
+            (Err(NotCommitted), Err(NotCommitted))
+        );
+        proxy.heal();
+        until(|| store.health() == Health::Ready);
+        assert_eq!(append(&store, seq), Ok(()));
+    }
+    assert_eq!(stored(&store, 1), [(1, 1), (2, 1)]);
+}
+
+#[test]
+fn each_realm_has_its_own_outcome_and_a_late_write_is_never_served() {
+    let Some((keyspace, proxy, store)) = proxied() else {
+        return;
+    };
+    for (key, fault, error) in [
+        (2, Fault::Reject, NotCommitted),
+        (3, Fault::LoseAnswer, Unknown),
+        (4, Fault::Delay, Unknown),
+    ] {
+        assert_eq!(outcomes(&store, vec![one(key, 1, 1)]), [Ok(())]);
+        proxy.fail(&[key; 32], fault);
+        assert_eq!(
+            outcomes(&store, vec![one(key, 2, 7), one(1, key.into(), 1)]),
+            [Err(error), Ok(())]
+        );
+        proxy.heal();
+        assert_eq!(
+            stored(&store, key).len(),
+            1 + usize::from(fault == Fault::LoseAnswer),
+            "{fault:?}"
+        );
+    }
+    assert_eq!(proxy.deliver_late(), 2, "the batch and its retry");
+    for (name, least) in [
+        ("retries_total", 2),
+        ("timeouts_total", 4),
+        ("unknown_outcomes_total", 2),
+        ("batch_rows_sum", 6),
+    ] {
+        assert!(counter(&store, name) >= least, "{name}");
+    }
+    drop(store);
+    let store = keyspace.open();
+    assert_eq!(outcomes(&store, vec![one(4, 2, 9)]), [Ok(())]);
+    assert_eq!(stored(&store, 4), [(1, 1), (2, 9)]);
+}
+
+#[test]
+fn a_commit_with_an_unknown_outcome_is_decided_before_it_is_answered() {
+    let Some((_keyspace, proxy, store)) = proxied() else {
+        return;
+    };
+    proxy.fail(VALUE, Fault::LoseAnswer);
+    assert_eq!(commit(&store, 1, 1), Ok(Outcome::Applied));
+    proxy.fail(VALUE, Fault::Delay);
+    assert_eq!(commit(&store, 2, 1), Err(NotCommitted));
+    assert_eq!(proxy.deliver_late(), 1, "a conditional write is never retried");
+    proxy.fail(VALUE, Fault::CutAfter);
+    assert_eq!(commit(&store, 3, 1), Err(Unknown));
+    until(|| store.health() != Health::Ready);
+    proxy.heal();
+    until(|| store.health() == Health::Ready);
+    assert_eq!(
+        [1, 2, 3].map(|key| is_committed(&store, key)),
+        [true, false, true]
+    );
+}
+
+#[test]
+fn the_next_start_completes_or_undoes_an_interrupted_commit() {
+    for fault in [Fault::CutBefore, Fault::CutAfter] {
+        let Some((keyspace, proxy, store)) = proxied() else {
+            return;
+        };
+        proxy.fail(VALUE, fault);
+        assert_eq!(commit(&store, 1, 1), Err(Unknown));
+        drop(store);
+        assert_eq!(is_committed(&keyspace.open(), 1), fault == Fault::CutAfter);
+    }
+}
+
+#[test]
+fn a_slow_database_fills_a_bounded_queue() {
+    let Some((_keyspace, proxy, store)) = proxied() else {
+        return;
+    };
+    proxy.fail(&[1; 32], Fault::Stall);
+    let (large, (sender, answers)) = (one(1, 1, 1 << 20), std::sync::mpsc::channel());
+    for _ in 0..300 {
+        let sender = sender.clone();
+        store.append(
+            vec![large.clone()],
+            Box::new(move |outcomes| sender.send(outcomes[0]).unwrap()),
+        );
+    }
+    let refused = answers
+        .try_iter()
+        .filter(|outcome| *outcome == Err(NotCommitted))
+        .count();
+    assert!((240..=256).contains(&(300 - refused)), "{refused}");
+    proxy.cut();
+    drop(store);
+    assert_eq!(answers.try_iter().filter(Result::is_err).count(), 300 - refused);
+}
+
+#[test]
+fn a_keyspace_has_one_writer_and_older_generations_are_refused() {
+    let Some((mut keyspace, proxy, first)) = proxied() else {
+        return;
+    };
+    assert_eq!(append(&first, 1), Ok(()));
+    keyspace.0.identity = Some(2);
+    assert!(matches!(
+        Scylla::open(keyspace.0.clone()),
+        Err(ConnectError::InUse)
+    ));
+    let reader = Scylla::open_read_only(keyspace.0.clone()).unwrap();
+    assert_eq!(
+        (stored(&reader, 1).len(), append(&reader, 2)),
+        (1, Err(NotCommitted))
+    );
+    assert_eq!((append(&first, 2), stored(&reader, 1).len()), (Ok(()), 2));
+
+    proxy.cut();
+    until(|| first.health() != Health::Ready);
+    let second = keyspace.open();
+    proxy.heal();
+    assert_eq!(append(&first, 3), Err(NotCommitted));
+    until(|| matches!(first.health(), Health::Failed(_)));
+
+    let newer = Part {
+        generation: Generation(2),
+        ..one(1, 3, 1)
+    };
+    assert_eq!(
+        outcomes(&second, vec![newer, one(1, 4, 1)]),
+        [Ok(()), Err(NotCommitted)]
+    );
+    assert_eq!(
+        (commit(&second, 1, 2), commit(&second, 2, 1)),
+        (Ok(Outcome::Applied), Ok(Outcome::Refused))
+    );
+    assert_eq!(stored(&second, 1).len(), 3);
+}
+
+#[test]
+fn an_unusable_keyspace_is_refused_with_the_remedy() {
+    let Some(keyspace) = Keyspace::new() else { return };
+    let store = keyspace.open();
+    assert!(keyspace.execute("ALTER TABLE $.records DROP budget"));
+    assert_eq!(append(&store, 1), Err(NotCommitted));
+    until(|| {
+        store
+            .health()
+            .problem()
+            .is_some_and(|it| it.contains("drover migrate"))
+    });
+    assert!(unusable(&keyspace.0).contains("records.budget: run drover migrate"));
+    Scylla::migrate(keyspace.0.clone()).unwrap();
+    until(|| store.health() == Health::Ready);
+    assert_eq!(append(&store, 1), Ok(()));
+    store.mark_copied(1).unwrap();
+    drop(store);
+    assert!(keyspace.open().first_seq() > 1 << 32);
+
+    let mut demanding = keyspace.0.clone();
+    demanding.replicas_min = 4;
+    assert!(unusable(&demanding).contains("ALTER KEYSPACE"));
+    assert!(keyspace.execute("UPDATE $.meta SET version = 2 WHERE id = 0 IF EXISTS"));
+    assert!(unusable(&keyspace.0).contains("upgrade Drover"));
+}
+
+#[test]
+fn a_replay_after_100_000_deletions_meets_no_tombstone_limit() {
+    let Some(mut keyspace) = Keyspace::new() else {
+        return;
+    };
+    keyspace.0.bucket_records = Options::new(vec![], "").bucket_records;
+    let store = keyspace.open();
+    let records = (0..120_000).map(|seq| sample(queue(1), seq, 1)).collect();
+    assert_eq!(outcomes(&store, vec![part("a", records, vec![])]), [Ok(())]);
+    let is_kept = |seq: &u64| *seq > 40_000 && seq.is_multiple_of(10);
+    let mut entries = wait(|done| store.index(queue(1), 0, usize::MAX, done)).unwrap();
+    entries.retain(|entry| !is_kept(&entry.seq));
+    assert!(entries.len() > 100_000);
+    assert_eq!(
+        outcomes(
+            &store,
+            vec![part("a", vec![], vec![Delete::Entries(queue(1), entries)])]
+        ),
+        [Ok(())]
+    );
+    assert!(
+        stored(&store, 1)
+            .iter()
+            .map(|it| it.0)
+            .eq((0..120_000).filter(is_kept))
+    );
+}

@@ -1,0 +1,80 @@
+//! The CQL store on the real database at `DROVER_TEST_CQL` (see `tests/services/cassandra`). Skipped without it.
+#![allow(clippy::unwrap_used)]
+
+mod faults;
+mod proxy;
+
+use drover_storage::contract::{self, Subject};
+use drover_storage::scylla::{Options, Scylla};
+use scylla::client::session_builder::SessionBuilder;
+use std::io::Write as _;
+use std::sync::Once;
+
+/// A keyspace of one test.
+struct Keyspace(Options);
+
+impl Keyspace {
+    fn new() -> Option<Self> {
+        static SKIPPED: Once = Once::new();
+        let Ok(server) = std::env::var("DROVER_TEST_CQL") else {
+            SKIPPED.call_once(|| {
+                drop(writeln!(
+                    std::io::stderr(),
+                    "skipped: DROVER_TEST_CQL names no database"
+                ))
+            });
+            return None;
+        };
+        let mut options = Options::new(vec![server], &format!("test_{:x}", getrandom::u64().unwrap()));
+        // Small, so that every rule crosses buckets.
+        options.bucket_records = 100;
+        options.identity = Some(1);
+        Some(Self(options))
+    }
+
+    /// Runs a statement as an administrator would. `$` stands for the keyspace.
+    fn execute(&self, statement: &str) -> bool {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            let builder = SessionBuilder::new()
+                .known_nodes(&self.0.hosts)
+                .fetch_schema_metadata(false)
+                .auto_await_schema_agreement(false);
+            let Ok(session) = builder.build().await else {
+                return false;
+            };
+            session
+                .query_unpaged(statement.replace('$', &self.0.keyspace), ())
+                .await
+                .is_ok()
+        })
+    }
+}
+
+impl Drop for Keyspace {
+    fn drop(&mut self) {
+        self.execute("DROP KEYSPACE IF EXISTS $");
+    }
+}
+
+impl Subject for Keyspace {
+    type Store = Scylla;
+
+    fn open(&self) -> Scylla {
+        Scylla::open(self.0.clone()).unwrap()
+    }
+}
+
+/// Every rule but that of snapshots, which are the database's business. They share a keyspace because creating tables
+/// is slow; that also proves `clear`.
+#[test]
+fn keeps_the_contract() {
+    let Some(keyspace) = Keyspace::new() else { return };
+    for rule in contract::rules() {
+        keyspace.open().clear().unwrap();
+        rule(&keyspace);
+    }
+}

@@ -1,0 +1,153 @@
+//! A TCP proxy in front of the database that interferes with chosen CQL requests.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+
+const ERROR: u8 = 0x00;
+const BATCH: u8 = 0x0d;
+
+/// What happens to a batch.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Fault {
+    /// It is rejected as invalid, as by a disk usage guardrail.
+    Reject,
+    /// It is applied, and answered with a write timeout.
+    LoseAnswer,
+    /// It is answered with a write timeout, and applied by [`Proxy::deliver_late`].
+    Delay,
+    /// It is applied, and then every connection is cut.
+    CutAfter,
+    /// Every connection is cut before it is applied.
+    CutBefore,
+    /// It is never answered.
+    Stall,
+}
+
+#[derive(Default)]
+struct State {
+    rule: Option<(Vec<u8>, Fault)>,
+    is_down: bool,
+    clients: Vec<TcpStream>,
+    delayed: Vec<Vec<u8>>,
+}
+
+#[derive(Clone)]
+pub struct Proxy {
+    pub address: SocketAddr,
+    server: String,
+    state: Arc<Mutex<State>>,
+}
+
+impl Proxy {
+    pub fn start(server: &str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let proxy = Self {
+            address: listener.local_addr().unwrap(),
+            server: server.into(),
+            state: Arc::default(),
+        };
+        let shared = proxy.clone();
+        thread::spawn(move || {
+            for client in listener.incoming().flatten().filter(|_| !shared.state().is_down) {
+                let proxy = shared.clone();
+                thread::spawn(move || proxy.serve(client));
+            }
+        });
+        proxy
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    /// Applies the fault to every batch that contains these bytes.
+    pub fn fail(&self, marker: &[u8], fault: Fault) {
+        self.state().rule = Some((marker.into(), fault));
+    }
+
+    /// Cuts every connection and accepts no more.
+    pub fn cut(&self) {
+        let mut state = self.state();
+        state.is_down = true;
+        state
+            .clients
+            .drain(..)
+            .for_each(|client| drop(client.shutdown(Shutdown::Both)));
+    }
+
+    pub fn heal(&self) {
+        let mut state = self.state();
+        (state.rule, state.is_down) = (None, false);
+    }
+
+    /// Delivers the delayed batches, and returns how many there were.
+    pub fn deliver_late(&self) -> usize {
+        let delayed = std::mem::take(&mut self.state().delayed);
+        delayed.iter().for_each(|request| self.apply(request));
+        delayed.len()
+    }
+
+    /// Executes a request on a connection of its own.
+    fn apply(&self, request: &[u8]) {
+        let mut server = TcpStream::connect(&self.server).unwrap();
+        for request in [
+            b"\x04\0\0\0\x01\0\0\0\x16\0\x01\0\x0bCQL_VERSION\0\x053.0.0",
+            request,
+        ] {
+            server.write_all(request).unwrap();
+            assert_ne!(frame(&mut server).unwrap()[4], ERROR);
+        }
+    }
+
+    fn serve(&self, mut client: TcpStream) -> io::Result<()> {
+        let mut server = TcpStream::connect(&self.server)?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        self.state().clients.push(client.try_clone()?);
+        let answers = Arc::new(Mutex::new(client.try_clone()?));
+        let (mut from, to) = (server.try_clone()?, answers.clone());
+        thread::spawn(move || -> io::Result<()> {
+            loop {
+                let answer = frame(&mut from)?;
+                to.lock().unwrap().write_all(&answer)?;
+            }
+        });
+        while let Ok(request) = frame(&mut client) {
+            let matches = |marker: &[u8]| {
+                request[4] == BATCH && (0..request.len()).any(|at| request[at..].starts_with(marker))
+            };
+            let rule = self.state().rule.clone();
+            let Some((_, fault)) = rule.filter(|rule| matches(&rule.0)) else {
+                server.write_all(&request)?;
+                continue;
+            };
+            match fault {
+                Fault::LoseAnswer | Fault::CutAfter => self.apply(&request),
+                Fault::Delay => self.state().delayed.push(request.clone()),
+                _ => {}
+            }
+            let body: &[u8] = match fault {
+                Fault::Reject => b"\0\0\x22\0\0\x09disk full",
+                Fault::LoseAnswer | Fault::Delay => b"\0\0\x11\0\0\0\0\x06\0\0\0\0\0\0\0\x01\0\x06SIMPLE",
+                Fault::Stall => continue,
+                Fault::CutAfter | Fault::CutBefore => {
+                    self.cut();
+                    break;
+                }
+            };
+            let head = [0x84, 0, request[2], request[3], ERROR, 0, 0, 0, body.len() as u8];
+            answers.lock().unwrap().write_all(&[&head, body].concat())?;
+        }
+        server.shutdown(Shutdown::Both)
+    }
+}
+
+fn frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut frame = vec![0; 9];
+    from.read_exact(&mut frame)?;
+    frame.resize(9 + u32::from_be_bytes(frame[5..].try_into().unwrap()) as usize, 0);
+    from.read_exact(&mut frame[9..])?;
+    Ok(frame)
+}
