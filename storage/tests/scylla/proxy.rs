@@ -10,7 +10,7 @@ const BATCH: u8 = 0x0d;
 
 /// What happens to a batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// It is rejected as invalid, as by a disk usage guardrail.
     Reject,
     /// It is applied, and answered with a write timeout.
@@ -34,14 +34,14 @@ struct State {
 }
 
 #[derive(Clone)]
-pub struct Proxy {
-    pub address: SocketAddr,
+pub(crate) struct Proxy {
+    pub(crate) address: SocketAddr,
     server: String,
     state: Arc<Mutex<State>>,
 }
 
 impl Proxy {
-    pub fn start(server: &str) -> Self {
+    pub(crate) fn start(server: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let proxy = Self {
             address: listener.local_addr().unwrap(),
@@ -63,12 +63,12 @@ impl Proxy {
     }
 
     /// Applies the fault to every batch that contains these bytes.
-    pub fn fail(&self, marker: &[u8], fault: Fault) {
+    pub(crate) fn fail(&self, marker: &[u8], fault: Fault) {
         self.state().rule = Some((marker.into(), fault));
     }
 
     /// Cuts every connection and accepts no more.
-    pub fn cut(&self) {
+    pub(crate) fn cut(&self) {
         let mut state = self.state();
         state.is_down = true;
         state
@@ -77,13 +77,13 @@ impl Proxy {
             .for_each(|client| drop(client.shutdown(Shutdown::Both)));
     }
 
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         let mut state = self.state();
         (state.rule, state.is_down) = (None, false);
     }
 
     /// Delivers the delayed batches, and returns how many there were.
-    pub fn deliver_late(&self) -> usize {
+    pub(crate) fn deliver_late(&self) -> usize {
         let delayed = std::mem::take(&mut self.state().delayed);
         delayed.iter().for_each(|request| self.apply(request));
         delayed.len()
