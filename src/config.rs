@@ -351,6 +351,14 @@ impl Config {
         )
     }
 
+    /// The hosts and the keyspace of a `scylla://` database.
+    pub(crate) fn keyspace(&self) -> Option<(&str, &str)> {
+        match self.value(Key::DatabaseUrl) {
+            Value::Database(Database::Scylla(hosts, keyspace)) => Some((hosts, keyspace)),
+            _ => None,
+        }
+    }
+
     /// Where blobs go.
     pub(crate) fn storage(&self) -> Storage {
         match self.value(Key::StorageUrl) {

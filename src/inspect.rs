@@ -6,11 +6,9 @@ use crate::workspace::hex;
 use drover_engine::Directory;
 use drover_engine::effects::Stores;
 use drover_engine::inspect::{self, RealmReport, TransparencyLog};
-use drover_storage::embedded::Embedded;
 use drover_storage::{RealmId, StoreError};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
-use std::sync::Arc;
 
 /// What the private listener says about a name it does not know.
 pub(crate) const NO_SUCH: &str = "no such workspace";
@@ -41,21 +39,17 @@ impl Question {
     ///
     /// # Errors
     /// When the store does not answer, or holds what can't be read.
-    pub(crate) fn ask_stopped(&self, store: &Embedded) -> Result<Option<Value>, StoreError> {
-        let stores = Stores {
-            log: Arc::new(store.clone()),
-            control: Arc::new(store.clone()),
-        };
-        let directory = Directory::open(store)?;
+    pub(crate) fn ask_stopped(&self, stores: &Stores) -> Result<Option<Value>, StoreError> {
+        let directory = Directory::open(&*stores.control)?;
         let realms = directory.realms();
-        let summary_of = |realm| inspect::report(&stores, &directory, realm).map(|report| summary(&report));
+        let summary_of = |realm| inspect::report(stores, &directory, realm).map(|report| summary(&report));
         Ok(match self {
             Self::List => Some(Value::Array(
                 realms.iter().map(summary_of).collect::<Result<_, _>>()?,
             )),
             Self::Show(realm) | Self::Log(realm) if !realms.contains(realm) => None,
             Self::Show(realm) => Some(summary_of(realm)?),
-            Self::Log(realm) => Some(log(&inspect::log(&stores, realm)?)),
+            Self::Log(realm) => Some(log(&inspect::log(stores, realm)?)),
         })
     }
 

@@ -34,6 +34,7 @@ mod blob;
 mod cli;
 mod config;
 mod conform;
+mod database;
 mod demo;
 mod digest;
 mod failure;

@@ -8,13 +8,12 @@ use crate::service::Service;
 use crate::store_check;
 use crate::workspace::{self, Banner};
 use drover_engine::collector::Collected;
-use drover_engine::effects::Stores;
 use drover_engine::inspect::RealmReport;
 use drover_engine::shard::{MintOutcome, Operator, ShardMessage};
 use drover_engine::wake::WakeHandle;
 use drover_engine::{Directory, metrics::Metrics as EngineMetrics};
-use drover_storage::RealmId;
 use drover_storage::embedded::{Embedded, OpenError};
+use drover_storage::{Partition, RealmId, Store};
 use drover_transport::{IoDriver, Relay, Snapshot};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -42,10 +41,9 @@ pub(crate) struct Running {
     /// Set before the shards start, if Weald is served.
     pub(crate) media: OnceLock<Arc<crate::blob::Media>>,
     stopping: AtomicBool,
-    store: Embedded,
+    pub(crate) store: Arc<dyn Store>,
     /// A copy of the store is being made.
     copying: Arc<tokio::sync::Mutex<()>>,
-    stores: Stores,
     pub(crate) directory: Arc<Directory>,
     /// With push on.
     pub(crate) ringer: Option<Arc<Ringer>>,
@@ -76,8 +74,7 @@ impl Running {
     pub(crate) fn new(
         config: Config,
         digest: String,
-        store: Embedded,
-        stores: Stores,
+        store: Arc<dyn Store>,
         directory: Arc<Directory>,
         ringer: Option<Arc<Ringer>>,
     ) -> Self {
@@ -91,7 +88,6 @@ impl Running {
             stopping: AtomicBool::new(false),
             store,
             copying: Arc::default(),
-            stores,
             directory,
             ringer,
         }
@@ -131,7 +127,7 @@ impl Running {
 
     /// What has broken in a way that only another start can mend.
     pub(crate) fn failure(&self) -> Option<&'static str> {
-        if self.store.has_failed() {
+        if let drover_storage::Health::Failed(_) = self.store.health() {
             Some("the store takes nothing more until it is opened again")
         } else if self.with_relay(Relay::has_failed).unwrap_or(false) {
             Some("a shard ended")
@@ -261,7 +257,7 @@ impl Running {
         // It goes on to its end even if whoever asked goes away.
         let copied = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            store_check::snapshot(&store, &folder)
+            store_check::snapshot(&*store, &folder)
         });
         Ok(Some(copied.await?))
     }
@@ -314,16 +310,15 @@ impl Running {
 
     /// Whether records can be written and read.
     pub(crate) async fn database(&self) -> Health {
-        if let Some(ailment) = self.store.ailment() {
+        if let Some(ailment) = self.store.health().problem() {
             return Err(ailment.to_owned());
         }
         let (tell, told) = oneshot::channel();
         let done = Box::new(move |answer: Result<_, _>| {
             let _ = tell.send(answer.is_ok());
         });
-        self.stores
-            .control
-            .get(RealmId("probe".into()), b"probe".to_vec(), done);
+        self.store
+            .get(Partition::main(RealmId("probe".into())), b"probe".to_vec(), done);
         match tokio::time::timeout(PATIENCE, told).await {
             Ok(Ok(true)) => Ok(()),
             _ => Err("a read was not answered".to_owned()),

@@ -9,6 +9,7 @@ mod signals;
 pub(crate) use signals::{Signals, on_interruption};
 
 use crate::config::{Config, HostPort, Key, Storage};
+use crate::database;
 use crate::digest::build_digest;
 use crate::failure::Failure;
 use crate::handoff::HandoffPage;
@@ -21,8 +22,8 @@ use crate::workspace::{self, Banner, Shown};
 use crate::{operator_key, private};
 use drover_engine::Directory;
 use drover_engine::effects::Stores;
-use drover_storage::RealmId;
 use drover_storage::embedded::{Embedded, OpenError};
+use drover_storage::{RealmId, Store};
 use drover_transport::{BindError, Io, PublicPages, Relay, RelayConfig, TlsSource};
 use std::fs::DirBuilder;
 use std::io::{self, ErrorKind, Write};
@@ -148,12 +149,9 @@ impl Server {
         alone: Option<Key>,
         out: &mut dyn Write,
     ) -> Result<Self, Failure> {
-        let store = open_embedded(&config)?.map_err(store_failure)?;
+        let store = database::open(&config)?;
         open_blobs(&config)?;
-        let stores = Stores {
-            log: Arc::new(store.clone()),
-            control: Arc::new(store.clone()),
-        };
+        let stores = database::stores(&store);
         let directory = Directory::open(&*stores.control).map(Arc::new);
         let directory = directory.map_err(|error| Failure::config(format!("the directory: {error}")))?;
         let handoff = handoff_page(&config, &store, &directory)?;
@@ -184,14 +182,7 @@ impl Server {
         let key =
             key.map_err(|error| Failure::unavailable(format!("operator.key in DROVER_DATA_DIR: {error}")))?;
         let public = bound.local_addr();
-        let running = Arc::new(Running::new(
-            config,
-            digest,
-            store,
-            stores.clone(),
-            directory,
-            ringer.clone(),
-        ));
+        let running = Arc::new(Running::new(config, digest, store, directory, ringer.clone()));
         let setup = Setup {
             running: &running,
             relay: &mut bound,
@@ -462,16 +453,18 @@ pub(crate) fn bind_failure(error: BindError) -> Failure {
 /// The sealed handoff's page, which exists only with both the key and the operator token (06 §14).
 fn handoff_page(
     config: &Config,
-    store: &Embedded,
+    store: &Arc<dyn Store>,
     directory: &Arc<Directory>,
 ) -> Result<Option<Arc<dyn PublicPages>>, Failure> {
     let (Some(key), Some(token)) = (config.handoff_key(), config.text(Key::OperatorToken)) else {
         return Ok(None);
     };
-    let read = directory.read_handoffs(store);
+    let read = directory.read_handoffs(&*database::stores(store).control);
     read.map_err(|error| Failure::config(format!("the sealed handoff: {error}")))?;
     let store = store.clone();
-    let page = HandoffPage::new(key.clone(), token, directory.clone(), move || store.healthy());
+    let page = HandoffPage::new(key.clone(), token, directory.clone(), move || {
+        store.health().problem().is_none()
+    });
     Ok(Some(Arc::new(page)))
 }
 

@@ -7,7 +7,6 @@ use crate::output::Output;
 use crate::serve::store_failure;
 use drover_engine::effects::Stores;
 use drover_storage::embedded::{Damage, Embedded, OpenError};
-use drover_storage::log::LogStore;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
@@ -102,10 +101,12 @@ fn how_to_start(store: &Path) -> String {
 ///
 /// # Errors
 /// As [`drover_storage::log::Snapshot::copy`]; and if the store is not open at the moment.
-pub(crate) fn snapshot(store: &dyn LogStore, to: &Path) -> Result<Value, OpenError> {
-    let snapshot = store.snapshot().map_err(|error| OpenError::Io {
+pub(crate) fn snapshot(store: &dyn drover_storage::Store, to: &Path) -> Result<Value, OpenError> {
+    let snapshot = store.snapshot().map_err(|_| OpenError::Io {
         file: to.into(),
-        error: std::io::Error::other(error),
+        error: std::io::Error::other(
+            "only a working embedded store can take a snapshot; for a database use drover export",
+        ),
     })?;
     let copied = snapshot.copy(to)?;
     Ok(json!({

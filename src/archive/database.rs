@@ -2,6 +2,7 @@
 
 use crate::cli::remote::{ask_patiently_as_operator, unexpected};
 use crate::config::Config;
+use crate::database::{cluster, open_keyspace, read_keyspace};
 use crate::failure::Failure;
 use crate::serve::{open_embedded, store_failure};
 use drover_storage::Store;
@@ -28,6 +29,9 @@ pub(crate) enum Reading {
 }
 
 pub(crate) fn read(config: &Config) -> Result<Reading, Failure> {
+    if let Some(options) = cluster(config)? {
+        return read_keyspace(options).map(Reading::Live);
+    }
     if !Embedded::is_in(&config.store_dir()) {
         return Err(Failure::unavailable(format!(
             "there is no store in {}",
@@ -82,6 +86,13 @@ pub(super) fn replace(
     may_replace: bool,
     fill: impl FnOnce(&dyn Store) -> io::Result<u64>,
 ) -> Result<(), Failure> {
+    if let Some(options) = cluster(config)? {
+        let store = open_keyspace(config, options)??;
+        confirm(contents(&store), may_replace)?;
+        return store
+            .replace(fill)
+            .map_err(|error| Failure::unavailable(format!("the database: {error}")));
+    }
     let held = match open_embedded(config)? {
         Err(error @ OpenError::Unusable { .. }) => Err(io::Error::other(error)),
         opened => contents(&opened.map_err(store_failure)?),

@@ -16,7 +16,7 @@ pub(crate) fn refuse_beside_a_relay(config: &Config) -> Result<(), Failure> {
         true => Err(Failure::unavailable(format!(
             "a relay answers at {}, and its store is not the one in {}: name the folder it runs on with {} or {}",
             config.address(Key::ObservabilityListen),
-            config.store_dir().display(),
+            crate::database::location(config),
             Key::DataDir.name(),
             Key::DatabaseUrl.name(),
         ))),
@@ -89,7 +89,7 @@ pub(crate) fn no_store(config: &Config) -> Failure {
     Failure::config(match refuse_beside_a_relay(config) {
         Ok(()) => format!(
             "there is no store yet in {}: check {}",
-            config.store_dir().display(),
+            crate::database::location(config),
             Key::DataDir.name()
         ),
         Err(elsewhere) => elsewhere.message,

@@ -1,12 +1,13 @@
-//! Commands on the embedded store: `verify`, `snapshot` and `repair`.
+//! Commands on the store: `migrate`, `verify`, `snapshot` and `repair`.
 
 use super::Context;
 use super::remote::{ask_patiently_as_operator, no_store, refuse_beside_a_relay, unexpected};
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::{serve, store_check};
+use crate::{database, serve, store_check};
 use drover_storage::embedded::{Embedded, OpenError};
+use drover_storage::scylla::Scylla;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
+    /// Create or update the schema of the database, or the format of a stopped embedded store
+    Migrate,
     /// Check every byte of a stopped store's log. Exits 0 if it is intact, 78 if not
     Verify,
     /// Write a consistent copy of the store, without blobs, to a new folder. The relay may be running
@@ -32,7 +35,21 @@ pub(crate) enum Command {
 impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
         let config = context.config()?;
+        let embedded_only = |name: &str, instead: &str| {
+            Err(Failure::config(format!(
+                "{name} works only on the embedded store: for a database use {instead}"
+            )))
+        };
         match self {
+            Self::Migrate => migrate(&config, out),
+            Self::Verify if !config.is_embedded() => embedded_only(
+                "verify",
+                "nodetool verify (Cassandra) or nodetool scrub --mode VALIDATE (ScyllaDB)",
+            ),
+            Self::Snapshot { .. } if !config.is_embedded() => {
+                embedded_only("snapshot", "drover export or nodetool snapshot")
+            }
+            Self::Repair { .. } if !config.is_embedded() => embedded_only("repair", "nodetool repair"),
             Self::Verify => store_check::verify(&config, out),
             Self::Snapshot { folder } => snapshot(&config, &folder, out),
             Self::Repair { folder } => store_check::repair(&config, &folder, out),
@@ -73,4 +90,16 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
         )));
     }
     store_check::tell_snapshot(&copied, &folder, out)
+}
+
+fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
+    match database::cluster(config)? {
+        Some(options) => Scylla::migrate(options)?,
+        None => drop(database::open(config)?),
+    }
+    let _ = out.print(&format!(
+        "the store in {} is up to date\n",
+        database::location(config)
+    ));
+    Ok(())
 }

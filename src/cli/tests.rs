@@ -109,7 +109,7 @@ fn check_config_refuses_what_serving_refuses() {
         ("WEALD_RELAY_LISTEN", "127.0.0.1:9090"),
         ("WEALD_RELAY_PUSH", "on"),
         ("WEALD_RELAY_PROFILE", "hosted"),
-        ("WEALD_RELAY_DATABASE_URL", "scylla://db/weald"),
+        ("WEALD_RELAY_DATABASE_URL", "scylla://db"),
         ("WEALD_RELAY_MIN_ENCC", "mls"),
     ] {
         let checked = drover(&["--check-config", "--config", &path], &[(name, value)]);

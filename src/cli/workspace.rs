@@ -3,12 +3,12 @@
 use super::Context;
 use super::remote::{ask_as_operator, no_store, refuse_beside_a_relay, unexpected};
 use crate::config::Config;
+use crate::database::{self, Opened};
 use crate::failure::Failure;
 use crate::inspect::{NO_SUCH, Question};
 use crate::output::Output;
-use crate::{serve, workspace};
+use crate::workspace;
 use drover_storage::StoreError;
-use drover_storage::embedded::OpenError;
 use std::io::Write as _;
 
 #[derive(Debug, clap::Subcommand)]
@@ -56,18 +56,22 @@ impl Command {
 /// The store's lock tells whether a relay runs on it.
 fn new_workspace(config: &Config, name: &str, out: &mut Output<'_>) -> Result<(), Failure> {
     let realm = workspace::realm(name).map_err(Failure::usage)?;
-    let is_new = !config.store_dir().exists();
+    let is_new = database::is_missing(config);
     if is_new {
         refuse_beside_a_relay(config)?;
     }
-    let banner = match serve::open_embedded(config)? {
-        Err(OpenError::Locked(_)) => mint_running(config, name)?,
-        opened => {
-            let store = opened.map_err(serve::store_failure)?;
+    let banner = match database::try_open(config)? {
+        Opened::InUse(_) => mint_running(config, name)?,
+        Opened::Store(store) => {
             refuse_beside_a_relay(config)?;
             // An invite into a store that no relay will ever open is of no use: its maker should see where it is.
             let _ = writeln!(std::io::stderr(), "drover: {}", stopped_store(config, is_new));
-            let minted = workspace::mint_stopped(&store, &realm, config.hostname(), config.handoff_key());
+            let minted = workspace::mint_stopped(
+                &*database::stores(&store).control,
+                &realm,
+                config.hostname(),
+                config.handoff_key(),
+            );
             minted.map_err(|error| Failure::unavailable(format!("the store: {error}")))?
         }
     };
@@ -92,7 +96,7 @@ fn new_workspace(config: &Config, name: &str, out: &mut Output<'_>) -> Result<()
 pub(super) fn stopped_store(config: &Config, is_new: bool) -> String {
     format!(
         "no relay is running: the store in {} was {}",
-        config.store_dir().display(),
+        database::location(config),
         if is_new { "created here" } else { "opened" }
     )
 }
@@ -111,18 +115,25 @@ fn mint_running(config: &Config, name: &str) -> Result<Option<workspace::Banner>
 
 /// Answers a question about workspaces. Changes nothing: where there is no store, none is made.
 fn see(config: &Config, question: &Question, out: &mut Output<'_>) -> Result<(), Failure> {
-    if !config.store_dir().exists() {
+    if database::is_missing(config) {
         return Err(no_store(config));
     }
-    let answer = match serve::open_embedded(config)? {
-        Err(OpenError::Locked(_)) => see_running(config, question)?,
-        opened => {
-            let store = opened.map_err(serve::store_failure)?;
-            refuse_beside_a_relay(config)?;
-            question.ask_stopped(&store).map_err(|error| match error {
-                StoreError::Damaged => Failure::config(format!("the store: {error}")),
-                error => Failure::unavailable(format!("the store: {error}")),
-            })?
+    let opened = match database::cluster(config)? {
+        Some(options) => Opened::Store(database::read_keyspace(options)?),
+        None => database::try_open(config)?,
+    };
+    let answer = match opened {
+        Opened::InUse(_) => see_running(config, question)?,
+        Opened::Store(store) => {
+            if config.is_embedded() {
+                refuse_beside_a_relay(config)?;
+            }
+            question
+                .ask_stopped(&database::stores(&store))
+                .map_err(|error| match error {
+                    StoreError::Damaged => Failure::config(format!("the store: {error}")),
+                    error => Failure::unavailable(format!("the store: {error}")),
+                })?
         }
     };
     let answer = answer.ok_or_else(|| Failure::usage("there is no workspace of that name"))?;

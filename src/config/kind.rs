@@ -105,8 +105,8 @@ impl std::fmt::Display for HostPort {
 pub(crate) enum Database {
     /// The embedded store in this folder.
     Embedded(PathBuf),
-    /// A ScyllaDB cluster shared by several nodes.
-    Scylla,
+    /// The comma-separated hosts of a ScyllaDB or Cassandra cluster, and a keyspace.
+    Scylla(String, String),
 }
 
 /// Where blobs are kept.
@@ -305,7 +305,7 @@ fn parse_database(text: &str) -> Result<Database, String> {
         Some(("file", path)) => absolute(path).map(Database::Embedded),
         Some(("scylla", rest)) => match rest.split_once('/') {
             Some((hosts, keyspace)) if hosts.split(',').all(is_scylla_host) && is_keyspace(keyspace) => {
-                Ok(Database::Scylla)
+                Ok(Database::Scylla(hosts.into(), keyspace.into()))
             }
             _ => Err("must name hosts and a keyspace: scylla://host[:port][,host…]/keyspace".to_owned()),
         },
@@ -568,9 +568,11 @@ mod tests {
             "scylla://a:9042,b,10.0.0.3:9042/weald_1",
             "scylla://[::1]:9042/w",
         ] {
-            assert_eq!(
-                Kind::Database.parse(cluster),
-                Ok(Value::Database(Database::Scylla)),
+            assert!(
+                matches!(
+                    Kind::Database.parse(cluster),
+                    Ok(Value::Database(Database::Scylla(..)))
+                ),
                 "{cluster}"
             );
         }

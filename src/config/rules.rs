@@ -1,7 +1,6 @@
 //! Rules over several settings (13 §a.3, §e; decisions.md 18, 25, 28), in the order they are checked. Only the first
 //! complaint is reported.
 
-use super::kind::{Database, Value, check_push_url};
 use super::table::Key;
 use super::{Config, ConfigError};
 use std::fs::File;
@@ -31,12 +30,6 @@ pub(super) fn servable(config: &Config) -> Result<(), ConfigError> {
             };
             return refuse(key, &format!("names a file that can't be read: {path}: {error}"));
         }
-    }
-    if config.value(Key::DatabaseUrl) == &Value::Database(Database::Scylla) {
-        return refuse(
-            Key::DatabaseUrl,
-            "names a ScyllaDB cluster, and this build has only the embedded store",
-        );
     }
     Ok(())
 }
@@ -81,7 +74,7 @@ fn processes(config: &Config) -> Result<(), ConfigError> {
             "must be process: a shared fan-out is not implemented",
         );
     }
-    let shared = config.value(Key::DatabaseUrl) == &Value::Database(Database::Scylla);
+    let shared = !config.is_embedded();
     if config.is_set(Key::RedisUrl) && !shared {
         return refuse(
             Key::RedisUrl,

@@ -24,6 +24,7 @@ pub(crate) use super::{Config, ConfigError};
 #[rustfmt::skip]
 pub(super) const SECTIONS: &[Section] = &[
     super::relay::SECTION,
+    crate::database::SECTION,
     crate::serve::connections::SECTION,
     crate::quic::settings::SECTION,
 ];

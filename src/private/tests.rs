@@ -589,8 +589,10 @@ async fn workspaces_are_looked_at() {
     assert_eq!(again.status, 409, "never over a store: {again:?}");
     server.stop().await;
 
-    let store = Embedded::open(&folder.path().join("data/store")).unwrap();
-    let copy = Embedded::open(&copy).unwrap();
+    let store = crate::database::stores(
+        &(std::sync::Arc::new(Embedded::open(&folder.path().join("data/store")).unwrap()) as _),
+    );
+    let copy = crate::database::stores(&(std::sync::Arc::new(Embedded::open(&copy).unwrap()) as _));
     for (question, told) in questions.iter().zip(&told) {
         assert_eq!(question.ask_stopped(&store).unwrap().as_ref(), Some(told));
         assert_eq!(question.ask_stopped(&copy).unwrap().as_ref(), Some(told));

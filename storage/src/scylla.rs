@@ -29,6 +29,7 @@ mod session;
 pub use schema::Replication;
 
 use self::cache::Cache;
+use self::lease::Origin;
 use self::queue::{Lane, Queue};
 use self::session::Cql;
 use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
@@ -37,6 +38,7 @@ use crate::stream::{Kind, Listed, Part, Stream};
 use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, Store, StoreError, wait};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
+use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -124,6 +126,7 @@ enum Mode {
 struct Database {
     cql: Cql,
     first_seq: u64,
+    was_interrupted: bool,
     streams: Cache<Stream, buckets::Slot>,
     partitions: Cache<RealmId, control::Slot>,
 }
@@ -134,10 +137,11 @@ impl Database {
         if cql.is_writer {
             cql.acquire_lease().await?;
         }
-        let first_seq = cql.first_seq().await?;
+        let (first_seq, was_interrupted) = cql.origin().await?;
         Ok(Self {
             cql,
             first_seq,
+            was_interrupted,
             streams: Cache::default(),
             partitions: Cache::default(),
         })
@@ -179,35 +183,31 @@ impl Scylla {
         Self::start(options, Mode::Migrate).map(drop)
     }
 
-    /// Removes all data. No other request may be in flight. Blocks.
+    /// Removes all data and lets `fill` write new data. `fill` returns its source's [`Store::first_seq`]; the next
+    /// [`Self::open`] continues above every number that the source can have used. Blocks.
     ///
     /// # Errors
-    /// If a node of the database is down; some tables may be empty then.
-    pub fn clear(&self) -> Result<()> {
-        wait(|done| {
-            self.query(done, |db| async move {
-                db.streams.clear();
-                db.partitions.clear();
-                db.cql.truncate().await
-            })
-        })
+    /// That of `fill`, or if a node of the database is down. See [`Self::was_interrupted`].
+    pub fn replace(self, fill: impl FnOnce(&dyn Store) -> io::Result<u64>) -> io::Result<()> {
+        let clear = |db: Arc<Database>| async move {
+            db.cql.set_origin(db.first_seq, Origin::Importing).await?;
+            db.streams.clear();
+            db.partitions.clear();
+            db.cql.truncate().await
+        };
+        wait(|done| self.query(done, clear)).map_err(io::Error::other)?;
+        let first_seq = fill(&self)?.max(self.db.first_seq);
+        let finish = |db: Arc<Database>| async move { db.cql.set_origin(first_seq, Origin::Imported).await };
+        wait(|done| self.query(done, finish)).map_err(io::Error::other)
     }
 
-    /// Marks this as a copy of a store with the given [`Store::first_seq`]: the next [`Self::open`] continues above
-    /// every number that the original can have used. Blocks.
-    ///
-    /// # Errors
-    /// If the database does not take the write.
-    pub fn mark_copied(&self, first_seq: u64) -> Result<()> {
-        wait(|done| {
-            self.query(done, |db| async move {
-                db.cql.set_first_seq(first_seq.max(db.first_seq), true).await
-            })
-        })
+    /// Whether a [`Self::replace`] began and did not finish. Such a store must not be served.
+    pub fn was_interrupted(&self) -> bool {
+        self.db.was_interrupted
     }
 
     fn start(options: Options, mode: Mode) -> Result<Self, ConnectError> {
-        let system = |error: std::io::Error| ConnectError::Unavailable(error.to_string());
+        let system = |error: io::Error| ConnectError::Unavailable(error.to_string());
         let (report, opened) = mpsc::channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {

@@ -28,6 +28,15 @@ const DOWN: Health = Health::Degraded("the database is unreachable or does not a
 const INCOMPLETE: Health = Health::Degraded("a table or a column is missing: run drover migrate");
 const LOST: Health = Health::Failed("another process has taken over the keyspace");
 
+/// Where the keyspace's data comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    Served = 0,
+    Importing = 1,
+    /// Complete, and not opened by a writer since.
+    Imported = 2,
+}
+
 pub(super) struct Lease {
     holder: i64,
     state: Mutex<State>,
@@ -193,20 +202,21 @@ impl Cql {
         }
     }
 
-    /// [`crate::Store::first_seq`]. A copy chooses it when a writer first opens it.
-    pub(super) async fn first_seq(&self) -> Result<u64> {
-        let (first, copied): (Option<i64>, Option<bool>) =
-            self.row(Query::FirstSeq.with(())).await?.unwrap_or_default();
+    /// [`crate::Store::first_seq`]. Imported data gets a new one when a writer first opens it. Also returns whether an
+    /// import is unfinished.
+    pub(super) async fn origin(&self) -> Result<(u64, bool)> {
+        let (first, origin): (Option<i64>, Option<i8>) =
+            self.row(Query::Origin.with(())).await?.unwrap_or_default();
         let mut first = first.unwrap_or(1) as u64;
-        if self.is_writer && copied == Some(true) {
+        if self.is_writer && origin == Some(Origin::Imported as i8) {
             first = crate::segments::beyond(first, SystemTime::now());
-            self.set_first_seq(first, false).await?;
+            self.set_origin(first, Origin::Served).await?;
         }
-        Ok(first)
+        Ok((first, origin == Some(Origin::Importing as i8)))
     }
 
-    pub(super) async fn set_first_seq(&self, first: u64, copied: bool) -> Result<()> {
-        let set = Query::SetFirstSeq.with((first as i64, copied, self.lease.holder));
+    pub(super) async fn set_origin(&self, first: u64, origin: Origin) -> Result<()> {
+        let set = Query::SetOrigin.with((first as i64, origin as i8, self.lease.holder));
         self.conditional(&[set])
             .await?
             .then_some(())

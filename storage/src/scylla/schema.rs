@@ -28,7 +28,7 @@ pub(super) const TABLES: [(&str, &str, &str); 6] = [
     ("records", "stream blob, bucket bigint, position int, id blob, size int, budget int, data blob, \
                  confirmed int static", "(stream, bucket), position"),
     ("usage", "realm text, bytes bigint", "realm"),
-    ("meta", "id int, version int, holder bigint, identity bigint, beat bigint, first_seq bigint, copied boolean", "id"),
+    ("meta", "id int, version int, holder bigint, identity bigint, beat bigint, first_seq bigint, origin tinyint", "id"),
 ];
 
 macro_rules! statements {
@@ -45,8 +45,8 @@ statements! {
     Lease "SELECT holder, identity, beat FROM $.meta WHERE id = 0"
     TakeLease "UPDATE $.meta SET holder = ?, identity = ?, beat = ? WHERE id = 0 IF holder = ? AND beat = ?"
     RenewLease "UPDATE $.meta SET holder = ?, beat = ? WHERE id = 0 IF holder = ?"
-    FirstSeq "SELECT first_seq, copied FROM $.meta WHERE id = 0"
-    SetFirstSeq "UPDATE $.meta SET first_seq = ?, copied = ? WHERE id = 0 IF holder = ?"
+    Origin "SELECT first_seq, origin FROM $.meta WHERE id = 0"
+    SetOrigin "UPDATE $.meta SET first_seq = ?, origin = ? WHERE id = 0 IF holder = ?"
 
     Layout "SELECT version, generation, head, bucket, first_seq, last_seq FROM $.streams WHERE stream = ?"
     FenceStream "UPDATE $.streams SET version = ?, generation = ?, head = ? WHERE stream = ? IF version = ?"

@@ -283,8 +283,10 @@ fn an_unusable_keyspace_is_refused_with_the_remedy() {
     Scylla::migrate(keyspace.0.clone()).unwrap();
     until(|| store.health() == Health::Ready);
     assert_eq!(append(&store, 1), Ok(()));
-    store.mark_copied(1).unwrap();
-    drop(store);
+    assert!(store.replace(|_| Err(std::io::Error::other("cut"))).is_err());
+    assert!(keyspace.open().was_interrupted());
+    keyspace.open().replace(|_| Ok(1)).unwrap();
+    assert!(!keyspace.open().was_interrupted());
     assert!(keyspace.open().first_seq() > 1 << 32);
 
     let mut demanding = keyspace.0.clone();

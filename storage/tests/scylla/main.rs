@@ -69,12 +69,12 @@ impl Subject for Keyspace {
 }
 
 /// Every rule but that of snapshots, which are the database's business. They share a keyspace because creating tables
-/// is slow; that also proves `clear`.
+/// is slow; that also proves that `replace` leaves nothing behind.
 #[test]
 fn keeps_the_contract() {
     let Some(keyspace) = Keyspace::new() else { return };
     for rule in contract::rules() {
-        keyspace.open().clear().unwrap();
+        keyspace.open().replace(|_| Ok(1)).unwrap();
         rule(&keyspace);
     }
 }
