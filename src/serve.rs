@@ -534,6 +534,7 @@ fn engine_config(config: &Config, digest: &str, first_seq: u64) -> drover_engine
         retention_days: config.limit(Key::RetentionDays),
         first_seq,
         shards: config.shards(),
+        index_bytes_max: config.number(Key::IndexBytes) as usize,
         ..drover_engine::Config::default()
     }
 }

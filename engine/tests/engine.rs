@@ -14,9 +14,11 @@ mod cases {
     mod commits;
     mod crash;
     mod dropping;
+    mod history;
     mod invites;
     mod joining;
     mod keys;
+    mod layers;
     mod map_form;
     mod recovery;
     mod retention;

@@ -130,6 +130,8 @@ settings! {
         "Outgoing messages shorter than this many bytes are copied into one write buffer; longer ones are written in place. TLS always copies.";
     Shards "DROVER_SHARDS": Kind::Number { min: 1, max: 1024, off: Off::Never }, None, Plain,
         "Number of shard threads. Unset: one per core.";
+    IndexBytes "DROVER_INDEX_BYTES": Kind::Number { min: 1, max: 1 << 40, off: Off::Never }, Some("268435456"), Plain,
+        "Memory for the indexes of groups, per shard, subscribed groups included. Beyond it, the least recently used parts are evicted and read again when needed. A group written to or reconciled in the last 10 s keeps about 12 bytes per envelope regardless, and a DROP holds its group's whole index.";
     PublicUrl "DROVER_PUBLIC_URL": Kind::HttpUrl, None, Plain,
         "Base URL of blob links. Unset: `https://HOSTNAME` if a hostname is set, otherwise the local listener.";
 }

@@ -136,6 +136,16 @@ pub(super) fn page(running: &Running, ready: &Readiness) -> String {
         up,
     );
     page.gauge(
+        "drover_index_bytes",
+        "Memory of the group indexes of all shards.",
+        running.directory.index_bytes() as f64,
+    );
+    page.counter(
+        "drover_invariant_violations_total",
+        "Internal inconsistencies, each of which dropped a realm. Any is a bug.",
+        drover_engine::core::invariant::violations() as f64,
+    );
+    page.gauge(
         "weald_relay_write_mode_full",
         "Whether durable writes are taken.",
         f64::from(running.writes()),

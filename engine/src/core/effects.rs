@@ -6,8 +6,6 @@ use crate::core::outbox::{Outbound, Room};
 use crate::core::streams::{Lane, StreamNumber};
 use crate::core::wake::Wake;
 use bytes::Bytes;
-use drover_storage::control::ControlStore;
-use drover_storage::log::LogStore;
 
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

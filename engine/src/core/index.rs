@@ -1,11 +1,25 @@
-//! The index of a stream in memory.
+//! The index of a stream in memory: which numbers it holds, and the id of each.
+//!
+//! The numbers ([`seqs`]) and a filter of the ids ([`ids`]) are always here. The whole ids, 40 bytes a record, are a cache
+//! of pages that can be evicted and read again. A new id is recognised without any page; a duplicate needs one.
+
+mod ids;
+mod seqs;
 
 use drover_storage::log::IndexEntry;
 use drover_wire::id::Hash;
-use hashbrown::HashTable;
+use hashbrown::HashMap;
+use ids::{Ids, TABLES_MAX};
+use seqs::Seqs;
+use std::ops::Range;
 
 /// A sequence number, big-endian, followed by the record's id: a run of items can be hashed as it lies.
 type Item = [u8; 40];
+
+/// The newest pages stay cached while an index is loaded: retries repeat recent records.
+const PAGES_KEPT: usize = 4;
+/// Cached digests of one stream.
+const DIGESTS_MAX: usize = 1024;
 
 fn item(seq: u64, id: &Hash) -> Item {
     let mut item = [0; 40];
@@ -18,151 +32,258 @@ fn item_seq(item: &Item) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|at| item[at]))
 }
 
-/// The (seq, id) pairs of one stream: duplicates, heads and reconciliation never read the store.
+/// A page that has to be read from the store ([`Index::fill`]), by the number it starts at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Evicted(pub(crate) u64);
+
+/// The records from one number up to the next page's.
+#[derive(Debug)]
+struct Page {
+    from: u64,
+    /// `None` once evicted. The last page and those with uncommitted records never are.
+    items: Option<Vec<Item>>,
+}
+
+/// The (seq, id) pairs of one stream.
 #[derive(Debug)]
 pub(crate) struct Index {
-    /// Ascending; the first `durable` of them are committed.
-    items: Vec<Item>,
-    by_id: HashTable<u32>,
-    /// With so many items `by_id` gets more room.
-    grow_at: usize,
+    seqs: Seqs,
+    ids: Ids,
+    pages: Vec<Page>,
+    /// Digests of ranges by first number, last number and count. Records are never added within a range, so an entry
+    /// cannot go stale: a deletion changes the key.
+    digests: HashMap<(u64, u64, usize), Hash>,
+    page_items: usize,
+    /// This many records, from the first, are committed.
     durable: usize,
     first_seq: u64,
-    /// Keeps clients from choosing which ids share a bucket.
-    secret: u64,
 }
 
 impl Index {
-    /// From what the store holds; new numbers are `first_seq` at least.
-    pub(crate) fn new(entries: &[IndexEntry], first_seq: u64, secret: u64) -> Self {
-        let mut index = Self {
-            items: Vec::with_capacity(entries.len()),
-            by_id: HashTable::with_capacity(entries.len()),
-            grow_at: 0,
+    /// An empty index whose new numbers are at least `first_seq`.
+    pub(crate) fn new(first_seq: u64, page_items: usize, secret: u64) -> Self {
+        Self {
+            seqs: Seqs::default(),
+            ids: Ids::new(1, secret),
+            pages: Vec::new(),
+            digests: HashMap::new(),
+            page_items,
             durable: 0,
             first_seq,
-            secret,
-        };
-        index.grow_at = index.by_id.capacity();
-        for entry in entries {
-            index.push(entry.seq, &entry.id);
         }
-        index.durable = index.items.len();
-        index
     }
 
-    fn hash(secret: u64, id: &[u8]) -> u64 {
-        let word = u64::from_le_bytes(id[..8].try_into().unwrap_or_default());
-        let wide = u128::from(word ^ secret) * 0x9E37_79B9_7F4A_7C15_u128;
-        (wide >> 64) as u64 ^ wide as u64
+    /// Adds the next entries that the store holds.
+    pub(crate) fn load(&mut self, entries: &[IndexEntry]) {
+        let before = self.pages.len();
+        for entry in entries {
+            self.push(entry.seq, &entry.id);
+        }
+        self.committed(entries.len());
+        self.evict(before.saturating_sub(PAGES_KEPT)..self.pages.len().saturating_sub(PAGES_KEPT));
     }
 
     /// The number of the record with this id, and whether it is durable.
-    pub(crate) fn find(&self, id: &Hash) -> Option<(u64, bool)> {
-        let at = *self.by_id.find(Self::hash(self.secret, &id.0), |&at| {
-            self.items[at as usize][8..] == id.0
-        })?;
-        Some((item_seq(&self.items[at as usize]), (at as usize) < self.durable))
+    pub(crate) fn find(&self, id: &Hash) -> Result<Option<(u64, bool)>, Evicted> {
+        for page in self.ids.candidates(&id.0, self.pages.len()) {
+            if let Some(item) = self.items(page)?.iter().rfind(|item| item[8..] == id.0) {
+                let seq = item_seq(item);
+                return Ok(Some((seq, self.seqs.rank(seq) < self.durable)));
+            }
+        }
+        Ok(None)
     }
 
     /// The number the next record gets.
     pub(crate) fn next_seq(&self) -> u64 {
-        self.items
-            .last()
-            .map_or(self.first_seq, |last| self.first_seq.max(item_seq(last) + 1))
+        self.first_seq.max(self.seqs.end())
     }
 
     /// Adds a record that is about to be committed.
     pub(crate) fn push(&mut self, seq: u64, id: &Hash) {
-        debug_assert!(
-            self.items.last().is_none_or(|last| item_seq(last) < seq),
-            "numbers rise"
-        );
-        self.make_room(id.0[31]);
-        let at = self.items.len() as u32;
-        self.items.push(item(seq, id));
-        let (items, secret) = (&self.items, self.secret);
-        self.by_id.insert_unique(Self::hash(secret, &id.0), at, |&at| {
-            Self::hash(secret, &items[at as usize][8..])
-        });
+        debug_assert!(self.seqs.end() <= seq, "numbers ascend");
+        match self.pages.last_mut().and_then(|page| page.items.as_mut()) {
+            Some(items) if items.len() < self.page_items => items.push(item(seq, id)),
+            last => {
+                let mut items = Vec::with_capacity(last.map_or(4, |full| full.len()));
+                items.push(item(seq, id));
+                self.pages.push(Page {
+                    from: seq,
+                    items: Some(items),
+                });
+            }
+        }
+        self.seqs.push(seq..seq + 1);
+        self.ids.insert(&id.0, self.pages.len() - 1);
+        // Jittered, so that streams that grow side by side don't all do it in the same turn.
+        let is_due = |pages| pages > PAGES_KEPT || (pages > 1 && id.0[31] == 0 && id.0[30] < 32);
+        if !self.ids.is_spread() && is_due(self.pages.len()) {
+            self.spread_ids();
+        }
     }
 
-    /// Reserves room for one item. Growth is jittered so that streams don't all reallocate in the same turn.
-    fn make_room(&mut self, jitter: u8) {
-        let length = self.items.len();
-        if length == self.items.capacity() {
-            let more = length / 2 + length * usize::from(jitter) / 512;
-            self.items.reserve_exact(more.max(4));
-        }
-        if length >= self.grow_at {
-            let (items, secret) = (&self.items, self.secret);
-            let beyond = (self.by_id.capacity() + 1).saturating_sub(length);
-            self.by_id
-                .reserve(beyond, |&at| Self::hash(secret, &items[at as usize][8..]));
-            let room = self.by_id.capacity();
-            self.grow_at = room - room * usize::from(jitter) / 768;
+    /// Moves from one table of ids to many. That takes the whole ids, so no page is evicted before.
+    fn spread_ids(&mut self) {
+        self.ids = Ids::new(TABLES_MAX, self.ids.secret);
+        for (number, page) in self.pages.iter().enumerate() {
+            for item in page.items.iter().flatten() {
+                self.ids.insert(&item[8..], number);
+            }
         }
     }
 
     /// The next `count` records are durable.
     pub(crate) fn committed(&mut self, count: usize) {
         self.durable += count;
-        debug_assert!(self.durable <= self.items.len());
+        debug_assert!(self.durable <= self.seqs.len());
     }
 
-    /// Takes out records that were deleted; `entries` ascend. The newest record is never one of them, so no number is
-    /// given twice, by this index or by one that is read from the store later.
-    pub(crate) fn remove(&mut self, entries: &[IndexEntry]) {
-        let newest = self.next_seq();
-        let (mut gone, mut durable) = (entries.iter().map(|e| e.seq).peekable(), self.durable);
-        self.items.retain(|item| {
-            let seq = item_seq(item);
-            while gone.next_if(|&at| at < seq).is_some() {}
-            let goes = gone.next_if_eq(&seq).is_some();
-            durable -= usize::from(goes);
-            !goes
-        });
-        debug_assert_eq!(self.next_seq(), newest, "the newest record stays");
-        self.durable = durable;
-        self.items.shrink_to_fit();
-        let (items, secret) = (&self.items, self.secret);
-        let hash = |&at: &u32| Self::hash(secret, &items[at as usize][8..]);
-        self.by_id = HashTable::with_capacity(items.len());
-        self.grow_at = self.by_id.capacity();
-        for at in 0..items.len() as u32 {
-            self.by_id.insert_unique(hash(&at), at, hash);
-        }
-    }
-
-    /// Takes back everything that is not durable (decisions.md 47).
+    /// Takes back everything that is not durable.
     pub(crate) fn roll_back(&mut self) {
-        for at in self.durable..self.items.len() {
-            let hash = Self::hash(self.secret, &self.items[at][8..]);
-            if let Ok(entry) = self.by_id.find_entry(hash, |&other| other as usize == at) {
-                entry.remove();
+        while !self.is_settled()
+            && let Some(item) = self.pages.last_mut().and_then(|page| page.items.as_mut()?.pop())
+        {
+            self.ids.remove(&item[8..], self.pages.len() - 1);
+            self.seqs.pop();
+            self.pages.pop_if(|page| page.from == item_seq(&item));
+        }
+        debug_assert!(self.is_settled());
+    }
+
+    /// Removes deleted records; `entries` ascend. The newest durable record is never one of them, so that no number is
+    /// given twice.
+    pub(crate) fn remove(&mut self, entries: &[IndexEntry]) {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+            return;
+        };
+        debug_assert!(Some(last.seq) < self.head(), "the newest record stays");
+        for entry in entries {
+            if self.seqs.contains(entry.seq) {
+                self.ids.remove(&entry.id.0, self.page_of(entry.seq));
+                self.durable -= 1;
             }
         }
-        self.items.truncate(self.durable);
+        self.seqs.remove(entries.iter().map(|entry| entry.seq));
+        for page in self.page_of(first.seq)..=self.page_of(last.seq) {
+            if let Some(items) = &mut self.pages[page].items {
+                items.retain(|item| self.seqs.contains(item_seq(item)));
+                items.shrink_to_fit();
+            }
+        }
     }
 
-    /// What is committed, ascending.
-    pub(crate) fn durable(&self) -> &[Item] {
-        &self.items[..self.durable]
-    }
-
-    /// The highest committed number; `None` if there is none.
+    /// The highest committed number.
     pub(crate) fn head(&self) -> Option<u64> {
-        self.durable().last().map(item_seq)
+        self.durable.checked_sub(1).map(|last| self.seqs.at(last))
     }
 
-    /// Whether something is waiting for its commit.
+    /// Whether a record has this number.
+    pub(crate) fn contains(&self, seq: u64) -> bool {
+        self.seqs.contains(seq)
+    }
+
+    /// How many committed records have a number below `seq`.
+    pub(crate) fn rank(&self, seq: u64) -> usize {
+        self.seqs.rank(seq).min(self.durable)
+    }
+
+    /// The number of the record at this position.
+    pub(crate) fn seq(&self, position: usize) -> u64 {
+        self.seqs.at(position)
+    }
+
+    /// The items from this position to the end of its page.
+    pub(crate) fn run(&self, position: usize) -> Result<&[Item], Evicted> {
+        let page = self.page_of(self.seq(position));
+        Ok(&self.items(page)?[position - self.seqs.rank(self.pages[page].from)..])
+    }
+
+    /// The digest that was cached for these positions.
+    pub(crate) fn digest(&self, positions: Range<usize>) -> Option<Hash> {
+        self.digests.get(&self.digest_key(positions)?).copied()
+    }
+
+    /// Caches the digest of these positions, if they are enough to be worth it.
+    pub(crate) fn cache_digest(&mut self, positions: Range<usize>, digest: Hash) {
+        if let Some(key) = self.digest_key(positions) {
+            if self.digests.len() >= DIGESTS_MAX {
+                self.digests.clear();
+            }
+            self.digests.insert(key, digest);
+        }
+    }
+
+    fn digest_key(&self, positions: Range<usize>) -> Option<(u64, u64, usize)> {
+        (positions.len() > self.page_items / 4).then(|| {
+            (
+                self.seq(positions.start),
+                self.seq(positions.end - 1),
+                positions.len(),
+            )
+        })
+    }
+
+    /// Whether nothing waits for its commit.
     pub(crate) fn is_settled(&self) -> bool {
-        self.durable == self.items.len()
+        self.durable == self.seqs.len()
     }
 
-    /// Memory, about.
+    /// The first page that is not in memory.
+    pub(crate) fn first_evicted(&self) -> Option<Evicted> {
+        (0..self.pages.len()).find_map(|page| self.items(page).err())
+    }
+
+    /// Evicts pages, oldest first, until about `bytes` are freed or none is left that the store can give back.
+    pub(crate) fn evict_bytes(&mut self, bytes: usize) {
+        let mut cached = (0..self.pages.len()).filter(|page| self.pages[*page].items.is_some());
+        let last = cached.nth(bytes / (self.page_items * size_of::<Item>()));
+        self.evict(0..last.map_or(self.pages.len(), |last| last + 1));
+    }
+
+    fn evict(&mut self, pages: Range<usize>) {
+        if let Some(head) = self.head().filter(|_| self.ids.is_spread()) {
+            for page in pages.start..pages.end.min(self.page_of(head)) {
+                self.pages[page].items = None;
+            }
+        }
+    }
+
+    /// Restores a page from the store's entries at its start. Returns whether they held all of it; they don't if a
+    /// deletion has reached the store but not yet this index.
+    pub(crate) fn fill(&mut self, Evicted(from): Evicted, entries: &[IndexEntry]) -> bool {
+        let page = self.page_of(from);
+        let seqs = from..self.pages[page + 1].from;
+        let count = self.seqs.rank(seqs.end) - self.seqs.rank(from);
+        let held = entries
+            .iter()
+            .filter(|entry| seqs.contains(&entry.seq) && self.contains(entry.seq));
+        let mut items = Vec::with_capacity(count);
+        items.extend(held.map(|entry| item(entry.seq, &entry.id)));
+        self.pages[page].items = (items.len() == count).then_some(items);
+        self.pages[page].items.is_some()
+    }
+
+    /// Its memory.
     pub(crate) fn bytes(&self) -> usize {
-        self.items.capacity() * 40 + self.by_id.capacity() * 5
+        let items: usize = self
+            .pages
+            .iter()
+            .flat_map(|page| &page.items)
+            .map(Vec::capacity)
+            .sum();
+        let tables = self.ids.bytes() + self.seqs.bytes() + self.digests.allocation_size();
+        items * size_of::<Item>() + self.pages.capacity() * size_of::<Page>() + tables
+    }
+
+    fn page_of(&self, seq: u64) -> usize {
+        self.pages
+            .partition_point(|page| page.from <= seq)
+            .saturating_sub(1)
+    }
+
+    fn items(&self, page: usize) -> Result<&[Item], Evicted> {
+        let page = &self.pages[page];
+        page.items.as_deref().ok_or(Evicted(page.from))
     }
 }
 
@@ -170,63 +291,109 @@ impl Index {
 mod tests {
     use super::*;
 
-    fn id(n: u8) -> Hash {
-        Hash::of(&[&[n]])
-    }
-
-    #[test]
-    fn index_finds_durable_and_pending_and_takes_pending_back() {
-        let mut index = Index::new(
-            &[IndexEntry {
-                seq: 1,
-                id: id(1),
-                bytes: 1,
-                budget_bytes: 1,
-            }],
-            1,
-            7,
-        );
-        index.push(2, &id(2));
-        assert_eq!(index.find(&id(1)), Some((1, true)));
-        assert_eq!(index.find(&id(2)), Some((2, false)));
-        assert_eq!((index.head(), index.next_seq()), (Some(1), 3));
-        index.roll_back();
-        assert_eq!(index.find(&id(2)), None);
-        assert_eq!(index.next_seq(), 2, "a number nobody saw is given again");
-        index.push(2, &id(3));
-        index.committed(1);
-        assert_eq!(index.find(&id(3)), Some((2, true)));
-        // After a repair, a number that somebody may have seen is not given again.
-        let held = [IndexEntry {
-            seq: 9,
-            id: id(1),
-            bytes: 1,
-            budget_bytes: 1,
-        }];
-        assert_eq!(Index::new(&held, 100, 7).next_seq(), 100);
-        assert_eq!(Index::new(&held, 9, 7).next_seq(), 10);
-    }
-
-    #[test]
-    fn index_forgets_what_was_deleted_and_keeps_counting() {
-        let entry = |seq: u64| IndexEntry {
+    fn entry(seq: u64) -> IndexEntry {
+        IndexEntry {
             seq,
-            id: id(seq as u8),
+            id: Hash::of(&[&seq.to_le_bytes()]),
             bytes: 1,
             budget_bytes: 1,
-        };
-        let all: Vec<IndexEntry> = [1, 2, 4, 7, 9].map(entry).to_vec();
-        let mut index = Index::new(&all, 1, 7);
-        index.push(10, &id(10));
-        index.remove(&[entry(2), entry(3), entry(7)]);
-        let seqs: Vec<u64> = index.durable().iter().map(item_seq).collect();
-        assert_eq!(seqs, [1, 4, 9]);
-        for (seq, found) in [(1, true), (2, false), (4, true), (7, false), (9, true)] {
-            assert_eq!(index.find(&id(seq)), found.then_some((u64::from(seq), true)));
         }
-        assert_eq!(index.find(&id(10)), Some((10, false)));
-        assert_eq!(index.next_seq(), 11);
-        index.roll_back();
-        assert_eq!((index.find(&id(10)), index.find(&id(9))), (None, Some((9, true))));
+    }
+
+    fn loaded(stored: &[IndexEntry], page_items: usize) -> Index {
+        let mut index = Index::new(1, page_items, 7);
+        stored.chunks(page_items).for_each(|page| index.load(page));
+        index
+    }
+
+    fn find(index: &mut Index, stored: &[IndexEntry], id: &Hash) -> Option<(u64, bool)> {
+        loop {
+            match index.find(id) {
+                Ok(found) => return found,
+                Err(page) => assert!(index.fill(page, stored)),
+            }
+        }
+    }
+
+    #[test]
+    fn it_agrees_with_a_list_through_commits_rollbacks_deletions_and_evictions() {
+        let mut stored: Vec<_> = (1..60).filter(|seq| seq % 7 != 0).map(entry).collect();
+        let mut index = loaded(&stored, 4);
+        for round in 0..60 {
+            let random = entry(1000 + round).id.0.map(u64::from);
+            let new: Vec<_> = (index.next_seq()..)
+                .take(random[0] as usize % 11)
+                .map(entry)
+                .collect();
+            new.iter().for_each(|new| index.push(new.seq, &new.id));
+            index.evict_bytes(random[1] as usize * 20);
+            let older = ..stored.len() - 1;
+            let gone: Vec<_> = stored
+                .extract_if(older, |e| e.seq % 23 == random[2] % 40)
+                .collect();
+            index.remove(&gone);
+            assert!(
+                new.iter()
+                    .all(|new| index.find(&new.id) == Ok(Some((new.seq, false))))
+            );
+            if random[3] % 3 == 0 {
+                index.roll_back();
+            } else {
+                index.committed(new.len());
+                stored.extend(new);
+            }
+            assert_eq!(index.head(), stored.last().map(|last| last.seq));
+            for probe in (0..index.next_seq() + 12).map(entry) {
+                let at = stored.binary_search_by_key(&probe.seq, |e| e.seq);
+                assert_eq!(
+                    find(&mut index, &stored, &probe.id),
+                    at.ok().map(|_| (probe.seq, true))
+                );
+                assert_eq!(index.rank(probe.seq), at.unwrap_or_else(|at| at));
+                if let Ok(at) = at {
+                    assert_eq!(index.run(at).map(|run| run[0]), Ok(item(probe.seq, &probe.id)));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn ids_that_the_filter_cannot_tell_apart_are_not_duplicates() {
+        let stored: Vec<_> = (1..100).map(entry).collect();
+        let mut index = loaded(&stored, 4);
+        let mut twin = stored[0].id;
+        twin.0[20] ^= 1;
+        assert_eq!(index.find(&twin), Err(Evicted(1)));
+        assert!(
+            !index.fill(Evicted(1), &stored[1..]),
+            "an incomplete page proves nothing"
+        );
+        assert_eq!(find(&mut index, &stored, &twin), None);
+    }
+
+    #[test]
+    fn a_long_stream_loads_into_14_bytes_a_record() {
+        let stored: Vec<_> = (1..=100_000).map(entry).collect();
+        assert!(loaded(&stored, 256).bytes() < 14 * stored.len());
+    }
+
+    #[test]
+    fn a_cached_digest_survives_appends_but_not_a_deletion_in_its_range() {
+        let stored: Vec<_> = (1..20).map(entry).collect();
+        let mut index = loaded(&stored, 4);
+        index.cache_digest(0..10, Hash([1; 32]));
+        index.load(&[entry(20)]);
+        assert_eq!(index.digest(0..10), Some(Hash([1; 32])));
+        index.remove(&[entry(5)]);
+        assert_eq!((index.digest(0..10), index.digest(0..9)), (None, None));
+    }
+
+    #[test]
+    fn numbers_continue_from_the_stores_floor() {
+        for (first_seq, next) in [(100, 100), (9, 10)] {
+            let mut index = Index::new(first_seq, 4, 7);
+            index.load(&[entry(9)]);
+            assert_eq!(index.next_seq(), next);
+        }
     }
 }

@@ -10,6 +10,7 @@ use drover_storage::control::{ControlStore, DirectoryKind};
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Salt, Token};
 use hashbrown::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 /// A workspace that has no access set yet, and who is founding it.
@@ -41,6 +42,8 @@ pub struct Directory {
     maps: RwLock<Maps>,
     /// Ids of open calls: never stored.
     calls: Arc<CallTable>,
+    /// The memory of all shards' indexes.
+    index_bytes: AtomicUsize,
 }
 
 impl Directory {
@@ -67,7 +70,7 @@ impl Directory {
         }
         Ok(Self {
             maps: RwLock::new(maps),
-            calls: Arc::default(),
+            ..Self::default()
         })
     }
 
@@ -78,6 +81,17 @@ impl Directory {
 
     pub(crate) fn blobs(&self) -> Option<Arc<Blobs>> {
         self.read(|maps| maps.blobs.clone())
+    }
+
+    /// The memory of all shards' stream indexes. Each shard counts its own at least every ten seconds.
+    pub fn index_bytes(&self) -> usize {
+        self.index_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Replaces a shard's share of [`Self::index_bytes`].
+    pub(crate) fn count_index_bytes(&self, before: usize, now: usize) {
+        self.index_bytes
+            .fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// The open calls of the process.

@@ -34,7 +34,6 @@ use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::drop::{Answer, Request, Verdict};
 use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::Frame;
-use drover_wire::weald::recon::item_seq;
 use drover_wire::weald::retention::Destruction;
 use hashbrown::{HashMap, HashSet};
 use minicbor::{Decode, Encode};
@@ -224,7 +223,7 @@ fn judge(realm: &Realm, index: &Index, request: &Request, now_s: u64) -> Result<
     if now_s < not_before_s.ok_or(Verdict::NoAuthorization)? {
         return Err(Verdict::AuthorizationNotDue);
     }
-    let held = |hash: &Hash| index.find(hash).filter(|(_, durable)| *durable);
+    let held = |hash: &Hash| index.find(hash).ok().flatten().filter(|(_, durable)| *durable);
     let missing = named(request).iter().filter(|hash| held(hash).is_none()).count();
     match held(&request.checkpoint) {
         Some((barrier, _)) if missing == 0 => Ok(barrier),
@@ -283,7 +282,7 @@ impl Weald {
             self.park(conn, message);
             return Ok(());
         }
-        if !self.has_index(conn, group, Kind::ENVELOPES, message, fx) {
+        if !self.has_all_pages(conn, group, message, fx) {
             return Ok(());
         }
         let now_s = self.now_s();
@@ -385,11 +384,18 @@ impl Weald {
         let Loaded::Warm(index) = &self.groups[group as usize].envelopes else {
             return self.end_run(group, run, Err(Code::Backpressure.into()), fx);
         };
-        let held = anchors.iter().filter_map(|hash| index.find(hash));
-        let mut anchors: Vec<u64> = held.map(|(seq, _)| seq).collect();
+        let Ok(held) = anchors
+            .iter()
+            .map(|hash| index.find(hash))
+            .collect::<Result<Vec<_>, _>>()
+        else {
+            let refusal = self.broken_group(group, "a running DROP lost a page of its index");
+            return self.end_run(group, run, Err(refusal), fx);
+        };
+        let mut anchors: Vec<u64> = held.into_iter().flatten().map(|(seq, _)| seq).collect();
         anchors.sort_unstable();
         let barrier = run.known.barrier;
-        let below = index.durable().partition_point(|item| item_seq(item) < barrier);
+        let below = index.rank(barrier);
         // A listing is worth its while only if something goes.
         if below == anchors.partition_point(|&seq| seq < barrier) {
             let doomed = Doomed {
@@ -499,6 +505,9 @@ impl Weald {
         else {
             return;
         };
+        if let Loaded::Warm(index) = &mut self.groups[part.group as usize].envelopes {
+            index.remove(&doomed.entries[doomed.gone..][..part.entries]);
+        }
         doomed.gone += part.entries;
         if doomed.gone < doomed.entries.len() {
             if self.draining {
@@ -510,7 +519,6 @@ impl Weald {
             return;
         };
         if let Stage::Deleting(doomed) = std::mem::replace(&mut run.stage, Stage::Anchors) {
-            self.forget_deleted(part.group, &doomed);
             // What nobody can be sent any more is no backlog.
             let barrier = run.known.barrier;
             self.groups[part.group as usize]
@@ -548,9 +556,6 @@ impl Weald {
     pub(super) fn part_failed(&mut self, group: u32, fx: &mut dyn Effects) {
         self.drops.queue.retain(|queued| *queued != group);
         if let Some(run) = self.drops.runs.remove(&group) {
-            if let Stage::Deleting(doomed) = &run.stage {
-                self.forget_deleted(group, doomed);
-            }
             self.end_run(group, run, Err(Code::Backpressure.into()), fx);
         }
     }
@@ -562,13 +567,6 @@ impl Weald {
             if !self.drops.runs.get(&group).is_some_and(is_under_way) {
                 self.part_failed(group, fx);
             }
-        }
-    }
-
-    /// The index holds no more what the store does not.
-    fn forget_deleted(&mut self, group: u32, doomed: &Doomed) {
-        if let Loaded::Warm(index) = &mut self.groups[group as usize].envelopes {
-            index.remove(&doomed.entries[..doomed.gone]);
         }
     }
 

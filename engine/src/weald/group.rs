@@ -1,10 +1,12 @@
 //! One group in memory: what its streams hold, who listens, and what a commit is about to add (architecture.md §3).
 
-use crate::core::event::{ConnId, Ticket};
+use super::indexes::IndexRead;
+use crate::core::event::ConnId;
 use crate::core::index::Index;
 use crate::core::outbox::Outbound;
 use crate::weald::limits::BACKLOG_ENTRIES_MAX;
 use bytes::Bytes;
+use drover_storage::stream::Kind;
 use drover_wire::id::{GroupId, Hash};
 use hashbrown::HashMap;
 use std::collections::VecDeque;
@@ -15,10 +17,28 @@ pub(crate) enum Loaded {
     /// In the store only.
     #[default]
     Cold,
-    /// Asked for with this ticket; these connections wait for it with a parked frame.
-    Loading { ticket: Ticket, waiters: Vec<ConnId> },
+    /// Only the highest number, which is all that a subscription needs.
+    Head(Option<u64>),
     /// In memory.
-    Warm(Index),
+    Warm(Box<Index>),
+}
+
+impl Loaded {
+    pub(crate) fn index(&self) -> Option<&Index> {
+        match self {
+            Self::Warm(index) => Some(index),
+            _ => None,
+        }
+    }
+
+    /// The highest committed number, if it is known and there is one.
+    pub(crate) fn head(&self) -> Option<u64> {
+        match self {
+            Self::Cold => None,
+            Self::Head(head) => *head,
+            Self::Warm(index) => index.head(),
+        }
+    }
 }
 
 /// One connection that listens to a group.
@@ -174,8 +194,12 @@ pub(crate) struct Group {
     pub(crate) backlog: Backlog,
     /// SEND bytes by device in the running minute.
     pub(crate) ingress: HashMap<u32, crate::core::budget::Minute>,
-    /// When it was last asked for anything, for eviction.
+    /// When an index was last used, for eviction.
     pub(crate) used_ms: u64,
+    /// Until then its pages are kept for a DROP.
+    pub(crate) pinned_until_ms: u64,
+    /// Reads of its indexes in flight.
+    pub(crate) reads: Vec<IndexRead>,
 }
 
 impl Group {
@@ -190,6 +214,15 @@ impl Group {
             backlog: Backlog::default(),
             ingress: HashMap::new(),
             used_ms: now_ms,
+            pinned_until_ms: 0,
+            reads: Vec::new(),
+        }
+    }
+
+    pub(crate) fn stream(&mut self, kind: Kind) -> &mut Loaded {
+        match kind {
+            Kind::ENVELOPES => &mut self.envelopes,
+            _ => &mut self.handshakes,
         }
     }
 

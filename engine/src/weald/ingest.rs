@@ -10,6 +10,7 @@ use super::drops::Part;
 use crate::core::Commits;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::core::index::Index;
 use crate::core::outbox::{Outbound, cost};
 use crate::weald::group::{Group, Loaded, RunItem, SealedRun};
 use crate::weald::limits::{HANDSHAKE_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
@@ -177,16 +178,15 @@ impl Weald {
         if envelope.content_hash() != envelope.hash {
             return Err(Code::HashMismatch.into()); // 9
         }
-        if !self.has_index(conn, slot, Kind::ENVELOPES, message, fx) {
+        let find = |index: &Index| index.find(&envelope.hash);
+        let Some(original) = self.with_index(conn, slot, Kind::ENVELOPES, message, fx, find) else {
             return Ok(());
-        }
+        };
         let realm = self.groups[slot as usize].realm;
         self.charge_ingress(realm, slot, device, ct_bytes)?; // 9b
-        let Loaded::Warm(index) = &mut self.groups[slot as usize].envelopes else {
-            return Err(self.broken_group(slot, "a loaded index is gone"));
-        };
+
         let open = self.ingest.open_number();
-        if let Some((seq, durable)) = index.find(&envelope.hash) {
+        if let Some((seq, durable)) = original {
             self.metrics.envelopes_duplicate.add(1);
             // 10. An original that is still being committed is acknowledged with the open batch: if its own commit
             // fails, the open one fails with it.
@@ -388,13 +388,12 @@ impl Weald {
                 HANDSHAKE_BYTES_MAX as u64,
             ));
         }
-        if !self.has_index(conn, slot, Kind::HANDSHAKES, message, fx) {
-            return Ok(());
-        }
+
         let id = Hash::of(&[&group.0, body]);
         let open = self.ingest.open_number();
-        let Loaded::Warm(index) = &self.groups[slot as usize].handshakes else {
-            return Err(self.broken_group(slot, "a loaded index is gone"));
+        let find = |index: &Index| index.find(&id);
+        let Some(original) = self.with_index(conn, slot, Kind::HANDSHAKES, message, fx, find) else {
+            return Ok(());
         };
         let delivery = |seq| {
             message::frame(&Frame::Handshake {
@@ -403,7 +402,7 @@ impl Weald {
                 message: body,
             })
         };
-        if let Some((seq, durable)) = index.find(&id) {
+        if let Some((seq, durable)) = original {
             let batch = if durable { 0 } else { open };
             self.reply_after(conn, batch, Queued::Ready(delivery(seq)), fx);
             return Ok(());

@@ -23,6 +23,7 @@ mod dispatch;
 mod drops;
 mod fanout;
 mod group;
+mod indexes;
 mod ingest;
 pub mod inspect;
 mod limits;
@@ -52,7 +53,7 @@ use crate::core::budget::LogThrottle;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::{ConnId, Flow, Now};
 use crate::core::shard_of;
-use crate::core::{Connections, Mail, Protocol, RealmState, Realms, Rules, Tickets, Timers};
+use crate::core::{Connections, Mail, Protocol, RealmState, Realms, Tickets, Timers};
 use crate::weald::collector::report::Collected;
 use crate::weald::config::Config;
 use crate::weald::directory::Directory;
@@ -222,6 +223,7 @@ pub struct Weald {
     group_slots: HashMap<GroupId, u32>,
     pending: Tickets<Pending>,
     ingest: Ingest,
+    index_memory: indexes::IndexMemory,
     /// Throttles the log line about a failed batch.
     failures: LogThrottle,
     /// DROPs that are being done.
@@ -296,6 +298,7 @@ impl Weald {
             pending: Tickets::new(PROTOCOL),
             failures: LogThrottle::default(),
             ingest: Ingest::default(),
+            index_memory: indexes::IndexMemory::default(),
             drops: drops::Drops::default(),
             multi_gets: HashMap::new(),
             next_multi_get: 0,
@@ -366,9 +369,7 @@ impl Weald {
             .and_then(|s| s.realm)
             .ok_or(Code::WriterNotInAccessSet)?;
         if let Some(&slot) = self.group_slots.get(group) {
-            let group = &mut self.groups[slot as usize];
-            group.used_ms = self.now.mono_ms;
-            return if group.realm == bound {
+            return if self.groups[slot as usize].realm == bound {
                 Ok(slot)
             } else {
                 Err(Code::WriterNotInAccessSet.into())

@@ -1,12 +1,13 @@
-//! RECON: the relay's side of one round (03). The items are in memory; only what is owed is read from the store. A
-//! message may concern all items of a long log, several times: the answer is made in pieces, so that nobody else waits
-//! long for it.
+//! RECON: the relay's side of one round. A message may concern every item of a long log, so the answer is made in
+//! pieces and nobody else waits long for it.
 
+use super::indexes::Need;
 use super::replay::{batch_len, batch_room};
 use super::{Pending, Weald};
 use crate::core::Request;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::core::index::{Evicted, Index};
 use crate::core::streams::{Lane, StreamNumber};
 use crate::weald::group::Loaded;
 use crate::weald::message;
@@ -17,9 +18,42 @@ use drover_storage::log::Record;
 use drover_storage::stream::Kind;
 use drover_storage::stream::Stream;
 use drover_wire::id::GroupId;
+use drover_wire::id::Hash;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::map::{ListAnswering, MapFrame, Span};
-use drover_wire::weald::recon::{self, Answering, Item, item_seq};
+use drover_wire::weald::recon::{self, Answering, Item};
+use std::ops::Range;
+
+/// An index as the source of a reconciliation, and the page that stopped it.
+struct Paged<'a> {
+    index: &'a mut Index,
+    evicted: Option<Evicted>,
+}
+
+impl recon::Items for Paged<'_> {
+    fn rank(&self, seq: u64) -> usize {
+        self.index.rank(seq)
+    }
+
+    fn seq(&self, at: usize) -> u64 {
+        self.index.seq(at)
+    }
+
+    fn run(&mut self, at: usize) -> Option<&[Item]> {
+        self.index
+            .run(at)
+            .inspect_err(|page| self.evicted = Some(*page))
+            .ok()
+    }
+
+    fn cached(&self, positions: Range<usize>) -> Option<Hash> {
+        self.index.digest(positions)
+    }
+
+    fn cache(&mut self, positions: Range<usize>, fingerprint: Hash) {
+        self.index.cache_digest(positions, fingerprint);
+    }
+}
 
 impl Weald {
     pub(super) fn recon(
@@ -32,8 +66,8 @@ impl Weald {
     ) {
         let admitted = self.authorize(conn, &group);
         match admitted.and_then(|slot| Ok((slot, recon::decode(payload)?))) {
-            Ok((slot, incoming)) => self.begin_recon(conn, slot, message, fx, |items, sends| {
-                Making::Payload(Answering::new(items, incoming, sends))
+            Ok((slot, incoming)) => self.begin_recon(conn, slot, message, fx, |head, sends| {
+                Making::Payload(Answering::up_to(head, incoming, sends))
             }),
             Err(refusal) => self.refuse(conn, refusal, fx),
         }
@@ -49,45 +83,54 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         match self.authorize(conn, &group) {
-            Ok(slot) => self.begin_recon(conn, slot, message, fx, |items, sends| {
-                Making::List(ListAnswering::new(items, spans, sends))
+            Ok(slot) => self.begin_recon(conn, slot, message, fx, |head, sends| {
+                Making::List(ListAnswering::up_to(head, spans, sends))
             }),
             Err(refusal) => self.refuse(conn, refusal, fx),
         }
     }
 
-    /// `begin` is given what the relay holds, and how many envelopes the connection has room for.
+    /// `begin` is given the group's head, and how many envelopes the connection has room for.
     fn begin_recon(
         &mut self,
         conn: ConnId,
         slot: u32,
         message: &Bytes,
         fx: &mut dyn Effects,
-        begin: impl FnOnce(&[Item], usize) -> Making,
+        begin: impl FnOnce(u64, usize) -> Making,
     ) {
         if !self.has_index(conn, slot, Kind::ENVELOPES, message, fx) {
             return;
         }
         self.metrics.recon_rounds.add(1);
         let (sends, _) = batch_room(fx.room_on(conn, StreamNumber(slot)));
-        let Loaded::Warm(index) = &self.groups[slot as usize].envelopes else {
-            let refusal = self.broken_group(slot, "a loaded index is gone");
-            return self.refuse(conn, refusal, fx);
+        let making = begin(self.groups[slot as usize].envelopes.head().unwrap_or(0), sends);
+        // Earlier requests go first. Without any, most are answered at once.
+        let items_max = if self.answering.is_empty() {
+            self.config.recon_piece_items
+        } else {
+            0
         };
-        let mut making = begin(index.durable(), sends);
-        // Whoever came before is answered first; else most are answered at once.
-        let is_made =
-            self.answering.is_empty() && making.step(index.durable(), self.config.recon_piece_items);
-        match is_made {
-            true => self.read_missing(conn, slot, making.finish(), fx),
-            false => self.wait_for_answer(conn, slot, making),
-        }
+        self.step_answer(conn, Box::new(Answer { group: slot, making }), items_max, fx);
     }
 
-    fn wait_for_answer(&mut self, conn: ConnId, group: u32, making: Making) {
+    /// Makes a piece of an answer. The rest waits for its turn, or for a page of the index.
+    fn step_answer(&mut self, conn: ConnId, mut answer: Box<Answer>, items_max: usize, fx: &mut dyn Effects) {
+        let group = &mut self.groups[answer.group as usize];
+        group.used_ms = self.now.mono_ms;
+        let Loaded::Warm(index) = &mut group.envelopes else {
+            return self.answered_refusal(conn, Code::Backpressure.into(), fx);
+        };
+        let mut items = Paged { index, evicted: None };
+        if answer.making.step(&mut items, items_max) {
+            return self.read_missing(conn, answer.group, answer.making.finish(), fx);
+        }
+        match items.evicted {
+            Some(page) => self.wait_for(conn, answer.group, Kind::ENVELOPES, Need::Page(page), fx),
+            None => self.answering.push_back(conn),
+        }
         if let Some(session) = self.session(conn) {
-            session.waiting = Waiting::Answer(Box::new(Answer { group, making }));
-            self.answering.push_back(conn);
+            session.waiting = Waiting::Answer(answer);
         }
     }
 
@@ -97,22 +140,12 @@ impl Weald {
             let Some(session) = self.session(conn) else {
                 continue;
             };
-            let Answer { group, mut making } = match std::mem::take(&mut session.waiting) {
-                Waiting::Answer(answer) => *answer,
-                other => {
-                    session.waiting = other;
-                    continue;
+            match std::mem::take(&mut session.waiting) {
+                Waiting::Answer(answer) => {
+                    return self.step_answer(conn, answer, self.config.recon_piece_items, fx);
                 }
-            };
-            let Loaded::Warm(index) = &self.groups[group as usize].envelopes else {
-                self.answered_refusal(conn, Code::Backpressure.into(), fx);
-                continue;
-            };
-            match making.step(index.durable(), self.config.recon_piece_items) {
-                true => self.read_missing(conn, group, making.finish(), fx),
-                false => self.wait_for_answer(conn, group, making),
+                other => session.waiting = other,
             }
-            return;
         }
     }
 
@@ -231,8 +264,8 @@ impl Weald {
             return false;
         }
         let mut read = read.iter().map(|record| record.seq).peekable();
-        let items = index.durable();
+
         let mut missing = asked.iter().filter(|&&seq| read.next_if_eq(&seq).is_none());
-        missing.any(|seq| items.binary_search_by_key(seq, item_seq).is_ok())
+        missing.any(|seq| index.contains(*seq))
     }
 }

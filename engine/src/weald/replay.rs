@@ -7,7 +7,7 @@ use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::{COST_MAX, Room, cost};
 use crate::core::streams::{Lane, StreamNumber};
-use crate::weald::group::{Loaded, Subscriber};
+use crate::weald::group::Subscriber;
 use crate::weald::limits::{
     BACKFILL_COST, BACKFILL_FRAMES, BACKFILL_RESERVE, GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE,
 };
@@ -21,7 +21,6 @@ use drover_storage::stream::Stream;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::Frame;
-use drover_wire::weald::recon::item_seq;
 use std::collections::VecDeque;
 
 /// Handshakes read at once.
@@ -77,8 +76,8 @@ impl Weald {
         }
         self.charge_frame(conn, |b| &mut b.sub, SUB_PER_MINUTE)?;
         let slot = self.authorize(conn, &group)?;
-        if !self.has_index(conn, slot, Kind::ENVELOPES, message, fx)
-            || !self.has_index(conn, slot, Kind::HANDSHAKES, message, fx)
+        if !self.has_head(conn, slot, Kind::ENVELOPES, message, fx)
+            || !self.has_head(conn, slot, Kind::HANDSHAKES, message, fx)
         {
             return Ok(false);
         }
@@ -129,27 +128,14 @@ impl Weald {
     }
 
     fn head(&self, slot: u32) -> u64 {
-        match &self.groups[slot as usize].envelopes {
-            Loaded::Warm(index) => index.head().unwrap_or(0),
-            _ => 0,
-        }
+        self.groups[slot as usize].envelopes.head().unwrap_or(0)
     }
 
     fn handshake_count(&self, slot: u32) -> u64 {
-        match &self.groups[slot as usize].handshakes {
-            Loaded::Warm(index) => index.head().map_or(0, |last| last + 1),
-            _ => 0,
-        }
-    }
-
-    /// The first committed number at or above `from`.
-    fn first_at(&self, slot: u32, from: u64) -> Option<u64> {
-        let Loaded::Warm(index) = &self.groups[slot as usize].envelopes else {
-            return None;
-        };
-        let items = index.durable();
-        let at = items.partition_point(|i| item_seq(i) < from);
-        items.get(at).map(item_seq)
+        self.groups[slot as usize]
+            .handshakes
+            .head()
+            .map_or(0, |last| last + 1)
     }
 
     /// Sends what fits and asks for what comes next. Called when the replay begins, a page was read, or room came.
@@ -207,8 +193,8 @@ impl Weald {
             }
             let above = match phase {
                 Phase::Handshakes { from_seq, head } | Phase::Backfill { from_seq, head } => {
-                    match self.first_at(slot, from_seq).filter(|&first| first <= head) {
-                        Some(_) => {
+                    match from_seq.max(1) <= head {
+                        true => {
                             self.set_phase(conn, Phase::Backfill { from_seq, head });
                             if self.read_envelopes(conn, slot, from_seq, fx) {
                                 return;
@@ -216,13 +202,13 @@ impl Weald {
                             self.set_phase(conn, Phase::CatchUp { above: head });
                         }
                         // The cursor bounds the backfill alone: what is committed from now on is live.
-                        None => self.set_phase(conn, Phase::CatchUp { above: head }),
+                        false => self.set_phase(conn, Phase::CatchUp { above: head }),
                     }
                     continue;
                 }
                 Phase::CatchUp { above } => above,
             };
-            if above == u64::MAX || self.first_at(slot, above + 1).is_none() {
+            if self.head(slot) <= above {
                 return self.end_replay(conn, slot, false, fx);
             }
             if !self.read_envelopes(conn, slot, above + 1, fx) {

@@ -184,10 +184,10 @@ pub(crate) enum Making {
 
 impl Making {
     /// Looks at about `items_max` items; whether that was all.
-    pub(crate) fn step(&mut self, items: &[Item], items_max: usize) -> bool {
+    pub(crate) fn step(&mut self, items: &mut impl recon::Items, items_max: usize) -> bool {
         match self {
-            Self::Payload(answering) => answering.step(items, items_max),
-            Self::List(answering) => answering.step(items, items_max),
+            Self::Payload(answering) => answering.step_over(items, items_max),
+            Self::List(answering) => answering.step_over(items, items_max),
         }
     }
 

@@ -3,7 +3,6 @@
 use super::{SWEEP_MS, Session, Weald};
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
-use crate::weald::group::Loaded;
 use crate::weald::limits::{PROBE_MS, PROVISIONAL_CHECK_MS, STALL_MS};
 use crate::weald::realm::Admission;
 use crate::weald::session::State;
@@ -28,7 +27,7 @@ impl Weald {
         self.collect_on_time(fx);
         if now >= self.next_sweep_ms {
             self.next_sweep_ms = now + SWEEP_MS;
-            self.sweep_indexes();
+            self.evict_indexes();
             self.sweep_registered();
         }
     }
@@ -111,43 +110,5 @@ impl Weald {
             session.provisional = admission != Some(Admission::InSet);
         }
         admission == Some(Admission::Refused)
-    }
-
-    /// Indexes of groups nobody has used lately go when there are too many of them; what is about to be committed,
-    /// or listened to, stays.
-    pub(super) fn sweep_indexes(&mut self) {
-        let size = |loaded: &Loaded| match loaded {
-            Loaded::Warm(index) => index.bytes(),
-            _ => 0,
-        };
-        let mut total: usize = self
-            .groups
-            .iter()
-            .map(|g| size(&g.envelopes) + size(&g.handshakes))
-            .sum();
-        if total <= self.config.index_bytes_max {
-            return;
-        }
-        let mut idle: Vec<(u64, usize)> = self
-            .groups
-            .iter()
-            .enumerate()
-            .filter(|(_, g)| g.subscribers.is_empty() && g.used_ms + SWEEP_MS <= self.now.mono_ms)
-            .filter(|(at, _)| !self.drops.is_running(*at as u32))
-            .map(|(at, g)| (g.used_ms, at))
-            .collect();
-        idle.sort_unstable();
-        for (_, at) in idle {
-            if total <= self.config.index_bytes_max {
-                break;
-            }
-            let group = &mut self.groups[at];
-            for loaded in [&mut group.envelopes, &mut group.handshakes] {
-                if matches!(loaded, Loaded::Warm(index) if index.is_settled()) {
-                    total -= size(loaded);
-                    *loaded = Loaded::Cold;
-                }
-            }
-        }
     }
 }

@@ -501,9 +501,7 @@ fn the_restore_marker_suppresses_listings() {
     m.store(1, 1);
     m.claim(&[1]);
     m.plant(2, 1);
-    let mark = |m: &Media, passes| {
-        set_restore_marker(&drover_storage::compat::Joined(&*m.w.store, &*m.w.store), passes).unwrap()
-    };
+    let mark = |m: &Media, passes| set_restore_marker(&*m.w.store.inner, passes).unwrap();
     m.later(3 * DAY_MS)
         .w
         .store

@@ -155,7 +155,7 @@ fn remaining(w: &mut World, c: C) -> Vec<(u8, u8)> {
 }
 
 fn tokens(w: &World) -> Vec<u8> {
-    let entries = w.store.directory(DirectoryKind::Token).unwrap();
+    let entries = w.store.control().directory(DirectoryKind::Token).unwrap();
     entries.iter().map(|entry| entry.key.name[0]).collect()
 }
 
@@ -255,7 +255,7 @@ fn expired_registrations_go() {
     };
     assert_eq!(pass(&mut w, false), one);
     assert_eq!(keys(&w, "ws:one", b"wake/"), 1);
-    let handles = w.store.directory(DirectoryKind::WakeHandle).unwrap();
+    let handles = w.store.control().directory(DirectoryKind::WakeHandle).unwrap();
     assert_eq!(only(handles).key.name, [2; 16]);
     assert_eq!(pass(&mut w, false), NOTHING);
     assert_eq!(w.metrics[0].collected_handles.get(), 1);

@@ -308,7 +308,7 @@ fn unreadable_index_refuses_each_frame_once() {
 }
 
 /// Indexes of idle groups go when they take too much memory and come back on use, numbers and duplicates unharmed; a
-/// group that is listened to or written to keeps its own.
+/// group that is being written to keeps its own.
 #[test]
 fn idle_indexes_are_evicted_and_read_again() {
     let mut w = World::with(config(|c| c.index_bytes_max = 1));
@@ -324,12 +324,7 @@ fn idle_indexes_are_evicted_and_read_again() {
     w.subscribe(c, group(1), 0);
     let indexes = w.store.calls(Kind::Index);
     w.advance(30_000);
-    w.stored(c, group(1), &distinct(0));
-    assert_eq!(
-        w.store.calls(Kind::Index),
-        indexes,
-        "a group with a subscriber stays"
-    );
+    assert_eq!(w.directory.index_bytes(), 0, "a subscription holds no index");
     for (n, &g) in groups.iter().enumerate().skip(1) {
         assert_eq!(w.stored(c, g, &distinct(0)), 1);
         assert_eq!(w.stored(c, g, b"new"), n as u64 + 2);
@@ -415,4 +410,32 @@ fn drain_acknowledges_then_sends_away() {
     let late = w.open();
     assert_retry(&only(w.got(late)), Code::Failover);
     assert!(w.drained());
+}
+
+/// When one workspace's part of a commit fails, the other workspace is acknowledged and keeps its connection.
+#[test]
+fn a_failed_part_fails_only_its_own_workspace() {
+    for fault in [Fault::NotCommitted, Fault::UnknownLost, Fault::UnknownKept] {
+        let (mut w, one, a) = founded();
+        let two = w.found("ws:two", &[], &[group(3)]);
+        let b = w.login(&two.founder, &[group(3)]);
+        w.stored(b, group(3), b"first");
+        w.hold(Kind::Append);
+        for ct in [b"in flight", b"open next"] {
+            w.push(a, send(group(1), ct));
+            w.say(b, send(group(3), ct));
+        }
+        w.store.fail_part(&one.minted.realm, fault);
+        w.release(Kind::Append);
+        assert!(w.got(b).iter().map(Got::ack_seq).eq([Some(2), Some(3)]));
+        w.got(a)[..2]
+            .iter()
+            .for_each(|got| assert_retry(got, Code::Backpressure));
+        assert_eq!((w.is_open(a), w.is_open(b)), (fault == Fault::NotCommitted, true));
+        let a = w.login(&one.founder, &[group(1)]);
+        assert_eq!(
+            w.stored(a, group(1), b"later"),
+            2 + u64::from(fault == Fault::UnknownKept)
+        );
+    }
 }

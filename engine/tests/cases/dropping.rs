@@ -1,8 +1,8 @@
 //! DROP (09 §2 to §4): verdicts, what goes and what stays, the log budget, and what runs meanwhile.
 
 use crate::world::*;
-use drover_engine::effects::{CloseHow, CloseReason, StoreRequest};
-use drover_engine::event::StoreAnswer;
+use drover_engine::core::{Answer as StoreAnswer, Request as StoreRequest};
+use drover_engine::effects::{CloseHow, CloseReason};
 use drover_storage::log::{StreamId, StreamKind};
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::drop::{Answer, Request, Verdict};
@@ -116,7 +116,10 @@ impl Scene {
 
     /// What the store counts for the workspace, and what its streams add up to.
     fn usage(&self) -> (u64, u64) {
-        let StoreAnswer::Usage(Ok(usage)) = self.w.run_now(StoreRequest::Usage(self.ws.minted.realm.clone()))
+        let StoreAnswer::Usage(Ok(usage)) = self
+            .w
+            .store
+            .run(StoreRequest::Usage(self.ws.minted.realm.clone()))
         else {
             panic!()
         };
@@ -124,7 +127,11 @@ impl Scene {
         for g in [group(1), group(2)] {
             for kind in [StreamKind::Envelopes, StreamKind::Handshakes] {
                 let stream = StreamId { kind, group: g };
-                let StoreAnswer::Index(Ok(entries)) = self.w.run_now(StoreRequest::Index(stream)) else {
+                let StoreAnswer::Index(Ok(entries)) = self.w.store.run(StoreRequest::Index {
+                    stream: stream.into(),
+                    from: 0,
+                    max: usize::MAX,
+                }) else {
                     panic!()
                 };
                 sum += entries.iter().map(|e| u64::from(e.budget_bytes)).sum::<u64>();

@@ -515,7 +515,7 @@ fn sealed_handoff_lives_from_mint_to_genesis() {
     let handoff = |w: &World| w.directory.handoff(&m.realm).map(|handoff| handoff.blob.clone());
     assert_eq!(handoff(&w).as_deref(), Some("blob"));
     w.restart();
-    w.directory.read_handoffs(&*w.store).unwrap();
+    w.directory.read_handoffs(&*w.store.control()).unwrap();
     assert_eq!(w.directory.first(), Some(m.realm.clone()));
     let by_key = |w: &World, key: &str| w.directory.handoff_of(key).is_some();
     assert!(by_key(&w, "blobblob") && !by_key(&w, "againagain"));
@@ -532,7 +532,7 @@ fn sealed_handoff_lives_from_mint_to_genesis() {
     assert_eq!(handoff(&w), None);
     assert!(!w.records(&m.realm).iter().any(|(key, _)| key == b"handoff"));
     w.restart();
-    w.directory.read_handoffs(&*w.store).unwrap();
+    w.directory.read_handoffs(&*w.store.control()).unwrap();
     assert_eq!(handoff(&w), None);
 }
 

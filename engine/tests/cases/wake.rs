@@ -64,7 +64,7 @@ fn stored(w: &World, realm: &RealmId) -> Vec<u8> {
         .map(|(_, value)| value[2])
         .collect();
     rows.sort_unstable();
-    let entries = w.store.directory(DirectoryKind::WakeHandle).unwrap();
+    let entries = w.store.control().directory(DirectoryKind::WakeHandle).unwrap();
     let mut names: Vec<u8> = (entries.iter())
         .filter(|entry| entry.realm == *realm)
         .map(|entry| entry.key.name[0])
@@ -133,7 +133,7 @@ fn a_handle_is_held_once_in_the_whole_relay() {
         assert_eq!(here, there, "nothing tells where it is held");
         assert_eq!(Got::of(&only(here)), refused(MALFORMED));
         assert_eq!(stored(&w, &one.minted.realm), [1]);
-        assert_eq!(stored(&w, &two.minted.realm), []);
+        assert!(stored(&w, &two.minted.realm).is_empty());
         // Its own again, then another in its place: the first is free.
         assert_eq!(w.ask1(a, register(1, CALL, at + 1)), Got::Registered(at + 1));
         assert_eq!(w.ask1(a, register(2, CALL, at)), Got::Registered(at));
@@ -158,7 +158,7 @@ fn expiry_lies_ahead_but_not_too_far() {
     for at in [now, now - 1, 0, now + month + slack + 1, year_9999, u64::MAX] {
         assert_eq!(w.ask1(c, register(1, MESSAGE, at)), refused(MALFORMED), "{at}");
     }
-    assert_eq!(stored(&w, &ws.minted.realm), []);
+    assert!(stored(&w, &ws.minted.realm).is_empty());
     for at in [now + 1, now + month, now + month + slack] {
         assert_eq!(w.ask1(c, register(1, MESSAGE, at)), Got::Registered(at));
     }
@@ -238,7 +238,7 @@ fn clear_and_query() {
             frame(&Frame::Wake(Wake::Cleared))
         ]
     );
-    assert_eq!(stored(&w, &ws.minted.realm), []);
+    assert!(stored(&w, &ws.minted.realm).is_empty());
 
     w.store
         .down(&[Kind::Commit, Kind::Claim, Kind::Load], Fault::NotCommitted);
@@ -468,7 +468,7 @@ fn a_removed_device_registers_nothing() {
     w.release(Kind::Commit);
     assert_eq!(w.closed(m), Some((CloseHow::Evict, CloseReason::Evicted)));
     assert_eq!(w.take_all(m), [] as [Bytes; 0]);
-    assert_eq!(stored(&w, &ws.minted.realm), []);
+    assert!(stored(&w, &ws.minted.realm).is_empty());
 }
 
 /// W12.7: a device admitted by a grant may register, and is woken once a set contains it (12 §4).

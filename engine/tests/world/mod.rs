@@ -17,17 +17,18 @@ pub use store::{Fault, Kind, Store};
 
 use bytes::Bytes;
 use conn::{Conn, Input, Phase};
+use drover_engine::core::{Answer as StoreAnswer, Request as StoreRequest};
 use drover_engine::directory::Directory;
-use drover_engine::effects::{CloseHow, CloseReason, CodeCheck, Effects, StoreRequest, Stores};
-use drover_engine::event::{StoreAnswer, Ticket};
+use drover_engine::effects::{CloseHow, CloseReason, CodeCheck, Effects};
+use drover_engine::event::Ticket;
 use drover_engine::metrics::Metrics;
 use drover_engine::outbox::{Outbound, Room};
 use drover_engine::shard::{Challenges, Session, ShardMessage};
 use drover_engine::wake::Wake;
 use drover_engine::{Config, ConnId, Event, Flow, Now, Peer, Shard};
+use drover_storage::{Generation, Partition};
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::sync::Arc;
 
 /// A connection of the world, by the order it was opened in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -35,9 +36,6 @@ pub struct C(pub usize);
 
 /// The wall clock when a world begins.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
-
-/// Longest wait for the store's threads: a hang is a failure, not a pause.
-const STORE_PATIENCE: Duration = Duration::from_secs(20);
 
 enum Work {
     Store(StoreRequest),
@@ -47,15 +45,7 @@ enum Work {
 impl Work {
     fn kind(&self) -> Kind {
         match self {
-            Work::Store(StoreRequest::Append(_)) => Kind::Append,
-            Work::Store(StoreRequest::Index(_)) => Kind::Index,
-            Work::Store(StoreRequest::Read { .. }) => Kind::Read,
-            Work::Store(StoreRequest::ReadSeqs { .. }) => Kind::ReadSeqs,
-            Work::Store(StoreRequest::Usage(_)) => Kind::Usage,
-            Work::Store(StoreRequest::Load(_)) => Kind::Load,
-            Work::Store(StoreRequest::Get(..)) => Kind::Get,
-            Work::Store(StoreRequest::Commit(..)) => Kind::Commit,
-            Work::Store(StoreRequest::Claim(..)) => Kind::Claim,
+            Work::Store(request) => Kind::of(request),
             Work::Code(_) => Kind::Code,
         }
     }
@@ -152,7 +142,7 @@ impl World {
                 wall_ms: EPOCH_MS,
             },
         );
-        let directory = Arc::new(Directory::open(&*store).expect("an empty directory"));
+        let directory = Arc::new(Directory::open(&*store.control()).expect("an empty directory"));
         let mut world = Self {
             now,
             store,
@@ -205,7 +195,7 @@ impl World {
         self.out = Outside::new(self.config.shards);
         (self.out.conns, self.out.mono_ms) = (conns, self.now.mono_ms);
         self.held.clear();
-        self.directory = Arc::new(Directory::open(&*self.store).expect("the directory"));
+        self.directory = Arc::new(Directory::open(&*self.store.control()).expect("the directory"));
         self.start();
         self.pump();
     }
@@ -553,23 +543,15 @@ impl World {
                 self.handle(shard, Event::Offloaded { ticket, matches });
             }
             Work::Store(request) => {
-                let answer = self.run_now(request);
-                self.handle(shard, Event::Stored { ticket, answer });
+                let answer = self.store.run(request);
+                let mut view = View {
+                    me: shard,
+                    out: &mut self.out,
+                };
+                self.shards[shard].stored(self.now, ticket, answer, &mut view);
+                self.settle();
             }
         }
-    }
-
-    /// Runs one request to its end: the store's threads work, this one waits for their answer.
-    pub fn run_now(&self, request: StoreRequest) -> StoreAnswer {
-        let (answer, answered) = mpsc::channel();
-        let stores = Stores {
-            log: self.store.clone(),
-            control: self.store.clone(),
-        };
-        stores.submit(request, move |result| {
-            let _ = answer.send(result);
-        });
-        answered.recv_timeout(STORE_PATIENCE).expect("the store answers")
     }
 
     /// Commits past the shards, as another process would have.
@@ -578,7 +560,11 @@ impl World {
         realm: &drover_storage::RealmId,
         batch: drover_storage::control::ControlBatch,
     ) {
-        let answer = self.run_now(StoreRequest::Commit(realm.clone(), batch));
+        let answer = self.store.run(StoreRequest::Commit(
+            Partition::from_name(realm.clone()),
+            Generation::FIRST,
+            batch,
+        ));
         assert!(matches!(
             answer,
             StoreAnswer::Commit(Ok(drover_storage::control::Outcome::Applied))
@@ -587,7 +573,10 @@ impl World {
 
     /// What the store holds of a realm.
     pub fn records(&self, realm: &drover_storage::RealmId) -> Vec<(Vec<u8>, Bytes)> {
-        match self.run_now(StoreRequest::Load(realm.clone())) {
+        match self
+            .store
+            .run(StoreRequest::Load(Partition::from_name(realm.clone())))
+        {
             StoreAnswer::Load(Ok(records)) => records,
             other => panic!("{other:?}"),
         }
@@ -846,7 +835,7 @@ impl Effects for View<'_> {
         self.out.letters[shard].push_back(Letter::Posted(message));
     }
 
-    fn store(&mut self, ticket: Ticket, request: StoreRequest) {
+    fn request(&mut self, ticket: Ticket, request: StoreRequest) {
         let work = Work::Store(request);
         self.out.jobs.push_back(Job {
             shard: self.me,

@@ -1,20 +1,21 @@
 //! A store, mostly the real embedded one, behind a wrapper that can fail requests, hide records and count calls.
 
-use bytes::Bytes;
-use drover_storage::control::{
-    ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome,
-};
+use drover_engine::core::{Answer, Request};
+use drover_storage::control::ControlStore;
 use drover_storage::embedded::Embedded;
-use drover_storage::log::{AppendBatch, IndexEntry, LogStore, Record, Snapshot, StreamId};
-use drover_storage::{Done, RealmId, StoreError};
+use drover_storage::log::LogStore;
+use drover_storage::stream::Part;
+use drover_storage::{RealmId, StoreError};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::time::Duration;
 
 /// The requests of both traits, told apart for faults, delays and counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     Append,
+    /// A stream's head, or a page of its index.
     Index,
     Read,
     ReadSeqs,
@@ -49,18 +50,16 @@ struct Plan {
     /// After the write that failed nothing is done any more: the process is as good as dead.
     dies: bool,
     dead: bool,
+    /// What happens to one realm's part of the next append.
+    part: Option<(RealmId, Fault)>,
+    index_entries: usize,
     /// Realms of the commits and claims, and streams of the indexes read: what a test may ask about.
     appended_records: usize,
 }
 
-/// Both stores in one.
-pub trait Both: LogStore + ControlStore {}
-
-impl<T: LogStore + ControlStore> Both for T {}
-
-/// See the module.
+/// A store and the faults planned for it.
 pub struct Store {
-    inner: Box<dyn Both>,
+    pub inner: Arc<dyn drover_storage::Store>,
     plan: Mutex<Plan>,
 }
 
@@ -69,9 +68,9 @@ impl Store {
         Self::over(Embedded::open(folder).expect("a new store opens"))
     }
 
-    pub fn over(inner: impl Both + 'static) -> Self {
+    pub fn over(inner: impl drover_storage::Store + 'static) -> Self {
         Self {
-            inner: Box::new(inner),
+            inner: Arc::new(inner),
             plan: Mutex::default(),
         }
     }
@@ -144,82 +143,105 @@ impl Store {
         let next = plan.next.get_mut(&kind).and_then(VecDeque::pop_front);
         next.or_else(|| plan.down.get(&kind).copied())
     }
+}
 
-    fn guarded<T: Send + 'static>(&self, kind: Kind, done: Done<T>, run: impl FnOnce(Done<T>)) {
-        match self.fault(kind) {
-            None => run(done),
-            Some(Fault::NotCommitted) => done(Err(StoreError::NotCommitted)),
-            Some(Fault::UnknownLost) => done(Err(StoreError::Unknown)),
-            Some(Fault::UnknownKept) => run(Box::new(move |_| done(Err(StoreError::Unknown)))),
+/// Longest wait for the store's threads: a hang is a failure, not a pause.
+const STORE_PATIENCE: Duration = Duration::from_secs(20);
+
+impl Kind {
+    pub fn of(request: &Request) -> Self {
+        match request {
+            Request::Append(_) => Self::Append,
+            Request::Head(_) | Request::Index { .. } => Self::Index,
+            Request::Read { .. } => Self::Read,
+            Request::ReadSeqs { .. } => Self::ReadSeqs,
+            Request::Usage(_) => Self::Usage,
+            Request::Load(_) | Request::Scan { .. } => Self::Load,
+            Request::Get(..) => Self::Get,
+            Request::Commit(..) => Self::Commit,
+            Request::Claim(..) => Self::Claim,
+            other => panic!("Weald does not ask for {other:?}"),
         }
     }
 }
 
-impl LogStore for Store {
-    fn append(&self, batch: AppendBatch, done: Done<()>) {
-        let records = batch.appends.len();
-        self.guarded(Kind::Append, done, |done| {
-            self.plan().appended_records += records;
-            self.inner.append(batch, done);
-        });
-    }
-
-    fn index(&self, stream: StreamId, done: Done<Vec<IndexEntry>>) {
-        self.guarded(Kind::Index, done, |done| self.inner.index(stream, done));
-    }
-
-    fn read(
-        &self,
-        stream: StreamId,
-        from: u64,
-        records_max: usize,
-        bytes_max: usize,
-        done: Done<Vec<Record>>,
-    ) {
-        self.guarded(Kind::Read, done, |done| {
-            self.inner.read(stream, from, records_max, bytes_max, done);
-        });
-    }
-
-    fn read_seqs(&self, stream: StreamId, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>) {
-        let seqs = {
-            let plan = self.plan();
-            seqs.into_iter()
-                .filter(|seq| !plan.hidden.contains(seq))
-                .collect()
-        };
-        self.guarded(Kind::ReadSeqs, done, |done| {
-            self.inner.read_seqs(stream, seqs, bytes_max, done);
-        });
-    }
-
-    fn usage(&self, realm: RealmId, done: Done<u64>) {
-        self.guarded(Kind::Usage, done, |done| self.inner.usage(realm, done));
-    }
-
-    fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
-        self.inner.snapshot()
+impl Fault {
+    fn error(self) -> StoreError {
+        match self {
+            Self::NotCommitted => StoreError::NotCommitted,
+            Self::UnknownLost | Self::UnknownKept => StoreError::Unknown,
+        }
     }
 }
 
-impl ControlStore for Store {
-    fn load(&self, realm: RealmId, done: Done<Vec<(Vec<u8>, Bytes)>>) {
-        self.guarded(Kind::Load, done, |done| self.inner.load(realm, done));
+impl Store {
+    /// The store itself, without faults.
+    pub fn control(&self) -> Arc<dyn ControlStore> {
+        drover_storage::compat::split(self.inner.clone()).1
     }
 
-    fn get(&self, realm: RealmId, key: Vec<u8>, done: Done<Option<Bytes>>) {
-        self.guarded(Kind::Get, done, |done| self.inner.get(realm, key, done));
+    /// Only this realm's part of the next append fails.
+    pub fn fail_part(&self, realm: &RealmId, fault: Fault) {
+        self.plan().part = Some((realm.clone(), fault));
     }
 
-    fn commit(&self, realm: RealmId, batch: ControlBatch, done: Done<Outcome>) {
-        self.guarded(Kind::Commit, done, |done| self.inner.commit(realm, batch, done));
+    /// Index entries read so far.
+    pub fn index_entries(&self) -> usize {
+        self.plan().index_entries
     }
 
-    fn claim(&self, realm: RealmId, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
-        self.guarded(Kind::Claim, done, |done| self.inner.claim(realm, keys, done));
+    /// Runs a request to its end, with the fault that is planned for it.
+    pub fn run(&self, mut request: Request) -> Answer {
+        let kind = Kind::of(&request);
+        let fault = self.fault(kind);
+        match request {
+            Request::Append(parts) => return self.append(parts, fault),
+            Request::ReadSeqs { ref mut seqs, .. } => seqs.retain(|seq| !self.plan().hidden.contains(seq)),
+            _ => {}
+        }
+        let Some(fault) = fault else {
+            return self.ask(request);
+        };
+        if fault == Fault::UnknownKept {
+            self.ask(request);
+        }
+        let error = fault.error();
+        match kind {
+            Kind::Index => Answer::Index(Err(error)),
+            Kind::Read | Kind::ReadSeqs => Answer::Read(Err(error)),
+            Kind::Usage => Answer::Usage(Err(error)),
+            Kind::Load => Answer::Load(Err(error)),
+            Kind::Get => Answer::Get(Err(error)),
+            Kind::Commit => Answer::Commit(Err(error)),
+            Kind::Claim => Answer::Claim(Err(error)),
+            Kind::Append | Kind::Code => unreachable!(),
+        }
     }
 
-    fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError> {
-        self.inner.directory(kind)
+    fn append(&self, mut parts: Vec<Part>, fault: Option<Fault>) -> Answer {
+        let planned = self.plan().part.take();
+        let fault_of = |part: &Part| match &planned {
+            Some((realm, fault)) if *realm == part.realm => Some(*fault),
+            _ => fault,
+        };
+        let outcomes = parts
+            .iter()
+            .map(|part| fault_of(part).map_or(Ok(()), |fault| Err(fault.error())))
+            .collect();
+        parts.retain(|part| matches!(fault_of(part), None | Some(Fault::UnknownKept)));
+        self.plan().appended_records += parts.iter().map(|part| part.appends.len()).sum::<usize>();
+        let written = self.ask(Request::Append(parts));
+        assert!(matches!(written, Answer::Append(all) if all.iter().all(Result::is_ok)));
+        Answer::Append(outcomes)
+    }
+
+    fn ask(&self, request: Request) -> Answer {
+        let (done, answer) = mpsc::channel();
+        request.submit(&*self.inner, move |answer| drop(done.send(answer)));
+        let answer = answer.recv_timeout(STORE_PATIENCE).expect("the store answers");
+        if let Answer::Index(Ok(entries)) = &answer {
+            self.plan().index_entries += entries.len();
+        }
+        answer
     }
 }

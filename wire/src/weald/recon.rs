@@ -4,10 +4,11 @@
 //! range is hashed with one call over contiguous memory.
 
 mod answer;
-mod sight;
+mod scan;
 
 pub use answer::{Answer, Answering, answer};
-pub(crate) use sight::{RANGE_ITEMS, Sight, first_from_here};
+pub use scan::Items;
+pub(crate) use scan::{ScanBudget, bucket_bounds, copy};
 
 use crate::cbor::{Reader, Writer};
 use crate::id::Hash;
@@ -247,19 +248,6 @@ fn spans<'a>(items: &'a [Item], incoming: &'a [Range]) -> impl Iterator<Item = S
     })
 }
 
-/// These items in at most `parts` consecutive buckets of about one size, none of them empty. A bound lies between two
-/// seqs, so items that share one stay together.
-pub(crate) fn buckets(items: &[Item], parts: usize) -> impl Iterator<Item = &[Item]> {
-    let bucket = items.len().div_ceil(parts.max(1));
-    let mut rest = items;
-    std::iter::from_fn(move || {
-        let last_seq = item_seq(rest.get(bucket.min(rest.len()).checked_sub(1)?)?);
-        let (taken, left) = rest.split_at(rest.partition_point(|item| item_seq(item) <= last_seq));
-        rest = left;
-        Some(taken)
-    })
-}
-
 /// Index of the first item of this seq or above.
 pub(crate) fn first_from(items: &[Item], seq: u64) -> usize {
     items.partition_point(|item| item_seq(item) < seq)
@@ -289,52 +277,48 @@ impl Reply {
     /// of them needs at least one of the message.
     fn tell(&mut self, mine: &[Item], upper: u64, to_come: usize, is_settled: bool) {
         let mut rest = mine;
-        for bound in self.say(mine, upper, to_come, is_settled, None) {
+        if is_settled {
+            return self.push(upper, Mode::Skip);
+        }
+        for bound in self
+            .describe(&mut rest, 0..mine.len(), upper, to_come, None)
+            .unwrap_or_default()
+        {
             let (bucket, behind) = rest.split_at(first_from(rest, bound));
             self.push(bound, Mode::Fingerprint(fingerprint(bucket)));
             rest = behind;
         }
     }
 
-    /// [`Self::tell`] as far as nothing has to be hashed for it: the bounds of the buckets whose fingerprints are still to
-    /// be said, the last of them `upper`; none if all is said. `own`: the fingerprint of all, where it is known.
-    fn say(
+    /// Describes a range that differs, as far as that needs no hashing. Returns the upper bounds of the buckets whose
+    /// fingerprints are still to be added, or `None` if items have to be loaded first. `own` is the range's fingerprint.
+    fn describe(
         &mut self,
-        mine: &[Item],
+        items: &mut impl Items,
+        mine: std::ops::Range<usize>,
         upper: u64,
         to_come: usize,
-        is_settled: bool,
         own: Option<Hash>,
-    ) -> Vec<u64> {
-        let said = if is_settled {
-            Some(Mode::Skip)
-        } else if mine.len() <= IDLIST_ITEMS {
-            Some(Mode::Ids(sorted_ids(mine)))
-        } else {
-            let budget = RANGES_MAX.saturating_sub(self.ranges.len() + to_come);
-            let firsts = buckets(mine, budget.clamp(1, SPLIT_FACTOR)).map(|bucket| item_seq(&bucket[0]));
-            let bounds: Vec<u64> = firsts.skip(1).chain([upper]).collect();
-            if bounds.len() > 1 {
-                return bounds;
+    ) -> Option<Vec<u64>> {
+        let count = mine.len();
+        if count > IDLIST_ITEMS {
+            let parts = RANGES_MAX
+                .saturating_sub(self.ranges.len() + to_come)
+                .clamp(1, SPLIT_FACTOR);
+            let bounds = bucket_bounds(items, mine.clone(), parts, upper);
+            // A range that can't be cut is listed if it fits.
+            let fits = count <= IDS_MAX && self.long_list_ids + count <= LONG_LIST_IDS_MAX;
+            match (bounds.len(), fits, own) {
+                (1, true, _) => {}
+                (1, false, Some(own)) => {
+                    self.push(upper, Mode::Fingerprint(own));
+                    return Some(Vec::new());
+                }
+                _ => return Some(bounds),
             }
-            // It can't be cut.
-            self.long_list(mine).or(own.map(Mode::Fingerprint))
-        };
-        match said {
-            Some(mode) => {
-                self.push(upper, mode);
-                Vec::new()
-            }
-            None => vec![upper],
         }
-    }
-
-    /// The ids of a span that can't be cut, if they fit.
-    fn long_list(&mut self, items: &[Item]) -> Option<Mode> {
-        let fits = items.len() <= IDS_MAX && self.long_list_ids + items.len() <= LONG_LIST_IDS_MAX;
-        fits.then(|| {
-            self.long_list_ids += items.len();
-            Mode::Ids(sorted_ids(items))
-        })
+        self.push(upper, Mode::Ids(sorted_ids(&copy(items, mine)?)));
+        self.long_list_ids += if count > IDLIST_ITEMS { count } else { 0 };
+        Some(Vec::new())
     }
 }

@@ -184,6 +184,7 @@ impl Weald {
         for run in &batch.runs {
             self.deliver(run, fx);
         }
+        self.indexes_grew(count + batch.handshakes.len());
         self.wake_after(&batch, fx);
         for part in &batch.parts {
             self.part_deleted(part, fx);

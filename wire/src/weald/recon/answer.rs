@@ -1,12 +1,9 @@
 //! The relay's answer to one message (03 §5), made a piece at a time: a message may name every item of a long log, and
 //! others are not to wait for all of that.
 
-use super::sight::{RANGE_ITEMS, Sight, first_from_here};
-use super::{
-    Item, Mode, OPEN_END, Range, Reply, begin_fingerprint, end_fingerprint, first_from, item_id, item_seq,
-};
+use super::{Item, Mode, Range, Reply, item_id, item_seq};
+use super::{Items, ScanBudget};
 use crate::id::Hash;
-use blake3::Hasher;
 
 /// The relay's answer to one message: ranges to send back, and the items owed to the peer.
 #[derive(Debug, Default)]
@@ -66,15 +63,11 @@ pub struct Answering {
     /// The incoming range under way.
     place: usize,
     stage: Stage,
-    /// The first number that is still to be looked at in this stage.
-    next: u64,
-    /// What lies above it came later and takes no part.
-    end: u64,
-    hasher: Box<Hasher>,
+    scan: ScanBudget,
     reply: Reply,
-    owed: Owed,
-    /// Something is owed in the range under way: the last of [`Owed::open`] is its span.
-    owes: bool,
+    missing: Missing,
+    /// Something is owed in the range under way: the last of [`Missing::open`] is its span.
+    has_missing: bool,
 }
 
 /// What is done with the items of a range, one after the other.
@@ -86,180 +79,147 @@ enum Stage {
     Compare,
     /// They are looked for in the peer's list; which of that were found.
     Look(Vec<bool>),
-    /// They are hashed in buckets: the upper bounds of those to come, the next one last.
+    /// They differ from the peer's, and are listed or split. With their fingerprint, if it is known.
+    Describe(Option<Hash>),
+    /// They are hashed in buckets: the bounds of those still to come, from the next one's lower bound on.
     Split(Vec<u64>),
-    /// They are hashed: what is said of them may have to be taken back.
-    Reconsider,
+    /// The range is answered. With the fingerprint of its last part, if it is known.
+    Done(Option<Hash>),
 }
 
 impl Answering {
     /// Nothing is looked at yet. `items` are what the relay holds now; of those owed, `sends` are asked for.
     pub fn new(items: &[Item], incoming: Vec<Range>, sends: usize) -> Self {
+        Self::up_to(items.last().map_or(0, item_seq), incoming, sends)
+    }
+
+    /// The same for a relay whose highest number is `head`.
+    pub fn up_to(head: u64, incoming: Vec<Range>, sends: usize) -> Self {
         Self {
             incoming,
             place: 0,
             stage: Stage::Begin,
-            next: 0,
-            end: items.last().map_or(0, item_seq).saturating_add(1),
-            hasher: Box::default(),
+            scan: ScanBudget::new(head),
             reply: Reply::default(),
-            owed: Owed {
+            missing: Missing {
                 sends,
-                ..Owed::default()
+                ..Missing::default()
             },
-            owes: false,
+            has_missing: false,
         }
     }
 
     /// Looks at about `items_max` items; whether that was all. `items` may have become more or less since the last step:
     /// the answer is then one of what there was meanwhile.
-    pub fn step(&mut self, items: &[Item], items_max: usize) -> bool {
-        let items = &items[..first_from(items, self.end)];
-        let previous = self
-            .place
-            .checked_sub(1)
-            .and_then(|place| self.incoming.get(place));
-        let mut sight = Sight {
-            start: first_from(items, previous.map_or(0, |range| range.upper)),
-            at: first_from(items, self.next),
-            left: items_max,
-        };
+    pub fn step(&mut self, mut items: &[Item], items_max: usize) -> bool {
+        self.step_over(&mut items, items_max)
+    }
+
+    /// [`Self::step`] over any source. It also ends early where the source has to load items.
+    pub fn step_over(&mut self, items: &mut impl Items, items_max: usize) -> bool {
+        self.scan.left = items_max;
         while self.place < self.incoming.len() {
-            if sight.left == 0 {
-                self.next = items.get(sight.at).map_or(OPEN_END, item_seq);
+            if self.advance(items).is_none() {
                 return false;
             }
-            self.advance(items, &mut sight);
         }
         true
     }
 
-    /// Goes on with the range under way, as far as this step may.
-    fn advance(&mut self, items: &[Item], sight: &mut Sight) {
-        let Range { upper, mode } = &self.incoming[self.place];
-        let upper = *upper;
-        let end = sight.at + first_from_here(&items[sight.at..], upper);
-        match &mut self.stage {
+    /// Takes the current range one stage further. `None` ends the step.
+    fn advance(&mut self, items: &mut impl Items) -> Option<()> {
+        let Range { upper, ref mode } = self.incoming[self.place];
+        let lower = self.incoming[..self.place].last().map_or(0, |range| range.upper);
+        let mut compared = |is_equal, own| match is_equal {
+            true => {
+                self.reply.push(upper, Mode::Skip);
+                Stage::Done(own)
+            }
+            false => Stage::Describe(own),
+        };
+        self.stage = match &mut self.stage {
             Stage::Begin => {
-                sight.left = sight.left.saturating_sub(RANGE_ITEMS);
+                self.scan.begin_range()?;
                 match mode {
-                    Mode::Skip => {
-                        sight.at = end;
-                        self.reply.push(upper, Mode::Skip);
-                        self.said(None, sight, end);
-                    }
-                    Mode::Fingerprint(_) => {
-                        begin_fingerprint(&mut self.hasher, end - sight.start);
-                        self.stage = Stage::Compare;
-                    }
-                    Mode::Ids(theirs) => self.stage = Stage::Look(vec![false; theirs.len()]),
+                    Mode::Skip => compared(true, None),
+                    Mode::Fingerprint(_) => Stage::Compare,
+                    Mode::Ids(theirs) => Stage::Look(vec![false; theirs.len()]),
                 }
             }
             Stage::Compare => {
-                self.hasher.update(sight.take(items, end).as_flattened());
-                if sight.at == end {
-                    let own = end_fingerprint(&self.hasher);
-                    let is_settled = *mode == Mode::Fingerprint(own);
-                    self.tell(items, sight, end, is_settled, Some(own));
-                }
+                let own = self.scan.fingerprint(items, lower..upper)?;
+                compared(*mode == Mode::Fingerprint(own), Some(own))
             }
             Stage::Look(held) => {
-                let Mode::Ids(theirs) = mode else { return };
-                for item in sight.take(items, end) {
-                    match theirs.binary_search(&item_id(item)) {
-                        Ok(place) => held[place] = true,
-                        Err(_) => {
-                            if !std::mem::replace(&mut self.owes, true) {
-                                self.owed.open(upper);
+                let theirs = if let Mode::Ids(theirs) = mode {
+                    &theirs[..]
+                } else {
+                    &[]
+                };
+                self.scan.visit(items, lower..upper, |run| {
+                    for item in run {
+                        match theirs.binary_search(&item_id(item)) {
+                            Ok(place) => held[place] = true,
+                            Err(_) => {
+                                if !std::mem::replace(&mut self.has_missing, true) {
+                                    self.missing.open(upper);
+                                }
+                                self.missing.add(item);
                             }
-                            self.owed.add(item);
                         }
                     }
-                }
-                if sight.at == end {
-                    let is_settled = held.iter().all(|held| *held);
-                    self.tell(items, sight, end, is_settled, None);
+                })?;
+                compared(held.iter().all(|held| *held), None)
+            }
+            Stage::Describe(own) => {
+                let mine = self.scan.positions(items, lower..upper);
+                let to_come = self.incoming.len() - self.place - 1;
+                match &self.reply.describe(items, mine, upper, to_come, *own)?[..] {
+                    [] => Stage::Done(*own),
+                    bounds => Stage::Split([&[lower], bounds].concat()),
                 }
             }
             Stage::Split(bounds) => {
-                let Some(&bound) = bounds.last() else { return };
-                let bucket_end = sight.at + first_from_here(&items[sight.at..], bound);
-                self.hasher.update(sight.take(items, bucket_end).as_flattened());
-                if sight.at == bucket_end {
-                    bounds.pop();
-                    let own = end_fingerprint(&self.hasher);
-                    self.reply.push(bound, Mode::Fingerprint(own));
-                    match bounds.last() {
-                        Some(&next) => {
-                            let count = first_from_here(&items[sight.at..], next);
-                            begin_fingerprint(&mut self.hasher, count);
-                        }
-                        None => self.said(Some(own), sight, end),
-                    }
+                let own = self.scan.fingerprint(items, bounds[0]..bounds[1])?;
+                self.reply.push(bounds[1], Mode::Fingerprint(own));
+                bounds.remove(0);
+                if bounds.len() > 1 {
+                    return Some(());
                 }
+                Stage::Done(Some(own))
             }
-            Stage::Reconsider => {
-                self.hasher.update(sight.take(items, end).as_flattened());
-                if sight.at == end {
-                    let own = end_fingerprint(&self.hasher);
-                    self.said(Some(own), sight, end);
+            Stage::Done(own) => {
+                // If not all that is missing can be sent, this fingerprint replaces what was said.
+                if self.has_missing
+                    && let Some(span) = self.missing.open.last_mut()
+                {
+                    span.own = own.or_else(|| self.scan.fingerprint(items, lower..upper))?;
+                    span.range = self.reply.ranges.len() - 1;
                 }
+                self.has_missing = false;
+                self.place += 1;
+                Stage::Begin
             }
-        }
-    }
-
-    /// A range's items were looked at: skips it if that settles it, else says what is held in it. `own`: their
-    /// fingerprint, where it is known.
-    fn tell(&mut self, items: &[Item], sight: &mut Sight, end: usize, is_settled: bool, own: Option<Hash>) {
-        let upper = self.incoming[self.place].upper;
-        let mine = &items[sight.start..end];
-        let to_come = self.incoming.len() - self.place - 1;
-        let mut bounds = self.reply.say(mine, upper, to_come, is_settled, own);
-        bounds.reverse();
-        if let Some(&first) = bounds.last() {
-            begin_fingerprint(&mut self.hasher, first_from_here(mine, first));
-            sight.at = sight.start;
-            self.stage = Stage::Split(bounds);
-            return;
-        }
-        if self.owes && own.is_none() {
-            begin_fingerprint(&mut self.hasher, mine.len());
-            sight.at = sight.start;
-            self.stage = Stage::Reconsider;
-        } else {
-            self.said(own, sight, end);
-        }
-    }
-
-    /// All was said of this range. `own`: the fingerprint of the last range that says it, known where something is owed.
-    fn said(&mut self, own: Option<Hash>, sight: &mut Sight, end: usize) {
-        if std::mem::take(&mut self.owes)
-            && let Some(span) = self.owed.open.last_mut()
-            && let Some(own) = own
-        {
-            (span.range, span.own) = (self.reply.ranges.len() - 1, own);
-        }
-        sight.start = end;
-        self.place += 1;
-        self.stage = Stage::Begin;
+        };
+        Some(())
     }
 
     /// The answer, once a [`step`](Self::step) was the last.
     pub fn finish(self) -> Answer {
-        let mut owed = self.owed;
-        owed.trim();
-        owed.items.sort_unstable_by_key(item_id);
+        let mut missing = self.missing;
+        missing.trim();
+        missing.items.sort_unstable_by_key(item_id);
         Answer {
             ranges: self.reply.ranges,
-            owed: owed.items,
-            open: owed.open,
+            owed: missing.items,
+            open: missing.open,
         }
     }
 }
 
 /// What is owed: of all items added, those that come first in id order.
 #[derive(Debug, Default)]
-struct Owed {
+struct Missing {
     /// Items asked for.
     sends: usize,
     /// At most twice as many, in no order.
@@ -269,7 +229,7 @@ struct Owed {
     open: Vec<Open>,
 }
 
-impl Owed {
+impl Missing {
     /// What is added from now on lies in this span.
     fn open(&mut self, upper: u64) {
         self.open.push(Open {

@@ -1,0 +1,84 @@
+//! From an id to the pages that may hold it, in about 12 bytes a record.
+
+use hashbrown::HashTable;
+
+/// A long stream's entries are spread over this many tables, so that growing one of them is a short pause.
+pub(super) const TABLES_MAX: usize = 256;
+
+/// 32 bits of the id's hash, and the low 16 bits of its page number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Entry {
+    tag: [u8; 4],
+    page: u16,
+}
+
+impl Entry {
+    fn hash(&self) -> u64 {
+        u64::from(u32::from_le_bytes(self.tag)) * 0x1_0000_0001
+    }
+}
+
+/// A filter without false negatives. A hit is confirmed against the whole id in the page.
+#[derive(Debug)]
+pub(super) struct Ids {
+    tables: Box<[HashTable<Entry>]>,
+    /// Keeps clients from choosing which ids collide.
+    pub(super) secret: u64,
+}
+
+impl Ids {
+    pub(super) fn new(tables: usize, secret: u64) -> Self {
+        Self {
+            tables: vec![HashTable::new(); tables].into(),
+            secret,
+        }
+    }
+
+    pub(super) fn is_spread(&self) -> bool {
+        self.tables.len() > 1
+    }
+
+    fn locate(&self, id: &[u8], page: usize) -> (usize, Entry) {
+        let word = u64::from_le_bytes(id[..8].try_into().unwrap_or_default());
+        let wide = u128::from(word ^ self.secret) * 0x9E37_79B9_7F4A_7C15_u128;
+        let hash = (wide >> 64) as u64 ^ wide as u64;
+        // x(4 - x)/3 gives the last table twice the share of the first, so that they don't all double at once.
+        let x = hash >> 48;
+        let table = (x * ((4 << 16) - x) / 3 * self.tables.len() as u64) >> 32;
+        (
+            table as usize,
+            Entry {
+                tag: (hash as u32).to_le_bytes(),
+                page: page as u16,
+            },
+        )
+    }
+
+    pub(super) fn insert(&mut self, id: &[u8], page: usize) {
+        let (table, entry) = self.locate(id, page);
+        self.tables[table].insert_unique(entry.hash(), entry, Entry::hash);
+    }
+
+    pub(super) fn remove(&mut self, id: &[u8], page: usize) {
+        let (table, entry) = self.locate(id, page);
+        let table = &mut self.tables[table];
+        if let Ok(found) = table.find_entry(entry.hash(), |other| *other == entry) {
+            found.remove();
+        }
+        if table.len() < table.capacity() / 8 {
+            table.shrink_to_fit(Entry::hash);
+        }
+    }
+
+    /// The pages, of `pages` in all, that may hold this id.
+    pub(super) fn candidates(&self, id: &[u8], pages: usize) -> impl Iterator<Item = usize> {
+        let (table, entry) = self.locate(id, 0);
+        let hits = self.tables[table].iter_hash(entry.hash());
+        hits.filter(move |hit| hit.tag == entry.tag)
+            .flat_map(move |hit| (usize::from(hit.page)..pages).step_by(1 << 16))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&*self.tables) + self.tables.iter().map(HashTable::allocation_size).sum::<usize>()
+    }
+}

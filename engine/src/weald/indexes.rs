@@ -1,0 +1,272 @@
+//! Brings a stream's head, its index or one page of the index into memory, and keeps all indexes within their budget.
+//!
+//! An index is read one page per store request, so a long history delays only the frames that need it.
+
+use super::Weald;
+use super::group::{Group, Loaded};
+use super::session::Waiting;
+use super::stored::Pending;
+use crate::core::index::{Evicted, Index};
+use crate::core::{Answer, ConnId, Effects, Request, Ticket};
+use bytes::Bytes;
+use drover_storage::stream::{Kind, Stream};
+use drover_wire::weald::error::Code;
+
+/// An index that was used within this time loses its pages but not its filter, which would be read again at once.
+pub(super) const IN_USE_MS: u64 = 10_000;
+/// What a record adds to an index, at most about: its item and its entry in the filter.
+const RECORD_BYTES: usize = 56;
+/// Growth between two evictions, at least, so that a page is used before it goes again.
+const SLACK_BYTES_MIN: usize = 1 << 20;
+
+/// What a frame needs of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    Head,
+    Index,
+    Page(Evicted),
+}
+
+/// A read in flight, shared by all who need it.
+#[derive(Debug)]
+pub(crate) struct IndexRead {
+    kind: Kind,
+    need: Need,
+    ticket: Ticket,
+    waiters: Vec<ConnId>,
+    /// The pages so far of an index that is being loaded.
+    partial: Option<Box<Index>>,
+}
+
+/// The memory of a shard's indexes.
+#[derive(Default)]
+pub(super) struct IndexMemory {
+    /// At the last count.
+    counted: usize,
+    /// An estimate of what was added since.
+    grown: usize,
+}
+
+impl Group {
+    fn index_bytes(&self) -> usize {
+        let partial = self.reads.iter().filter_map(|read| read.partial.as_deref());
+        let loaded = [&self.envelopes, &self.handshakes]
+            .into_iter()
+            .filter_map(Loaded::index);
+        loaded.chain(partial).map(Index::bytes).sum()
+    }
+}
+
+impl Weald {
+    /// Whether a stream's head is in memory. If not, it is requested and the frame parked.
+    pub(super) fn has_head(
+        &mut self,
+        conn: ConnId,
+        group: u32,
+        kind: Kind,
+        message: &Bytes,
+        fx: &mut dyn Effects,
+    ) -> bool {
+        let is_cold = matches!(self.groups[group as usize].stream(kind), Loaded::Cold);
+        if is_cold {
+            self.wait_for(conn, group, kind, Need::Head, fx);
+            self.park(conn, message);
+        }
+        !is_cold
+    }
+
+    /// The same for its index.
+    pub(super) fn has_index(
+        &mut self,
+        conn: ConnId,
+        group: u32,
+        kind: Kind,
+        message: &Bytes,
+        fx: &mut dyn Effects,
+    ) -> bool {
+        self.with_index(conn, group, kind, message, fx, |_| Ok(()))
+            .is_some()
+    }
+
+    /// The same for every page of the envelopes' index. They are exempt from eviction for a while.
+    pub(super) fn has_all_pages(
+        &mut self,
+        conn: ConnId,
+        group: u32,
+        message: &Bytes,
+        fx: &mut dyn Effects,
+    ) -> bool {
+        self.groups[group as usize].pinned_until_ms = self.now.mono_ms + IN_USE_MS;
+        let whole = |index: &Index| index.first_evicted().map_or(Ok(()), Err);
+        self.with_index(conn, group, Kind::ENVELOPES, message, fx, whole)
+            .is_some()
+    }
+
+    /// Looks something up in a stream's index. `None` if the frame was parked until the index or a page is in memory.
+    pub(super) fn with_index<T>(
+        &mut self,
+        conn: ConnId,
+        group: u32,
+        kind: Kind,
+        message: &Bytes,
+        fx: &mut dyn Effects,
+        look_up: impl FnOnce(&Index) -> Result<T, Evicted>,
+    ) -> Option<T> {
+        let state = &mut self.groups[group as usize];
+        state.used_ms = self.now.mono_ms;
+        let need = match state.stream(kind).index().map(look_up) {
+            Some(Ok(found)) => return Some(found),
+            Some(Err(page)) => Need::Page(page),
+            None => Need::Index,
+        };
+        self.wait_for(conn, group, kind, need, fx);
+        self.park(conn, message);
+        None
+    }
+
+    /// Resumes the connection's parked frame or its RECON answer once `need` has been read.
+    pub(super) fn wait_for(
+        &mut self,
+        conn: ConnId,
+        group: u32,
+        kind: Kind,
+        need: Need,
+        fx: &mut dyn Effects,
+    ) {
+        let reads = &mut self.groups[group as usize].reads;
+        match reads
+            .iter_mut()
+            .find(|read| (read.kind, read.need) == (kind, need))
+        {
+            Some(read) if read.waiters.contains(&conn) => {}
+            Some(read) => read.waiters.push(conn),
+            None => {
+                let from = match need {
+                    Need::Head => None,
+                    Need::Index => Some(0),
+                    Need::Page(Evicted(from)) => Some(from),
+                };
+                let ticket = self.request_index(group, kind, from, fx);
+                self.groups[group as usize].reads.push(IndexRead {
+                    kind,
+                    need,
+                    ticket,
+                    waiters: vec![conn],
+                    partial: None,
+                });
+            }
+        }
+    }
+
+    /// A page costs a turn about as much as a piece of a RECON answer.
+    fn page_items(&self) -> usize {
+        self.config.recon_piece_items.clamp(4, 1 << 16)
+    }
+
+    /// Requests the page at `from`, or else the head.
+    fn request_index(&mut self, group: u32, kind: Kind, from: Option<u64>, fx: &mut dyn Effects) -> Ticket {
+        let (key, max) = (self.groups[group as usize].id.0, self.page_items());
+        let stream = Stream { kind, key };
+        let request = from.map_or(Request::Head(stream), |from| Request::Index { stream, from, max });
+        self.pending.ask(Pending::Index { group }, request, fx)
+    }
+
+    pub(super) fn index_read(&mut self, ticket: Ticket, group: u32, answer: Answer, fx: &mut dyn Effects) {
+        if let Answer::Index(Ok(entries)) = &answer {
+            self.indexes_grew(entries.len());
+        }
+        let page_items = self.page_items();
+        let state = &mut self.groups[group as usize];
+        let Some(at) = state.reads.iter().position(|read| read.ticket == ticket) else {
+            return; // the realm was dropped meanwhile
+        };
+        let mut read = state.reads.swap_remove(at);
+        let is_read = match (read.need, answer, state.stream(read.kind)) {
+            (Need::Page(page), Answer::Index(Ok(entries)), Loaded::Warm(index)) => index.fill(page, &entries),
+            (Need::Head | Need::Index, _, Loaded::Warm(_)) => true,
+            (Need::Head, Answer::Head(Ok(head)), loaded) => {
+                *loaded = Loaded::Head(head);
+                true
+            }
+            // A host without pages answers either request with the whole index.
+            (Need::Head | Need::Index, Answer::Index(Ok(entries)), _) => {
+                let first_seq = if read.kind == Kind::ENVELOPES {
+                    self.config.first_seq
+                } else {
+                    0
+                };
+                let empty = || Box::new(Index::new(first_seq, page_items, self.secret));
+                let mut index = read.partial.take().unwrap_or_else(empty);
+                let entries = &entries[entries.partition_point(|entry| Some(entry.seq) <= index.head())..];
+                if let Some(last) = entries.last().filter(|_| entries.len() == page_items) {
+                    // The store reads the next page while this one is added.
+                    read.ticket = self.request_index(group, read.kind, Some(last.seq + 1), fx);
+                    index.load(entries);
+                    read.partial = Some(index);
+                    return self.groups[group as usize].reads.push(read);
+                }
+                index.load(entries);
+                *state.stream(read.kind) = Loaded::Warm(index);
+                true
+            }
+            _ => false,
+        };
+        for conn in read.waiters {
+            match self.sessions.get(conn).map(|session| &session.waiting) {
+                Some(Waiting::Parked(_)) if is_read => self.retry.push(conn),
+                Some(Waiting::Answer(_)) if is_read => self.answering.push_back(conn),
+                Some(Waiting::Parked(_) | Waiting::Answer(_)) => {
+                    self.answered_refusal(conn, Code::Backpressure.into(), fx)
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Notes new records or cached items, and evicts if they may have exceeded the budget.
+    pub(super) fn indexes_grew(&mut self, records: usize) {
+        self.index_memory.grown += records * RECORD_BYTES;
+        let (IndexMemory { counted, grown }, budget) = (&self.index_memory, self.config.index_bytes_max);
+        if counted + grown > budget && *grown > SLACK_BYTES_MIN.max(budget / 32) {
+            self.evict_indexes();
+        }
+    }
+
+    /// Evicts pages, then whole indexes, least recently used first. A subscription needs only the head, which stays.
+    pub(super) fn evict_indexes(&mut self) {
+        let (now_ms, budget) = (self.now.mono_ms, self.config.index_bytes_max);
+        let target = budget - budget / 16;
+        let mut total: usize = self.groups.iter().map(Group::index_bytes).sum();
+        let mut by_age: Vec<(u64, u32)> = Vec::new();
+        if total > target {
+            let groups = (0..).zip(&self.groups);
+            let unpinned = groups
+                .filter(|(slot, group)| group.pinned_until_ms <= now_ms && !self.drops.is_running(*slot));
+            by_age.extend(unpinned.map(|(slot, group)| (group.used_ms, slot)));
+            by_age.sort_unstable();
+        }
+        for whole in [false, true] {
+            for &(used_ms, slot) in &by_age {
+                let group = &mut self.groups[slot as usize];
+                let is_idle = used_ms + IN_USE_MS <= now_ms && group.reads.is_empty();
+                for loaded in [&mut group.envelopes, &mut group.handshakes] {
+                    let (Loaded::Warm(index), true) = (&mut *loaded, total > target) else {
+                        continue;
+                    };
+                    let before = index.bytes();
+                    if !whole {
+                        index.evict_bytes(total - target);
+                    } else if is_idle && index.is_settled() {
+                        *loaded = Loaded::Head(index.head());
+                    }
+                    total -= before - loaded.index().map_or(0, Index::bytes);
+                }
+            }
+        }
+        self.directory.count_index_bytes(self.index_memory.counted, total);
+        self.index_memory = IndexMemory {
+            counted: total,
+            grown: 0,
+        };
+    }
+}

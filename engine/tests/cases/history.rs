@@ -1,0 +1,71 @@
+//! Groups whose index is many pages long.
+
+use crate::world::*;
+use drover_wire::weald::error::Code;
+
+const PAGE: usize = 8;
+const HISTORY: usize = 400;
+
+/// A restarted relay with a long group 1 and an empty group 2, and two connections.
+fn restarted(index_bytes_max: usize) -> (World, C, C) {
+    let mut w = World::with(config(|c| {
+        (c.recon_piece_items, c.index_bytes_max) = (PAGE, index_bytes_max)
+    }));
+    let ws = w.found("ws:one", &[], &[group(1), group(2)]);
+    let c = w.login(&ws.founder, &[group(1)]);
+    w.fill(c, group(1), HISTORY);
+    w.restart();
+    let [a, b] = [(); 2].map(|()| w.login(&ws.founder, &[group(1)]));
+    (w, a, b)
+}
+
+#[test]
+fn a_subscription_reads_no_index() {
+    let (mut w, a, _) = restarted(usize::MAX);
+    let got = w.subscribe(a, group(1), HISTORY as u64);
+    assert!(got.iter().filter_map(Got::push_seq).eq([HISTORY as u64]));
+    assert_eq!(w.store.index_entries(), 0);
+}
+
+#[test]
+fn other_groups_are_served_between_the_pages_of_an_index() {
+    let (mut w, a, b) = restarted(usize::MAX);
+    w.stored(b, group(2), b"warm");
+    w.hold(Kind::Index);
+    w.say(a, send(group(1), b"new"));
+    w.release_one(Kind::Index);
+    assert_eq!(w.stored(b, group(2), b"meanwhile"), 2);
+    assert_eq!((w.store.index_entries(), w.got(a)), (PAGE, vec![]));
+    w.release(Kind::Index);
+    assert_eq!(only(w.got(a)).ack_seq(), Some(HISTORY as u64 + 1));
+}
+
+#[test]
+fn every_duplicate_is_found_and_an_unreadable_page_admits_none() {
+    let (mut w, a, _) = restarted(usize::MAX);
+    w.stored(a, group(1), b"new");
+    assert_eq!(w.store.index_entries(), HISTORY);
+    w.store.fail_next(Kind::Index, Fault::UnknownLost);
+    assert_retry(&w.ask1(a, send(group(1), &distinct(0))), Code::Backpressure);
+    for n in 0..HISTORY {
+        assert_eq!(w.stored(a, group(1), &distinct(n)), n as u64 + 1);
+    }
+}
+
+#[test]
+fn recon_reads_evicted_pages_and_a_repeat_reads_none() {
+    let (mut w, a, _) = restarted(1);
+    let mut items = Vec::new();
+    w.reconcile(a, group(1), &mut items);
+    assert_eq!(items.len(), HISTORY);
+    w.advance(9_000);
+    items.remove(77);
+    assert_eq!(w.reconcile(a, group(1), &mut items).0.len(), 1);
+    w.reconcile(a, group(1), &mut items);
+    w.advance(1_000);
+    let read = w.store.index_entries();
+    assert!(w.reconcile(a, group(1), &mut items).0.is_empty());
+    assert_eq!(w.store.index_entries(), read, "fingerprints are cached");
+    w.stored(a, group(1), &distinct(0));
+    assert_eq!(w.store.index_entries(), read + PAGE, "pages were evicted");
+}

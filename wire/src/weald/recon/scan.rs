@@ -1,0 +1,158 @@
+//! Reads a relay's items a bounded number at a time, from a source that may hold only some of them in memory.
+
+use super::{Item, begin_fingerprint, end_fingerprint, first_from, item_seq};
+use crate::id::Hash;
+use blake3::Hasher;
+use std::ops::Range;
+
+/// The fixed cost of a range, counted in items: a short hash and the search for its end.
+const RANGE_ITEMS: usize = 8;
+
+/// Items in ascending order, addressed by position. Their numbers are always at hand; their ids need not be.
+pub trait Items {
+    /// How many items have a number below `seq`.
+    fn rank(&self, seq: u64) -> usize;
+
+    /// The number of the item at this position.
+    fn seq(&self, at: usize) -> u64;
+
+    /// One or more items from this position on. `None` if they have to be loaded first, which ends the step.
+    fn run(&mut self, at: usize) -> Option<&[Item]>;
+
+    /// The fingerprint of these positions, if it is cached.
+    fn cached(&self, _positions: Range<usize>) -> Option<Hash> {
+        None
+    }
+
+    /// Offers a fingerprint for the cache.
+    fn cache(&mut self, _positions: Range<usize>, _fingerprint: Hash) {}
+}
+
+impl Items for &[Item] {
+    fn rank(&self, seq: u64) -> usize {
+        first_from(self, seq)
+    }
+
+    fn seq(&self, at: usize) -> u64 {
+        item_seq(&self[at])
+    }
+
+    fn run(&mut self, at: usize) -> Option<&[Item]> {
+        self.get(at..)
+    }
+}
+
+/// A copy of the items at these positions, if they are in memory.
+pub(crate) fn copy(items: &mut impl Items, positions: Range<usize>) -> Option<Vec<Item>> {
+    let mut copied = Vec::with_capacity(positions.len());
+    while copied.len() < positions.len() {
+        let run = items.run(positions.start + copied.len())?;
+        copied.extend(run.iter().take(positions.len() - copied.len()));
+    }
+    Some(copied)
+}
+
+/// Cuts these positions into at most `parts` buckets of about one size, and returns each bucket's upper bound. The last
+/// is `upper`. Items that share a number stay together.
+pub(crate) fn bucket_bounds(
+    items: &impl Items,
+    positions: Range<usize>,
+    parts: usize,
+    upper: u64,
+) -> Vec<u64> {
+    let size = positions.len().div_ceil(parts);
+    let (mut bounds, mut at) = (Vec::new(), positions.start);
+    while at + size < positions.end {
+        at = items.rank(items.seq(at + size - 1) + 1);
+        bounds.extend((at < positions.end).then(|| items.seq(at)));
+    }
+    bounds.push(upper);
+    bounds
+}
+
+/// How many items the current step may still read, and where a range that it did not finish continues.
+///
+/// A method that returns `None` has to be called again with the same range. Progress is kept as a number, not a
+/// position, since items may be deleted between steps.
+#[derive(Debug)]
+pub(crate) struct ScanBudget {
+    /// What the step has left.
+    pub(crate) left: usize,
+    /// Items from this number on came after the request and take no part.
+    end: u64,
+    resume_at: Option<u64>,
+    /// The fingerprint in progress, and the item count it began with.
+    hashing: Option<(Box<Hasher>, usize)>,
+}
+
+impl ScanBudget {
+    /// For the items up to `head`.
+    pub(crate) fn new(head: u64) -> Self {
+        Self {
+            left: 0,
+            end: head.saturating_add(1),
+            resume_at: None,
+            hashing: None,
+        }
+    }
+
+    /// Charges the fixed cost of a range, if anything is left.
+    pub(crate) fn begin_range(&mut self) -> Option<()> {
+        (self.left > 0).then(|| self.left = self.left.saturating_sub(RANGE_ITEMS))
+    }
+
+    /// The positions of the items with these numbers.
+    pub(crate) fn positions(&self, items: &impl Items, seqs: Range<u64>) -> Range<usize> {
+        items.rank(seqs.start.min(self.end))..items.rank(seqs.end.min(self.end))
+    }
+
+    /// Passes each item with these numbers to `each`, once over all calls.
+    pub(crate) fn visit(
+        &mut self,
+        items: &mut impl Items,
+        seqs: Range<u64>,
+        mut each: impl FnMut(&[Item]),
+    ) -> Option<()> {
+        let mut rest = self.positions(items, self.resume_at.unwrap_or(seqs.start)..seqs.end);
+        while !rest.is_empty() {
+            self.resume_at = Some(items.seq(rest.start));
+            let wanted = self.left.min(rest.len()).checked_sub(1)?;
+            let run = items.run(rest.start)?;
+            let last = wanted.min(run.len() - 1);
+            let same_seq = |item: &&Item| item_seq(item) == item_seq(&run[last]);
+            let count = last + run[last..].iter().take_while(same_seq).count();
+            each(&run[..count]);
+            rest.start += count;
+            self.left = self.left.saturating_sub(count);
+        }
+        self.resume_at = None;
+        Some(())
+    }
+
+    /// The fingerprint of the items with these numbers.
+    pub(crate) fn fingerprint(&mut self, items: &mut impl Items, seqs: Range<u64>) -> Option<Hash> {
+        let positions = self.positions(items, seqs.clone());
+        if let Some(cached) = items.cached(positions.clone()) {
+            (self.resume_at, self.hashing) = (None, None);
+            return Some(cached);
+        }
+        let (mut hasher, count) = self.hashing.take().unwrap_or_else(|| {
+            let mut hasher = Box::<Hasher>::default();
+            begin_fingerprint(&mut hasher, positions.len());
+            (hasher, positions.len())
+        });
+        if self
+            .visit(items, seqs, |run| _ = hasher.update(run.as_flattened()))
+            .is_none()
+        {
+            self.hashing = Some((hasher, count));
+            return None;
+        }
+        let fingerprint = end_fingerprint(&hasher);
+        // After a deletion in between it matches nothing, and the peer asks again.
+        if count == positions.len() {
+            items.cache(positions, fingerprint);
+        }
+        Some(fingerprint)
+    }
+}
