@@ -1,6 +1,7 @@
 //! Rules over several settings (13 §a.3, §e; decisions.md 18, 25, 28), in the order they are checked. Only the first
 //! complaint is reported.
 
+use super::kind::check_push_url;
 use super::table::Key;
 use super::{Config, ConfigError};
 use std::fs::File;
