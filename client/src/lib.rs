@@ -45,6 +45,7 @@
 //! | [`recon`], [`backoff`] | the pure parts, for other drivers |
 //! | [`limits`] | every ceiling and its reason |
 //! | [`trueseal`] | push and receive clients for TrueSeal |
+//! | [`federation`] | a federation edge |
 //!
 //! References such as "02 §6" are to the sections of spec/weald.
 
@@ -64,6 +65,7 @@ mod dialer;
 mod envelope;
 mod error;
 pub mod events;
+pub mod federation;
 pub mod founding;
 pub mod identity;
 pub mod invites;

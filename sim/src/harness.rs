@@ -23,6 +23,7 @@ use std::ops::Range;
 #[rustfmt::skip]
 pub const SIMULATIONS: &[Simulation] = &[
     crate::trueseal::SIMULATION,
+    crate::federation::SIMULATION,
 ];
 
 /// One protocol's simulation.

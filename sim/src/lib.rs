@@ -16,6 +16,7 @@
 //! | [`dice`], [`codes`] | chance, and one-time codes |
 //! | [`harness`] | the same network, clock, store and faults for the protocols besides Weald |
 //! | [`trueseal`] | TrueSeal's clients, model and saboteurs |
+//! | [`federation`] | the federation's edges, model and saboteurs |
 
 #![forbid(unsafe_code)]
 
@@ -23,6 +24,7 @@ pub mod client;
 pub mod codes;
 pub mod coverage;
 pub mod dice;
+pub mod federation;
 pub mod harness;
 mod log;
 pub mod model;

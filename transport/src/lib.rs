@@ -20,6 +20,7 @@
 //! | `mailbox`, `offload`, `stop` | how other threads reach a shard, what is computed elsewhere, stopping |
 //! | `clock`, `timers`, `chunk`, `metrics` | time, deadlines, the read buffer, what is counted |
 //! | [`noise`] | Noise over TCP, as a framing |
+//! | [`federation`] | the listeners of the federation hub |
 //!
 //! A protocol is added with [`Bound::add_protocol`] and reached through a [`Route`] or a [`Transport`] of its own.
 
@@ -34,6 +35,7 @@ mod conn;
 mod connection_limit;
 mod driver;
 mod epoll;
+pub mod federation;
 mod framing;
 mod front_end;
 mod half_open_limit;

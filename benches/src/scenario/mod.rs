@@ -4,6 +4,7 @@ mod access;
 mod blob;
 mod drop;
 mod fanout;
+mod federation;
 mod history;
 mod hosted;
 pub(crate) mod hostile;

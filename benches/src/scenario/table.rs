@@ -250,6 +250,12 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         super::blob::upkeep::archive,
     )
     .over(&[Transport::Ws], &[]),
+    Scenario::new(
+        "federation",
+        "Envelopes through the federation hub, beside bare signature checks (needs --spawn)",
+        super::federation::run,
+    )
+    .over(&[Transport::Ws, Transport::Wss, Transport::QuicControl], &[]),
     Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
     Scenario::new(
         "peers",

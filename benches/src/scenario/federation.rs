@@ -1,0 +1,244 @@
+//! The federation hub: edges in a ring keep their submit windows full. An operation is one envelope that is verified, made
+//! durable, delivered and acknowledged. Short bursts alternate with bare verification of the same signatures.
+
+use crate::error::{Doing, Error};
+use crate::inflight::{InFlight, Latencies, latencies};
+use crate::measure::{Row, Run, Window};
+use crate::options::Options;
+use crate::process::Process;
+use crate::spawn::{self, Relay};
+use crate::workspace::random;
+use drover_client::federation::{self as client, Link, Machine, State};
+use drover_wire::federation::{Draft, Envelope, Frame, Identity, Limits, Trust, Uuid, body};
+use rustix::time::{ClockId, clock_gettime};
+use serde_json::json;
+use std::io::Write;
+use std::time::{Duration, Instant};
+use tempfile::NamedTempFile;
+use tokio::task::JoinSet;
+
+const EDGES: usize = 16;
+const ENVELOPE_BYTES: usize = 1024;
+/// The envelopes of one burst, in bytes. They are signed before it starts.
+const BURST_BYTES: usize = 8 << 20;
+const BURST_TIMEOUT: Duration = Duration::from_secs(60);
+/// An edge acknowledges this many deliveries at once: a quarter of the window.
+const ACK_EVERY: usize = 16;
+
+fn unexpected(error: impl ToString) -> Error {
+    Error::Unexpected(error.to_string())
+}
+
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    if !args.is_spawned() {
+        return Err(Error::Usage("federation needs --spawn".into()));
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.doing("start a runtime")?.block_on(measure(args))
+}
+
+async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
+    let (count, size) = (
+        args.connections.unwrap_or(EDGES).max(2),
+        args.size_or(ENVELOPE_BYTES).max(512),
+    );
+    let identity = |id: &str| Identity::new(id, &random()).map_err(unexpected);
+    let hub = identity("main")?;
+    let edges = (0..count)
+        .map(|i| identity(&format!("edge-{i}")))
+        .collect::<Result<Vec<_>, _>>()?;
+    let (relay, url, _files) = start(args, &hub, &edges)?;
+    let server = Process::new(relay.pid())?;
+    let mut options = client::Options::default();
+    if let Ok(pem) = std::fs::read(relay.data_dir().join("dev-cert.pem")) {
+        options.tls = Some(drover_client::Tls::ca_pem(&pem).map_err(unexpected)?);
+    }
+    let mut links = Vec::new();
+    for edge in &edges {
+        links.push(connect(edge, &hub, &url, &options).await.map_err(unexpected)?);
+    }
+
+    let window = args.window.clamp(1, Limits::default().submit_window as usize);
+    let each = ((BURST_BYTES as f64 * args.seconds.min(1.0)) as usize / size / count).max(window);
+    let mut runs = Vec::new();
+    for _ in 0..args.runs {
+        let (mut bursts, mut bare_ns, mut seconds) = (Vec::new(), 0, 0.0);
+        while seconds <= args.seconds {
+            let mut tasks = JoinSet::new();
+            for (i, link) in links.drain(..).enumerate() {
+                let envelopes = sign(&edges[i], edges[(i + 1) % count].edge_id(), size, each);
+                bare_ns += verify(&edges[i], &envelopes)?;
+                tasks.spawn(async move { (i, exchange(link, envelopes, window).await) });
+            }
+            let (measured, mut all) = (Window::open(Some(&server))?, latencies());
+            let mut results = tokio::time::timeout(BURST_TIMEOUT, tasks.join_all())
+                .await
+                .map_err(unexpected)?;
+            results.sort_by_key(|result| result.0);
+            for (_, result) in results {
+                let (link, latencies) = result?;
+                links.push(link);
+                all += latencies;
+            }
+            seconds += measured.elapsed().as_secs_f64();
+            bursts.push(measured.close((each * count) as u64, all)?);
+        }
+        let mut run = Run::merged(bursts).expect("at least one burst");
+        let bare_us = bare_ns as f64 / 1000.0 / run.ops as f64;
+        run.extra.push(("bare_verify_us", bare_us));
+        run.extra.extend(
+            run.cpu_ms()
+                .map(|cpu_us| ("cpu_per_bare_verify", cpu_us / bare_us)),
+        );
+        runs.push(run);
+    }
+    let what = format!("envelope accepted and delivered, {count} edges, {size} B, window {window}");
+    Ok(vec![Row::new("federation", what, runs)])
+}
+
+/// The relay, the hub's URL, and its key and trust files.
+fn start(
+    args: &Options,
+    hub: &Identity,
+    edges: &[Identity],
+) -> Result<(Relay, String, [NamedTempFile; 2]), Error> {
+    let file = |text: String| {
+        NamedTempFile::new()
+            .and_then(|mut file| file.write_all(text.as_bytes()).map(|()| file))
+            .doing("write a temporary file")
+    };
+    let record =
+        |edge: &Identity| json!({ "edge_id": edge.edge_id(), "public_key": edge.public_key().to_string() });
+    let records: Vec<_> = edges.iter().map(record).collect();
+    let (key, trust) = (
+        file(hub.key_file())?,
+        file(json!({ "version": 1, "edges": records }).to_string())?,
+    );
+    let address = spawn::public_address()?;
+    let scheme = args
+        .transport()
+        .quic()
+        .map_or(args.transport().name(), |_| "quic");
+    let settings = [
+        "DROVER_FEDERATION=on".into(),
+        format!("DROVER_FEDERATION_LISTEN={address}"),
+        format!(
+            "DROVER_FEDERATION_LISTEN_QUIC={}",
+            if scheme == "quic" { &address } else { "off" }
+        ),
+        format!("DROVER_FEDERATION_KEY_FILE={}", key.path().display()),
+        format!("DROVER_FEDERATION_TRUST_FILE={}", trust.path().display()),
+        "DROVER_FEDERATION_SUBMIT_RATE=1000000000".into(),
+        "DROVER_FEDERATION_SUBMIT_BURST=1000000000".into(),
+    ];
+    let mut args = args.clone();
+    args.env.splice(..0, settings);
+    Ok((
+        Relay::start(&args)?,
+        format!("{scheme}://{address}"),
+        [key, trust],
+    ))
+}
+
+async fn connect(
+    edge: &Identity,
+    hub: &Identity,
+    url: &str,
+    options: &client::Options,
+) -> Result<Link, drover_client::Error> {
+    let trust = Trust::default().with_hub(hub.edge_id(), hub.public_key(), url);
+    let mut machine = Machine::new(edge.clone(), trust, options.clone(), State::default());
+    let mut link = Link::connect(url, options).await?;
+    machine.dialed(random());
+    while !machine.is_connected() {
+        machine.receive(&link.receive().await?);
+        link.send(machine.poll().frames).await?;
+    }
+    Ok(link)
+}
+
+/// Envelopes of exactly `size` bytes.
+fn sign(origin: &Identity, target_edge: &str, size: usize, count: usize) -> Vec<String> {
+    let envelope = |content: &str| {
+        let id = Uuid::new(0, fastrand::u128(..).to_le_bytes());
+        let key = id.to_string();
+        let body = body::message(content, &key);
+        Draft {
+            target_edge,
+            sender_agent: "a",
+            recipient_agent: "b",
+            event_type: "message_sent",
+            body,
+            causal_refs: None,
+        }
+        .sign(origin, id, 0)
+    };
+    let content: String = (envelope("").len()..size)
+        .map(|_| fastrand::alphanumeric())
+        .collect();
+    (0..count).map(|_| envelope(&content)).collect()
+}
+
+/// The CPU time of the hub's own verification function alone, with the key and the signed bytes ready.
+fn verify(origin: &Identity, envelopes: &[String]) -> Result<u64, Error> {
+    let prepared = envelopes
+        .iter()
+        .map(|text| Envelope::parse(text).map(|e| (e.signed_bytes(), e.signature)));
+    let (prepared, key) = (
+        prepared.collect::<Result<Vec<_>, _>>().map_err(unexpected)?,
+        origin.public_key(),
+    );
+    let before = clock_gettime(ClockId::ThreadCPUTime);
+    if !prepared
+        .iter()
+        .all(|(message, signature)| key.verifies(message, signature))
+    {
+        return Err(unexpected("a signature did not verify"));
+    }
+    let used = clock_gettime(ClockId::ThreadCPUTime) - before;
+    Ok(Duration::try_from(used).map_err(unexpected)?.as_nanos() as u64)
+}
+
+/// Submits the envelopes and receives as many. The latency is that from submit to acknowledgement.
+async fn exchange(mut link: Link, envelopes: Vec<String>, window: usize) -> Result<(Link, Latencies), Error> {
+    let (started, mut in_flight, mut latencies) = (Instant::now(), InFlight::default(), latencies());
+    let now_ns = || started.elapsed().as_nanos() as u64;
+    let (mut unsent, mut undelivered, mut frames) = (envelopes.iter(), envelopes.len(), Vec::new());
+    loop {
+        for envelope in unsent.by_ref().take(window - in_flight.count()) {
+            frames.push(
+                Frame::Submit {
+                    id: "0".into(),
+                    after: None,
+                    envelope,
+                }
+                .to_string(),
+            );
+            in_flight.sent(1, now_ns());
+        }
+        if !frames.is_empty() {
+            link.send(std::mem::take(&mut frames)).await.map_err(unexpected)?;
+        }
+        if in_flight.count() + undelivered == 0 {
+            return Ok((link, latencies));
+        }
+        match Frame::parse(&link.receive().await.map_err(unexpected)?).map_err(unexpected)? {
+            Frame::SubmitAck { duplicate: false, .. } => _ = in_flight.finished(1, now_ns(), &mut latencies),
+            Frame::Deliver { epoch, seq, .. } if undelivered > 0 => {
+                undelivered -= 1;
+                if undelivered % ACK_EVERY == 0 {
+                    frames.push(
+                        Frame::DeliverAck {
+                            epoch,
+                            up_to: seq,
+                            rejected: Vec::new(),
+                        }
+                        .to_string(),
+                    );
+                }
+            }
+            Frame::Ping { .. } => {}
+            other => return Err(unexpected(other)),
+        }
+    }
+}

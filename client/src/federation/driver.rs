@@ -1,0 +1,284 @@
+//! The task behind an [`Edge`]: it feeds the machine, stores its changes, and only then releases frames and answers.
+
+use super::journal::Journal;
+use super::link::Link;
+use super::machine::SUBMIT_WINDOW_MAX;
+use super::{Edge, Error, Event, Machine, Options, Output, Status, Visibility};
+use crate::backoff::Backoff;
+use crate::{clock, random};
+use bytes::Bytes;
+use drover_wire::federation::{Identity, Trust, close};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// Commands, and frames, that share one sync of the journal.
+const BATCH_MAX: usize = 64;
+const EVENTS_MAX: usize = 1024;
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A connection that lasted this long resets the back-off.
+const STABLE: Duration = Duration::from_secs(2);
+
+/// Called with the outcome of storing a command's changes.
+type Completion = Box<dyn FnOnce(Result<(), Error>) + Send>;
+
+pub(super) enum Command {
+    Run(Box<dyn FnOnce(&mut Machine) -> Completion + Send>),
+    Stop,
+}
+
+enum Incoming {
+    Dialed,
+    Frame(Bytes),
+    Ended(u16, String),
+}
+
+/// One connection attempt, served by a task of its own so that reading and writing never block each other.
+struct Attempt {
+    incoming: mpsc::Receiver<Incoming>,
+    outgoing: mpsc::Sender<Vec<String>>,
+    close: oneshot::Sender<u16>,
+    task: JoinHandle<()>,
+}
+
+impl Attempt {
+    fn start(machine: &Machine, options: &Options, delay: Duration) -> Self {
+        let (url, options) = (
+            machine.trust().hub().map_or("", |(_, url)| url).to_owned(),
+            options.clone(),
+        );
+        let (report, incoming) = mpsc::channel(BATCH_MAX);
+        let (outgoing, mut to_send) = mpsc::channel(2 * SUBMIT_WINDOW_MAX as usize);
+        let (close, mut closing) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            let dial = async {
+                sleep(delay).await;
+                Link::connect(&url, &options).await
+            };
+            let link = tokio::select! {
+                link = dial => link,
+                _ = &mut closing => return,
+            };
+            let mut link = match link {
+                Ok(link) => link,
+                Err(error) => return drop(report.send(ended(&error)).await),
+            };
+            let serve = async {
+                let error = pump(&mut link, &report, &mut to_send).await;
+                _ = report.send(ended(&error)).await;
+                std::future::pending().await
+            };
+            let code = tokio::select! {
+                biased;
+                code = closing => code.unwrap_or(close::SHUTDOWN),
+                never = serve => never,
+            };
+            let finish = async {
+                while let Ok(frames) = to_send.try_recv() {
+                    _ = link.send(frames).await;
+                }
+                link.close(code).await;
+            };
+            _ = timeout(CLOSE_TIMEOUT, finish).await;
+        });
+        Self {
+            incoming,
+            outgoing,
+            close,
+            task,
+        }
+    }
+
+    fn close(self, code: u16) -> JoinHandle<()> {
+        _ = self.close.send(code);
+        self.task
+    }
+}
+
+fn ended(error: &crate::Error) -> Incoming {
+    match error {
+        crate::Error::Closed { code: Some(code) } => {
+            Incoming::Ended(close::NORMAL, format!("the hub closed with code {code}"))
+        }
+        crate::Error::Protocol(_) => Incoming::Ended(close::PROTOCOL, error.to_string()),
+        _ => Incoming::Ended(close::NORMAL, error.to_string()),
+    }
+}
+
+/// Moves frames in both directions until reading fails. A failed write shows there too, with a better reason.
+async fn pump(
+    link: &mut Link,
+    report: &mpsc::Sender<Incoming>,
+    to_send: &mut mpsc::Receiver<Vec<String>>,
+) -> crate::Error {
+    _ = report.send(Incoming::Dialed).await;
+    let read = async {
+        loop {
+            match link.reader.receive().await {
+                Ok(frame) => _ = report.send(Incoming::Frame(frame)).await,
+                Err(error) => return error,
+            }
+        }
+    };
+    let write = async {
+        while let Some(frames) = to_send.recv().await
+            && link.writer.send(frames).await.is_ok()
+        {}
+        sleep(CLOSE_TIMEOUT).await;
+        crate::Error::Lost
+    };
+    tokio::select! {
+        error = read => error,
+        error = write => error,
+    }
+}
+
+/// Fields drop in order: the journal is unlocked before `status` tells [`Edge::stop`] that the edge is gone.
+pub(super) struct Driver {
+    journal: Journal,
+    machine: Machine,
+    status: watch::Sender<Status>,
+    events: broadcast::Sender<Event>,
+}
+
+impl Driver {
+    pub(super) async fn spawn(
+        identity: Identity,
+        trust: Trust,
+        dir: PathBuf,
+        options: Options,
+    ) -> Result<Edge, Error> {
+        let open = move || {
+            Journal::open(&dir).map_err(|error| Error::Storage(format!("{}: {error}", dir.display())))
+        };
+        let (journal, state) = spawn_blocking(open).await.map_err(|_| Error::Stopped)??;
+        let mut driver = Self {
+            journal,
+            machine: Machine::new(identity, trust, options.clone(), state),
+            status: watch::Sender::default(),
+            events: broadcast::Sender::new(EVENTS_MAX),
+        };
+        for name in &options.agents {
+            driver.machine.set_agent(name, Some(Visibility::Federated))?;
+        }
+        driver.publish(Vec::new());
+        let (commands, queue) = mpsc::channel(BATCH_MAX);
+        let edge = Edge {
+            commands,
+            status: driver.status.subscribe(),
+            events: Arc::new(Mutex::new(driver.events.subscribe())),
+            allow_insecure: options.allow_insecure,
+        };
+        tokio::spawn(driver.run(queue, options));
+        Ok(edge)
+    }
+
+    async fn run(mut self, mut queue: mpsc::Receiver<Command>, options: Options) {
+        let started = Instant::now();
+        let mut attempt = Attempt::start(&self.machine, &options, Duration::ZERO);
+        let (mut backoff, mut connected_at, mut wake_ms) = (Backoff::default(), None, None);
+        loop {
+            let (mut commands, mut incoming, mut stopping) = (Vec::new(), Vec::new(), false);
+            tokio::select! {
+                count = queue.recv_many(&mut commands, BATCH_MAX) => stopping = count == 0,
+                1.. = attempt.incoming.recv_many(&mut incoming, BATCH_MAX) => {}
+                () = sleep_until(started + Duration::from_millis(wake_ms.unwrap_or(0))), if wake_ms.is_some() => {}
+            }
+            stopping |= commands.iter().any(|command| matches!(command, Command::Stop));
+            self.machine
+                .set_time(started.elapsed().as_millis() as u64, clock::now_ms());
+            if attempt.outgoing.capacity() == 0 {
+                self.machine.close(close::TIMEOUT, "the hub is not reading");
+            }
+            let step = spawn_blocking(move || (self.step(commands, incoming, stopping), self));
+            let Ok((result, driver)) = step.await else { return };
+            self = driver;
+            let output = match result {
+                Ok(output) => output,
+                Err(error) => return self.publish(vec![Event::Disconnected(format!("stopping: {error}"))]),
+            };
+            wake_ms = output.wake_ms;
+            if !output.frames.is_empty() {
+                _ = attempt.outgoing.try_send(output.frames);
+            }
+            if stopping {
+                _ = attempt.close(close::SHUTDOWN).await;
+                return;
+            }
+            if let Some(code) = output.close {
+                attempt.close(code);
+                if connected_at
+                    .take()
+                    .is_some_and(|at: Instant| at.elapsed() >= STABLE)
+                {
+                    backoff.reset();
+                }
+                attempt = Attempt::start(
+                    &self.machine,
+                    &options,
+                    backoff.next(None).min(options.reconnect_max),
+                );
+            } else if self.machine.is_connected() {
+                connected_at.get_or_insert_with(Instant::now);
+            }
+        }
+    }
+
+    /// One transaction. Blocks. Fails only if the journal can no longer be trusted.
+    fn step(
+        &mut self,
+        commands: Vec<Command>,
+        incoming: Vec<Incoming>,
+        stopping: bool,
+    ) -> io::Result<Output> {
+        for incoming in incoming {
+            match incoming {
+                Incoming::Dialed => self.machine.dialed(random::bytes()),
+                Incoming::Frame(frame) => self.machine.receive(&frame),
+                Incoming::Ended(code, reason) => self.machine.close(code, &reason),
+            }
+        }
+        let mut completions = Vec::new();
+        for command in commands {
+            if let Command::Run(run) = command {
+                completions.push(run(&mut self.machine));
+            }
+        }
+        if stopping {
+            self.machine.close(close::SHUTDOWN, "shutdown");
+        }
+        let mut output = self.machine.poll();
+        let stored = if output.changes.is_empty() {
+            Ok(())
+        } else {
+            self.journal.append(&output.changes)
+        };
+        let stored = stored.map_err(|error| Error::Storage(error.to_string()));
+        if let Err(error) = &stored {
+            self.machine.reset(self.journal.recover()?, &error.to_string());
+            output = self.machine.poll();
+        }
+        self.publish(std::mem::take(&mut output.events));
+        completions
+            .into_iter()
+            .for_each(|complete| complete(stored.clone()));
+        self.journal.compact(self.machine.state())?;
+        Ok(output)
+    }
+
+    fn publish(&self, events: Vec<Event>) {
+        let state = self.machine.state();
+        self.status.send_replace(Status {
+            connected: self.machine.is_connected(),
+            pending: state.pending(),
+            inbox: state.inbox.len(),
+            last_entry: state.last_entry,
+            cursor: self.machine.cursor().cloned(),
+        });
+        events.into_iter().for_each(|event| _ = self.events.send(event));
+    }
+}

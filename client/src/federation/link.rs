@@ -1,0 +1,225 @@
+//! A connection to a hub, frame by frame, over WebSocket or QUIC.
+
+use super::Options;
+use crate::transport::{self, WebSocket};
+use crate::{Endpoint, Error, RelayUrl};
+use bytes::Bytes;
+use drover_wire::federation::{ALPN, FRAME_BYTES_MAX, PATH, SUBPROTOCOL};
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt, StreamExt};
+use quinn::{ConnectionError, ReadError, ReadExactError};
+use std::net::IpAddr;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
+
+/// A `deliver` is slightly longer than its `submit`, and may have been accepted under a higher limit than today's.
+const RECEIVE_BYTES_MAX: usize = FRAME_BYTES_MAX + 4096;
+
+pub(super) struct Address {
+    url: RelayUrl,
+    quic: bool,
+}
+
+impl Address {
+    pub(super) fn parse(text: &str, allow_insecure: bool) -> Result<Self, Error> {
+        let Some((scheme @ ("ws" | "wss" | "quic"), rest)) = text.trim_end_matches('/').split_once("://")
+        else {
+            return Err(Error::Invalid("it must start with wss://, quic:// or ws://"));
+        };
+        let quic = scheme == "quic";
+        let path = if rest.contains('/') { "" } else { PATH };
+        let url: RelayUrl = format!("{}://{rest}{path}", if quic { "wss" } else { scheme }).parse()?;
+        let loopback =
+            url.host() == "localhost" || url.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        if !(url.is_tls() || loopback || allow_insecure) {
+            return Err(Error::Invalid("ws:// beyond loopback needs allow_insecure"));
+        }
+        Ok(Self { url, quic })
+    }
+}
+
+pub(super) enum Reader {
+    WebSocket(SplitStream<WebSocket>),
+    Quic(quinn::RecvStream),
+}
+
+pub(super) enum Writer {
+    WebSocket(SplitSink<WebSocket, Message>),
+    Quic(quinn::SendStream, quinn::Connection),
+}
+
+/// A connection before its handshake. The hub speaks first.
+pub struct Link {
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
+}
+
+impl Link {
+    /// Connects to `wss://host[:port][/path]`, `quic://host:port` or `ws://…`.
+    ///
+    /// # Errors
+    /// If the URL is unusable, or the hub is not reached within [`Options::hello_timeout`].
+    pub async fn connect(url: &str, options: &Options) -> Result<Self, Error> {
+        let Address { url, quic } = Address::parse(url, options.allow_insecure)?;
+        let endpoint = Endpoint {
+            url,
+            tls: options.tls.clone(),
+        };
+        let open = async {
+            if quic {
+                Self::quic(&endpoint).await
+            } else {
+                Self::websocket(&endpoint).await
+            }
+        };
+        tokio::time::timeout(options.hello_timeout, open)
+            .await
+            .map_err(|_| Error::Timeout)?
+    }
+
+    async fn websocket(endpoint: &Endpoint) -> Result<Self, Error> {
+        let uri = endpoint
+            .url
+            .to_string()
+            .parse()
+            .map_err(|_| Error::Invalid("the hub's URL"))?;
+        let request = ClientRequestBuilder::new(uri).with_sub_protocol(SUBPROTOCOL);
+        let limit = Some(RECEIVE_BYTES_MAX);
+        let config = WebSocketConfig::default()
+            .max_message_size(limit)
+            .max_frame_size(limit);
+        let stream = transport::connect(endpoint).await?;
+        let (writer, reader) = tokio_tungstenite::client_async_with_config(request, stream, Some(config))
+            .await?
+            .0
+            .split();
+        Ok(Self {
+            reader: Reader::WebSocket(reader),
+            writer: Writer::WebSocket(writer),
+        })
+    }
+
+    async fn quic(endpoint: &Endpoint) -> Result<Self, Error> {
+        let connection = crate::quic::connect(endpoint, ALPN).await?;
+        let (writer, reader) = connection.open_bi().await.map_err(std::io::Error::from)?;
+        let mut link = Self {
+            reader: Reader::Quic(reader),
+            writer: Writer::Quic(writer, connection),
+        };
+        // A server learns of a stream only when something is written to it.
+        link.send(vec![String::new()]).await?;
+        Ok(link)
+    }
+
+    /// Sends frames in one write.
+    ///
+    /// # Errors
+    /// If the connection has ended.
+    pub async fn send(&mut self, frames: Vec<String>) -> Result<(), Error> {
+        self.writer.send(frames).await
+    }
+
+    /// The next frame. Over QUIC, cancelling it leaves the link unusable.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] with the hub's close code, or a network error.
+    pub async fn receive(&mut self) -> Result<Bytes, Error> {
+        self.reader.receive().await
+    }
+
+    /// Closes with a code, after what was sent.
+    pub async fn close(self, code: u16) {
+        match self.writer {
+            Writer::WebSocket(mut sink) => {
+                _ = sink
+                    .send(Message::Close(Some(CloseFrame {
+                        code: code.into(),
+                        reason: "".into(),
+                    })))
+                    .await;
+            }
+            Writer::Quic(mut stream, connection) => {
+                _ = stream.finish();
+                _ = stream.stopped().await;
+                connection.close(code.into(), b"");
+            }
+        }
+    }
+}
+
+impl Reader {
+    pub(super) async fn receive(&mut self) -> Result<Bytes, Error> {
+        match self {
+            Self::WebSocket(stream) => loop {
+                match stream.next().await.ok_or(Error::Closed { code: None })?? {
+                    Message::Text(text) => return Ok(text.into()),
+                    Message::Binary(_) => return Err(Error::Protocol("binary message")),
+                    Message::Close(frame) => {
+                        return Err(Error::Closed {
+                            code: frame.map(|frame| frame.code.into()),
+                        });
+                    }
+                    _ => {}
+                }
+            },
+            Self::Quic(stream) => {
+                let ended = |error| match error {
+                    ReadExactError::ReadError(ReadError::ConnectionLost(
+                        ConnectionError::ApplicationClosed(close),
+                    )) => Error::Closed {
+                        code: close.error_code.into_inner().try_into().ok(),
+                    },
+                    error => std::io::Error::other(error).into(),
+                };
+                let mut length = [0; 4];
+                stream.read_exact(&mut length).await.map_err(ended)?;
+                let length = u32::from_be_bytes(length) as usize;
+                if length > RECEIVE_BYTES_MAX {
+                    return Err(Error::Protocol("oversized frame"));
+                }
+                let mut frame = vec![0; length];
+                stream.read_exact(&mut frame).await.map_err(ended)?;
+                Ok(frame.into())
+            }
+        }
+    }
+}
+
+impl Writer {
+    pub(super) async fn send(&mut self, frames: Vec<String>) -> Result<(), Error> {
+        match self {
+            Self::WebSocket(sink) => {
+                for frame in frames {
+                    sink.feed(Message::text(frame)).await?;
+                }
+                Ok(sink.flush().await?)
+            }
+            Self::Quic(stream, _) => {
+                let mut bytes = Vec::new();
+                for frame in frames {
+                    bytes.extend((frame.len() as u32).to_be_bytes());
+                    bytes.extend(frame.as_bytes());
+                }
+                Ok(stream.write_all(&bytes).await.map_err(std::io::Error::from)?)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_websocket_needs_loopback_or_permission() {
+        for (url, usable) in [
+            ("ws://[::1]:1", true),
+            ("ws://localhost", true),
+            ("quic://hub.example:1", true),
+            ("ws://hub.example", false),
+        ] {
+            assert_eq!(Address::parse(url, false).is_ok(), usable, "{url}");
+            assert!(Address::parse(url, true).is_ok_and(|address| address.url.to_string().ends_with(PATH)));
+        }
+    }
+}

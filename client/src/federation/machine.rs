@@ -1,0 +1,533 @@
+//! The rules of an edge, without sockets, files or clocks.
+
+use super::pipeline::Pipeline;
+use super::{Change, Entry, Options, State, Visibility};
+use drover_wire::federation::{
+    Code, Cursor, Draft, Envelope, Frame, Handshake, Identity, Limits, Role, Trust, Uuid, body, close,
+    is_name,
+};
+use std::mem;
+use std::time::Duration;
+
+/// The most submits in flight, whatever the hub allows.
+pub(super) const SUBMIT_WINDOW_MAX: u64 = 256;
+
+/// The hub's final answer to an envelope.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It is durable at the hub.
+    Accepted,
+    /// The hub had accepted it before.
+    Duplicate,
+    /// It was refused with this code and is not retried.
+    Refused(String),
+}
+
+/// A notification. Unlike inbox entries, events are not stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event {
+    /// The hub has proved its identity.
+    Connected,
+    /// A connection or an attempt ended, for this reason.
+    Disconnected(String),
+    /// An envelope has left the pending queue.
+    Outcome(Uuid, Outcome),
+    /// A verified event of the hub itself, as canonical JSON.
+    Hub(String),
+    /// An envelope with an unknown type or an opaque body was acknowledged and dropped.
+    Ignored(Uuid),
+    /// The delivery with this sequence number was rejected.
+    Rejected(u64, Code),
+}
+
+/// What a [`Machine`] wants done. The changes must be durable, all or none, before anything else is acted on.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Output {
+    /// One transaction.
+    pub changes: Vec<Change>,
+    /// To send to the hub.
+    pub frames: Vec<String>,
+    /// To tell the application.
+    pub events: Vec<Event>,
+    /// Close the connection with this code, after the frames.
+    pub close: Option<u16>,
+    /// The monotonic time at which to poll again.
+    pub wake_ms: Option<u64>,
+}
+
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Offline,
+    /// Waiting for `hub_hello`, with the nonce to answer it.
+    Dialed([u8; 32]),
+    /// Waiting for `welcome`, with the transcript that it must sign.
+    Greeted(Vec<u8>),
+    Open,
+}
+
+#[derive(Default)]
+struct Connection {
+    phase: Phase,
+    limits: Limits,
+    pipeline: Pipeline,
+    deadline_ms: u64,
+    ping_ms: u64,
+    /// A delivery did not fit the inbox. It and all later ones stay unacknowledged at the hub.
+    stalled: bool,
+    /// The last delivery processed since the previous poll.
+    unacknowledged: Option<Cursor>,
+    rejected: Vec<(u64, Code)>,
+    /// The code of the hub's last `error` frame.
+    error: Option<String>,
+}
+
+/// An edge as a state machine: set the time, feed it frames and commands, then call [`Machine::poll`].
+pub struct Machine {
+    identity: Identity,
+    trust: Trust,
+    options: Options,
+    state: State,
+    connection: Connection,
+    output: Output,
+    mono_ms: u64,
+    wall_ms: u64,
+}
+
+fn millis(duration: Duration) -> u64 {
+    duration.as_millis().min(1 << 62) as u64
+}
+
+/// A fixed-size key for a value that is scoped to its origin.
+fn digest(origin: &str, value: &[u8]) -> [u8; 16] {
+    let mut digest = [0; 16];
+    blake3::Hasher::new()
+        .update(origin.as_bytes())
+        .update(&[0])
+        .update(value)
+        .finalize_xof()
+        .fill(&mut digest);
+    digest
+}
+
+impl Machine {
+    /// An offline edge. `trust` must name a hub.
+    pub fn new(identity: Identity, trust: Trust, options: Options, state: State) -> Self {
+        Self {
+            identity,
+            trust,
+            options,
+            state,
+            connection: Connection::default(),
+            output: Output::default(),
+            mono_ms: 0,
+            wall_ms: 0,
+        }
+    }
+
+    /// Sets the monotonic clock and the Unix time, in milliseconds.
+    pub fn set_time(&mut self, mono_ms: u64, wall_ms: u64) {
+        (self.mono_ms, self.wall_ms) = (mono_ms, wall_ms);
+    }
+
+    /// The state, including changes that were not polled yet.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// The trust set.
+    pub fn trust(&self) -> &Trust {
+        &self.trust
+    }
+
+    /// Whether the handshake is complete.
+    pub fn is_connected(&self) -> bool {
+        matches!(self.connection.phase, Phase::Open)
+    }
+
+    /// The position in the outbox at the current hub.
+    pub fn cursor(&self) -> Option<&Cursor> {
+        self.state.cursors.get(self.hub_id())
+    }
+
+    fn hub_id(&self) -> &str {
+        self.trust.hub().map_or("", |(id, _)| id)
+    }
+
+    fn change(&mut self, change: Change) {
+        self.state.apply(change.clone());
+        self.output.changes.push(change);
+    }
+
+    fn write(&mut self, frame: &Frame) {
+        self.output.frames.push(frame.to_string());
+    }
+
+    /// Replaces the trust set, and disconnects if the hub's record has changed.
+    pub fn set_trust(&mut self, trust: Trust) {
+        let hub = self.hub_id();
+        if trust.hub() != self.trust.hub() || trust.active(hub) != self.trust.active(hub) {
+            self.close(close::REVOKED, "the hub's trust record changed");
+        }
+        self.trust = trust;
+    }
+
+    /// Sets an agent's visibility. `None` removes the agent.
+    ///
+    /// # Errors
+    /// [`Code::BadField`] for an invalid name.
+    pub fn set_agent(&mut self, name: &str, visibility: Option<Visibility>) -> Result<(), Code> {
+        is_name(name)
+            .then(|| self.change(Change::Agent(name.into(), visibility)))
+            .ok_or(Code::BadField)
+    }
+
+    /// Signs an envelope and queues it. Its id is made from the time and `random`.
+    ///
+    /// # Errors
+    /// If the sender is not a federated agent, the envelope is invalid, or the queue is full.
+    pub fn send(&mut self, draft: Draft, random: [u8; 16]) -> Result<Uuid, Code> {
+        if self.state.agents.get(draft.sender_agent) != Some(&Visibility::Federated) {
+            return Err(Code::UnknownSender);
+        }
+        if draft.body.as_object().is_none() || body::matches(draft.event_type, &draft.body) == Some(false) {
+            return Err(Code::BadBody);
+        }
+        let (id, target) = (Uuid::new(self.wall_ms, random), draft.target_edge);
+        let text = draft.sign(&self.identity, id, self.wall_ms);
+        if text.len() as u64 > self.options.envelope_bytes_max {
+            return Err(Code::TooLarge);
+        }
+        Envelope::parse(&text)?;
+        if self.state.pending_bytes >= self.options.queue_bytes_max {
+            return Err(Code::QueueFull);
+        }
+        self.change(Change::Pending(
+            self.state.last_pending + 1,
+            target.into(),
+            id,
+            text.into(),
+        ));
+        Ok(id)
+    }
+
+    /// Removes the inbox entries up to this number.
+    pub fn done(&mut self, up_to: u64) {
+        self.change(Change::Done(up_to.min(self.state.last_entry)));
+        if self.connection.stalled && self.state.inbox_bytes <= self.options.queue_bytes_max / 2 {
+            self.close(
+                close::NORMAL,
+                "reconnecting for deliveries that did not fit the inbox",
+            );
+        }
+    }
+
+    /// A connection is open. `nonce` must be fresh and random.
+    pub fn dialed(&mut self, nonce: [u8; 32]) {
+        let deadline_ms = self.mono_ms + millis(self.options.hello_timeout);
+        self.connection = Connection {
+            phase: Phase::Dialed(nonce),
+            deadline_ms,
+            ping_ms: u64::MAX,
+            ..Connection::default()
+        };
+    }
+
+    /// The connection, or the attempt to open one, has ended.
+    pub fn disconnected(&mut self, reason: &str) {
+        self.output
+            .events
+            .push(Event::Disconnected(match mem::take(&mut self.connection).error {
+                Some(code) => format!("{reason}, after {code}"),
+                None => reason.into(),
+            }));
+    }
+
+    /// Ends the connection with a close code.
+    pub fn close(&mut self, code: u16, reason: &str) {
+        if self.is_connected() {
+            self.acknowledge();
+            self.write(&Frame::Bye {
+                reason: reason.into(),
+            });
+        }
+        if self.output.close.is_none() {
+            self.output.close = Some(code);
+            self.disconnected(reason);
+        }
+    }
+
+    /// Returns to a durable state after an [`Output`] could not be stored, and ends the connection.
+    pub fn reset(&mut self, state: State, reason: &str) {
+        (self.state, self.connection, self.output) = (state, Connection::default(), Output::default());
+        self.close(close::INTERNAL, reason);
+    }
+
+    /// Processes a frame from the hub.
+    pub fn receive(&mut self, frame: &[u8]) {
+        match (&self.connection.phase, Frame::parse(frame)) {
+            (Phase::Offline, _) => {}
+            (_, Err(error)) => {
+                self.write(&Frame::error(Code::BadFrame));
+                self.close(close::PROTOCOL, &error.to_string());
+            }
+            (_, Ok(Frame::Error { code, .. })) => self.connection.error = is_name(&code).then(|| code.into()),
+            (_, Ok(Frame::Bye { .. })) => self.close(close::NORMAL, "the hub is closing the connection"),
+            (Phase::Open, Ok(frame)) => self.dispatch(frame),
+            (
+                &Phase::Dialed(edge_nonce),
+                Ok(Frame::HubHello {
+                    hub_edge,
+                    hub_nonce,
+                    limits,
+                }),
+            ) if hub_edge == self.hub_id() => {
+                let edge_id = self.identity.edge_id();
+                let handshake = Handshake {
+                    hub_edge: &hub_edge,
+                    edge_id,
+                    hub_nonce,
+                    edge_nonce,
+                };
+                let signature = self.identity.sign(&handshake.transcript(Role::Edge));
+                let hello = Frame::EdgeHello {
+                    edge_id: edge_id.into(),
+                    edge_nonce,
+                    signature,
+                    cursor: self.cursor().cloned(),
+                };
+                self.output.frames.push(hello.to_string());
+                self.connection.phase = Phase::Greeted(handshake.transcript(Role::Hub));
+                self.connection.limits = limits;
+            }
+            (Phase::Greeted(transcript), Ok(Frame::Welcome { signature, epoch, .. }))
+                if self
+                    .trust
+                    .authenticates(self.hub_id(), self.wall_ms, transcript, &signature) =>
+            {
+                if self.cursor().is_none_or(|cursor| cursor.epoch != epoch) {
+                    self.change(Change::Cursor(
+                        self.hub_id().into(),
+                        Cursor {
+                            epoch: epoch.into(),
+                            seq: 0,
+                        },
+                    ));
+                }
+                self.connection.phase = Phase::Open;
+                self.output.events.push(Event::Connected);
+            }
+            _ => self.close(
+                close::AUTHENTICATION,
+                "the hub did not prove the identity in the trust file",
+            ),
+        }
+        if self.is_connected() {
+            self.connection.deadline_ms = self.mono_ms + millis(self.options.idle_timeout);
+            self.connection.ping_ms = self.mono_ms + millis(self.options.ping_interval);
+        }
+    }
+
+    fn dispatch(&mut self, frame: Frame) {
+        let event = |id: &str| Uuid::parse(id).unwrap_or_default();
+        match frame {
+            Frame::Deliver { epoch, seq, envelope } => self.deliver(
+                Cursor {
+                    epoch: epoch.into(),
+                    seq,
+                },
+                envelope,
+            ),
+            Frame::SubmitAck { id, duplicate, .. } => {
+                self.finish(
+                    event(&id),
+                    if duplicate {
+                        Outcome::Duplicate
+                    } else {
+                        Outcome::Accepted
+                    },
+                );
+            }
+            Frame::SubmitErr {
+                id,
+                retryable: true,
+                retry_after_ms,
+                ..
+            } => {
+                self.connection
+                    .pipeline
+                    .retry(event(&id), self.mono_ms, retry_after_ms);
+            }
+            Frame::SubmitErr { id, code, .. } => {
+                self.finish(event(&id), Outcome::Refused(format!("{code:.64}")))
+            }
+            Frame::Ping { n } => self.write(&Frame::Pong { n }),
+            Frame::Pong { .. } => {}
+            _ => self.write(&Frame::error(Code::UnknownFrame)),
+        }
+    }
+
+    fn finish(&mut self, id: Uuid, outcome: Outcome) {
+        if let Some(submit) = self.connection.pipeline.finish(id) {
+            self.change(Change::Answered(submit.n, submit.target));
+            self.output.events.push(Event::Outcome(id, outcome));
+        }
+    }
+
+    fn deliver(&mut self, at: Cursor, envelope: &str) {
+        self.connection.stalled |= self.state.inbox_bytes >= self.options.queue_bytes_max;
+        if self.connection.stalled {
+            return;
+        }
+        if self
+            .cursor()
+            .is_none_or(|cursor| cursor.epoch != at.epoch || cursor.seq < at.seq)
+        {
+            if let Err(code) = self.apply(envelope) {
+                self.connection.rejected.push((at.seq, code));
+                self.output.events.push(Event::Rejected(at.seq, code));
+            }
+            self.change(Change::Cursor(self.hub_id().into(), at.clone()));
+        }
+        self.connection.unacknowledged = Some(at);
+    }
+
+    /// A rejected envelope changes nothing, so a forgery cannot block the genuine one.
+    fn apply(&mut self, text: &str) -> Result<(), Code> {
+        let envelope = Envelope::parse(text)?;
+        envelope.verify(self.trust.origin_key(&envelope.origin_edge, self.wall_ms)?)?;
+        if envelope.target_edge != self.identity.edge_id() {
+            return Err(Code::WrongTarget);
+        }
+        let seen = digest(&envelope.origin_edge, &envelope.event_id.0);
+        if self
+            .state
+            .seen
+            .contains(&seen, self.since_ms(self.options.seen_retention))
+        {
+            return Ok(());
+        }
+        match envelope
+            .body()
+            .as_object()
+            .and(body::matches(&envelope.event_type, envelope.body()))
+        {
+            Some(true) => self.add_to_inbox(&envelope)?,
+            Some(false) => return Err(Code::BadBody),
+            None if envelope.origin_edge == self.hub_id() => {
+                self.output.events.push(Event::Hub(envelope.canonical()))
+            }
+            None => self.output.events.push(Event::Ignored(envelope.event_id)),
+        }
+        self.change(Change::Seen(seen, self.wall_ms));
+        Ok(())
+    }
+
+    fn add_to_inbox(&mut self, envelope: &Envelope) -> Result<(), Code> {
+        let key = envelope
+            .body()
+            .string("idempotency_key")
+            .map(|key| digest(&envelope.origin_edge, key.as_bytes()));
+        let since_ms = self.since_ms(self.options.idempotency_retention);
+        if key.is_some_and(|key| self.state.idempotent.contains(&key, since_ms)) {
+            return Ok(());
+        }
+        let to = &*envelope.recipient_agent;
+        let reached = self
+            .state
+            .agents
+            .iter()
+            .filter(|(name, v)| **v == Visibility::Federated && (to == "*" || to == *name));
+        let agents: Vec<_> = reached.map(|(name, _)| name.clone()).collect();
+        if !agents.is_empty() {
+            self.change(Change::Entry(Entry {
+                n: self.state.last_entry + 1,
+                agents,
+                envelope: envelope.canonical().into(),
+            }));
+        } else if to != "*" {
+            return Err(Code::UnknownRecipient);
+        }
+        if let Some(key) = key {
+            self.change(Change::Idempotent(key, self.wall_ms));
+        }
+        Ok(())
+    }
+
+    fn since_ms(&self, retention: Duration) -> u64 {
+        self.wall_ms.saturating_sub(millis(retention))
+    }
+
+    fn acknowledge(&mut self) {
+        if let Some(Cursor { epoch, seq }) = self.connection.unacknowledged.take() {
+            let rejected = self
+                .connection
+                .rejected
+                .drain(..)
+                .map(|(seq, code)| (seq, code.as_str().into()))
+                .collect();
+            self.write(&Frame::DeliverAck {
+                epoch: epoch.into(),
+                up_to: seq,
+                rejected,
+            });
+        }
+    }
+
+    fn submit(&mut self) {
+        let limits = self.connection.limits;
+        let window = limits.submit_window.min(SUBMIT_WINDOW_MAX);
+        while let Some(submit) = self.connection.pipeline.next(&self.state, self.mono_ms, window) {
+            let frame = Frame::Submit {
+                id: submit.id.to_string().into(),
+                after: submit.after,
+                envelope: &submit.envelope,
+            };
+            let frame = frame.to_string();
+            if frame.len() as u64 > limits.max_frame_bytes {
+                // The hub would close the connection without an answer, every time.
+                self.finish(submit.id, Outcome::Refused(Code::TooLarge.to_string()));
+            } else {
+                self.output.frames.push(frame);
+            }
+        }
+    }
+
+    /// Runs the timers, fills the submit window, and returns everything to be done since the last call.
+    pub fn poll(&mut self) -> Output {
+        self.state.seen.expire(self.since_ms(self.options.seen_retention));
+        self.state
+            .idempotent
+            .expire(self.since_ms(self.options.idempotency_retention));
+        match self.connection.phase {
+            Phase::Offline => {}
+            _ if self.mono_ms >= self.connection.deadline_ms => {
+                self.close(close::TIMEOUT, "the hub is not responding")
+            }
+            Phase::Open => {
+                self.acknowledge();
+                self.submit();
+                if self.mono_ms >= self.connection.ping_ms {
+                    self.connection.ping_ms = self.mono_ms + millis(self.options.ping_interval);
+                    self.write(&Frame::Ping {
+                        n: self.mono_ms.into(),
+                    });
+                }
+                let retry_ms = self
+                    .connection
+                    .pipeline
+                    .next_wake_ms(self.mono_ms)
+                    .unwrap_or(u64::MAX);
+                self.output.wake_ms = Some(
+                    retry_ms
+                        .min(self.connection.ping_ms)
+                        .min(self.connection.deadline_ms),
+                );
+            }
+            _ => self.output.wake_ms = Some(self.connection.deadline_ms),
+        }
+        mem::take(&mut self.output)
+    }
+}

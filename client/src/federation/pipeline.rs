@@ -1,0 +1,118 @@
+//! Which pending envelope is submitted next.
+//!
+//! Each target has its own lane, so a full outbox delays only that target. Within a lane, a submit names its predecessor in
+//! flight, and the hub refuses it if it refused that one. After a retryable refusal the lane drains, waits, and restarts from
+//! its oldest envelope with a window of one.
+
+use super::State;
+use drover_wire::federation::Uuid;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+const RETRY_FIRST_MS: u64 = 100;
+const RETRY_MAX_MS: u64 = 5000;
+
+#[derive(Clone)]
+pub(super) struct Submit {
+    pub(super) n: u64,
+    pub(super) target: String,
+    pub(super) id: Uuid,
+    pub(super) after: Option<Uuid>,
+    pub(super) envelope: Arc<str>,
+}
+
+/// The state of a lane that has had a retryable refusal.
+#[derive(Default)]
+struct Throttle {
+    /// 0 while the lane drains.
+    window: usize,
+    until_ms: u64,
+    delay_ms: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Pipeline {
+    in_flight: VecDeque<Submit>,
+    throttles: BTreeMap<String, Throttle>,
+}
+
+impl Pipeline {
+    fn lane(&self, target: &str) -> impl DoubleEndedIterator<Item = &Submit> {
+        self.in_flight
+            .iter()
+            .filter(move |submit| submit.target == target)
+    }
+
+    /// Puts the oldest eligible envelope in flight.
+    pub(super) fn next(&mut self, state: &State, mono_ms: u64, window: u64) -> Option<Submit> {
+        if self.in_flight.len() as u64 >= window {
+            return None;
+        }
+        self.throttles
+            .retain(|target, _| state.pending.contains_key(target));
+        let heads = state.pending.iter().filter_map(|(target, queue)| {
+            if self
+                .throttles
+                .get(target)
+                .is_some_and(|t| mono_ms < t.until_ms || self.lane(target).count() >= t.window)
+            {
+                return None;
+            }
+            let previous = self.lane(target).next_back();
+            let (n, pending) = queue.range(previous.map_or(0, |submit| submit.n + 1)..).next()?;
+            Some((*n, target, pending, previous.map(|submit| submit.id)))
+        });
+        let (n, target, (id, envelope), after) = heads.min_by_key(|head| head.0)?;
+        let submit = Submit {
+            n,
+            target: target.clone(),
+            id: *id,
+            after,
+            envelope: envelope.clone(),
+        };
+        self.in_flight.push_back(submit.clone());
+        Some(submit)
+    }
+
+    /// The submit has its final answer.
+    pub(super) fn finish(&mut self, id: Uuid) -> Option<Submit> {
+        let submit = self.remove(id)?;
+        let drained = self.lane(&submit.target).next().is_none();
+        if let Some(throttle) = self
+            .throttles
+            .get_mut(&submit.target)
+            .filter(|t| t.window > 0 || drained)
+        {
+            (throttle.window, throttle.delay_ms) = (throttle.window + 1, 0);
+        }
+        Some(submit)
+    }
+
+    /// The submit must be repeated.
+    pub(super) fn retry(&mut self, id: Uuid, mono_ms: u64, retry_after_ms: Option<u64>) {
+        let Some(submit) = self.remove(id) else { return };
+        let drained = self.lane(&submit.target).next().is_none();
+        let throttle = self.throttles.entry(submit.target).or_default();
+        throttle.window = drained.into();
+        if drained {
+            throttle.delay_ms = (throttle.delay_ms * 2).clamp(RETRY_FIRST_MS, RETRY_MAX_MS);
+        }
+        throttle.until_ms = throttle
+            .until_ms
+            .max(mono_ms + retry_after_ms.unwrap_or(throttle.delay_ms));
+    }
+
+    fn remove(&mut self, id: Uuid) -> Option<Submit> {
+        self.in_flight
+            .remove(self.in_flight.iter().position(|submit| submit.id == id)?)
+    }
+
+    /// When the next waiting lane may restart.
+    pub(super) fn next_wake_ms(&self, mono_ms: u64) -> Option<u64> {
+        self.throttles
+            .values()
+            .map(|throttle| throttle.until_ms)
+            .filter(|at_ms| *at_ms > mono_ms)
+            .min()
+    }
+}

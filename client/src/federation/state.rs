@@ -1,0 +1,140 @@
+//! What an edge must remember across restarts, and the changes that build it.
+
+use drover_wire::federation::{Cursor, SeenSet, Uuid};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// Whether other edges can reach an agent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Visibility {
+    /// It neither sends nor receives across edges. Other edges cannot tell it from an absent agent.
+    #[default]
+    Local,
+    /// It sends and receives across edges.
+    Federated,
+}
+
+/// A verified envelope in the inbox.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// Counts from 1 without gaps, and is never reused.
+    pub n: u64,
+    /// The local agents that it is for.
+    pub agents: Vec<String>,
+    /// The envelope as canonical JSON.
+    pub envelope: Arc<str>,
+}
+
+/// One change to a [`State`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Sets an agent's visibility, or removes the agent.
+    Agent(String, Option<Visibility>),
+    /// Queues an envelope: its number in the queue, target edge, id and text.
+    Pending(u64, String, Uuid, Arc<str>),
+    /// The pending envelope with this number and target edge has its final answer.
+    Answered(u64, String),
+    /// A digest of origin and event id, and when it was first seen.
+    Seen([u8; 16], u64),
+    /// A digest of origin and idempotency key, and when it was first seen.
+    Idempotent([u8; 16], u64),
+    /// Adds to the inbox.
+    Entry(Entry),
+    /// Removes the inbox entries up to this number.
+    Done(u64),
+    /// The position in the outbox at the hub with this id.
+    Cursor(String, Cursor),
+}
+
+/// An edge's durable state: the result of applying every [`Change`] in order.
+#[derive(Clone, Debug, Default)]
+pub struct State {
+    pub(super) agents: BTreeMap<String, Visibility>,
+    /// By target edge, then in the order of sending.
+    pub(super) pending: BTreeMap<String, BTreeMap<u64, (Uuid, Arc<str>)>>,
+    pub(super) last_pending: u64,
+    pub(super) pending_bytes: u64,
+    pub(super) seen: SeenSet,
+    pub(super) idempotent: SeenSet,
+    pub(super) inbox: VecDeque<Entry>,
+    pub(super) last_entry: u64,
+    pub(super) inbox_bytes: u64,
+    pub(super) cursors: BTreeMap<String, Cursor>,
+}
+
+impl State {
+    /// Applies one change.
+    pub fn apply(&mut self, change: Change) {
+        match change {
+            Change::Agent(name, Some(visibility)) => _ = self.agents.insert(name, visibility),
+            Change::Agent(name, None) => _ = self.agents.remove(&name),
+            Change::Pending(n, target, id, text) => {
+                self.last_pending = self.last_pending.max(n);
+                self.pending_bytes += text.len() as u64;
+                self.pending.entry(target).or_default().insert(n, (id, text));
+            }
+            Change::Answered(n, target) => {
+                let Some(queue) = self.pending.get_mut(&target) else {
+                    return;
+                };
+                self.pending_bytes -= queue.remove(&n).map_or(0, |(_, text)| text.len() as u64);
+                if queue.is_empty() {
+                    self.pending.remove(&target);
+                }
+            }
+            Change::Seen(digest, at_ms) => self.seen.insert(digest, at_ms),
+            Change::Idempotent(digest, at_ms) => self.idempotent.insert(digest, at_ms),
+            Change::Entry(entry) => {
+                self.last_entry = entry.n;
+                self.inbox_bytes += entry.envelope.len() as u64;
+                self.inbox.push_back(entry);
+            }
+            Change::Done(up_to) => {
+                self.last_entry = self.last_entry.max(up_to);
+                while let Some(entry) = self.inbox.pop_front_if(|entry| entry.n <= up_to) {
+                    self.inbox_bytes -= entry.envelope.len() as u64;
+                }
+            }
+            Change::Cursor(hub, cursor) => _ = self.cursors.insert(hub, cursor),
+        }
+    }
+
+    /// The changes that rebuild this state from an empty one.
+    pub fn snapshot(&self) -> impl Iterator<Item = Change> {
+        let pending = self.pending.iter().flat_map(|(target, queue)| {
+            queue
+                .iter()
+                .map(|(n, (id, text))| Change::Pending(*n, target.clone(), *id, text.clone()))
+        });
+        pending
+            .chain(
+                self.agents
+                    .iter()
+                    .map(|(name, v)| Change::Agent(name.clone(), Some(*v))),
+            )
+            .chain(self.seen.iter().map(|(key, ms)| Change::Seen(key, ms)))
+            .chain(
+                self.idempotent
+                    .iter()
+                    .map(|(key, ms)| Change::Idempotent(key, ms)),
+            )
+            .chain([Change::Done(self.last_entry - self.inbox.len() as u64)])
+            .chain(self.inbox.iter().cloned().map(Change::Entry))
+            .chain(
+                self.cursors
+                    .iter()
+                    .map(|(hub, at)| Change::Cursor(hub.clone(), at.clone())),
+            )
+    }
+
+    /// The inbox entries with a number above `after`.
+    pub fn inbox(&self, after: u64) -> impl Iterator<Item = &Entry> {
+        self.inbox
+            .range(self.inbox.partition_point(|entry| entry.n <= after)..)
+    }
+
+    /// How many envelopes wait for the hub's final answer.
+    pub fn pending(&self) -> usize {
+        self.pending.values().map(BTreeMap::len).sum()
+    }
+}

@@ -1,0 +1,345 @@
+//! The federation world: the real hub and three real edges, with crashes on both sides and restores from a backup.
+
+mod model;
+
+use crate::harness::{Host, Line, Scenario, Simulation, Violation};
+use crate::plan::Fault;
+use bytes::Bytes;
+use drover_client::federation::{Change, Machine, Options, State, Visibility};
+use drover_engine::core::{Answer, Peer, Request, Rules};
+use drover_engine::federation::{Config, Hub, mark_restored};
+use drover_storage::memory::{Image, Memory};
+use drover_wire::federation::json::Value;
+use drover_wire::federation::{Code, Draft, Frame, Identity, Trust, body};
+use model::Model;
+use std::sync::Arc;
+
+/// `drover-sim --protocol federation`.
+pub const SIMULATION: Simulation = Simulation {
+    name: "federation",
+    saboteurs: &[
+        "ack-before-durable",
+        "poisoned-seen-set",
+        "gap-is-loss",
+        "wrong-edge",
+        "stale-epoch",
+        "overtaking",
+    ],
+    new: |host| Box::new(World::new(host)),
+};
+
+const NAMES: [&str; 3] = ["alpha", "beta", "gamma"];
+const AGENT: &str = "agent";
+const CONTENT: &str = "confidential content";
+/// The submit id of a forged envelope.
+const FORGED: &str = "forged";
+
+struct Edge {
+    identity: Identity,
+    machine: Machine,
+    /// What survives its crash.
+    disk: State,
+    line: Option<Line>,
+    /// Its own clock, which advances with its actions.
+    clock_ms: u64,
+    actions_left: u32,
+}
+
+struct World {
+    config: Arc<Config>,
+    trust: Arc<Trust>,
+    edges: Vec<Edge>,
+    model: Model,
+    backup: Option<Image>,
+    /// For the saboteur that misroutes.
+    last_delivery: Option<Bytes>,
+}
+
+fn boot(identity: &Identity, trust: &Trust, disk: &State) -> Machine {
+    Machine::new(identity.clone(), trust.clone(), Options::default(), disk.clone())
+}
+
+impl World {
+    fn new(host: &mut Host) -> Self {
+        let mut identity = |id| Identity::new(id, &host.dice.bytes()).expect("a valid id");
+        let (hub, identities) = (identity("main"), NAMES.map(identity));
+        let trust = Arc::new(Trust::of(&identities).with_hub("main", hub.public_key(), ""));
+        let mut config = Config::new(hub);
+        config.shards = host.plan.shards;
+        config.limits.submit_window = host.dice.skewed(1, 32);
+        config.limits.deliver_window = host.dice.skewed(1, 64);
+        config.outbox_count_max = host.dice.skewed(2, 200);
+        config.submit_burst = host.dice.skewed(2, 500);
+        config.verify_signatures = !host.sabotaged("poisoned-seen-set");
+        // No clock jump may expire an envelope, so that every loss is a failure.
+        (config.outbox_retention_ms, config.seen_retention_ms) = (u64::MAX, u64::MAX);
+
+        let mut disk = State::default();
+        disk.apply(Change::Agent(AGENT.into(), Some(Visibility::Federated)));
+        let edges = identities.map(|identity| Edge {
+            machine: boot(&identity, &trust, &disk),
+            identity,
+            disk: disk.clone(),
+            line: None,
+            clock_ms: 1,
+            actions_left: host.plan.actions.min(20),
+        });
+        (0..edges.len()).for_each(|client| host.act_in(client, 1));
+        host.secret(CONTENT);
+        Self {
+            config: Arc::new(config),
+            trust,
+            edges: edges.into(),
+            model: Model::default(),
+            backup: None,
+            last_delivery: None,
+        }
+    }
+
+    /// A burst of messages to one edge, or of pings. A pong that replaces an older one leaves a gap in the outbox.
+    fn send(&mut self, client: usize, host: &mut Host) {
+        let target = host.dice.below(NAMES.len());
+        for _ in 0..host.dice.skewed(1, 5) {
+            let key = u128::from_le_bytes(host.dice.bytes()).to_string();
+            let (target_edge, event_type, body) = if target == client {
+                ("hub", "hub_ping", Value::object([("nonce", CONTENT.into())]))
+            } else {
+                (NAMES[target], "message_sent", body::message(CONTENT, &key))
+            };
+            let draft = Draft {
+                target_edge,
+                sender_agent: AGENT,
+                recipient_agent: AGENT,
+                event_type,
+                body,
+                causal_refs: None,
+            };
+            self.edges[client]
+                .machine
+                .send(draft, host.dice.bytes())
+                .expect("a valid envelope");
+        }
+    }
+
+    /// Stores the edge's changes and sends its frames. It may crash before or between the two.
+    fn poll(&mut self, client: usize, host: &mut Host) {
+        let edge = &mut self.edges[client];
+        let output = edge.machine.poll();
+        let crashes =
+            !host.is_healed() && host.plan.probability(Fault::Crash) > 0.0 && host.dice.chance(0.02);
+        if !crashes || host.dice.chance(0.5) {
+            for change in output.changes {
+                self.model.stored(client, &change, host);
+                edge.disk.apply(change);
+            }
+        }
+        if crashes {
+            host.coverage.add("edge crashes", 1);
+            edge.machine = boot(&edge.identity, &self.trust, &edge.disk);
+        } else if let Some(line) = edge.line {
+            for frame in output.frames {
+                if let Ok(Frame::Submit { envelope, after, .. }) = Frame::parse(frame.as_bytes())
+                    && host.dice.chance(0.05)
+                {
+                    let envelope = &envelope.replace(CONTENT, "altered");
+                    host.send(
+                        line,
+                        Frame::Submit {
+                            id: FORGED.into(),
+                            after,
+                            envelope,
+                        }
+                        .to_string()
+                        .into(),
+                    );
+                }
+                host.send(line, frame.into());
+            }
+        }
+        if let Some(line) = edge.line.take_if(|_| crashes || output.close.is_some()) {
+            host.hang_up(line);
+        }
+    }
+}
+
+impl Scenario for World {
+    fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>> {
+        let shards = 0..host.plan.shards;
+        shards
+            .map(|shard| {
+                Box::new(Hub::new(
+                    self.config.clone(),
+                    self.trust.clone(),
+                    Arc::default(),
+                    shard,
+                    host.dice.bytes(),
+                )) as _
+            })
+            .collect()
+    }
+
+    fn act(&mut self, client: usize, host: &mut Host) {
+        let (edge, pause_ms) = (&mut self.edges[client], host.dice.skewed(10, 3000));
+        edge.machine.set_time(edge.clock_ms, edge.clock_ms);
+        edge.clock_ms += pause_ms;
+        host.act_in(client, pause_ms * 1000);
+        if edge.line.is_none()
+            && let Some(line) = host.connect(
+                client,
+                Peer {
+                    source: NAMES[client].into(),
+                }
+                .into(),
+            )
+        {
+            edge.line = Some(line);
+            edge.machine.dialed(host.dice.bytes());
+            self.model.connected(line, client);
+        }
+        if edge.actions_left > 0 && !host.is_healed() {
+            edge.actions_left -= 1;
+            self.send(client, host);
+            if host.dice.chance(0.03) {
+                self.backup = Some(host.store.on_disk(Image::clone));
+                self.model.backed_up();
+            }
+        }
+        self.poll(client, host);
+    }
+
+    fn received(&mut self, client: usize, _: Line, message: Bytes, host: &mut Host) {
+        let machine = &mut self.edges[client].machine;
+        if let Ok(Frame::Deliver { seq, .. }) = Frame::parse(&message)
+            && machine.cursor().is_some_and(|cursor| seq > cursor.seq + 1)
+        {
+            host.coverage.add("gaps", 1);
+            if host.sabotaged("gap-is-loss") {
+                return;
+            }
+        }
+        machine.receive(&message);
+        self.poll(client, host);
+    }
+
+    fn disconnected(&mut self, client: usize, _: Line, _: &mut Host) {
+        self.edges[client].line = None;
+        self.edges[client].machine.disconnected("lost");
+    }
+
+    fn workload_done(&mut self, _: &mut Host) -> bool {
+        self.edges.iter().all(|edge| edge.actions_left == 0)
+    }
+
+    fn settled(&mut self, _: &mut Host) -> Result<(), Violation> {
+        self.model
+            .settled(self.edges.iter().map(|edge| edge.disk.pending()).sum())
+    }
+
+    fn crashed(&mut self, host: &mut Host) {
+        self.model
+            .crashed(&Memory::holding(host.store.on_disk(Image::clone)), host);
+        if let Some(backup) = self.backup.clone().filter(|_| host.dice.chance(0.3)) {
+            let restored = Memory::holding(backup);
+            if !host.sabotaged("stale-epoch") {
+                mark_restored(&restored).expect("a store in memory does not fail");
+            }
+            host.store.tamper(|image| *image = restored.state());
+            host.coverage.add("restores", 1);
+            self.model.restored();
+        }
+    }
+
+    fn inbound(&mut self, _: Line, message: Bytes, host: &mut Host) -> Option<Bytes> {
+        if host.sabotaged("overtaking")
+            && let Ok(Frame::Submit { id, envelope, .. }) = Frame::parse(&message)
+        {
+            return Some(
+                Frame::Submit {
+                    id,
+                    after: None,
+                    envelope,
+                }
+                .to_string()
+                .into(),
+            );
+        }
+        Some(message)
+    }
+
+    fn outbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Vec<Bytes> {
+        let message = match Frame::parse(&message) {
+            // The forgery is refused, but only after it has entered the seen-set.
+            Ok(Frame::SubmitAck { id, .. }) if id == FORGED && host.sabotaged("poisoned-seen-set") => {
+                let code = Code::BadSignature.as_str().into();
+                Frame::SubmitErr {
+                    id,
+                    event_id: None,
+                    code,
+                    retryable: false,
+                    retry_after_ms: None,
+                }
+                .to_string()
+                .into()
+            }
+            Ok(Frame::Deliver { .. }) if host.sabotaged("wrong-edge") => self
+                .last_delivery
+                .replace(message.clone())
+                .unwrap_or(message.clone()),
+            _ => message.clone(),
+        };
+        self.model.hub_sends(
+            line,
+            Frame::parse(&message).expect("the hub writes valid frames"),
+            host,
+        );
+        vec![message]
+    }
+
+    fn request(&mut self, request: &mut Request, host: &mut Host) -> Option<Answer> {
+        (matches!(request, Request::Append(_)) && host.sabotaged("ack-before-durable"))
+            .then(|| Answer::Append(vec![Ok(())]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Seed;
+
+    #[test]
+    fn the_rules_hold_under_faults() {
+        let totals = SIMULATION.run_all(0..24, None);
+        assert_eq!(totals.failed, None);
+        let faults = [Fault::Crash, Fault::FailedWrite, Fault::UnknownWrite].map(Fault::name);
+        let outcomes = [
+            "applied",
+            "duplicates",
+            "retries",
+            "forgeries",
+            "gaps",
+            "restores",
+            "edge crashes",
+        ];
+        for what in faults.into_iter().chain(outcomes) {
+            assert!(totals.coverage.of(what) > 0, "{what}");
+        }
+        let [first, again] = [1, 1].map(|seed| SIMULATION.run(&Seed::new(seed), None, false).hash);
+        assert_eq!(first, again);
+    }
+
+    #[test]
+    fn each_saboteur_breaks_its_rule() {
+        use model::{APPLIED, DURABLE, EPOCH, ORDER, ROUTING};
+        for (saboteur, rule) in SIMULATION
+            .saboteurs
+            .iter()
+            .zip([DURABLE, APPLIED, APPLIED, ROUTING, EPOCH, ORDER])
+        {
+            let broken = |seed| SIMULATION.run(&Seed::new(seed), Some(saboteur), false).violation;
+            assert!(
+                (0..100).filter_map(broken).any(|broken| broken.rule == rule),
+                "{saboteur}"
+            );
+        }
+    }
+}
