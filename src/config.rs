@@ -145,6 +145,10 @@ impl Config {
             typed::parse(key, text, source, &mut warnings).map_err(|what| ConfigError::of_name(name, &what))
         };
         for section in SECTIONS {
+            let is_implied = section.implied_by.is_some_and(|key| {
+                let mut names = key.aliases.iter().chain([&key.name]);
+                file.values.contains_key(key.name) || names.any(|name| config.variable(name).is_some())
+            });
             // Errors in these three are reported first, and the switch decides whether aliases are read.
             let first = [Key::Hostname, Key::DatabaseUrl, Key::StorageUrl]
                 .into_iter()
@@ -155,13 +159,18 @@ impl Config {
                 }
                 let aliases = if config.serves(section) { key.aliases } else { &[] };
                 let alias = |name: &&'static str| Some((*name, config.variable(name)?, Source::Environment));
+                let default = if is_implied && section.switch == Some(key) {
+                    Some("on")
+                } else {
+                    key.default
+                };
                 let found = (stated
                     .values
                     .get(key.name)
                     .map(|text| (key.name, &**text, Source::Environment)))
                 .or_else(|| aliases.iter().find_map(alias))
                 .or_else(|| Some((key.name, &**file.values.get(key.name)?, Source::File)))
-                .or_else(|| Some((key.name, key.default?, Source::Default)));
+                .or_else(|| Some((key.name, default?, Source::Default)));
                 if let Some((name, text, source)) = found {
                     let value = parse(key, name, text, source)?;
                     config.values.insert(key.name, (value, source));

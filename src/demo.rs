@@ -4,6 +4,7 @@
 
 mod browser;
 mod relay;
+mod trueseal;
 
 use crate::cli::Failure;
 use crate::output::Output;
@@ -28,6 +29,10 @@ const SENTINEL: &str = "the launch code is swordfish";
 /// Options of `drover demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoArgs {
+    /// Show another protocol instead of Weald
+    #[arg(value_enum, conflicts_with_all = ["quic", "browser"])]
+    protocol: Option<Protocol>,
+
     /// Connect the devices over QUIC
     #[arg(long)]
     quic: bool,
@@ -35,6 +40,11 @@ pub(crate) struct DemoArgs {
     /// Serve a page that joins a call over WebTransport and WebSocket and plots the jitter of both
     #[arg(long, conflicts_with = "quic")]
     browser: bool,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Protocol {
+    Trueseal,
 }
 
 /// Runs the demonstration and tells it to `out`.
@@ -49,9 +59,10 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
     let runtime =
         runtime.map_err(|error| Failure::unavailable(format!("cannot start the runtime: {error}")))?;
     let shown = runtime.block_on(async {
-        match args.browser {
-            true => Ok(browser::show(out).await),
-            false => tokio::time::timeout(PATIENCE, show(args.quic, out)).await,
+        match args.protocol {
+            Some(Protocol::Trueseal) => tokio::time::timeout(PATIENCE, trueseal::show(out)).await,
+            None if args.browser => Ok(browser::show(out).await),
+            None => tokio::time::timeout(PATIENCE, show(args.quic, out)).await,
         }
     });
     runtime.shutdown_background();
@@ -269,14 +280,27 @@ impl Sealer {
         Ok(Self(LessSafeKey::new(key)))
     }
 
-    async fn send(&self, client: &Client, group: GroupId, text: &str) -> anyhow::Result<u64> {
+    fn seal(&self, text: &str) -> anyhow::Result<Vec<u8>> {
         let mut nonce = [0; 12];
         getrandom::fill(&mut nonce)?;
         let mut sealed = text.as_bytes().to_vec();
         self.0
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
             .map_err(|_| anyhow::anyhow!("sealing failed"))?;
-        let ct = [nonce.as_slice(), &sealed].concat();
+        Ok([nonce.as_slice(), &sealed].concat())
+    }
+
+    fn open(&self, ct: &[u8]) -> anyhow::Result<String> {
+        let (nonce, sealed) = ct.split_at_checked(12).context("a short ciphertext")?;
+        let mut sealed = sealed.to_vec();
+        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| anyhow::anyhow!("no nonce"))?;
+        let text = self.0.open_in_place(nonce, Aad::empty(), &mut sealed);
+        let text = text.map_err(|_| anyhow::anyhow!("a message that does not open"))?;
+        Ok(String::from_utf8_lossy(text).into_owned())
+    }
+
+    async fn send(&self, client: &Client, group: GroupId, text: &str) -> anyhow::Result<u64> {
+        let ct = self.seal(text)?;
         Ok(client.send(SealedEnvelope::new(group, 1, ct)?).await?.seq)
     }
 
@@ -284,13 +308,7 @@ impl Sealer {
     async fn receive(&self, events: &mut Subscription) -> anyhow::Result<String> {
         loop {
             if let Event::Envelope(envelope) = events.next().await? {
-                let (nonce, sealed) = envelope.ct().split_at_checked(12).context("a short ciphertext")?;
-                let mut sealed = sealed.to_vec();
-                let nonce =
-                    Nonce::try_assume_unique_for_key(nonce).map_err(|_| anyhow::anyhow!("no nonce"))?;
-                let text = self.0.open_in_place(nonce, Aad::empty(), &mut sealed);
-                let text = text.map_err(|_| anyhow::anyhow!("a message that does not open"))?;
-                return Ok(String::from_utf8_lossy(text).into_owned());
+                return self.open(envelope.ct());
             }
         }
     }

@@ -26,6 +26,7 @@
 //! | [`demo`] | a relay and two devices, to be looked at |
 //! | [`conform`] | checking any relay by its URL |
 //! | [`digest`] | what this build calls itself |
+//! | [`trueseal`] | TrueSeal's ports, settings and commands |
 
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
 
@@ -54,6 +55,7 @@ mod running;
 mod serve;
 mod service;
 mod store_check;
+mod trueseal;
 mod workspace;
 
 pub use cli::main;

@@ -18,6 +18,7 @@ type Attach = fn(&mut Setup<'_>) -> Result<Box<dyn Service>, Failure>;
 /// Every protocol, with the setting that turns it on.
 #[rustfmt::skip]
 const SERVICES: &[(Key, Attach)] = &[
+    (Key::TrueSeal, crate::trueseal::attach),
 ];
 
 /// A running protocol, as the process sees it.

@@ -27,6 +27,7 @@ pub(super) const SECTIONS: &[Section] = &[
     crate::database::SECTION,
     crate::serve::connections::SECTION,
     crate::quic::settings::SECTION,
+    crate::trueseal::settings::SECTION,
 ];
 
 /// The settings of one feature.
@@ -43,6 +44,8 @@ pub(crate) struct Section {
     pub(crate) keys: &'static [Key],
     /// The setting that turns the feature on. While it is off, aliases are not read.
     pub(crate) switch: Option<Key>,
+    /// A setting that, if stated under any name, makes `on` the default of the switch.
+    pub(crate) implied_by: Option<Key>,
     /// While the feature is on, a variable with this prefix that is not an alias is refused.
     pub(crate) alias_prefix: Option<&'static str>,
     /// The settings that `[TABLE.profile.NAME]` may override: see [`Config::profiles`].
@@ -62,6 +65,7 @@ impl Section {
             table,
             keys,
             switch: None,
+            implied_by: None,
             alias_prefix: None,
             profile_keys: &[],
             check: |_| Ok(()),

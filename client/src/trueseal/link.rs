@@ -30,8 +30,8 @@ impl Link {
         let (mut input, mut output) = (BytesMut::new(), Vec::new());
         let mut handshake =
             Handshake::start(role, Dialect::Versioned, &mut output).map_err(|_| Error::WrongRelay)?;
-        let mut stream = TcpStream::connect(relay.socket(port)).await?;
-        stream.set_nodelay(true)?;
+        let (host, port) = relay.socket(port);
+        let mut stream = crate::dial::tcp(host, port).await?;
         stream.write_all(&std::mem::take(&mut output)).await?;
         let record = loop {
             let ended = stream.read_buf(&mut input).await? == 0;

@@ -1,0 +1,63 @@
+//! `drover demo trueseal`: a push to an absent device, a crash, and the delivery.
+
+use super::relay::free_address;
+use super::{Relay, SENTINEL, Sealer, search};
+use crate::output::Output;
+use anyhow::ensure;
+use drover_client::trueseal::{Keypair, PushSession, ReceiveSession, RelayAddress};
+use std::io::Write;
+
+pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
+    let (receive, push) = (free_address()?, free_address()?);
+    let settings = [
+        ("TRUESEAL_RELAY_KEYPAIR_PATH", "trueseal.key"),
+        ("TRUESEAL_RELAY_LISTEN_RECEIVE", &receive),
+        ("TRUESEAL_RELAY_LISTEN_PUSH", &push),
+        ("TRUESEAL_RELAY_LISTEN_HEALTH", "127.0.0.1:0"),
+    ];
+    let mut relay = Relay::start(false, &settings)?;
+    let key: Keypair = std::fs::read_to_string(relay.data.path().join("trueseal.key"))?.parse()?;
+    let push_port = push.parse::<std::net::SocketAddr>()?.port();
+    let address: RelayAddress = format!("trueseal://{}@{receive}?push={push_port}", key.public()).parse()?;
+    writeln!(
+        out,
+        "1. A relay created its key. Devices need only its address:\n     {address}\n"
+    )?;
+
+    // Real devices seal to the recipient's public key; here they share a secret one.
+    let (sealer, phone) = (Sealer::new()?, Keypair::generate());
+    let mut laptop = PushSession::connect(&address).await?;
+    ensure!(
+        laptop
+            .push(phone.public(), &sealer.seal(SENTINEL)?)
+            .await?
+            .is_ok(),
+        "the push was refused"
+    );
+    writeln!(
+        out,
+        "2. The phone is offline. The laptop pushed a sealed message to it, anonymously, and got an Ack.\n"
+    )?;
+
+    relay.kill_and_restart()?;
+    let (files, _, hits) = search(relay.data.path(), SENTINEL.as_bytes())?;
+    writeln!(
+        out,
+        "3. The relay was killed (SIGKILL) and restarted. Its {files} files contain the text {hits} times.\n"
+    )?;
+
+    let mut session = ReceiveSession::connect(&address, &phone).await?;
+    let blob = session.next().await?;
+    writeln!(
+        out,
+        "4. The phone connected, proved its key and received blob {}.",
+        blob.id.0
+    )?;
+    writeln!(out, "     phone opened: {:?}\n", sealer.open(&blob.envelope)?)?;
+
+    session.ack(blob.id).await?;
+    Ok(writeln!(
+        out,
+        "5. The phone acknowledged the blob, which deletes it from its inbox."
+    )?)
+}

@@ -1,0 +1,198 @@
+//! TrueSeal in the process: its three ports and its metrics.
+
+pub(crate) mod command;
+mod key_file;
+pub(crate) mod settings;
+
+use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::logging::Safe;
+use crate::private::listener;
+use crate::private::metrics::Page;
+use crate::running::Running;
+use crate::serve::listen_http;
+use crate::service::{Service, Setup};
+use axum::Router;
+use axum::http::{StatusCode, header};
+use drover_engine::trueseal::{self, Metrics, StoreLimit, TrueSeal};
+use drover_storage::stream::Kind;
+use drover_storage::{Store, StoreError, wait};
+use drover_transport::{ConnectionLimit, FramedListener, noise};
+use drover_wire::trueseal::accept::Responder;
+use drover_wire::trueseal::{Port, assigned};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Streams or index entries read at a time at start.
+const PAGE: usize = 4096;
+
+struct Attached {
+    /// One per shard.
+    metrics: Arc<[Arc<Metrics>]>,
+    /// One per listener.
+    limits: [Arc<ConnectionLimit>; 2],
+    drain: Duration,
+    /// Dropping the sender closes the health port.
+    health: Mutex<Option<oneshot::Sender<()>>>,
+}
+
+/// Adds the rules to every shard and opens the ports.
+pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure> {
+    let config = &setup.running.config;
+    let keypair = key_file::read_or_create(config)?;
+    let rules = rules(config, &setup.stores.joined()).map(Arc::new);
+    let rules = rules.map_err(|error| Failure::unavailable(format!("cannot read the inboxes: {error}")))?;
+    let metrics: Arc<[Arc<Metrics>]> = (0..rules.shards).map(|_| Arc::default()).collect();
+    let of_shard = metrics.clone();
+    setup
+        .relay
+        .add_protocol(move |shard| Box::new(TrueSeal::new(shard, rules.clone(), of_shard[shard].clone())));
+
+    // No share per source: no limit may depend on a client's address.
+    let limits =
+        [(); 2].map(|()| ConnectionLimit::with_share(config.limit(Key::TrueSealMaxConnections), None));
+    let listener = |port, address, limit: &Arc<_>| FramedListener {
+        listen: config.address(address).to_string(),
+        protocol: trueseal::PROTOCOL,
+        limit: Arc::clone(limit),
+        handshake_timeout_ms: millis(config, Key::TrueSealHandshakeDeadline),
+        framing: noise::framing(Responder {
+            port,
+            keypair: keypair.clone(),
+            allow_unversioned: config.on(Key::TrueSealAllowUnversioned),
+        }),
+    };
+    let receive = setup.listen(listener(Port::Receive, Key::TrueSealListenReceive, &limits[0]))?;
+    let push = setup.listen(listener(Port::Push, Key::TrueSealListenPush, &limits[1]))?;
+    let (socket, health) = listen_http(config.address(Key::TrueSealListenHealth))?;
+    let (end_health, ended) = oneshot::channel();
+    let dev_mode = config.on(Key::TrueSealDev);
+    tokio::spawn(listener::serve(
+        socket,
+        health_router(Arc::downgrade(setup.running), dev_mode),
+        listener::HEADERS,
+        ended,
+    ));
+
+    if dev_mode {
+        tracing::warn!(
+            "trueseal: DEV MODE logs key prefixes, sizes and blob ids; never use it in production"
+        );
+    }
+    tracing::info!(
+        listen_receive = %Safe(receive),
+        listen_push = %Safe(push),
+        listen_health = %Safe(health),
+        pubkey = %Safe(keypair.public()),
+        "trueseal listening"
+    );
+    Ok(Box::new(Attached {
+        metrics,
+        limits,
+        drain: config.duration(Key::TrueSealShutdownDrain),
+        health: Mutex::new(Some(end_health)),
+    }))
+}
+
+fn millis(config: &Config, key: Key) -> u64 {
+    config.duration(key).as_millis().max(1) as u64
+}
+
+fn rules(config: &Config, store: &dyn Store) -> Result<trueseal::Config, StoreError> {
+    let store_limit = config
+        .limit(Key::TrueSealMaxStoreBytes)
+        .map(|bytes| store_limit(bytes, store));
+    Ok(trueseal::Config {
+        shards: config.shards(),
+        first_seq: store.first_seq(),
+        ttl_ms: millis(config, Key::TrueSealTtl),
+        reap_interval_ms: millis(config, Key::TrueSealReapInterval),
+        envelope_bytes_max: config.number(Key::TrueSealMaxEnvelopeBytes) as usize,
+        inbox_blobs_max: config.number(Key::TrueSealMaxInboxBlobs),
+        inbox_bytes_max: config.number(Key::TrueSealMaxInboxBytes),
+        store_limit: store_limit.transpose()?,
+        push_rate: config.number(Key::TrueSealPushRate),
+        push_burst: config.number(Key::TrueSealPushBurst),
+        receive_sessions_max: config.number(Key::TrueSealMaxReceiveSessions) as usize,
+        push_deadline_ms: millis(config, Key::TrueSealPushDeadline),
+        receive_idle_ms: millis(config, Key::TrueSealReceiveIdle),
+        write_stall_ms: millis(config, Key::TrueSealWriteStall),
+        heartbeat_interval_ms: millis(config, Key::TrueSealHeartbeatInterval),
+        dev_mode: config.on(Key::TrueSealDev),
+    })
+}
+
+/// A limit with every stored blob counted.
+fn store_limit(bytes_max: u64, store: &dyn Store) -> Result<StoreLimit, StoreError> {
+    let (limit, mut after) = (StoreLimit::new(bytes_max), None);
+    loop {
+        let inboxes = wait(|done| store.streams(Some(Kind::INBOX), after, PAGE, done))?;
+        for inbox in inboxes.iter().filter(|inbox| !inbox.is_empty) {
+            let mut next = Some(0);
+            while let Some(from) = next {
+                let entries = wait(|done| store.index(inbox.stream, from, PAGE, done))?;
+                entries.iter().for_each(|entry| limit.restore(entry));
+                next = entries.get(PAGE - 1).map(|last| last.seq + 1);
+            }
+        }
+        after = inboxes.get(PAGE - 1).map(|last| last.stream);
+        if after.is_none() {
+            return Ok(limit);
+        }
+    }
+}
+
+fn health_router(running: Weak<Running>, dev_mode: bool) -> Router {
+    let health = move || async move {
+        let is_usable = match running.upgrade() {
+            Some(running) => running.database().await.is_ok(),
+            None => false,
+        };
+        let status = if is_usable {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
+        (
+            status,
+            [(header::CONTENT_TYPE, "application/json")],
+            assigned::health_body(is_usable, dev_mode),
+        )
+    };
+    Router::new().route("/healthz", axum::routing::get(health))
+}
+
+impl Service for Attached {
+    fn metrics(&self, page: &mut Page) {
+        let mut total = |name, help, count: fn(&Metrics) -> u64| {
+            let sum: u64 = self.metrics.iter().map(|shard| count(shard)).sum();
+            page.counter(&format!("drover_trueseal_{name}_total"), help, sum as f64);
+        };
+        total("blobs_stored", "Pushes made durable.", |m| m.stored.get());
+        total("blobs_delivered", "Deliver frames sent.", |m| m.delivered.get());
+        total("blobs_acknowledged", "Blobs deleted by their device.", |m| {
+            m.acknowledged.get()
+        });
+        total("blobs_expired", "Blobs deleted at their TTL.", |m| {
+            m.expired.get()
+        });
+        total("frames_refused", "Frames refused.", |m| m.refused.get());
+        total("store_failures", "Failed store requests.", |m| {
+            m.store_failures.get()
+        });
+        let open: u64 = self.limits.iter().map(|limit| limit.taken()).sum();
+        page.gauge(
+            "drover_trueseal_connections",
+            "Open connections on both ports.",
+            open as f64,
+        );
+    }
+
+    fn stopping(&self) -> Option<Duration> {
+        if let Ok(mut health) = self.health.lock() {
+            *health = None;
+        }
+        Some(self.drain)
+    }
+}

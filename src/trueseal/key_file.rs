@@ -1,0 +1,75 @@
+//! The relay's key file. Every installed device has the public key, so an existing file is never replaced.
+
+use super::settings::error;
+use crate::config::{Config, ConfigError, Key};
+use drover_wire::trueseal::Keypair;
+use std::fs::{DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+/// More than a key and any whitespace around it.
+const FILE_BYTES_MAX: u64 = 4096;
+
+fn path(config: &Config) -> &Path {
+    Path::new(config.text(Key::TrueSealKeypairPath).unwrap_or_default())
+}
+
+/// The key in the file, or else the one in the settings.
+pub(super) fn read(config: &Config) -> Result<Option<Keypair>, ConfigError> {
+    let stated = config
+        .text(Key::TrueSealKeypairHex)
+        .map(str::parse::<Keypair>)
+        .transpose();
+    let stated =
+        stated.map_err(|_| error(config, Key::TrueSealKeypairHex, "must be 64 hexadecimal digits"))?;
+    let text = File::open(path(config)).and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX)));
+    let stored: Keypair = match text.and_then(|text| text.parse().map_err(io::Error::other)) {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(stated),
+        stored => stored.map_err(|cause| unusable(config, "read", &cause))?,
+    };
+    if stated.is_some_and(|stated| stated.public() != stored.public()) {
+        let what = format!(
+            "differs from the key in {:?}; changing the key would lock out every device",
+            path(config)
+        );
+        return Err(error(config, Key::TrueSealKeypairHex, &what));
+    }
+    Ok(Some(stored))
+}
+
+/// The key, which is in the file durably when this returns.
+pub(super) fn read_or_create(config: &Config) -> Result<Keypair, ConfigError> {
+    if !path(config).exists() {
+        let keypair = read(config)?.unwrap_or_else(Keypair::generate);
+        match create(path(config), &keypair) {
+            // Another process was first, and its key counts.
+            Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => {}
+            created => created.map_err(|cause| unusable(config, "created", &cause))?,
+        }
+    }
+    read(config)?.ok_or_else(|| unusable(config, "read", &io::ErrorKind::NotFound.into()))
+}
+
+/// The file appears whole or not at all, with mode 0600.
+fn create(path: &Path, keypair: &Keypair) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let folder = path.parent().unwrap_or(&path);
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let mut file = tempfile::NamedTempFile::new_in(folder)?;
+    writeln!(file, "{}", keypair.secret_hex())?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(&path)?;
+    File::open(folder)?.sync_all()
+}
+
+fn unusable(config: &Config, how: &str, cause: &io::Error) -> ConfigError {
+    error(
+        config,
+        Key::TrueSealKeypairPath,
+        &format!(
+            "names the key file {:?}, which cannot be {how}: {cause}",
+            path(config)
+        ),
+    )
+}
