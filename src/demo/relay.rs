@@ -49,7 +49,9 @@ impl Relay {
         };
         let (process, banner) = Process::start(&mut command)?;
         let word = |label: &str| {
-            let line = banner.iter().find(|line| line.contains(label));
+            let line = banner
+                .iter()
+                .find(|line| line.starts_with("weald:") && line.contains(label));
             let word = line.and_then(|line| line.split_whitespace().last());
             word.map(str::to_owned)
                 .with_context(|| format!("the relay printed no {label}"))

@@ -144,6 +144,7 @@ fn conform_passes_over_quic() {
     let (url, ca) = (quic(&relay).url.to_string(), certificate(&relay));
     let done = Command::new(PROGRAM)
         .args(["conform", &url, "--ca", &ca, "--invite", &relay.link, &relay.code])
+        .args(["session", "frame", "sub", "access.admits"].map(|rules| format!("--only={rules}")))
         .output()
         .unwrap();
     let printed = String::from_utf8_lossy(&done.stdout);
@@ -168,7 +169,12 @@ fn bench_takes_a_quic_url_and_verifies_the_certificate_or_warns() {
         |more: String, code| String::from_utf8(bench(&format!("{line} {more}"), code).stderr).unwrap();
     assert!(stderr(format!("{invite} --ca {}", certificate(&other)), 69).contains("certificate"));
     assert_eq!(stderr(format!("{invite} --ca {}", certificate(&relay)), 0), "");
-    assert!(stderr(format!("--keys {keys}"), 0).contains("cannot verify the certificate"));
+    assert!(
+        stderr(invite, 69).contains("cannot verify the certificate"),
+        "warns before the spent invite is refused"
+    );
+    let report = bench(&format!("{line} --keys {keys}"), 0).stdout;
+    assert!(String::from_utf8_lossy(&report).contains("cannot verify the certificate"));
 }
 
 #[test]

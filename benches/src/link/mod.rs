@@ -5,14 +5,13 @@ mod tls;
 pub(crate) mod udp;
 
 use crate::error::{Doing, Error};
-use crate::options::Transport;
+use crate::options::{Options, Transport};
 use drover_client::Tls;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::{AsRawFd, RawFd};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub(crate) use tls::unchecked_tls;
@@ -73,15 +72,15 @@ impl Target {
         }
     }
 
-    /// Verifies the relay's certificate against `ca`. Without one it tries the system's roots, and only warns if they
+    /// Verifies the relay's certificate against `--ca`. Without one it tries the system's roots, and only warns if they
     /// do not accept it.
-    pub(crate) fn verified(self, ca: Option<&Path>) -> Result<Self, Error> {
+    pub(crate) fn verified(self, args: &Options) -> Result<Self, Error> {
         let trusting = |tls: Tls| Self {
             quic: quic::config(&tls.config()),
             tls: tls.config(),
             ..self.clone()
         };
-        if let Some(path) = ca {
+        if let Some(path) = &args.ca {
             let pem = std::fs::read(path).map_err(|source| Error::File {
                 path: path.to_owned(),
                 source,
@@ -102,13 +101,18 @@ impl Target {
             return Ok(target);
         }
         handshake(&self)?;
-        static WARNING: std::sync::Once = std::sync::Once::new();
-        WARNING.call_once(|| {
-            tell!(
-                "warning: cannot verify the certificate of {}; continuing unverified (use --ca FILE)",
-                self.authority
-            )
-        });
+        let warning = format!(
+            "cannot verify the certificate of {} (use --ca FILE)",
+            self.authority
+        );
+        let is_new = args
+            .shared
+            .conditions()
+            .insert("Warning".into(), warning.clone())
+            .is_none();
+        if is_new && args.invite().is_some() {
+            tell!("warning: {warning}; sending the invite code anyway");
+        }
         Ok(self)
     }
 

@@ -85,11 +85,7 @@ impl Bench {
             .url
             .as_deref()
             .ok_or_else(|| Error::Usage("--spawn or --url is needed".into()))?;
-        let target = reached(
-            Target::parse(url)?
-                .over(args.transport())
-                .verified(args.ca.as_deref())?,
-        );
+        let target = reached(Target::parse(url)?.over(args.transport()).verified(args)?);
         let workspace = Workspace::enter(args, &target, devices)?;
         if let Some(private) = &args.metrics {
             spawn::note_quic_profiles(
