@@ -144,7 +144,7 @@ fn conform_passes_over_quic() {
     let (url, ca) = (quic(&relay).url.to_string(), certificate(&relay));
     let done = Command::new(PROGRAM)
         .args(["conform", &url, "--ca", &ca, "--invite", &relay.link, &relay.code])
-        .args(["session", "frame", "sub", "access.admits"].map(|rules| format!("--only={rules}")))
+        .args(["websocket", "bye", "frame", "sub", "access.admits"].map(|rules| format!("--only={rules}")))
         .output()
         .unwrap();
     let printed = String::from_utf8_lossy(&done.stdout);

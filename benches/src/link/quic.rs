@@ -53,6 +53,8 @@ pub(crate) struct Quic {
     outbound: Vec<u8>,
     /// Received frames as WebSocket messages.
     inbound: Vec<u8>,
+    /// Whether the relay has ended the control stream.
+    has_ended: bool,
     lost: Option<ConnectionError>,
 }
 
@@ -95,6 +97,7 @@ impl Quic {
             stalled: None,
             outbound,
             inbound: Vec::new(),
+            has_ended: false,
             lost: None,
         })
     }
@@ -157,6 +160,7 @@ impl Quic {
             if let Err(error) = stream.split(self.features, &mut self.inbound) {
                 result = Err(error);
             }
+            self.has_ended |= !is_open && stream.id.dir() == Dir::Bi;
             is_open || stream.id.dir() == Dir::Bi
         });
         while let Some(datagram) = self.connection.datagrams().recv() {
@@ -269,6 +273,7 @@ impl Read for Quic {
         match (count, &self.lost) {
             (1.., _) | (_, Some(ConnectionError::ApplicationClosed(_))) => Ok(count),
             (0, Some(reason)) => Err(reason.clone().into()),
+            (0, None) if self.has_ended => Ok(0),
             (0, None) => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
