@@ -18,7 +18,7 @@ pub(crate) struct Bound {
     mib: u64,
 }
 
-const fn bound(attack: &'static str, mib: u64) -> Bound {
+pub(crate) const fn bound(attack: &'static str, mib: u64) -> Bound {
     Bound { attack, mib }
 }
 

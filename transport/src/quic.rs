@@ -12,6 +12,7 @@
 //! | `mapping` | Weald's hello, framing and close codes |
 //! | `serve` | between links and the loop's connections |
 //! | `stats`, `qlog` | what can be observed |
+//! | `simulation` | a link on a simulated network, for tests and fuzzing |
 
 mod link;
 mod links;
@@ -21,6 +22,9 @@ mod output;
 mod port;
 mod qlog;
 mod serve;
+#[cfg(any(test, feature = "simulation"))]
+#[doc(hidden)]
+pub mod simulation;
 mod stats;
 mod tuning;
 mod udp;

@@ -44,6 +44,8 @@ targets! {
     text 8_000,
     websocket 4_000,
     http 4_000,
+    quic 600,
+    quic_streams 40,
     trueseal 8_000,
     noise 1_000,
     session 1_500,

@@ -1,0 +1,194 @@
+//! A real [`Link`] and a quinn client on a simulated network, in virtual time. A script of bytes decides everything that
+//! happens, so seeded tests and the fuzzer run the same scenarios.
+
+mod delivery;
+mod hostile;
+
+pub use delivery::{Coverage, delivery};
+pub use hostile::hostile;
+
+use super::link::{Input, Link};
+use super::{Application, QuicListener, port};
+use crate::TlsSource;
+use bytes::BytesMut;
+use drover_engine::ConnId;
+use quinn_proto::crypto::rustls::QuicClientConfig;
+use quinn_proto::{
+    ClientConfig, Connection, ConnectionError, DatagramEvent, Endpoint, Event, ServerConfig, TransportConfig,
+};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+const STEP: Duration = Duration::from_millis(5);
+const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+
+/// Ed25519, because its signatures and so all packets have the same length in every run.
+static TLS: LazyLock<(rustls::ServerConfig, rustls::ClientConfig)> = LazyLock::new(|| {
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");
+    let cert = rcgen::CertificateParams::new(["localhost".into()])
+        .and_then(|params| params.self_signed(&key))
+        .expect("a certificate");
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(cert.der().clone()).expect("a root");
+    let mut client = rustls::ClientConfig::builder()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    client.resumption = rustls::client::Resumption::disabled();
+    let server = rustls::ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(vec![cert.into()], key.into());
+    (server.expect("a matching key"), client)
+});
+
+/// The bytes that steer a run. Zeros follow their end.
+struct Script<'a>(&'a [u8]);
+
+impl<'a> Script<'a> {
+    fn below(&mut self, end: usize) -> usize {
+        self.0
+            .split_off_first()
+            .map_or(0, |byte| usize::from(*byte) % end)
+    }
+
+    fn bytes(&mut self) -> &'a [u8] {
+        let len = self.below(256).min(self.0.len());
+        self.0.split_off(..len).unwrap_or_default()
+    }
+}
+
+/// Both ends and the packets between them.
+struct Pair {
+    now: Instant,
+    link: Box<Link>,
+    client: Connection,
+    /// The client's, then the server's.
+    endpoints: [Endpoint; 2],
+    /// Arrival time, receiving side and bytes.
+    packets: Vec<(Instant, usize, BytesMut)>,
+    inputs: Vec<Input>,
+    /// How the client's connection ended.
+    closed: Option<ConnectionError>,
+}
+
+impl Pair {
+    fn connect(alpn: &[u8], mut transport: TransportConfig) -> Self {
+        let mut listener = QuicListener::new("", TlsSource::Off, Application::weald());
+        listener.webtransport = Some("/v1");
+        let mut server = ServerConfig::with_crypto(port::crypto(&listener, &TLS.0));
+        server.transport_config(Arc::new(listener.transport()));
+        let mut tls = TLS.1.clone();
+        tls.alpn_protocols = vec![alpn.to_vec()];
+        let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("TLS 1.3")));
+        transport.max_idle_timeout(None);
+        config.transport_config(Arc::new(transport));
+
+        let (now, buffer) = (Instant::now(), &mut Vec::new());
+        let mut endpoints = [None, Some(Arc::new(server))]
+            .map(|server| Endpoint::new(Arc::default(), server, false, Some([0; 32])));
+        let (_, mut client) = endpoints[0]
+            .connect(now, config, ADDRESS, "localhost")
+            .expect("a client");
+        let _ = client.poll_transmit(now, 1, buffer).expect("an Initial packet");
+        let Some(DatagramEvent::NewConnection(incoming)) =
+            endpoints[1].handle(now, ADDRESS, None, None, buffer[..].into(), buffer)
+        else {
+            panic!("no new connection");
+        };
+        let (_, quic) = endpoints[1]
+            .accept(incoming, now, buffer, None)
+            .expect("accepted");
+        let mut link = Link::new(quic, Arc::new(listener), 0, now);
+        link.conn = Some(ConnId {
+            slot: 0,
+            generation: 0,
+        });
+        let mut pair = Self {
+            now,
+            link,
+            client,
+            endpoints,
+            packets: Vec::new(),
+            inputs: Vec::new(),
+            closed: None,
+        };
+        (0..10).for_each(|_| pair.step(&mut Script(&[])));
+        assert_eq!(pair.inputs.pop(), Some(Input::Connected));
+        pair
+    }
+
+    /// Sends, lets time pass and receives. The script drops, duplicates and delays packets.
+    fn step(&mut self, script: &mut Script<'_>) {
+        let buffer = &mut Vec::new();
+        self.link.advance(self.now);
+        for (to, from) in [&mut self.link.quic, &mut self.client].into_iter().enumerate() {
+            from.handle_timeout(self.now);
+            while from.poll_transmit(self.now, 1, buffer).is_some() {
+                let delays: &[u32] = match script.below(16) {
+                    1 => &[],
+                    2 => &[1, 4],
+                    3 => &[7],
+                    _ => &[1],
+                };
+                self.packets.extend(
+                    delays
+                        .iter()
+                        .map(|steps| (self.now + STEP * *steps, to, buffer[..].into())),
+                );
+                buffer.clear();
+            }
+        }
+        self.now += STEP;
+        for (_, to, packet) in self.packets.extract_if(.., |(at, ..)| *at <= self.now) {
+            match self.endpoints[to].handle(self.now, ADDRESS, None, None, packet, buffer) {
+                Some(DatagramEvent::ConnectionEvent(_, event)) if to == 0 => self.client.handle_event(event),
+                Some(DatagramEvent::ConnectionEvent(_, event)) => self.link.handle(event),
+                _ => panic!("a packet of no connection"),
+            }
+        }
+        self.inputs.extend(std::iter::from_fn(|| self.link.poll()));
+        while let Some(event) = self.client.poll() {
+            if let Event::ConnectionLost { reason } = event {
+                self.closed = Some(reason);
+            }
+        }
+    }
+
+    /// Closes the link, which must be gone within its deadlines. `each` runs after every step.
+    fn close(&mut self, mut each: impl FnMut(&mut Self)) {
+        let deadline = self.now + self.link.grace + Duration::from_secs(3);
+        self.link.close(self.now);
+        while !self.link.is_finished(self.now) {
+            assert!(self.now < deadline, "the link never ends");
+            self.step(&mut Script(&[]));
+            assert!(
+                self.link.timeout().is_some() || self.link.is_finished(self.now),
+                "no timer would end the link"
+            );
+            each(self);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn seeded_runs_keep_the_rules_and_reach_every_path() {
+        let (mut script, mut coverage) = ([0; 1500], super::Coverage::default());
+        for seed in 0..100_u32 {
+            blake3::Hasher::new()
+                .update(&seed.to_le_bytes())
+                .finalize_xof()
+                .fill(&mut script);
+            println!("seed {seed}");
+            super::delivery(&script, &mut coverage);
+        }
+        let counts = [
+            coverage.restarts,
+            coverage.on_control,
+            coverage.on_streams,
+            coverage.moves,
+        ];
+        assert!(counts.iter().all(|count| *count >= 20), "{counts:?}");
+    }
+}

@@ -1,0 +1,81 @@
+//! A client that does anything with streams and datagrams, over QUIC or HTTP/3.
+//!
+//! What must hold: no panic; the relay reads exactly what was written to the control stream and only well-formed
+//! datagrams; a forbidden stream is reported; the link ends within its deadlines.
+
+use super::super::webtransport;
+use super::*;
+use crate::Handshake;
+use drover_wire::quic::{self, Features};
+use drover_wire::weald::frame::Frame;
+use quinn_proto::{Dir, Side, StreamId};
+
+/// Runs one script: a byte for the protocol, then actions of a kind, a stream, a length and so many bytes.
+///
+/// # Panics
+/// If a rule of the module is broken.
+pub fn hostile(script: &[u8]) {
+    let script = &mut Script(&script[..script.len().min(4000)]);
+    let is_web = script.below(2) == 1;
+    let mut pair = Pair::connect(
+        if is_web { webtransport::ALPN } else { quic::ALPN },
+        TransportConfig::default(),
+    );
+    pair.link.output.features = Features::ALL;
+    let mut streams = [Dir::Bi, Dir::Bi, Dir::Uni, Dir::Uni, Dir::Uni]
+        .map(|dir| (pair.client.streams().open(dir).expect("credit"), Vec::new()));
+    while !script.0.is_empty() {
+        let (action, (id, written), bytes) =
+            (script.below(16), &mut streams[script.below(5)], script.bytes());
+        match action {
+            1 | 2 => drop(pair.client.datagrams().send(bytes.to_vec().into(), true)),
+            3 => drop(pair.client.send_stream(*id).finish()),
+            4 => drop(pair.client.send_stream(*id).reset(0_u32.into())),
+            5 if id.dir() == Dir::Bi => drop(pair.client.recv_stream(*id).stop(0_u32.into())),
+            5 => drop(
+                pair.client
+                    .recv_stream(StreamId::new(Side::Server, Dir::Uni, 0))
+                    .stop(0_u32.into()),
+            ),
+            6 => pair.link.paused ^= true,
+            _ => written.extend(&bytes[..pair.client.send_stream(*id).write(bytes).unwrap_or(0)]),
+        }
+        pair.step(&mut Script(&[]));
+    }
+    pair.link.paused = false;
+    (0..20).for_each(|_| pair.step(&mut Script(&[])));
+
+    let (mut framing, mut is_open) = ((Application::weald().framing)(), false);
+    let (mut read, mut unparsed) = (Vec::<u8>::new(), BytesMut::new());
+    for input in &pair.inputs {
+        match input {
+            Input::Datagram(frame) => assert!(matches!(
+                Frame::decode(frame),
+                Ok(Frame::Media { .. } | Frame::Live { .. })
+            )),
+            Input::Data(data) => {
+                read.extend(data);
+                unparsed.extend(data);
+                is_open = is_open
+                    || matches!(
+                        framing.handshake(&mut unparsed, &mut Vec::new()),
+                        Handshake::Open { .. }
+                    );
+                while is_open && matches!(framing.next(&mut unparsed), Ok(Some(_))) {}
+            }
+            _ => {}
+        }
+    }
+    let mut control: &[u8] = &streams[usize::from(is_web)].1;
+    for _header_field in 0..2 * usize::from(is_web) {
+        control = quic::varint(control).map_or(&[], |(_, len)| &control[len..]);
+    }
+    assert!(control.starts_with(&read), "read what was not written");
+    if !is_web && streams[1..].iter().any(|(_, written)| !written.is_empty()) {
+        assert!(
+            pair.inputs.contains(&Input::Violation),
+            "a forbidden stream went unnoticed"
+        );
+    }
+    pair.close(|_| {});
+}
