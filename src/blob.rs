@@ -154,10 +154,7 @@ impl Media {
         }
         let media = Arc::new(Self {
             objects,
-            records: Arc::new(drover_storage::compat::Joined(
-                setup.stores.log.clone(),
-                setup.stores.control.clone(),
-            )),
+            records: setup.running.store.clone(),
             shards: config.shards(),
             post: OnceLock::new(),
             objects_deleted: AtomicU64::new(0),

@@ -1,13 +1,12 @@
 //! Object names: `REALM/SCOPE/HASH`, and `_multipart/UPLOAD/part-N` for the parts of an unfinished upload.
 
 use crate::RealmId;
-use object_store::path::Path as Location;
 
 const MULTIPART: &str = "_multipart";
 
 /// Three path components, none of which is hidden or can lead out of the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ObjectName(pub(super) Location);
+pub struct ObjectName(Box<str>);
 
 impl ObjectName {
     /// `None` unless `text` is a legal name.
@@ -16,10 +15,10 @@ impl ObjectName {
             (1..=255).contains(&part.len())
                 && !part.starts_with('.')
                 && !part.contains("..")
-                && !part.contains('\\')
+                && !part.contains(|c: char| c == '\\' || c.is_control())
         };
         let is_legal = text.split('/').count() == 3 && text.split('/').all(is_legal);
-        Location::parse(text).ok().filter(|_| is_legal).map(Self)
+        is_legal.then(|| Self(text.into()))
     }
 
     /// The name of an object; `None` if the realm's name is not a legal component.
@@ -68,7 +67,8 @@ impl UploadId {
         ObjectName(format!("{}/part-{number}", self.prefix()).into())
     }
 
-    pub(super) fn prefix(self) -> String {
+    /// The components that its parts share.
+    pub fn prefix(self) -> String {
         format!("{MULTIPART}/{:032x}", u128::from_be_bytes(self.0))
     }
 }

@@ -167,7 +167,7 @@ impl Directory {
 
     /// Renames a synced file and syncs the directories.
     fn publish(&self, key: &str, name: &ObjectName) -> io::Result<()> {
-        RUNTIME.block_on(self.objects.rename(&location(key)?, &name.0))?;
+        RUNTIME.block_on(self.objects.rename(&location(key)?, &location(name.as_str())?))?;
         // Another upload may have created them and not synced them yet.
         let path = self.root.join(name.as_str());
         path.ancestors()

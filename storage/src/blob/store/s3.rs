@@ -76,8 +76,12 @@ impl Bucket {
         Arc::new(PrefixStore::new(self.store.clone(), self.prefix.clone()))
     }
 
-    fn key(&self, name: &ObjectName) -> Location {
-        self.prefix.parts().chain(name.0.parts()).collect()
+    fn key(&self, name: &ObjectName) -> io::Result<Location> {
+        Ok(self
+            .prefix
+            .parts()
+            .chain(location(name.as_str())?.parts())
+            .collect())
     }
 
     async fn credentials(&self) -> io::Result<Credentials> {
@@ -89,7 +93,7 @@ impl Bucket {
     }
 
     pub(super) async fn url(&self, name: &ObjectName, access: Access) -> io::Result<String> {
-        let (credentials, key) = (self.credentials().await?, self.key(name));
+        let (credentials, key) = (self.credentials().await?, self.key(name)?);
         let url = match access {
             Access::Get => self
                 .signer
@@ -119,7 +123,7 @@ impl Bucket {
         parts: &[(u32, u64)],
         target: &ObjectName,
     ) -> io::Result<()> {
-        let key = self.key(target);
+        let key = self.key(target)?;
         let id = self.store.create_multipart(&key).await?;
         let copies = parts
             .iter()
@@ -139,7 +143,7 @@ impl Bucket {
     /// `UploadPartCopy`.
     async fn copy(&self, source: ObjectName, key: &Location, id: &str, number: u16) -> io::Result<PartId> {
         let credentials = self.credentials().await?;
-        let source = self.signer.object_url(self.key(&source).as_ref());
+        let source = self.signer.object_url(self.key(&source)?.as_ref());
         let source = format!(
             "{}/{}",
             self.signer.name(),
