@@ -34,11 +34,6 @@ pub trait Framing: Send {
     fn features(&self) -> Features {
         Features::NONE
     }
-
-    /// The last message after [`Failure::Oversize`], unless the protocol sends its own.
-    fn oversize_reply(&self) -> Option<Vec<u8>> {
-        None
-    }
 }
 
 /// Creates the framing of a new connection.

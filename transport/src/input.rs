@@ -2,13 +2,11 @@
 
 use crate::conn::Phase;
 use crate::driver::Driver;
-use crate::framing::Framer;
 use crate::schedule::Class;
 use crate::tls::Step;
 use crate::turn::Turn;
 use crate::ws::{Failure, Item, control_frame};
 use bytes::BytesMut;
-use drover_engine::effects::{CloseHow, CloseReason, Effects};
 use drover_engine::{ConnId, Event, Flow, Inbound};
 use std::time::Instant;
 
@@ -257,27 +255,12 @@ impl<D: Driver> Turn<D> {
             }
             Failure::Protocol => self.io.metrics.transport_failures.add(1),
         }
-        let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_open()) else {
-            return;
-        };
-        let reply = match (&conn.framer, failure) {
-            (Framer::Other(framed), Failure::Oversize) => framed.framing.oversize_reply(),
-            (Framer::WebSocket(codec), _) => {
-                let code = match failure {
-                    Failure::Oversize => 1009,
-                    Failure::Protocol if codec.saw_invalid_utf8 => 1007,
-                    Failure::Protocol => 1002,
-                };
-                let frame = conn.framer.close_frame(Some(code));
-                return self.io.leave(id, frame);
-            }
-            _ => None,
-        };
-        let Some(reply) = reply else {
-            return self.io.end(id);
-        };
-        conn.force(Inbound::from(bytes::Bytes::from(reply)).into_framed().0, 1);
-        self.io.close(id, CloseHow::Flush, CloseReason::Protocol);
+        if self.io.link(id).is_some() {
+            // QUIC always closes in order, so replies that are still due may leave first.
+            self.left(id);
+        } else if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
+            self.io.end(id);
+        }
     }
 
     /// An item that arrived beside the connection's stream, as a datagram. It counts towards the same share.

@@ -51,7 +51,8 @@ pub trait Rules: Send {
         fx.close(conn, CloseHow::Flush, CloseReason::Protocol);
     }
 
-    /// A message exceeds the size limit. The connection is dropped unless this call closes it.
+    /// A message exceeds the size limit. Unless this call closes the connection, it is dropped; on QUIC,
+    /// [`Rules::left`] follows instead.
     fn oversize(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
     /// The peer sends no more, but may still read. The protocol must close the connection, now or later.

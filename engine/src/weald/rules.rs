@@ -19,7 +19,9 @@ impl Rules for Weald {
     fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects) {
         self.now = now;
         let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
-        self.sessions.insert(conn, Session::new(opening.peer, opened_ms));
+        let mut session = Session::new(opening.peer, opened_ms);
+        session.answers_oversize = opening.target.is_empty();
+        self.sessions.insert(conn, session);
         self.arm(conn, opened_ms + self.config.handshake_timeout_ms);
         if self.draining {
             self.fail_over(conn, fx);
@@ -154,6 +156,14 @@ impl Rules for Weald {
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.now = now;
         self.fail(conn, Code::MalformedHeader.into(), CloseReason::Protocol, fx);
+        self.settle(fx);
+    }
+
+    fn oversize(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.now = now;
+        if self.session(conn).is_some_and(|session| session.answers_oversize) {
+            self.fail(conn, Code::EnvelopeTooLarge.into(), CloseReason::Protocol, fx);
+        }
         self.settle(fx);
     }
 

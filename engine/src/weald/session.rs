@@ -298,6 +298,8 @@ pub(crate) struct Session {
     pub(crate) version: u16,
     /// CONNECT was a map: frames that have a map form leave in it (01 §8).
     pub(crate) map: bool,
+    /// An oversized message gets an ERROR. A WebSocket is dropped without one.
+    pub(crate) answers_oversize: bool,
     /// Groups of a map SUB still to be begun, with its cursor and whether nothing stored is wanted.
     pub(crate) subs: VecDeque<(GroupId, u64, bool)>,
     /// Groups named in CONNECT, in order.
@@ -349,6 +351,7 @@ impl Session {
             state: State::Fresh,
             version: 0,
             map: false,
+            answers_oversize: false,
             subs: VecDeque::new(),
             named: Box::default(),
             challenge: None,

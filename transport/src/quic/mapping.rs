@@ -6,8 +6,7 @@ use crate::{Framing, Handshake};
 use bytes::{Buf, BytesMut};
 use drover_engine::effects::CloseReason;
 use drover_wire::quic::{self, CloseCode, Features};
-use drover_wire::weald::error::{Code, Refusal};
-use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame, encode_refusal};
+use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
 use std::sync::Arc;
 
 impl Application {
@@ -58,12 +57,6 @@ impl Framing for ControlStream {
 
     fn features(&self) -> Features {
         self.0
-    }
-
-    fn oversize_reply(&self) -> Option<Vec<u8>> {
-        let mut frame = Vec::new();
-        encode_refusal(&Refusal::plain(Code::EnvelopeTooLarge), &mut frame);
-        Some(frame)
     }
 }
 
