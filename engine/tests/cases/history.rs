@@ -58,11 +58,15 @@ fn recon_reads_evicted_pages_and_a_repeat_reads_none() {
     let mut items = Vec::new();
     w.reconcile(a, group(1), &mut items);
     assert_eq!(items.len(), HISTORY);
-    w.advance(9_000);
+
     items.remove(77);
     assert_eq!(w.reconcile(a, group(1), &mut items).0.len(), 1);
     w.reconcile(a, group(1), &mut items);
-    w.advance(1_000);
+    // In use while an eviction passes: the filter stays and the pages go.
+    for _ in 0..2 {
+        w.advance(6_000);
+        w.stored(a, group(1), &distinct(HISTORY - 1));
+    }
     let read = w.store.index_entries();
     assert!(w.reconcile(a, group(1), &mut items).0.is_empty());
     assert_eq!(w.store.index_entries(), read, "fingerprints are cached");
