@@ -45,6 +45,7 @@ commands! {
     Tools(tools::Command),
     Health(health::Command),
     Store(store::Command),
+    Federation(crate::federation::Command),
     TrueSeal(crate::trueseal::command::Command),
     Archive(crate::archive::Command),
     Blob(crate::blob::Command),

@@ -45,6 +45,7 @@ pub(crate) struct DemoArgs {
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Protocol {
     Trueseal,
+    Federation,
 }
 
 /// Runs the demonstration and tells it to `out`.
@@ -61,6 +62,9 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
     let shown = runtime.block_on(async {
         match args.protocol {
             Some(Protocol::Trueseal) => tokio::time::timeout(PATIENCE, trueseal::show(out)).await,
+            Some(Protocol::Federation) => {
+                tokio::time::timeout(PATIENCE, crate::federation::demo::show(out)).await
+            }
             None if args.browser => Ok(browser::show(out).await),
             None => tokio::time::timeout(PATIENCE, show(args.quic, out)).await,
         }

@@ -27,6 +27,7 @@
 //! | [`conform`] | checking any relay by its URL |
 //! | [`digest`] | what this build calls itself |
 //! | [`trueseal`] | TrueSeal's ports, settings and commands |
+//! | [`federation`] | the federation hub, gateway and commands |
 
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
 
@@ -39,6 +40,7 @@ mod database;
 mod demo;
 mod digest;
 mod failure;
+mod federation;
 mod gateway;
 mod handoff;
 mod inspect;

@@ -39,12 +39,18 @@ impl<T: fmt::Display> fmt::Display for Safe<T> {
 const FLUSH: Duration = Duration::from_secs(1);
 
 static STDOUT: LazyLock<Queue> = LazyLock::new(|| {
-    Queue::start(io::stdout(), |lines| {
+    let output: Box<dyn Write + Send> = match ON_STDERR.get() {
+        Some(()) => Box::new(io::stderr()),
+        None => Box::new(io::stdout()),
+    };
+    Queue::start(output, |lines| {
         tracing::error!(lines, "log lines were lost because the output was blocked")
     })
 });
 /// The configured paths and hostname, which are safe in every line. Set once logging is installed.
 static CONFIGURED: OnceLock<Vec<String>> = OnceLock::new();
+/// Set if the log goes to standard error instead.
+static ON_STDERR: OnceLock<()> = OnceLock::new();
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// Standard output of a serving process: in order with the log, not scrubbed. Only `flush` waits, for at most a second.
@@ -99,6 +105,12 @@ pub(crate) fn set_level(config: &Config) {
     if let Some(handle) = FILTER.get() {
         let _ = handle.reload(filter(level(config)));
     }
+}
+
+/// As [`install`], for a command whose standard output carries data.
+pub(crate) fn install_on_stderr(config: &Config) {
+    let _ = ON_STDERR.set(());
+    install(config);
 }
 
 /// Installs the log writer for the process.

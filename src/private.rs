@@ -99,6 +99,14 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
             .route_layer(middleware::from_fn_with_state(surface.clone(), operator_only));
         router = router.merge(operator);
     }
+    for routes in surface
+        .running
+        .services()
+        .filter_map(|service| service.operator_routes())
+    {
+        let guard = middleware::from_fn_with_state(surface.clone(), manager_only);
+        router = router.merge(routes.route_layer(guard).with_state(()));
+    }
     router.with_state(surface)
 }
 

@@ -19,12 +19,23 @@ type Attach = fn(&mut Setup<'_>) -> Result<Box<dyn Service>, Failure>;
 #[rustfmt::skip]
 const SERVICES: &[(Key, Attach)] = &[
     (Key::TrueSeal, crate::trueseal::attach),
+    (Key::Federation, crate::federation::attach),
 ];
 
 /// A running protocol, as the process sees it.
 pub(crate) trait Service: Send + Sync {
     /// The shards are running.
     fn started(&self, _relay: &Relay) {}
+
+    /// Whether `/readyz` may succeed.
+    fn is_ready(&self) -> bool {
+        true
+    }
+
+    /// Its routes on the private listener. They require the operator's key or token.
+    fn operator_routes(&self) -> Option<axum::Router> {
+        None
+    }
 
     /// Adds its lines to `/metrics`.
     fn metrics(&self, _page: &mut Page) {}

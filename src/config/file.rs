@@ -61,6 +61,14 @@ pub(super) fn parse(bytes: &[u8], refuse: &dyn Fn(&str) -> ConfigError) -> Resul
     for (name, value) in &table {
         stated.top_level(name, value).map_err(|what| refuse(&what))?;
     }
+    for section in SECTIONS
+        .iter()
+        .filter(|section| section.on_with_table && table.contains_key(section.table))
+    {
+        if let Some(switch) = section.switch {
+            stated.values.entry(switch.name).or_insert("on".into());
+        }
+    }
     Ok(stated)
 }
 

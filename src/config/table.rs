@@ -28,6 +28,7 @@ pub(super) const SECTIONS: &[Section] = &[
     crate::serve::connections::SECTION,
     crate::quic::settings::SECTION,
     crate::trueseal::settings::SECTION,
+    crate::federation::SECTION,
 ];
 
 /// The settings of one feature.
@@ -44,6 +45,8 @@ pub(crate) struct Section {
     pub(crate) keys: &'static [Key],
     /// The setting that turns the feature on. While it is off, aliases are not read.
     pub(crate) switch: Option<Key>,
+    /// Whether having its table in relay.toml turns the switch on, unless that is stated.
+    pub(crate) on_with_table: bool,
     /// A setting that, if stated under any name, makes `on` the default of the switch.
     pub(crate) implied_by: Option<Key>,
     /// While the feature is on, a variable with this prefix that is not an alias is refused.
@@ -65,6 +68,7 @@ impl Section {
             table,
             keys,
             switch: None,
+            on_with_table: false,
             implied_by: None,
             alias_prefix: None,
             profile_keys: &[],

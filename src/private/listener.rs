@@ -33,6 +33,17 @@ pub(crate) async fn serve(
     listener: TcpListener,
     router: Router,
     headers: Duration,
+    ended: oneshot::Receiver<()>,
+) {
+    serve_bodies(listener, router, headers, BODY_BYTES_MAX, ended).await;
+}
+
+/// As [`serve`], with another size limit for request bodies.
+pub(crate) async fn serve_bodies(
+    listener: TcpListener,
+    router: Router,
+    headers: Duration,
+    bytes_max: usize,
     mut ended: oneshot::Receiver<()>,
 ) {
     // Not both versions of HTTP: telling them apart waits for the first bytes without a deadline.
@@ -41,7 +52,9 @@ pub(crate) async fn serve(
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(headers);
-    let router = router.layer(from_fn(move |request, next| whole(request, next, headers)));
+    let router = router.layer(from_fn(move |request, next| {
+        whole(request, next, headers, bytes_max)
+    }));
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
     let (ending, end) = watch::channel(());
     loop {
@@ -80,12 +93,12 @@ pub(crate) async fn serve(
 }
 
 /// Hands a request on once its body is there. hyper has a deadline for the head alone.
-async fn whole(request: Request, next: Next, patience: Duration) -> Response {
+async fn whole(request: Request, next: Next, patience: Duration, bytes_max: usize) -> Response {
     let (head, body) = request.into_parts();
-    if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
+    if body.size_hint().lower() > bytes_max as u64 {
         return (StatusCode::PAYLOAD_TOO_LARGE, [(header::CONNECTION, "close")]).into_response();
     }
-    let refused = match tokio::time::timeout(patience, to_bytes(body, BODY_BYTES_MAX)).await {
+    let refused = match tokio::time::timeout(patience, to_bytes(body, bytes_max)).await {
         Ok(Ok(body)) => return next.run(Request::from_parts(head, Body::from(body))).await,
         Ok(Err(error))
             if error

@@ -22,7 +22,7 @@ impl Readiness {
     pub(super) async fn probe(running: &Running) -> Self {
         let (database, storage) = tokio::join!(running.database(), running.storage());
         let reads = database.is_ok() && storage.is_ok() && !running.is_stopping();
-        let verdict = reads && running.writes();
+        let verdict = reads && running.writes() && running.services().all(|service| service.is_ready());
         Self {
             database,
             storage,

@@ -1,0 +1,201 @@
+//! The hub as a service of the process: listeners, trust reload, metrics and operator routes.
+
+use super::reload::Watcher;
+use super::{inspect, random, settings};
+use crate::config::Key;
+use crate::failure::Failure;
+use crate::logging::Safe;
+use crate::private::metrics::Page;
+use crate::service::{Service, Setup};
+use arc_swap::ArcSwap;
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::routing::get;
+use axum::{Json, Router};
+use drover_engine::core::Counter;
+use drover_engine::federation::{Config, EdgeMetrics, Hub, Metrics, trust_update};
+use drover_storage::Store;
+use drover_transport::{Relay, federation as front_end};
+use drover_wire::federation::Trust;
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+/// A per-edge figure: its name, its Prometheus type, where it is, and its help text.
+type Figure = (
+    &'static str,
+    &'static str,
+    fn(&EdgeMetrics) -> &Counter,
+    &'static str,
+);
+
+#[rustfmt::skip]
+const FIGURES: [Figure; 10] = [
+    ("connected", "gauge", |e| &e.connected, "1 while the edge is connected."),
+    ("outbox_entries", "gauge", |e| &e.outbox_count, "Envelopes waiting for the edge."),
+    ("outbox_bytes", "gauge", |e| &e.outbox_bytes, "Bytes waiting for the edge."),
+    ("accepted", "counter", |e| &e.accepted, "Submits made durable."),
+    ("duplicate", "counter", |e| &e.duplicate, "Submits that had been accepted before."),
+    ("refused", "counter", |e| &e.refused, "Submits refused."),
+    ("verifications", "counter", |e| &e.verifications, "Envelope signatures checked."),
+    ("delivered", "counter", |e| &e.delivered, "Deliveries sent, including repeats."),
+    ("rejected", "counter", |e| &e.rejected, "Deliveries that the edge rejected."),
+    ("dropped", "counter", |e| &e.dropped, "Entries expired, replaced, damaged or from a revoked origin."),
+];
+
+struct Shared {
+    config: Arc<Config>,
+    metrics: Arc<Metrics>,
+    trust: ArcSwap<Trust>,
+    /// Whether the latest reload succeeded.
+    trust_valid: AtomicBool,
+}
+
+struct HubService {
+    shared: Arc<Shared>,
+    store: Arc<dyn Store>,
+    watcher: Mutex<Option<Watcher>>,
+}
+
+/// Adds the hub to a relay that is about to start.
+pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure> {
+    let settings = &setup.running.config;
+    let store = setup.running.store.clone();
+    let config = Arc::new(settings::hub(settings, store.first_seq())?);
+    let (watcher, trust) = Watcher::new(settings)?;
+
+    let address = settings.address(Key::FederationListen).to_string();
+    let listen = setup.listen(front_end::websocket(address, setup.tls.clone(), &config))?;
+    let quic = match settings::quic_address(settings) {
+        Some(address) => setup
+            .listen(front_end::quic(address, setup.tls.clone(), &config))?
+            .to_string(),
+        None => "off".into(),
+    };
+    let id = Safe(config.identity.edge_id());
+    tracing::info!(%id, listen = %Safe(listen), quic = %Safe(quic), "federation hub listening; it can read envelope bodies");
+
+    let shared = Arc::new(Shared {
+        config,
+        metrics: Arc::default(),
+        trust: ArcSwap::from_pointee(trust),
+        trust_valid: true.into(),
+    });
+    let hub = shared.clone();
+    setup.relay.add_protocol(move |shard| {
+        Box::new(Hub::new(
+            hub.config.clone(),
+            hub.trust.load_full(),
+            hub.metrics.clone(),
+            shard,
+            random(),
+        ))
+    });
+    Ok(Box::new(HubService {
+        shared,
+        store,
+        watcher: Mutex::new(Some(watcher)),
+    }))
+}
+
+impl Shared {
+    fn status(&self) -> Value {
+        let (trust, mut edges) = (self.trust.load(), self.metrics.edges());
+        for id in trust.peers.keys() {
+            edges.entry(id.as_str().into()).or_default();
+        }
+        let edges = edges.iter().map(|(id, metrics)| {
+            let mut edge: Value = FIGURES
+                .iter()
+                .map(|(name, _, figure, _)| (*name, figure(metrics).get()))
+                .collect();
+            edge["edge_id"] = json!(**id);
+            edge["trust"] = json!(trust.peers.get(&**id).map_or("removed", inspect::standing));
+            edge["connected"] = json!(metrics.connected.get() == 1);
+            edge
+        });
+        json!({
+            "hub": self.config.identity.edge_id(),
+            "ready": self.metrics.ready.get() == 1,
+            "trust_file_valid": self.trust_valid.load(Relaxed),
+            "edges": edges.collect::<Value>(),
+        })
+    }
+}
+
+impl Service for HubService {
+    fn started(&self, relay: &Relay) {
+        let Some(watcher) = self.watcher.lock().ok().and_then(|mut watcher| watcher.take()) else {
+            return;
+        };
+        let (post, shared) = (relay.poster(), self.shared.clone());
+        tokio::spawn(watcher.run(move |trust| {
+            shared.trust_valid.store(trust.is_ok(), Relaxed);
+            std::future::ready(trust.map(Arc::new).map(|trust| {
+                shared.trust.store(trust.clone());
+                post(shared.config.home(), trust_update(trust));
+            }))
+        }));
+    }
+
+    fn is_ready(&self) -> bool {
+        self.shared.metrics.ready.get() == 1
+    }
+
+    fn metrics(&self, page: &mut Page) {
+        let hub = &self.shared.metrics;
+        let trust_valid = self.shared.trust_valid.load(Relaxed);
+        page.gauge(
+            "drover_federation_ready",
+            "1 while the hub can accept envelopes.",
+            self.is_ready().into(),
+        );
+        page.gauge(
+            "drover_federation_trust_file_valid",
+            "0 after a failed reload.",
+            trust_valid.into(),
+        );
+        page.counter(
+            "drover_federation_auth_failures_total",
+            "Handshakes refused.",
+            hub.auth_failures.get() as f64,
+        );
+        page.counter(
+            "drover_federation_commit_failures_total",
+            "Commits that failed.",
+            hub.commit_failures.get() as f64,
+        );
+        let edges = hub.edges();
+        for (name, kind, figure, help) in FIGURES {
+            let name = format!(
+                "drover_federation_{name}{}",
+                if kind == "counter" { "_total" } else { "" }
+            );
+            page.by(
+                &name,
+                kind,
+                help,
+                "edge",
+                edges.iter().map(|(id, edge)| (&**id, figure(edge).get())),
+            );
+        }
+    }
+
+    fn operator_routes(&self) -> Option<Router> {
+        let (shared, store) = (self.shared.clone(), self.store.clone());
+        let retention_ms = shared.config.routing_log_retention_ms;
+        let log = async move |Path(after)| match tokio::task::spawn_blocking(move || {
+            inspect::log_page(&*store, after, retention_ms)
+        })
+        .await
+        {
+            Ok(Ok(page)) => Ok(Json(page)),
+            _ => Err((
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the routing log cannot be read\n",
+            )),
+        };
+        let router = Router::new().route("/federation/log/{after}", get(log));
+        Some(router.route("/federation/status", get(async move || Json(shared.status()))))
+    }
+}

@@ -1,0 +1,139 @@
+//! `drover federation status` and `drover federation log`.
+
+use super::settings;
+use crate::cli::remote;
+use crate::config::{Config, Key};
+use crate::database::{self, Opened};
+use crate::failure::Failure;
+use crate::output::Output;
+use drover_client::clock::now_ms;
+use drover_engine::federation::routing_log;
+use drover_storage::{Store, StoreError};
+use drover_wire::federation::text::format_time;
+use drover_wire::federation::{Peer, Uuid};
+use serde_json::{Value, json};
+
+const COLUMNS: [&str; 10] = [
+    "edge_id",
+    "trust",
+    "connected",
+    "outbox_entries",
+    "accepted",
+    "duplicate",
+    "refused",
+    "delivered",
+    "rejected",
+    "dropped",
+];
+
+/// Whether a peer is trusted now, in a word.
+pub(super) fn standing(peer: &Peer) -> &'static str {
+    match (peer.revoked, peer.is_current(now_ms())) {
+        (true, _) => "revoked",
+        (_, false) => "expired",
+        _ => "active",
+    }
+}
+
+fn ask(config: &Config, path: &str) -> Result<Value, Failure> {
+    let answer = remote::ask_as_operator(config, "GET", path, "")?;
+    match (answer.status, serde_json::from_str(&answer.body)) {
+        (200, Ok(value)) => Ok(value),
+        (404, _) => Err(Failure::unavailable("the running relay has no federation hub")),
+        _ => Err(remote::unexpected(&answer)),
+    }
+}
+
+pub(super) fn status(config: &Config, as_json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
+    remote::ask(config, "GET", "/healthz", None, "")?;
+    let status = ask(config, "/federation/status")?;
+    let _ = out.print(&if as_json {
+        format!("{status}\n")
+    } else {
+        table(&status)
+    });
+    if status["ready"] == true {
+        Ok(())
+    } else {
+        Err(Failure::found("the hub is not ready"))
+    }
+}
+
+fn table(status: &Value) -> String {
+    let cell = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let mut rows = vec![COLUMNS.map(str::to_uppercase)];
+    rows.extend(
+        status["edges"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|edge| COLUMNS.map(|name| cell(&edge[name]))),
+    );
+    let widths: Vec<_> = (0..COLUMNS.len())
+        .filter_map(|i| rows.iter().map(|row| row[i].len()).max())
+        .collect();
+    let mut text = format!("hub {}\n", cell(&status["hub"]));
+    if status["trust_file_valid"] == false {
+        text += "warning: the trust file is invalid; the previous set is in use\n";
+    }
+    for row in rows {
+        let line: String = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}  "))
+            .collect();
+        text = text + line.trim_end() + "\n";
+    }
+    text
+}
+
+/// `rows` within the retention, and `next`: where to continue, or null at the end.
+pub(super) fn log_page(store: &dyn Store, after: u64, retention_ms: u64) -> Result<Value, StoreError> {
+    let (page, since_ms) = (routing_log(store, after)?, now_ms().saturating_sub(retention_ms));
+    let rows = page
+        .iter()
+        .filter(|(_, route)| route.logged_ms > since_ms)
+        .map(|(_, route)| {
+            json!({
+                "event_id": Uuid(route.event_id).to_string(),
+                "origin_edge": route.origin_edge,
+                "target_edge": route.target_edge,
+                "created_at": route.created_at,
+                "logged_at": format_time(route.logged_ms),
+            })
+        });
+    Ok(json!({ "rows": rows.collect::<Value>(), "next": page.last().map(|row| row.0) }))
+}
+
+/// The store, or `None` if a running relay holds it.
+fn open(config: &Config) -> Result<Option<std::sync::Arc<dyn Store>>, Failure> {
+    if database::is_missing(config) {
+        return Err(remote::no_store(config));
+    }
+    if let Some(cluster) = database::cluster(config)? {
+        return database::read_keyspace(cluster).map(Some);
+    }
+    Ok(match database::try_open(config)? {
+        Opened::Store(store) => Some(store),
+        Opened::InUse(_) => None,
+    })
+}
+
+pub(super) fn log(config: &Config, out: &mut Output<'_>) -> Result<(), Failure> {
+    let (store, retention_ms) = (
+        open(config)?,
+        settings::millis(config, Key::FederationLogRetention),
+    );
+    let mut next = Some(0);
+    while let Some(after) = next.filter(|_| !out.is_closed()) {
+        let page = match &store {
+            Some(store) => log_page(&**store, after, retention_ms)
+                .map_err(|error| Failure::unavailable(error.to_string()))?,
+            None => ask(config, &format!("/federation/log/{after}"))?,
+        };
+        let rows = page["rows"].as_array().into_iter().flatten();
+        let _ = out.print(&rows.map(|row| format!("{row}\n")).collect::<String>());
+        next = page["next"].as_u64();
+    }
+    Ok(())
+}

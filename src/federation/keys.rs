@@ -1,0 +1,288 @@
+//! The offline commands: `keygen`, `trust add`, `trust check`, `sign` and `verify`.
+
+use super::{inspect, random};
+use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::output::Output;
+use drover_client::clock::now_ms;
+use drover_client::federation::files;
+use drover_wire::federation::json::{self, Value};
+use drover_wire::federation::text::format_time;
+use drover_wire::federation::{Code, Envelope, Identity, Trust, Uuid};
+use serde_json::json;
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Create the key file of a hub or an edge, and print its public key
+    Keygen {
+        /// The new identity: 1 to 64 characters of A-Z a-z 0-9 _ . -
+        edge_id: String,
+        #[command(flatten)]
+        key: KeyFile,
+        /// Overwrite an existing key file
+        #[arg(long)]
+        force: bool,
+    },
+    /// Edit or check a trust file
+    #[command(subcommand)]
+    Trust(TrustCommand),
+    /// Sign an envelope and print it. Fills in event_id, origin_edge, created_at and protocol_version if they are missing
+    Sign {
+        /// The envelope as JSON [default: standard input]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        key: KeyFile,
+    },
+    /// Check an envelope's format, origin and signature. Exits 0 if it is valid, 1 with the error code if not
+    Verify {
+        /// The envelope as JSON [default: standard input]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        trust: TrustFile,
+    },
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum TrustCommand {
+    /// Add a peer or update its record. Creates the file if it is missing
+    Add(Box<Add>),
+    /// Validate a trust file and list its peers. Exits 0 if it is valid, 1 if not
+    Check(TrustFile),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Add {
+    /// The peer's id
+    edge_id: String,
+    /// Its public key, as keygen printed it
+    public_key: String,
+    /// Make it this edge's hub, at wss://HOST:PORT or quic://HOST:PORT
+    #[arg(long, value_name = "URL")]
+    hub: Option<String>,
+    /// The start of the key's validity, such as 2030-01-31T00:00:00Z
+    #[arg(long, value_name = "TIME")]
+    not_before: Option<String>,
+    /// The end of the key's validity
+    #[arg(long, value_name = "TIME")]
+    not_after: Option<String>,
+    /// Revoke the peer or trust it again
+    #[arg(long, value_parser = ["active", "revoked"])]
+    status: Option<String>,
+    /// Whether it may originate envelopes
+    #[arg(long)]
+    send: Option<bool>,
+    /// Whether it may be a target
+    #[arg(long)]
+    receive: Option<bool>,
+    /// Replace a different key under the same id, or a different hub
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    trust: TrustFile,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeyFile {
+    /// The key file [default: DROVER_FEDERATION_KEY_FILE]
+    #[arg(long, value_name = "PATH")]
+    key_file: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TrustFile {
+    /// The trust file [default: DROVER_FEDERATION_TRUST_FILE]
+    #[arg(long, value_name = "PATH")]
+    trust_file: Option<PathBuf>,
+}
+
+impl Command {
+    pub(super) fn run(self, config: &Config, out: &mut Output<'_>) -> Result<(), Failure> {
+        let path = |given: &Option<PathBuf>, flag, key: Key| {
+            let path = given.clone().or(config.text(key).map(PathBuf::from));
+            path.ok_or_else(|| Failure::usage(format!("{flag} or {} is required", key.name())))
+        };
+        let key_path = |key: &KeyFile| path(&key.key_file, "--key-file", Key::FederationKeyFile);
+        let trust_path =
+            |trust: &TrustFile| path(&trust.trust_file, "--trust-file", Key::FederationTrustFile);
+        let text = match self {
+            Self::Keygen { edge_id, key, force } => keygen(&edge_id, &key_path(&key)?, force)?,
+            Self::Trust(TrustCommand::Add(add)) => add.run(&trust_path(&add.trust)?)?,
+            Self::Trust(TrustCommand::Check(trust)) => check(&trust_path(&trust)?)?,
+            Self::Sign { file, key } => {
+                sign(&files::read_key(&key_path(&key)?)?, &input(config, file)?).map_err(invalid)?
+            }
+            Self::Verify { file, trust } => {
+                verify(&files::read_trust(&trust_path(&trust)?)?, &input(config, file)?).map_err(invalid)?
+            }
+        };
+        let _ = out.print(&(text + "\n"));
+        Ok(())
+    }
+}
+
+fn invalid(code: Code) -> Failure {
+    Failure::found(format!("invalid envelope: {code}"))
+}
+
+fn input(config: &Config, file: Option<PathBuf>) -> Result<String, Failure> {
+    let (bytes_max, mut bytes) = (config.number(Key::FederationMaxEnvelopeBytes), Vec::new());
+    let path = file.unwrap_or("-".into());
+    let mut read = |reader: &mut dyn Read| reader.take(bytes_max + 2).read_to_end(&mut bytes);
+    let result = if path == Path::new("-") {
+        read(&mut io::stdin())
+    } else {
+        File::open(&path).and_then(|mut file| read(&mut file))
+    };
+    result.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+    bytes.pop_if(|last| *last == b'\n');
+    if bytes.len() as u64 > bytes_max {
+        return Err(invalid(Code::TooLarge));
+    }
+    String::from_utf8(bytes).map_err(|_| invalid(Code::BadJson))
+}
+
+/// Writes atomically, so that a running hub never reads half a file. A replaced file keeps its owner if that is permitted.
+fn write(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), Failure> {
+    let attempt = || {
+        let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+        let dir = path.parent().unwrap_or(&path);
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
+        if let Ok(old) = path.metadata() {
+            let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+        }
+        file.as_file().set_permissions(Permissions::from_mode(mode))?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        if replace {
+            file.persist(&path)?
+        } else {
+            file.persist_noclobber(&path)?
+        };
+        File::open(dir)?.sync_all()
+    };
+    attempt().map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => {
+            Failure::usage(format!("{} exists; --force overwrites it", path.display()))
+        }
+        _ => Failure::output(format!("{}: {error}", path.display())),
+    })
+}
+
+fn keygen(edge_id: &str, path: &Path, force: bool) -> Result<String, Failure> {
+    let identity = Identity::new(edge_id, &random()).map_err(|error| Failure::usage(error.to_string()))?;
+    write(path, &identity.key_file(), 0o600, force)?;
+    Ok(identity.public_key().to_string())
+}
+
+impl Add {
+    fn run(&self, path: &Path) -> Result<String, Failure> {
+        let (mut file, mut old, mut mode) = (json!({ "version": 1 }), Trust::default(), 0o644);
+        if let Ok(metadata) = path.metadata() {
+            (old, mode) = (files::read_trust(path)?, metadata.mode());
+            let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+            file = read.map_err(|error| Failure::config(format!("{}: {error}", path.display())))?;
+        }
+        let (id, key) = (&*self.edge_id, self.public_key.to_ascii_lowercase());
+        if !self.force && old.peers.get(id).is_some_and(|peer| peer.key.to_string() != key) {
+            return Err(Failure::usage(format!(
+                "{id} has a different key; give a new key a new id, or use --force"
+            )));
+        }
+        let was_hub = old.hub().is_some_and(|(hub, _)| hub == id);
+        if !self.force && self.hub.is_some() && old.hub().is_some() && !was_hub {
+            return Err(Failure::usage(
+                "the file names a different hub; --force replaces it",
+            ));
+        }
+
+        let mut edges = file["edges"].as_array().cloned().unwrap_or_default();
+        let listed = edges.extract_if(.., |edge| edge["edge_id"] == id).next();
+        let mut record = if was_hub {
+            file["hub"].take()
+        } else {
+            listed.unwrap_or_default()
+        };
+        let given = json!({
+            "edge_id": id, "public_key": key, "url": self.hub, "not_before": self.not_before, "not_after": self.not_after,
+            "status": self.status, "send": self.send, "receive": self.receive,
+        });
+        for (name, value) in given
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(_, value)| !value.is_null())
+        {
+            record[name] = value.clone();
+        }
+        if was_hub || self.hub.is_some() {
+            file["hub"] = record;
+        } else {
+            edges.push(record);
+        }
+        file["edges"] = edges.into();
+
+        let text = format!("{file:#}\n");
+        Trust::parse(&text).map_err(|error| Failure::usage(error.to_string()))?;
+        write(path, &text, mode, true)?;
+        Ok(format!(
+            "{} {id} in {}",
+            if old.peers.contains_key(id) {
+                "updated"
+            } else {
+                "added"
+            },
+            path.display()
+        ))
+    }
+}
+
+fn check(path: &Path) -> Result<String, Failure> {
+    let trust = files::read_trust(path).map_err(|error| Failure::found(error.to_string()))?;
+    let mut text = format!("{} is valid", path.display());
+    for (id, peer) in &trust.peers {
+        text += &format!("\n{} {:7} {id}", peer.key, inspect::standing(peer));
+        text.extend((!peer.send).then_some(", may not send"));
+        text.extend((!peer.receive).then_some(", may not receive"));
+        text.extend(
+            trust
+                .hub()
+                .filter(|(hub, _)| hub == id)
+                .map(|(_, url)| format!(", hub at {url}")),
+        );
+    }
+    Ok(text)
+}
+
+fn sign(identity: &Identity, text: &str) -> Result<String, Code> {
+    let given = json::parse(text).ok_or(Code::BadJson)?;
+    let defaults = [
+        ("event_id", Uuid::new(now_ms(), random()).to_string().into()),
+        ("origin_edge", identity.edge_id().into()),
+        ("created_at", format_time(now_ms()).into()),
+        ("protocol_version", "1".into()),
+    ];
+    let members = given
+        .as_object()
+        .ok_or(Code::BadJson)?
+        .iter()
+        .map(|(key, value)| (&**key, value.clone()));
+    let missing = defaults.into_iter().filter(|(key, _)| given.get(key).is_none());
+    let signed = identity.sign_envelope(&Value::object(members.chain(missing)));
+    if Envelope::parse(&signed)?.origin_edge != identity.edge_id() {
+        return Err(Code::OriginMismatch);
+    }
+    Ok(signed)
+}
+
+fn verify(trust: &Trust, text: &str) -> Result<String, Code> {
+    let envelope = Envelope::parse(text)?;
+    envelope.verify(trust.origin_key(&envelope.origin_edge, now_ms())?)?;
+    Ok(format!(
+        "valid: {} signed by {}",
+        envelope.event_id, envelope.origin_edge
+    ))
+}

@@ -1,0 +1,63 @@
+//! Reloading the trust file when it changes and on SIGHUP.
+
+use super::settings;
+use crate::config::{Config, Key};
+use crate::failure::Failure;
+use drover_client::federation::{Error, files};
+use drover_wire::federation::Trust;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+const POLL: Duration = Duration::from_millis(500);
+
+/// Changes when the file is written or replaced.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+fn stamp(path: &Path) -> Stamp {
+    path.metadata()
+        .ok()
+        .map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+}
+
+pub(super) struct Watcher {
+    path: PathBuf,
+    stamp: Stamp,
+    hangup: Signal,
+}
+
+impl Watcher {
+    /// Returns the current set too. No change after it is missed.
+    pub(super) fn new(config: &Config) -> Result<(Self, Trust), Failure> {
+        let path = settings::path(config, Key::FederationTrustFile)?.to_owned();
+        let hangup = signal(SignalKind::hangup()).map_err(|error| Failure::unavailable(error.to_string()))?;
+        Ok((
+            Self {
+                stamp: stamp(&path),
+                path,
+                hangup,
+            },
+            settings::trust(config)?,
+        ))
+    }
+
+    /// Hands each new set, or the reason there is none, to `apply`, and logs the result.
+    pub(super) async fn run<F: Future<Output = Result<(), Error>>>(
+        mut self,
+        apply: impl Fn(Result<Trust, Error>) -> F,
+    ) {
+        loop {
+            let signalled = tokio::time::timeout(POLL, self.hangup.recv()).await.is_ok();
+            let previous = std::mem::replace(&mut self.stamp, stamp(&self.path));
+            if signalled || previous != self.stamp {
+                match apply(files::read_trust(&self.path)).await {
+                    Ok(()) => tracing::info!("reloaded the trust file"),
+                    Err(error) => {
+                        tracing::error!(%error, "the trust file was not reloaded; keeping the previous set")
+                    }
+                }
+            }
+        }
+    }
+}
