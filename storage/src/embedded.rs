@@ -13,6 +13,7 @@
 //! | `guard` | what fjall deletes while it opens comes back if the opening fails |
 //! | `recovery` | what it does after a write failed |
 //! | `readers` | the two threads that read there |
+//! | `verification` | checking a closed store without writing to it |
 //! | `repair` | a new store of what is intact in a damaged one |
 //! | `snapshot` | a copy of both, made while they are in use |
 //! | `memory_snapshot` | such a copy of what another store has in memory |
@@ -34,15 +35,16 @@ mod synced;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod verification;
 
 use self::fjall_control::FjallControl;
 #[doc(hidden)]
 pub use crate::compat::Held;
 use crate::control::{ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
+use crate::folder::Anchor;
 use crate::log::{IndexEntry, Record, Snapshot};
 pub use crate::report::{Damage, Findings, OpenError, Saved};
 use crate::segments::disk::System;
-use crate::segments::verify::verify;
 use crate::segments::{Options, SegmentLog};
 use crate::stream::{Kind, Listed, Part, Stream};
 use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, StoreError};
@@ -120,7 +122,12 @@ impl Embedded {
             reserve_bytes,
             writers: 1,
         };
-        let log = SegmentLog::open(Arc::new(System), &log_folder, store, control.clone(), options)?;
+        let disk = match Anchor::new(&log_folder) {
+            // Opening the log reports that as damage.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => System::Plain,
+            anchor => System::Anchored(anchor.map_err(|error| format::io(&log_folder, error))?),
+        };
+        let log = SegmentLog::open(Arc::new(disk), &log_folder, store, control.clone(), options)?;
         Ok(Self {
             inner: Arc::new(Inner {
                 log,
@@ -131,15 +138,12 @@ impl Embedded {
     }
 
     /// Looks at every byte of the log of a store that is closed. The control store is looked at as far as opening it
-    /// does.
+    /// does, on a temporary copy: nothing in the folder is written.
     ///
     /// # Errors
     /// As [`Embedded::open`]; a store of an earlier format is refused.
     pub fn verify(folder: &Path) -> Result<Findings, OpenError> {
-        let entered = format::enter_existing(folder)?;
-        let store = entered.format.store;
-        let control = FjallControl::open(&folder.join(CONTROL), &store, committer::RESERVE_BYTES)?;
-        Ok(verify(Arc::new(System), &folder.join(LOG), &control, &store))
+        verification::read_only(folder)
     }
 
     /// Makes a new store in `to` of what is intact in a closed one, which is left as it is. What realms hold is counted
@@ -181,7 +185,7 @@ fn create_parts(folder: &Path, store: &[u8; 16]) -> Result<(), OpenError> {
         fs::create_dir(folder).map_err(|e| format::io(folder, e))?;
     }
     FjallControl::create(&control, store)?;
-    SegmentLog::create(&System, &log, store).map_err(|e| format::io(&log, e))
+    SegmentLog::create(&System::Plain, &log, store).map_err(|e| format::io(&log, e))
 }
 
 impl crate::Store for Embedded {

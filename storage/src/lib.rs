@@ -1,10 +1,13 @@
-//! What Drover keeps on disk, behind small completion-based traits (architecture.md §6).
+//! What Drover stores, behind one completion-based trait: [`Store`].
 //!
-//! | Module | Story |
+//! | Module | Purpose |
 //! | --- | --- |
-//! | [`log`] | append-only sequenced streams: envelopes and handshakes |
-//! | [`control`] | one partition of ordered records per realm, and the relay-wide directory |
-//! | [`embedded`] | both in one folder: the default |
+//! | [`stream`], [`log`] | numbered records: what is written, and what is read |
+//! | [`control`] | ordered records with conditional commits, and the directory of unique names |
+//! | [`memory`] | the store of the tests and the simulator |
+//! | [`scylla`](mod@scylla) | the store on ScyllaDB or Cassandra |
+//! | [`report`] | what opening, verifying and repairing report |
+//! | [`embedded`] | the store in one folder: the default |
 //! | `segments` | its log: segments of our own |
 //! | [`blob`] | media objects, in a directory or a bucket |
 //! | [`archive`] | a store's contents as chunks, for export and import |
@@ -22,6 +25,7 @@ pub mod compat;
 pub mod contract;
 pub mod control;
 pub mod embedded;
+mod folder;
 mod health;
 pub mod log;
 pub mod memory;

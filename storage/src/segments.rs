@@ -402,6 +402,9 @@ impl SegmentLog {
         if core.health.has_failed() {
             return Some("a sync failed: it takes nothing until it is restarted");
         }
+        if !core.files.disk.is_in_place() {
+            return Some(crate::folder::MOVED);
+        }
         if core.health.is_stuck() {
             return Some("a commit is stuck");
         }

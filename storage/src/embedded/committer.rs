@@ -135,9 +135,9 @@ impl Committer<'_> {
                 if is_over {
                     break;
                 }
-                match Instant::now() < at {
+                match Instant::now() < at || !self.health.folder.is_in_place() {
                     true => thread::park_timeout(REFUSE_EVERY),
-                    false => self.mend(),
+                    false => self.recover(),
                 }
                 continue;
             }
@@ -158,17 +158,17 @@ impl Committer<'_> {
     }
 
     fn commit(&mut self, requests: Vec<Request>, bytes: u64) {
-        if matches!(self.state, State::Failed) || !self.has_room(bytes) {
+        if matches!(self.state, State::Failed) || !self.health.folder.is_in_place() || !self.has_room(bytes) {
             for request in requests {
                 guarded("an answer to a commit", || request.refuse());
             }
             return;
         }
-        self.health.begin();
+        self.health.commits.begin();
         let mut decided = Vec::with_capacity(requests.len());
         let written = self.write(requests, &mut decided);
         let outcome = self.outcome(written);
-        self.health.end();
+        self.health.commits.end();
         for Decided { wrote, answer } in decided {
             let failed = outcome
                 .err()

@@ -5,20 +5,19 @@ use super::guard::Guard;
 use super::readers::{self, Job};
 use super::synced::Synced;
 use super::tables::{self, GroupMark, Tables};
-use super::{OpenError, RESTORE, STUCK, audit, format};
+use super::{OpenError, RESTORE, audit, format};
 use crate::answer::Answer;
 use crate::control::{ControlBatch, ControlStore, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
+use crate::folder::{Anchor, MOVED};
 use crate::wake_queue::{Parked, WakeQueue};
 use crate::{Done, RealmId, StoreError};
 use bytes::Bytes;
 use fjall::PersistMode;
-use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
 
 /// The store. Closed when it is dropped: what was handed over is finished and answered, then the threads end.
 pub(super) struct FjallControl {
@@ -51,41 +50,23 @@ impl Slot {
 pub(super) struct Health {
     /// A write failed; it is tried again and again whether one works.
     down: AtomicBool,
-    /// For good: until the next start nothing is taken.
-    failed: AtomicBool,
+    pub(super) commits: crate::health::Health,
     /// A record that was asked for can't be read.
     damaged: AtomicBool,
     /// The store's folder, to ask how much room is left, and how much is never used.
-    folder: File,
+    pub(super) folder: Anchor,
     pub(super) reserve_bytes: u64,
-    opened: Instant,
-    /// When the commit under way began, in milliseconds since `opened` and one; 0 if there is none.
-    began_ms: AtomicU64,
 }
 
 impl Health {
-    fn new(folder: File, reserve_bytes: u64) -> Self {
+    fn new(folder: Anchor, reserve_bytes: u64) -> Self {
         Self {
             down: AtomicBool::new(false),
-            failed: AtomicBool::new(false),
+            commits: crate::health::Health::new(),
             damaged: AtomicBool::new(false),
             folder,
             reserve_bytes,
-            opened: Instant::now(),
-            began_ms: AtomicU64::new(0),
         }
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.opened.elapsed().as_millis() as u64 + 1
-    }
-
-    pub(super) fn begin(&self) {
-        self.began_ms.store(self.now_ms(), Ordering::Relaxed);
-    }
-
-    pub(super) fn end(&self) {
-        self.began_ms.store(0, Ordering::Relaxed);
     }
 
     pub(super) fn set_down(&self, down: bool) {
@@ -96,15 +77,11 @@ impl Health {
         self.damaged.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn fail(&self) {
-        self.failed.store(true, Ordering::Relaxed);
-    }
-
     /// Whether so much can surely be written. Asked afresh each time: a relay that is out of rotation for a full disk
     /// gets no writes by which it could notice that there is room again.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         // Where the file system does not say, writing will tell.
-        rustix::fs::fstatvfs(&self.folder).map_or(true, |stat| {
+        rustix::fs::fstatvfs(&self.folder.file).map_or(true, |stat| {
             let free = stat.f_bavail.saturating_mul(stat.f_frsize);
             free >= self.reserve_bytes.saturating_add(bytes)
         })
@@ -113,12 +90,13 @@ impl Health {
     /// What is wrong, for an operator.
     pub(super) fn ailment(&self) -> Option<&'static str> {
         let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
-        let began_ms = self.began_ms.load(Ordering::Relaxed);
-        if is(&self.failed) {
+        if self.commits.has_failed() {
             Some("a sync failed: it takes nothing until it is restarted")
+        } else if !self.folder.is_in_place() {
+            Some(MOVED)
         } else if is(&self.down) {
             Some("a write failed: it takes nothing until one works again")
-        } else if began_ms != 0 && self.now_ms().saturating_sub(began_ms) > STUCK.as_millis() as u64 {
+        } else if self.commits.is_stuck() {
             Some("a commit is stuck")
         } else if !self.has_room(0) {
             Some("too little is free on its disk")
@@ -158,7 +136,7 @@ impl FjallControl {
     pub(super) fn open(folder: &Path, store: &[u8; 16], reserve_bytes: u64) -> Result<Self, OpenError> {
         let (synced, synced_group) = Synced::open(folder)?;
         let (tables, group) = open_checked(folder, store, synced_group)?;
-        let folder_file = File::open(folder).map_err(|e| format::io(folder, e))?;
+        let folder_file = Anchor::new(folder).map_err(|e| format::io(folder, e))?;
 
         let shared = Arc::new(Shared {
             database: Slot(RwLock::new(Some(tables))),
@@ -222,7 +200,7 @@ impl FjallControl {
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        self.shared.health.failed.load(Ordering::Relaxed)
+        self.shared.health.commits.has_failed()
     }
 
     /// Lends the database itself.

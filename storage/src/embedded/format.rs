@@ -86,9 +86,7 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
 
 /// Makes durable which files a folder holds.
 pub(super) fn sync_folder(folder: &Path) -> Result<(), OpenError> {
-    File::open(folder)
-        .and_then(|f| f.sync_all())
-        .map_err(|e| io(folder, e))
+    crate::folder::sync(folder).map_err(|e| io(folder, e))
 }
 
 /// Locks a folder that is a store of this version, and changes nothing.
@@ -123,14 +121,24 @@ pub(super) fn lock(folder: &Path) -> Result<Lock, OpenError> {
     let mut options = File::options();
     let file = match options.create(true).truncate(false).write(true).open(&path) {
         // As the system leaves a disk that fails: what is on it can still be saved.
-        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => File::open(&path),
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied
+            ) =>
+        {
+            File::open(&path).or(Err(error))
+        }
         opened => opened,
     };
     let file = file.map_err(|e| io(&path, e))?;
     match file.try_lock() {
         Ok(()) => Ok(Lock(file)),
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked(folder.into())),
-        Err(TryLockError::Error(e)) => Err(io(&path, e)),
+        Err(TryLockError::Error(error)) => {
+            let what = "has no file locks, so a second process could corrupt the store";
+            Err(io(&path, crate::folder::explain(error, what)))
+        }
     }
 }
 
@@ -183,6 +191,8 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
         refuse_strangers(folder)?;
     }
     let lock = lock(folder)?;
+    // Fails here, with the reason, on a file system that cannot do it.
+    sync_folder(folder)?;
     // Only now is it certain that nobody else is making a store here.
     let format_path = folder.join(FORMAT);
     if exists(&format_path)? {
@@ -268,7 +278,7 @@ pub(super) fn remove_folder(folder: &Path) -> Result<(), OpenError> {
 
 /// Refuses to begin what there is no room for.
 pub(super) fn check_room(folder: &Path, bytes: u64) -> Result<(), OpenError> {
-    match System.free_bytes(folder) {
+    match System::Plain.free_bytes(folder) {
         Some(free) if free < bytes => {
             let full = format!("this takes {bytes} bytes, and the disk has {free} left");
             Err(io(folder, std::io::Error::new(ErrorKind::StorageFull, full)))
@@ -285,7 +295,13 @@ pub(super) fn copy_folder(from: &Path, to: &Path) -> Result<(), OpenError> {
         let to = to.join(from.file_name().unwrap_or_default());
         match from.is_dir() {
             true => copy_folder(&from, &to)?,
-            false => drop(fs::copy(&from, &to).map_err(|e| io(&from, e))?),
+            // Without the permissions: the copy must be writable.
+            false => {
+                let mut file = File::open(&from).map_err(|e| io(&from, e))?;
+                File::create(&to)
+                    .and_then(|mut copy| std::io::copy(&mut file, &mut copy))
+                    .map_err(|e| io(&to, e))?;
+            }
         }
     }
     Ok(())

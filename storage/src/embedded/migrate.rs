@@ -148,7 +148,7 @@ pub(super) fn to_2(folder: &Path, format: &Format) -> Result<(), OpenError> {
     {
         let control = FjallControl::open(&control_folder, &store, committer::RESERVE_BYTES)?;
         import(
-            Arc::new(System),
+            Arc::new(System::Plain),
             &log_folder,
             store,
             &control,

@@ -44,7 +44,7 @@ impl Committer<'_> {
     }
 
     /// Tries whether writing works again.
-    pub(super) fn mend(&mut self) {
+    pub(super) fn recover(&mut self) {
         let is_open = self.database.with(|tables| tables.is_some());
         if !is_open {
             // Nobody waits for an answer.
@@ -73,7 +73,7 @@ impl Committer<'_> {
 
     fn fail(&mut self, outcome: Result<(), StoreError>) -> Result<(), StoreError> {
         self.state = State::Failed;
-        self.health.fail();
+        self.health.commits.fail();
         outcome
     }
 

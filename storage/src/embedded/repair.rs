@@ -44,7 +44,7 @@ fn save(
     let old_control = to.join(OLD_CONTROL);
     format::copy_folder(&from.join(CONTROL), &old_control)?;
     let control = FjallControl::open(&old_control, store, committer::RESERVE_BYTES)?;
-    let (disk, log) = (Arc::new(System), from.join(LOG));
+    let (disk, log) = (Arc::new(System::Plain), from.join(LOG));
     let findings = verify(disk.clone(), &log, &control, store);
     format::check_room(to, findings.bytes + committer::RESERVE_BYTES)?;
     let salvage = Salvage::find(disk.clone(), &log, &control, store)?;

@@ -49,8 +49,7 @@ impl Snapshot for Moment {
             }
             return Err(error);
         }
-        drop(new.lock);
-        Embedded::verify(to)
+        super::verification::check(to, &to.join(CONTROL), self.log.store())
     }
 }
 
@@ -73,7 +72,7 @@ impl Moment {
         })?;
         {
             let control = FjallControl::open(&to.join(CONTROL), self.log.store(), committer::RESERVE_BYTES)?;
-            self.log.copy(Arc::new(System), &to.join(LOG), &control)?;
+            self.log.copy(Arc::new(System::Plain), &to.join(LOG), &control)?;
         }
         let format = Format {
             version: new.version,

@@ -506,3 +506,45 @@ fn numbers_of_entries_are_not_believed() {
     let store = Embedded::open(folder.path()).expect("opens once it is whole again");
     everything(&store).expect("reads");
 }
+
+#[test]
+fn a_folder_that_is_moved_or_replaced_takes_nothing_until_it_is_back() {
+    let parent = tempfile::tempdir().expect("temporary folder");
+    let [home, away] = ["store", "away"].map(|name| parent.path().join(name));
+    let store = Embedded::open(&home).expect("opens");
+    append(&store, 0, 1, 10).expect("appends");
+    fs::rename(&home, &away).expect("moves");
+    for _ in ["missing", "replaced"] {
+        assert_eq!(append(&store, 0, 2, 10), Err(StoreError::NotCommitted));
+        assert_eq!(put(&store, "x"), Err(StoreError::NotCommitted));
+        assert_eq!(
+            crate::Store::health(&store),
+            Health::Degraded(crate::folder::MOVED)
+        );
+        drop(Embedded::open(&home).expect("opens another"));
+    }
+    fs::remove_dir_all(&home).expect("removes");
+    fs::rename(&away, &home).expect("moves");
+    assert!(store.healthy());
+    assert_eq!(
+        (append(&store, 0, 2, 10), put(&store, "x")),
+        (Ok(()), Ok(Outcome::Applied))
+    );
+}
+
+#[test]
+fn verify_changes_nothing_and_names_the_original_file() {
+    let (folder, journal, length) = in_journal();
+    let mut bytes = fs::read(&journal).expect("readable");
+    // A torn tail, which opening would cut off.
+    bytes.push(1);
+    fs::write(&journal, &bytes).expect("writable");
+    let before = files(folder.path());
+    assert_eq!(Embedded::verify(folder.path()).expect("verifies").damage, []);
+    assert!(files(folder.path()) == before);
+    bytes[length / 2] ^= 1;
+    fs::write(&journal, &bytes).expect("writable");
+    assert!(
+        matches!(Embedded::verify(folder.path()), Err(OpenError::Unusable { file, .. }) if file == journal)
+    );
+}

@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_refusal_because_of_tablets_gets_the_statement_that_helps() {
-        let advice = tablets_advice("LWT is not yet supported with tablets", "relay").unwrap();
+        let advice = tablets_advice("LWT is not yet supported with tablets", "relay").expect("valid");
         assert!(advice.contains("CREATE KEYSPACE relay") && advice.ends_with(WITHOUT_TABLETS));
         assert_eq!(tablets_advice("Undefined column name", "relay"), None);
     }

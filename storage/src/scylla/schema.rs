@@ -346,7 +346,7 @@ mod tests {
     #[test]
     fn replication_is_a_number_or_a_list_of_datacenters() {
         assert_eq!("3".parse(), Ok(Replication::uniform(3)));
-        let two: Replication = "east:3, eu-west:2".parse().unwrap();
+        let two: Replication = "east:3, eu-west:2".parse().expect("valid");
         assert_eq!(two.weakest(), 2);
         assert!(two.cql().ends_with("'east': 3, 'eu-west': 2}"));
         for bad in ["", "0", "3,3", "east", ":3", "east:0", "a'b:3"] {

@@ -130,7 +130,7 @@ impl Committer {
             true => Purpose::Deletions,
             false => Purpose::Records,
         };
-        if is_full && !core.has_room(purpose) {
+        if !core.files.disk.is_in_place() || (is_full && !core.has_room(purpose)) {
             return Err(StoreError::NotCommitted);
         }
         if let Err(error) = self.make_room(bytes as u64, purpose, is_full) {

@@ -3,6 +3,7 @@
 //!
 //! Plain `write` and `fdatasync`, through the C library: a batch is one write and one sync.
 
+use crate::folder::{self, Anchor};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -27,6 +28,10 @@ pub(crate) trait Disk: Send + Sync {
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
     /// Free bytes where the folder lies, if the system says.
     fn free_bytes(&self, folder: &Path) -> Option<u64>;
+    /// Whether the path of the log still names the folder that was opened.
+    fn is_in_place(&self) -> bool {
+        true
+    }
 }
 
 /// An open file.
@@ -46,10 +51,29 @@ pub(crate) trait DiskFile: Send + Sync {
 }
 
 /// The operating system's.
-pub(crate) struct System;
+pub(crate) enum System {
+    Plain,
+    /// Opens files only for reading.
+    ReadOnly,
+    /// Touches no path while this folder is not in place: another store may be there.
+    Anchored(Anchor),
+}
+
+impl System {
+    fn check(&self) -> io::Result<()> {
+        match self.is_in_place() {
+            true => Ok(()),
+            false => Err(io::Error::new(
+                io::ErrorKind::StaleNetworkFileHandle,
+                folder::MOVED,
+            )),
+        }
+    }
+}
 
 impl Disk for System {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.check()?;
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -60,7 +84,9 @@ impl Disk for System {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        match OpenOptions::new().read(true).write(true).open(path) {
+        self.check()?;
+        let is_writable = !matches!(self, Self::ReadOnly);
+        match OpenOptions::new().read(true).write(is_writable).open(path) {
             // What is on a disk that takes nothing any more can still be read.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
                 Ok(Arc::new(File::open(path)?))
@@ -70,10 +96,12 @@ impl Disk for System {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.check()?;
         fs::rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        self.check()?;
         fs::remove_file(path)
     }
 
@@ -82,7 +110,12 @@ impl Disk for System {
     }
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        File::open(folder)?.sync_all()
+        self.check()?;
+        folder::sync(folder)
+    }
+
+    fn is_in_place(&self) -> bool {
+        !matches!(self, Self::Anchored(anchor) if !anchor.is_in_place())
     }
 
     fn free_bytes(&self, folder: &Path) -> Option<u64> {

@@ -23,8 +23,9 @@ use std::time::{Duration, Instant};
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 10;
 
-/// What a disk says that takes no more.
-const NO_ROOM: [ErrorKind; 3] = [
+/// Errors that can pass: no space, or a folder that is not in place.
+const TRANSIENT: [ErrorKind; 4] = [
+    ErrorKind::StaleNetworkFileHandle,
     ErrorKind::StorageFull,
     ErrorKind::QuotaExceeded,
     ErrorKind::FileTooLarge,
@@ -300,7 +301,7 @@ fn tidy(core: &Arc<Core>) {
                 report(&stopped, "segments could not be rewritten");
                 // Without room it works another time.
                 let is_full = match &stopped {
-                    compact::Stopped::Io(error) => NO_ROOM.contains(&error.kind()),
+                    compact::Stopped::Io(error) => TRANSIENT.contains(&error.kind()),
                     compact::Stopped::Store(error) => *error == StoreError::NotCommitted,
                     compact::Stopped::Closed => true,
                 };

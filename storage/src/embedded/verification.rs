@@ -1,0 +1,45 @@
+//! Checks a closed store. fjall writes when it opens a database, so the control store is checked on a scratch copy.
+
+use super::fjall_control::FjallControl;
+use super::{CONTROL, Findings, LOG, OpenError, format};
+use crate::segments::disk::System;
+use crate::segments::verify::verify;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// [`super::Embedded::verify`].
+pub(super) fn read_only(folder: &Path) -> Result<Findings, OpenError> {
+    let entered = format::enter_existing(folder)?;
+    let name = format!("drover-verify-{:x}", getrandom::u64().unwrap_or_default());
+    let create = |path: PathBuf| DirBuilder::new().mode(0o700).create(&path).map(|()| path);
+    // In a container, the data volume may be the only writable place.
+    let scratch = create(std::env::temp_dir().join(&name)).or_else(|_| create(folder.join("..").join(&name)));
+    let scratch = scratch.map_err(|error| format::io(Path::new("a scratch folder in TMPDIR"), error))?;
+    let (original, copy) = (folder.join(CONTROL), scratch.join(CONTROL));
+    let copied = if original.exists() {
+        format::copy_folder(&original, &copy)
+    } else {
+        Ok(())
+    };
+    let mut result = copied.and_then(|()| check(folder, &copy, &entered.format.store));
+    let _ = fs::remove_dir_all(&scratch);
+    if let Err(OpenError::Unusable { file, .. }) = &mut result
+        && let Ok(inside) = file.strip_prefix(&scratch)
+    {
+        *file = folder.join(inside);
+    }
+    result
+}
+
+/// Checks the log in `folder` against the control store in `control`, which it opens for writing.
+pub(super) fn check(folder: &Path, control: &Path, store: &[u8; 16]) -> Result<Findings, OpenError> {
+    let control = FjallControl::open(control, store, 0)?;
+    Ok(verify(
+        Arc::new(System::ReadOnly),
+        &folder.join(LOG),
+        &control,
+        store,
+    ))
+}

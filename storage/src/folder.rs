@@ -1,0 +1,86 @@
+//! What the embedded store needs of its folders: that they stay in place, and that they can be synced and locked.
+
+use rustix::io::Errno;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The health of a store whose folder is not in place.
+pub(crate) const MOVED: &str = "its folder was moved away or replaced";
+
+/// Notices when a path stops naming the folder that was opened. Open files would still accept writes then, but the
+/// next start would not find them.
+pub(crate) struct Anchor {
+    path: PathBuf,
+    /// Kept open, so that no other folder can get its inode.
+    pub(crate) file: File,
+    identity: (u64, u64),
+    is_away: AtomicBool,
+}
+
+impl Anchor {
+    pub(crate) fn new(path: &Path) -> io::Result<Self> {
+        let file = File::open(path)?;
+        let opened = file.metadata()?;
+        Ok(Self {
+            path: path.into(),
+            file,
+            identity: (opened.dev(), opened.ino()),
+            is_away: AtomicBool::new(false),
+        })
+    }
+
+    /// Costs one `stat`. Logs each change.
+    pub(crate) fn is_in_place(&self) -> bool {
+        let is_away = !fs::metadata(&self.path).is_ok_and(|now| (now.dev(), now.ino()) == self.identity);
+        let folder = self.path.display();
+        match (self.is_away.swap(is_away, Ordering::Relaxed), is_away) {
+            (false, true) => {
+                tracing::error!(%folder, "the store's folder was moved or replaced: writes are refused until it is back")
+            }
+            (true, false) => tracing::info!(%folder, "the store's folder is back"),
+            _ => {}
+        }
+        !is_away
+    }
+}
+
+/// Makes the folder's entries durable.
+pub(crate) fn sync(folder: &Path) -> io::Result<()> {
+    let what = "cannot sync a directory, so a crash could lose acknowledged data";
+    File::open(folder)?
+        .sync_all()
+        .map_err(|error| explain(error, what))
+}
+
+/// Adds the remedy to an error that means that the file system lacks a feature.
+pub(crate) fn explain(error: io::Error, what: &str) -> io::Error {
+    let remedy = "Put the store on a local disk or a block volume (ext4, XFS), or use a scylla:// database";
+    match Errno::from_io_error(&error) {
+        Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS | Errno::NOLCK) => io::Error::new(
+            ErrorKind::Unsupported,
+            format!("this file system {what} ({error}). {remedy}"),
+        ),
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_missing_feature_is_named_with_the_remedy() {
+        // Like some network file systems, procfs cannot sync a directory.
+        let said = sync(Path::new("/proc")).expect_err("fails").to_string();
+        assert!(
+            said.contains("cannot sync a directory") && said.contains("local disk"),
+            "{said}"
+        );
+        assert_eq!(explain(Errno::NOLCK.into(), "").kind(), ErrorKind::Unsupported);
+        assert_eq!(explain(Errno::NOSPC.into(), "").kind(), ErrorKind::StorageFull);
+    }
+}
