@@ -9,6 +9,8 @@ mod clients;
 mod conform;
 #[path = "e2e/crash.rs"]
 mod crash;
+#[path = "e2e/database.rs"]
+mod database;
 #[path = "e2e/limits.rs"]
 mod limits;
 #[path = "e2e/output.rs"]

@@ -88,7 +88,11 @@ impl Relay {
             let (name, value) = pair
                 .split_once('=')
                 .ok_or_else(|| Error::Usage(format!("--env {pair}: NAME=VALUE expected")))?;
-            command.env(name, value);
+            // Gives each relay a keyspace of its own.
+            command.env(
+                name,
+                value.replace("{name}", &format!("bench_{:x}", u64::from_le_bytes(random()))),
+            );
         }
         again.envs(
             command

@@ -166,6 +166,7 @@ pub(super) fn page(running: &Running, ready: &Readiness) -> String {
     running.services().for_each(|service| service.metrics(&mut page));
     process::add_store(&mut page, &running.store_dir());
     crate::quic::report::metrics(running, &mut page);
+    running.store.metrics(&mut page.0);
     process::add(&mut page);
     page.0
 }

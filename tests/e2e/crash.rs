@@ -30,6 +30,7 @@ async fn write(
     salt: u64,
     seen: &Mutex<Acknowledged>,
     busy: &AtomicBool,
+    failure: Failure,
 ) -> Result<(), drover_client::Error> {
     let mut sent: HashMap<Hash, SealedEnvelope> = HashMap::new();
     let (mut under_way, mut n) = (0usize, 0u64);
@@ -68,12 +69,16 @@ async fn write(
                 let envelope = sent.remove(&hash).unwrap();
                 let before = seen.lock().unwrap().envelopes.insert(hash, (seq, envelope));
                 assert!(before.is_none(), "acknowledged twice");
-                busy.store(true, Ordering::Relaxed);
+                busy.fetch_or(n > 2 * WINDOW as u64, Ordering::Relaxed);
             }
             Frame::Handshake { seq, message, .. } => {
                 let before = seen.lock().unwrap().handshakes.insert(seq, message.to_vec());
                 assert!(before.is_none(), "a handshake number was given twice");
             }
+            Frame::Error {
+                code: Code::Backpressure | Code::Failover,
+                ..
+            } if failure == Failure::Store => return Ok(()),
             other => panic!("{other:?}"),
         }
         under_way -= 1;
@@ -124,6 +129,20 @@ async fn read_all(relay: &Relay, device: &Identity, group: GroupId) -> HashMap<H
 /// keeps it, handshakes stay dense from 0.
 #[tokio::test(flavor = "multi_thread")]
 async fn fifty_kills_lose_nothing_that_was_acknowledged() {
+    crash_under_load(KILLS, Failure::Relay, |relay, _| relay.kill_and_restart()).await;
+}
+
+/// What fails in a round.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Failure {
+    /// Every connection ends.
+    Relay,
+    /// Writers may be told to retry, or notice nothing.
+    Store,
+}
+
+/// Calls `crash` under load in each round, then checks everything that was acknowledged.
+pub(crate) async fn crash_under_load(rounds: usize, failure: Failure, crash: impl Fn(&mut Relay, usize)) {
     let mut relay = Relay::start(&[
         ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "100000000"),
         ("WEALD_RELAY_SEND_BYTES_PER_MINUTE", "100000000000"),
@@ -136,7 +155,7 @@ async fn fifty_kills_lose_nothing_that_was_acknowledged() {
     let (workspace, founder) = relay.found(&keys).await;
     let root = workspace.root();
     let seen = Arc::new(Mutex::new(Acknowledged::default()));
-    for kill in 0..KILLS {
+    for kill in 0..rounds {
         let busy = Arc::new(AtomicBool::new(false));
         let mut writers = tokio::task::JoinSet::new();
         for (i, device) in devices.iter().enumerate() {
@@ -148,18 +167,25 @@ async fn fifty_kills_lose_nothing_that_was_acknowledged() {
             let salt = (kill * WRITERS + i) as u64;
             writers.spawn(async move {
                 // It ends with the relay.
-                let _ = write(&mut connection, root, salt, &seen, &busy).await;
+                let _ = write(&mut connection, root, salt, &seen, &busy, failure).await;
             });
         }
         while !busy.load(Ordering::Relaxed) {
+            assert!(
+                writers.try_join_next().is_none(),
+                "a writer ended before the crash"
+            );
             tokio::task::yield_now().await;
         }
         // Somewhere in the next fifty milliseconds of load.
         let random = Identity::generate().public().0[0];
         tokio::time::sleep(std::time::Duration::from_micros(u64::from(random) * 200)).await;
-        relay.kill_and_restart();
+        crash(&mut relay, kill);
+        if failure == Failure::Store {
+            writers.abort_all();
+        }
         while let Some(ended) = writers.join_next().await {
-            ended.unwrap();
+            assert!(!ended.is_err_and(|error| error.is_panic()));
         }
     }
 
@@ -221,7 +247,7 @@ async fn fifty_kills_lose_nothing_that_was_acknowledged() {
         "an acknowledged handshake is gone"
     );
     assert!(
-        seen.envelopes.len() > KILLS * 10,
+        seen.envelopes.len() > rounds * 10,
         "the load was no load: {}",
         seen.envelopes.len()
     );

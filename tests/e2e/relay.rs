@@ -15,7 +15,23 @@ use tempfile::TempDir;
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_drover");
 
+/// The script that controls the test database.
+pub(crate) const CASSANDRA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/services/cassandra");
+
+/// The database that relays run on in place of the embedded store. The suites about files and memory never use one.
+pub(crate) fn test_database() -> Option<String> {
+    static SKIPPED: std::sync::Once = std::sync::Once::new();
+    let address = std::env::var("DROVER_TEST_CQL").ok();
+    if address.is_none() {
+        let note = b"skipped on a database: without DROVER_TEST_CQL, relays run on the embedded store\n";
+        SKIPPED.call_once(|| drop(std::io::Write::write_all(&mut std::io::stderr(), note)));
+    }
+    address.filter(|_| !matches!(env!("CARGO_CRATE_NAME"), "chaos" | "hostile"))
+}
+
 pub(crate) struct Relay {
+    /// The URL of its keyspace on the test database.
+    pub(crate) database: Option<String>,
     pub(crate) data: TempDir,
     pub(crate) child: Child,
     listen: String,
@@ -47,10 +63,18 @@ impl Relay {
     pub(crate) fn start_without_invite(env: &[(&str, &str)]) -> Self {
         let data = tempfile::tempdir().unwrap();
         let (listen, private) = (free_address(), free_address());
-        let env: Vec<(String, String)> = env.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
+        let database =
+            test_database().map(|address| format!("scylla://{address}/test_{:x}", fastrand::u64(..)));
+        let url = database.as_deref().map(|url| ("WEALD_RELAY_DATABASE_URL", url));
+        let env: Vec<(String, String)> = url
+            .iter()
+            .chain(env)
+            .map(|(k, v)| ((*k).into(), (*v).into()))
+            .collect();
         let (child, said) = spawn_by(Command::new(PROGRAM), data.path(), &listen, &private, &env)
             .unwrap_or_else(|(code, said)| panic!("the relay ended before it listened, {code:?}: {said}"));
         Self {
+            database,
             data,
             child,
             listen,
@@ -256,6 +280,9 @@ impl Drop for Relay {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if let Some(url) = &self.database {
+            let _ = Command::new(CASSANDRA).args(["drop", url]).status();
+        }
     }
 }
 

@@ -17,13 +17,20 @@ const SPARE: f64 = 1.5;
 /// Connections of the reference setting.
 const CONNECTIONS: usize = 64;
 /// Ciphertext of the reference setting, bytes.
-const SIZE_BYTES: usize = 256;
+pub(super) const SIZE_BYTES: usize = 256;
 
 /// Measures it.
 pub(super) fn run(args: &Options) -> Result<Row, Error> {
-    let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
+    run_on(args, &Bench::enter(args, connections(args))?)
+}
+
+pub(super) fn connections(args: &Options) -> usize {
+    args.connections.unwrap_or(CONNECTIONS).max(1)
+}
+
+pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
+    let connections = connections(args);
     let size_bytes = args.size_or(SIZE_BYTES);
-    let bench = Bench::enter(args, connections)?;
     let groups = bench.workspace.groups(args.groups.unwrap_or(connections).max(1));
     let mut net = Net::new()?;
     let mut load = Ingest::new(args.window);
@@ -37,7 +44,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let mut runs = Vec::new();
     for _ in 0..args.runs {
         load.prepare((warm_rate * (args.seconds + RAMP.as_secs_f64()) * SPARE) as usize);
-        runs.push(measure(args, &bench, &mut net, &mut load)?);
+        runs.push(measure(args, bench, &mut net, &mut load)?);
     }
     let what = format!(
         "durable SEND, {connections} connections, {} groups, {size_bytes} B, window {}",

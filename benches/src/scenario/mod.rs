@@ -2,6 +2,7 @@
 
 mod access;
 mod blob;
+mod database;
 mod drop;
 mod fanout;
 mod federation;

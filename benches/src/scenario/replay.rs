@@ -24,21 +24,24 @@ const STALL: Duration = Duration::from_millis(50);
 /// A pass that has brought nothing for this long has failed.
 const PASS_TIMEOUT: Duration = Duration::from_secs(20);
 /// The bounds of one backfill (02 §8): envelopes, and bytes with 256 of overhead each.
-const BACKFILL_ENVELOPES: usize = 255;
+pub(super) const BACKFILL_ENVELOPES: usize = 255;
 const BACKFILL_BYTES: usize = 7_335_936;
 const BACKFILL_OVERHEAD_BYTES: usize = 256;
 
 /// Measures it.
 pub(super) fn run(args: &Options) -> Result<Row, Error> {
+    run_on(args, &Bench::enter(args, super::LOADERS)?)
+}
+
+pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
-    let bench = Bench::enter(args, super::LOADERS)?;
     let group = bench.workspace.groups(1)[0];
-    Ingest::fill(&bench, group, size_bytes, args.stored())?;
+    Ingest::fill(bench, group, size_bytes, args.stored())?;
     let mut batch_max =
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
     // The first pass warms the relay, and tells how many envelopes a backfill of it really has.
     // How much room it keeps in its queue is its own business (02 §8).
-    let warm = pass(args, &bench, group, batch_max)?;
+    let warm = pass(args, bench, group, batch_max)?;
     if warm.stalls > 1 {
         batch_max = warm.stalled_at_max;
     }
@@ -48,7 +51,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         let mut left = Duration::from_secs_f64(args.seconds);
         while left > Duration::ZERO {
             let started = Instant::now();
-            passes.push(pass(args, &bench, group, batch_max)?);
+            passes.push(pass(args, bench, group, batch_max)?);
             left = left.saturating_sub(started.elapsed());
         }
         let stalls = passes.iter().map(|pass| pass.stalls as f64).sum();

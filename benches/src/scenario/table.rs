@@ -256,6 +256,19 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         super::federation::run,
     )
     .over(&[Transport::Ws, Transport::Wss, Transport::QuicControl], &[]),
+    Scenario::new(
+        "database",
+        "Ingest and replay on ScyllaDB or Cassandra, beside the bare driver (needs --spawn)",
+        super::database::run,
+    )
+    .beside(
+        nothing,
+        &[
+            ("ingest", "raw-cql-write"),
+            ("ingest", "ingest-embedded"),
+            ("replay", "raw-cql-read"),
+        ],
+    ),
     Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
     Scenario::new(
         "peers",

@@ -1,0 +1,176 @@
+//! The relay on a CQL database, beside the bare driver on the same tables and beside the embedded store.
+
+use super::{Bench, LOADERS, ingest, replay, row};
+use crate::error::Error;
+use crate::inflight::latencies;
+use crate::measure::{Row, Run, Window};
+use crate::options::Options;
+use crate::workspace::random;
+use bytes::Bytes;
+use scylla::client::session::Session;
+use scylla::client::session_builder::SessionBuilder;
+use scylla::statement::batch::{Batch, BatchType};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+type Failed = Box<dyn std::error::Error + Send + Sync>;
+
+const URL: &str = "WEALD_RELAY_DATABASE_URL=scylla://";
+/// About what an envelope adds to its ciphertext.
+const ENVELOPE_BYTES: usize = 90;
+/// As in the relay's store.
+const BUCKET_ROWS: usize = 16_384;
+
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let hosts = args
+        .env
+        .iter()
+        .find_map(|pair| pair.strip_prefix(URL)?.strip_suffix("/{name}"));
+    let hosts = hosts
+        .filter(|_| args.is_spawned())
+        .ok_or_else(|| Error::Usage(format!("this needs --spawn --env '{URL}HOST:PORT/{{name}}'")))?;
+    measure(args, hosts).map_err(|error| Error::Unexpected(error.to_string()))
+}
+
+fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let session = Arc::new(runtime.block_on(SessionBuilder::new().known_nodes(hosts.split(',')).build())?);
+    let mut embedded = args.clone();
+    embedded.env.retain(|pair| !pair.starts_with(URL));
+    let mut rows = vec![Row {
+        name: "ingest-embedded",
+        ..ingest::run(&embedded)?
+    }];
+    let mut on_new_keyspace = |devices, run: &dyn Fn(Bench) -> Result<[Row; 2], Failed>| {
+        let keyspace = format!("bench_{:x}", u64::from_le_bytes(random()));
+        let mut args = embedded.clone();
+        args.env.push(format!("{URL}{hosts}/{keyspace}"));
+        let bench = Bench::enter(&args, devices)?;
+        runtime.block_on(session.use_keyspace(&keyspace, false))?;
+        let measured = run(bench);
+        runtime.block_on(session.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()))?;
+        measured.map(|pair| rows.extend(pair))
+    };
+    let connections = ingest::connections(args);
+    on_new_keyspace(connections, &|bench| {
+        let mut relay = ingest::run_on(args, &bench)?;
+        let page = bench.metrics().unwrap_or_default();
+        let metric = |name: &str| {
+            let value = page.lines().find_map(|line| {
+                line.strip_prefix("weald_relay_scylla_")?
+                    .strip_prefix(name)?
+                    .trim()
+                    .parse::<f64>()
+                    .ok()
+            });
+            value.ok_or("the relay has no database metrics")
+        };
+        let records = metric("batch_rows_sum")?;
+        let batch_rows = records / metric("batches_total")?;
+        let requests = metric("write_seconds_count")? + metric("conditional_seconds_count")?;
+        for run in &mut relay.runs {
+            run.extra.extend([
+                ("rows_per_batch", batch_rows),
+                ("sends_per_write_request", records / requests),
+            ]);
+        }
+        let bare = runtime.block_on(write(
+            args,
+            &session,
+            args.groups.unwrap_or(connections),
+            batch_rows.round() as usize,
+        ))?;
+        Ok([
+            relay,
+            row(
+                "raw-cql-write",
+                "the bare driver writes batches of the same size".into(),
+                vec![bare],
+            ),
+        ])
+    })?;
+    on_new_keyspace(LOADERS, &|bench| {
+        let relay = replay::run_on(args, &bench)?;
+        let bare = runtime.block_on(read(args, &session))?;
+        Ok([
+            relay,
+            row(
+                "raw-cql-read",
+                "the bare driver reads the same rows in pages of one backfill".into(),
+                vec![bare],
+            ),
+        ])
+    })?;
+    Ok(rows)
+}
+
+/// Each of `streams` writers keeps one batch in flight.
+async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usize) -> Result<Run, Failed> {
+    let insert =
+        "INSERT INTO records (stream, bucket, position, id, size, budget, data) VALUES (?, ?, ?, ?, ?, ?, ?)";
+    let batch = Batch::new_with_statements(
+        BatchType::Unlogged,
+        vec![session.prepare(insert).await?.into(); rows],
+    );
+    let size = args.size_or(ingest::SIZE_BYTES) + ENVELOPE_BYTES;
+    let data: Bytes = std::iter::repeat_with(random::<32>)
+        .flatten()
+        .take(size * rows)
+        .collect();
+    let (window, end) = (
+        Window::open(None)?,
+        Instant::now() + Duration::from_secs_f64(args.seconds),
+    );
+    let mut writers = tokio::task::JoinSet::new();
+    for _ in 0..streams {
+        let (session, batch, data, stream) = (session.clone(), batch.clone(), data.clone(), random::<33>());
+        writers.spawn(async move {
+            let mut written = 0;
+            while Instant::now() < end {
+                let bucket = (written / BUCKET_ROWS) as i64;
+                let values: Vec<_> = data
+                    .chunks(size)
+                    .zip(written as i32..)
+                    .map(|(data, at)| (&stream, bucket, at, &data[..32], size as i32, size as i32, data))
+                    .collect();
+                session.batch(&batch, values).await?;
+                written += rows;
+            }
+            Ok::<_, Failed>(written as u64)
+        });
+    }
+    let written = writers.join_all().await.into_iter().sum::<Result<u64, _>>()?;
+    Ok(window.close(written, latencies())?)
+}
+
+async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
+    let buckets = session
+        .query_unpaged("SELECT DISTINCT stream, bucket FROM records", ())
+        .await?
+        .into_rows_result()?;
+    let select = session
+        .prepare(
+            "SELECT position, data FROM records WHERE stream = ? AND bucket = ? AND position > ? LIMIT ?",
+        )
+        .await?;
+    let (window, mut count) = (Window::open(None)?, 0);
+    while window.elapsed().as_secs_f64() < args.seconds {
+        for bucket in buckets.rows::<(&[u8], i64)>()? {
+            let ((stream, bucket), mut after) = (bucket?, Some(-1));
+            while let Some(position) = after.take() {
+                let page = session
+                    .execute_unpaged(
+                        &select,
+                        (stream, bucket, position, replay::BACKFILL_ENVELOPES as i32),
+                    )
+                    .await?;
+                for row in page.into_rows_result()?.rows::<(i32, &[u8])>()? {
+                    (after, count) = (Some(row?.0), count + 1);
+                }
+            }
+        }
+    }
+    Ok(window.close(count, latencies())?)
+}

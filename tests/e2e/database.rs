@@ -1,0 +1,197 @@
+//! The program on a CQL database: its commands, and crashes of the database.
+
+use crate::crash::{Failure, crash_under_load};
+use crate::relay::{CASSANDRA, PROGRAM, Relay, free_address, settings, test_database};
+use drover_client::wire::error::Code;
+use drover_client::wire::frame::Frame;
+use drover_client::{Connection, Hello, SealedEnvelope};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const URL: &str = "WEALD_RELAY_DATABASE_URL";
+
+fn cassandra(action: &str) {
+    assert!(Command::new(CASSANDRA).arg(action).status().unwrap().success());
+}
+
+fn await_readiness(relay: &Relay, status: &str) -> Duration {
+    let began = Instant::now();
+    while !relay
+        .private("/readyz")
+        .starts_with(&format!("HTTP/1.1 {status}"))
+    {
+        assert!(
+            began.elapsed() < Duration::from_secs(60),
+            "readiness is not {status}"
+        );
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    began.elapsed()
+}
+
+fn assert_fails(mut command: Command, code: i32, mention: &str) {
+    let done = command.output().unwrap();
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert!(
+        done.status.code() == Some(code) && said.contains(mention),
+        "{}: {said}",
+        done.status
+    );
+}
+
+#[test]
+fn what_cannot_work_on_a_database_says_why() {
+    let data = tempfile::tempdir().unwrap();
+    let url = [(URL.into(), format!("scylla://{}/relay", free_address()))];
+    let hosted = [
+        ("WEALD_RELAY_PROFILE", "hosted"),
+        ("WEALD_RELAY_MIN_ENC", "mls"),
+        ("DROVER_SCYLLA_REPLICATION", "2"),
+    ];
+    for (arguments, env, code, mention) in [
+        ("serve", &[][..], 69, "cannot connect"),
+        ("migrate", &[], 69, "cannot connect"),
+        ("verify", &[], 78, "nodetool"),
+        ("snapshot copy", &[], 78, "drover export"),
+        ("repair copy", &[], 78, "nodetool repair"),
+        ("--check-config", &hosted, 78, "at least 3"),
+        (
+            "--check-config",
+            &[("DROVER_SCYLLA_USER", "relay")],
+            78,
+            "DROVER_SCYLLA_PASSWORD",
+        ),
+        (
+            "--check-config",
+            &[("DROVER_SCYLLA_CA_FILE", "ca.pem")],
+            78,
+            "must be on",
+        ),
+    ] {
+        let mut command = Command::new(PROGRAM);
+        settings(&mut command, data.path(), "127.0.0.1:0", "127.0.0.1:0", &url);
+        command.args(arguments.split(' ')).envs(env.iter().copied());
+        assert_fails(command, code, mention);
+    }
+}
+
+#[test]
+fn commands_work_beside_a_relay_and_after_it() {
+    if test_database().is_none() {
+        return;
+    }
+    let mut relay = Relay::start(&[]);
+    assert!(relay.command(&["migrate"]).contains("up to date"));
+    assert!(
+        relay
+            .command(&["workspace", "new", "beside.example"])
+            .contains("invite link")
+    );
+    assert!(relay.command(&["workspace", "list"]).contains("beside.example"));
+    assert!(relay.metric("weald_relay_scylla_conditional_seconds_count") > 0);
+    let mut rival = relay.prepare(&["serve"]);
+    rival.env("DROVER_DATA_DIR", relay.data.path().join("rival"));
+    assert_fails(rival, 69, "another process is using this keyspace");
+    relay.kill();
+    relay.command(&["workspace", "new", "after.example"]);
+    assert!(relay.command(&["workspace", "list"]).contains("after.example"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archive_moves_a_relay_to_the_embedded_store_and_back() {
+    if test_database().is_none() {
+        return;
+    }
+    let mut relay = Relay::start(&[]);
+    let (workspace, founder) = relay.found(&[]).await;
+    let embedded = format!("file://{}/embedded", relay.data.path().display());
+    let mut seqs = Vec::new();
+    for (round, next) in [Some(embedded), relay.database.clone(), None]
+        .into_iter()
+        .enumerate()
+    {
+        let mut connection =
+            Connection::connect(&relay.endpoint(), &founder, &Hello::groups([workspace.root()]))
+                .await
+                .unwrap();
+        let earlier = std::mem::take(&mut seqs);
+        // All but the last are duplicates, which keep their numbers.
+        for n in 0..=round {
+            let envelope = SealedEnvelope::new(workspace.root(), 1, vec![n as u8]).unwrap();
+            seqs.push(connection.send_envelope(&envelope).await.unwrap().seq);
+        }
+        assert!(
+            seqs.starts_with(&earlier) && seqs.is_sorted_by(|a, b| a + 1 < *b),
+            "{seqs:?}"
+        );
+        let Some(url) = next else { break };
+        let archive = format!("{round}.tar");
+        relay.command(&["export", "--out", &archive]);
+        relay.kill();
+        relay.set(URL, &url);
+        relay.command(&["import", "--from", &archive, "--replace"]);
+        relay.restart();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "kills the database: run by tests/services/cql-tests"]
+async fn one_node_an_outage_is_backpressure_and_ends_without_a_restart() {
+    let relay = Relay::start(&[]);
+    let (workspace, founder) = relay.found(&[]).await;
+    let mut connection = Connection::connect(&relay.endpoint(), &founder, &Hello::groups([workspace.root()]))
+        .await
+        .unwrap();
+    let envelope = SealedEnvelope::new(workspace.root(), 1, vec![1]).unwrap();
+    cassandra("kill");
+    await_readiness(&relay, "503");
+    connection
+        .send(&Frame::Send {
+            envelope: &envelope.encode(),
+        })
+        .await
+        .unwrap();
+    let answer = connection.recv().await.unwrap();
+    assert!(matches!(
+        answer.frame(),
+        Ok(Frame::Error {
+            code: Code::Backpressure,
+            ..
+        })
+    ));
+    cassandra("revive");
+    println!("ready {:?} after the database", await_readiness(&relay, "200"));
+    assert_eq!(connection.send_envelope(&envelope).await.unwrap().seq, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "kills the database: run by tests/services/cql-tests"]
+async fn one_node_killing_the_database_or_both_loses_nothing() {
+    crash_under_load(2, Failure::Store, |relay, round| {
+        cassandra("kill");
+        if round == 1 {
+            relay.kill();
+        }
+        cassandra("revive");
+        if round == 1 {
+            relay.restart();
+        }
+        await_readiness(relay, "200");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "kills a database node: run by tests/services/cql-tests 3"]
+async fn three_nodes_killing_one_loses_nothing_and_writes_go_on() {
+    crash_under_load(2, Failure::Store, |relay, round| {
+        // The second round writes to, and recovers from, the two nodes that are left.
+        if round == 0 {
+            cassandra("kill")
+        } else {
+            relay.kill_and_restart()
+        }
+        await_readiness(relay, "200");
+    })
+    .await;
+}
