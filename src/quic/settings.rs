@@ -19,6 +19,7 @@ pub(super) const PROFILE_KEYS: &[Key] = &[
     Key::QuicListen,
     Key::QuicCongestion,
     Key::QuicInitialWindow,
+    Key::QuicMinWindow,
     Key::QuicMtuDiscovery,
     Key::QuicAckFrequency,
     Key::QuicDatagramSendBuffer,
@@ -54,6 +55,8 @@ settings! {
     QuicCongestion "DROVER_QUIC_CONGESTION": Kind::Word(&["cubic", "new_reno", "bbr"]), Some("cubic"), Plain,
         "The congestion controller.";
     QuicInitialWindow "DROVER_QUIC_INITIAL_WINDOW": BYTES, Some("12000"), Plain, "The initial congestion window, in bytes.";
+    QuicMinWindow "DROVER_QUIC_MIN_WINDOW": between(0, 65_536), Some("9600"), Plain,
+        "The smallest congestion window in bytes, capped at the initial one. Keeps calls from queueing under random loss. 0: the controller's own minimum.";
     QuicMtuDiscovery "DROVER_QUIC_MTU_DISCOVERY": Kind::Flag, Some("on"), Plain,
         "Probes for packets of up to 1452 bytes. Off: 1200.";
     QuicAckFrequency "DROVER_QUIC_ACK_FREQUENCY": between(0, 1000), Some("0"), Plain,
@@ -134,6 +137,7 @@ pub(super) fn tuning(profile: &Config) -> Tuning {
         _ => Congestion::Cubic,
     };
     tuning.initial_window_bytes = number(Key::QuicInitialWindow);
+    tuning.min_window_bytes = number(Key::QuicMinWindow);
     tuning.mtu_discovery = profile.on(Key::QuicMtuDiscovery);
     tuning.ack_frequency = number(Key::QuicAckFrequency);
     tuning.datagram_send_bytes = number(Key::QuicDatagramSendBuffer);

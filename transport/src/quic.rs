@@ -5,7 +5,7 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | `listener`, `tuning` | what the binary configures |
+//! | `listener`, `tuning`, `window_floor` | what the binary configures |
 //! | `udp`, `port` | one shard's socket and endpoint of a listener; admission of handshakes |
 //! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
@@ -29,6 +29,7 @@ mod stats;
 mod tuning;
 mod udp;
 mod webtransport;
+mod window_floor;
 
 pub(crate) use link::Link;
 pub(crate) use links::{FIRST_TOKEN, LinkId, Links, Note};

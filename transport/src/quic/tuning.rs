@@ -1,5 +1,6 @@
 //! The transport settings of one profile.
 
+use super::window_floor::Floor;
 use quinn_proto::congestion::{BbrConfig, ControllerFactory, CubicConfig, NewRenoConfig};
 use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 use std::sync::Arc;
@@ -24,6 +25,8 @@ pub struct Tuning {
     pub congestion: Congestion,
     /// The initial congestion window.
     pub initial_window_bytes: u32,
+    /// The smallest congestion window, capped at the initial one. 0 leaves it to the controller.
+    pub min_window_bytes: u32,
     /// Whether to probe for packets larger than 1200 bytes.
     pub mtu_discovery: bool,
     /// Asks peers to acknowledge every so many packets. 0 does not use the extension.
@@ -47,6 +50,7 @@ impl Default for Tuning {
         Self {
             congestion: Congestion::Cubic,
             initial_window_bytes: 12_000,
+            min_window_bytes: 9600,
             mtu_discovery: true,
             ack_frequency: 0,
             datagram_send_bytes: 64 << 10,
@@ -74,7 +78,10 @@ impl Tuning {
         };
         let mut config = TransportConfig::default();
         config
-            .congestion_controller_factory(controller)
+            .congestion_controller_factory(Arc::new(Floor {
+                inner: controller,
+                bytes: u64::from(self.min_window_bytes).min(window),
+            }))
             .mtu_discovery_config(self.mtu_discovery.then(MtuDiscoveryConfig::default))
             .ack_frequency_config(self.ack_frequency.checked_sub(1).map(acks))
             .datagram_send_buffer_size(self.datagram_send_bytes as usize)
