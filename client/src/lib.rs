@@ -46,6 +46,7 @@
 //! | [`limits`] | every ceiling and its reason |
 //! | [`trueseal`] | push and receive clients for TrueSeal |
 //! | [`federation`] | a federation edge |
+//! | [`skald`] | the client of the Skald protocol |
 //!
 //! References such as "02 §6" are to the sections of spec/weald.
 
@@ -79,6 +80,7 @@ pub mod raw;
 pub mod recon;
 pub mod retention;
 mod session;
+pub mod skald;
 pub mod store;
 pub mod tls;
 mod transport;

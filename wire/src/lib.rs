@@ -7,6 +7,7 @@
 //! | [`ws`] | WebSocket heads of whole data messages (RFC 6455) |
 //! | [`quic`] | varints, hello, stream headers and close codes of the QUIC mapping |
 //! | [`weald`] | the Weald protocol |
+//! | [`skald`] | the Skald protocol |
 //! | [`federation`] | the Federation Event Envelope |
 //! | [`trueseal`] | the TrueSeal transport |
 
@@ -15,9 +16,11 @@
 pub mod cbor;
 mod compat;
 pub mod federation;
+pub mod hex;
 pub mod id;
 pub mod quic;
 pub mod trueseal;
+pub mod skald;
 pub mod weald;
 pub mod ws;
 

@@ -1,0 +1,353 @@
+//! Logins of the three roles, and what a member can do afterwards.
+
+use super::{Contact, Error, Invitation, Keys, binary, in_time, malformed};
+use crate::raw::{Outgoing, RawConnection};
+use crate::{Endpoint, random};
+use drover_wire::id::PublicKey;
+use drover_wire::skald::{
+    Device, Frame, Login, NamespaceId, PATH, Platform, Role, Sealed, Status, challenge_bytes, fixed, proto,
+};
+use std::collections::VecDeque;
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+/// A waiting client pings after this much silence.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// It gives the connection up after this many intervals without an answer.
+const SILENT_INTERVALS_MAX: u32 = 4;
+
+/// A sealed message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The recipient when sending, the sender when receiving.
+    pub peer: PublicKey,
+    /// The AEAD nonce.
+    pub nonce: [u8; 12],
+    /// At most 65 000 bytes, or 524 000 if `live`.
+    pub ciphertext: Vec<u8>,
+    /// Deliver immediately or not at all. Otherwise the relay queues it for an offline recipient.
+    pub live: bool,
+}
+
+/// What the relay sends without being asked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event {
+    /// A message. One that was queued may arrive twice; [`super::Channel::open`] drops the repeat.
+    Message(Message),
+    /// A live message to this member was dropped.
+    PeerOffline(PublicKey),
+    /// This member connected.
+    Online(PublicKey),
+    /// This member disconnected.
+    Offline(PublicKey),
+    /// A device waits for [`Agent::authorize`].
+    Paired(Contact, Platform),
+    /// The relay refused an earlier frame with this code, such as `queue_full`.
+    Error(String),
+}
+
+/// The connection of a member. Pings are answered only while a method waits, so keep calling [`Client::next`].
+pub struct Client {
+    socket: RawConnection,
+    /// Events that arrived while a request waited for its reply.
+    events: VecDeque<Event>,
+}
+
+impl Client {
+    /// Logs in as an authorized device.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `unauthorized` until the agent has authorized the device.
+    pub async fn connect(
+        relay: &Endpoint,
+        keys: &Keys,
+        namespace: NamespaceId,
+        device: &Device,
+    ) -> Result<Self, Error> {
+        Self::login(relay, keys, namespace, Role::Client(device.clone())).await
+    }
+
+    async fn login(relay: &Endpoint, keys: &Keys, namespace: NamespaceId, role: Role) -> Result<Self, Error> {
+        let (socket, first) = super::open(relay, PATH).await?;
+        let nonce = match Frame::decode(&first) {
+            Ok(Some(Frame::Challenge(challenge))) => fixed(&challenge.nonce).map_err(malformed)?,
+            other => return Err(malformed(other)),
+        };
+        let mut client = Self {
+            socket,
+            events: VecDeque::new(),
+        };
+        let login = Login {
+            namespace,
+            key: keys.public(),
+            role,
+        };
+        match client
+            .request(login.frame(keys.identity().sign(&challenge_bytes(&nonce))))
+            .await?
+        {
+            Frame::AuthOk(ok) if ok.namespace_id == namespace.0 => Ok(client),
+            Frame::AuthError(error) => Err(Error::Refused(error.code)),
+            other => Err(malformed(other)),
+        }
+    }
+
+    /// Sends a message. There is no acknowledgement: a refusal or a lost connection shows in [`Client::next`].
+    ///
+    /// # Errors
+    /// If the message is too large for the socket's buffer.
+    pub async fn send(&mut self, message: &Message) -> Result<(), Error> {
+        let Message {
+            peer,
+            nonce,
+            ref ciphertext,
+            live,
+        } = *message;
+        self.write(
+            Sealed {
+                ciphertext,
+                nonce,
+                peer,
+                live,
+            }
+            .to_vec(),
+        )
+        .await
+    }
+
+    /// The next event. Cancelling the call loses none.
+    ///
+    /// # Errors
+    /// If the connection has ended or the relay no longer answers pings.
+    pub async fn next(&mut self) -> Result<Event, Error> {
+        loop {
+            if let Some(event) = self.events.pop_front() {
+                return Ok(event);
+            }
+            self.read().await?;
+        }
+    }
+
+    /// The events that have already been received, without waiting for more.
+    pub fn received(&mut self) -> impl Iterator<Item = Event> {
+        self.events.drain(..)
+    }
+
+    /// The connected members, including this one. Drover replies once every message it accepted earlier on this
+    /// connection is durable, so this also serves as an acknowledgement.
+    ///
+    /// # Errors
+    /// If the connection ends or no reply arrives in time.
+    pub async fn presence(&mut self) -> Result<Vec<PublicKey>, Error> {
+        match self
+            .request(Frame::PresenceRequest(proto::PresenceRequest {}))
+            .await?
+        {
+            Frame::PresenceList(list) => list.online.iter().map(|bytes| key(bytes)).collect(),
+            other => Err(malformed(other)),
+        }
+    }
+
+    /// Closes the connection and returns the unread events: the relay does not deliver those messages again.
+    pub async fn close(&mut self) -> Vec<Event> {
+        if self.socket.send(Outgoing::Close).await.is_ok() {
+            while in_time(self.read()).await.is_ok() {}
+        }
+        self.received().collect()
+    }
+
+    async fn request(&mut self, frame: Frame) -> Result<Frame, Error> {
+        in_time(async {
+            self.write(frame.to_vec()).await?;
+            loop {
+                if let Some(reply) = self.read().await? {
+                    return Ok(reply);
+                }
+            }
+        })
+        .await
+    }
+
+    async fn write(&mut self, frame: Vec<u8>) -> Result<(), Error> {
+        Ok(self.socket.send(Outgoing::Binary(frame.into())).await?)
+    }
+
+    /// Reads one WebSocket message. An event is queued and a reply is returned.
+    async fn read(&mut self) -> Result<Option<Frame>, Error> {
+        for _ in 0..SILENT_INTERVALS_MAX {
+            match tokio::time::timeout(PING_INTERVAL, self.socket.receive()).await {
+                Ok(received) => return binary(received?)?.map_or(Ok(None), |bytes| self.sort(&bytes)),
+                Err(_) => self.socket.send(Outgoing::Ping(Default::default())).await?,
+            }
+        }
+        Err(crate::Error::Timeout.into())
+    }
+
+    fn sort(&mut self, frame: &[u8]) -> Result<Option<Frame>, Error> {
+        let event = match Frame::decode(frame).map_err(malformed)? {
+            Some(Frame::Message(message)) => {
+                let Sealed {
+                    nonce, peer, live, ..
+                } = Sealed::try_from(&message).map_err(malformed)?;
+                Event::Message(Message {
+                    peer,
+                    nonce,
+                    ciphertext: message.ciphertext,
+                    live,
+                })
+            }
+            Some(Frame::PeerOffline(offline)) => Event::PeerOffline(key(&offline.peer)?),
+            Some(Frame::PresenceEvent(event)) => match event.status() {
+                Status::Online => Event::Online(key(&event.pubkey)?),
+                Status::Offline => Event::Offline(key(&event.pubkey)?),
+                Status::Unspecified => return Ok(None),
+            },
+            Some(Frame::ClientPaired(paired)) => {
+                let x25519 = fixed(&paired.client_x25519_pub).map_err(malformed)?;
+                Event::Paired(
+                    Contact {
+                        key: key(&paired.client_ed25519_pub)?,
+                        x25519,
+                    },
+                    paired.platform(),
+                )
+            }
+            Some(Frame::Error(error)) => Event::Error(error.code),
+            reply => return Ok(reply),
+        };
+        self.events.push_back(event);
+        Ok(None)
+    }
+}
+
+fn key(bytes: &[u8]) -> Result<PublicKey, Error> {
+    fixed(bytes).map(PublicKey).map_err(malformed)
+}
+
+/// The connection of a namespace's owner: a [`Client`] that can also pair and authorize devices.
+pub struct Agent {
+    client: Client,
+    contact: Contact,
+    relay_url: String,
+}
+
+impl Agent {
+    /// Logs in, which creates the namespace if necessary. For a closed relay, end the URL with `/v1/ws?token=TOKEN`.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `unauthorized` if a closed relay does not accept the token.
+    pub async fn connect(relay: &Endpoint, keys: &Keys) -> Result<Self, Error> {
+        let client = Client::login(relay, keys, NamespaceId::of(&keys.public()), Role::Agent).await?;
+        let mut relay_url = super::endpoint_at(relay, PATH)?.url.to_string();
+        // Invitations must not carry the token of a closed relay.
+        relay_url.truncate(relay_url.find('?').unwrap_or(relay_url.len()));
+        Ok(Self {
+            client,
+            contact: keys.contact(),
+            relay_url,
+        })
+    }
+
+    /// Opens a pairing window for one device and replaces any earlier window. 0 asks for the default lifetime.
+    ///
+    /// # Errors
+    /// As [`Client::presence`].
+    pub async fn invite(&mut self, ttl_secs: u32) -> Result<Invitation, Error> {
+        let token = random::bytes();
+        let start = proto::PairingStart {
+            pairing_token: token.into(),
+            ttl: ttl_secs,
+        };
+        match self.request(Frame::PairingStart(start)).await? {
+            Frame::PairingReady(_) => Ok(Invitation {
+                relay_url: self.relay_url.clone(),
+                agent: self.contact,
+                token,
+            }),
+            other => Err(malformed(other)),
+        }
+    }
+
+    /// Closes the pairing window.
+    ///
+    /// # Errors
+    /// As [`Client::presence`].
+    pub async fn stop_pairing(&mut self) -> Result<(), Error> {
+        match self.request(Frame::PairingStop(proto::PairingStop {})).await? {
+            Frame::PairingStopOk(_) => Ok(()),
+            other => Err(malformed(other)),
+        }
+    }
+
+    /// Replaces the list of authorized devices and returns its new length. Devices left out are revoked.
+    ///
+    /// # Errors
+    /// As [`Client::presence`].
+    pub async fn authorize(&mut self, clients: &[PublicKey]) -> Result<u32, Error> {
+        let clients = clients.iter().map(|key| key.0.to_vec()).collect();
+        match self
+            .request(Frame::Authorize(proto::Authorize { clients }))
+            .await?
+        {
+            Frame::AuthorizeOk(ok) => Ok(ok.authorized),
+            other => Err(malformed(other)),
+        }
+    }
+}
+
+impl Deref for Agent {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl DerefMut for Agent {
+    fn deref_mut(&mut self) -> &mut Client {
+        &mut self.client
+    }
+}
+
+/// Redeems an invitation. The device is then pending until the agent authorizes it.
+///
+/// # Errors
+/// [`Error::Refused`] with `pairing_closed` if the invitation has expired or was used or replaced.
+pub async fn pair(
+    relay: &Endpoint,
+    keys: &Keys,
+    invitation: &Invitation,
+    device: &Device,
+) -> Result<(), Error> {
+    let role = Role::Pairing {
+        device: device.clone(),
+        x25519: keys.contact().x25519,
+        token: invitation.token,
+    };
+    Client::login(relay, keys, invitation.namespace(), role)
+        .await?
+        .close()
+        .await;
+    Ok(())
+}
+
+/// Calls `connect` up to `attempts` times. The delay doubles from 1 s to 60 s, plus up to 50% jitter.
+///
+/// # Errors
+/// The error of the last attempt.
+pub async fn redial<T, F: Future<Output = Result<T, Error>>>(
+    attempts: u32,
+    mut connect: impl FnMut() -> F,
+) -> Result<T, Error> {
+    let mut delay = Duration::from_secs(1);
+    for _ in 1..attempts {
+        if let Ok(connected) = connect().await {
+            return Ok(connected);
+        }
+        let [jitter] = random::bytes();
+        tokio::time::sleep(delay + delay * u32::from(jitter) / 512).await;
+        delay = Duration::from_secs(60).min(delay * 2);
+    }
+    connect().await
+}

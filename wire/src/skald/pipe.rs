@@ -1,0 +1,145 @@
+//! The handshake of the pipe endpoint: two MessagePack maps with string keys and byte-string values.
+//!
+//! Deployed peers write byte strings as arrays of integers, so this module does too. It also reads the `bin` format.
+
+use super::NamespaceId;
+use super::login::is_signed;
+use crate::id::{PublicKey, Signature};
+use rmp::{Marker, decode, encode};
+use sha2::{Digest, Sha256};
+
+/// The WebSocket path of the pipe endpoint.
+pub const PATH: &str = "/v1/pipe";
+
+const HELLO_KEYS: [&str; 5] = ["connection_id", "pubkey", "dest", "namespace_id", "signature"];
+
+/// Encodes the relay's challenge.
+pub fn challenge(nonce: &[u8; 32]) -> Vec<u8> {
+    write_map(["nonce"], [nonce])
+}
+
+/// The nonce of a challenge.
+pub fn parse_challenge(message: &[u8]) -> Option<[u8; 32]> {
+    let [nonce] = read_map(message, ["nonce"])?;
+    nonce.try_into().ok()
+}
+
+/// How one end of a pipe names the other: the SHA-256 of its key.
+pub fn dest(key: &PublicKey) -> [u8; 32] {
+    Sha256::digest(key).into()
+}
+
+/// A member's answer to the challenge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hello {
+    /// The rendezvous id both ends agreed on.
+    pub connection_id: [u8; 32],
+    /// This end's key.
+    pub key: PublicKey,
+    /// The [`dest`] of the other end.
+    pub dest: [u8; 32],
+    /// The namespace of both.
+    pub namespace: NamespaceId,
+}
+
+impl Hello {
+    /// The bytes to sign.
+    pub fn challenge_bytes(&self, nonce: &[u8; 32]) -> Vec<u8> {
+        [b"skald-pipe-auth-v1\0".as_slice(), nonce, &self.connection_id].concat()
+    }
+
+    /// The encoded message.
+    pub fn encode(&self, signature: &Signature) -> Vec<u8> {
+        write_map(
+            HELLO_KEYS,
+            [
+                &self.connection_id,
+                &self.key.0,
+                &self.dest,
+                &self.namespace.0,
+                &signature.0,
+            ],
+        )
+    }
+
+    /// Decodes a message and verifies its signature against the challenge.
+    pub fn verify(message: &[u8], nonce: &[u8; 32]) -> Option<Self> {
+        let [connection_id, key, dest, namespace, signature] = read_map(message, HELLO_KEYS)?;
+        let hello = Self {
+            connection_id: connection_id.try_into().ok()?,
+            key: PublicKey::from_slice(&key)?,
+            dest: dest.try_into().ok()?,
+            namespace: NamespaceId(namespace.try_into().ok()?),
+        };
+        is_signed(
+            &hello.key,
+            &hello.challenge_bytes(nonce),
+            &Signature::from_slice(&signature)?,
+        )
+        .then_some(hello)
+    }
+
+    /// Whether the two are in one namespace and name each other.
+    pub fn matches(&self, other: &Self) -> bool {
+        self.namespace == other.namespace && self.dest == dest(&other.key) && other.dest == dest(&self.key)
+    }
+}
+
+fn write_map<const N: usize>(keys: [&str; N], values: [&[u8]; N]) -> Vec<u8> {
+    let mut out = encode::ByteBuf::new();
+    let Ok(_) = encode::write_map_len(&mut out, N as u32);
+    for (key, value) in keys.into_iter().zip(values) {
+        let Ok(()) = encode::write_str(&mut out, key);
+        let Ok(_) = encode::write_array_len(&mut out, value.len() as u32);
+        for &byte in value {
+            let Ok(_) = encode::write_uint(&mut out, byte.into());
+        }
+    }
+    out.into_vec()
+}
+
+/// The values of `keys`, empty where a key is missing. Other keys are ignored.
+fn read_map<const N: usize>(mut input: &[u8], keys: [&str; N]) -> Option<[Vec<u8>; N]> {
+    let mut values = [const { Vec::new() }; N];
+    for _ in 0..decode::read_map_len(&mut input).ok()? {
+        let len = decode::read_str_len(&mut input).ok()?;
+        let key = input.split_off(..len as usize)?;
+        match keys.iter().position(|known| known.as_bytes() == key) {
+            Some(at) => values[at] = read_bytes(&mut input)?,
+            None => {
+                let len = decode::MessageLen::with_limits(16, input.len())
+                    .incremental_len(input)
+                    .ok()?;
+                input = input.get(len..)?;
+            }
+        }
+    }
+    Some(values)
+}
+
+fn read_bytes(input: &mut &[u8]) -> Option<Vec<u8>> {
+    if let Marker::Bin8 | Marker::Bin16 | Marker::Bin32 = Marker::from_u8(*input.first()?) {
+        let len = decode::read_bin_len(input).ok()?;
+        return input.split_off(..len as usize).map(<[u8]>::to_vec);
+    }
+    (0..decode::read_array_len(input).ok()?)
+        .map(|_| decode::read_int(input).ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_strings_are_written_as_arrays_and_read_in_both_formats() {
+        let array = [&b"\x81\xa5nonce\xdc\x00\x20"[..], &b"\xcc\xf0".repeat(32)].concat();
+        let bin_after_unknown_key = [&b"\x82\xa1v\x92\x01\xa1x\xa5nonce\xc4\x20"[..], &[0xf0; 32]].concat();
+        assert_eq!(challenge(&[0xf0; 32]), array);
+        for message in [array, bin_after_unknown_key] {
+            assert_eq!(parse_challenge(&message), Some([0xf0; 32]));
+            assert!((0..message.len()).all(|len| parse_challenge(&message[..len]).is_none()));
+        }
+        assert_eq!(parse_challenge(b"\x81\xa5nonce\xdd\xff\xff\xff\xff\x01"), None);
+    }
+}
