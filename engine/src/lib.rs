@@ -8,12 +8,14 @@
 //! | [`weald`] | the Weald protocol |
 //! | [`trueseal`] | the TrueSeal relay |
 //! | [`federation`] | the federation hub |
+//! | [`skald`] | the Skald relay |
 
 mod compat;
 pub mod core;
 pub mod federation;
 pub mod shard;
 pub mod trueseal;
+pub mod skald;
 pub mod weald;
 
 pub use crate::core::event::Event;

@@ -1,0 +1,100 @@
+//! What the namespaces of a shard share, and the context in which one event is handled.
+
+use super::control::Outcome;
+use super::load::Loading;
+use super::queue::Horizon;
+use super::records::{Change, QueueKey};
+use super::session::Session;
+use super::sweep::Sweep;
+use super::{Config, Metrics, PushSink};
+use crate::core::budget::LogThrottle;
+use crate::core::{Commits, ConnId, Connections, Effects, Now, Request, Tickets, Timers};
+use drover_storage::stream::Part;
+use drover_wire::id::PublicKey;
+use hashbrown::HashMap;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A namespace's index in its shard's table.
+pub(super) type Slot = u32;
+
+/// A shard's state outside its namespaces.
+pub(super) struct Common {
+    pub(super) config: Arc<Config>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) push: PushSink,
+    pub(super) index: usize,
+    pub(super) shards: usize,
+    pub(super) random: blake3::OutputReader,
+    pub(super) sessions: Connections<Session>,
+    pub(super) tickets: Tickets<Pending>,
+    pub(super) timers: Timers<Timer>,
+    pub(super) commits: Commits<Batch>,
+    /// Members whose queues changed in this turn.
+    pub(super) dirty: Vec<(Slot, PublicKey)>,
+    /// Pipe ends that wait for their peer, by connection id.
+    pub(super) rendezvous: HashMap<[u8; 32], ConnId>,
+    pub(super) sweep: Sweep,
+    pub(super) failure_log: LogThrottle,
+    pub(super) draining: bool,
+}
+
+/// One group commit of queue changes.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) parts: BTreeMap<Slot, Part>,
+    /// When it is to be submitted.
+    pub(super) due_ms: Option<u64>,
+    /// Ciphertext accepted for it.
+    pub(super) bytes: usize,
+    pub(super) recipients: Vec<(Slot, PublicKey)>,
+    /// Connections whose replies or reading wait for it.
+    pub(super) waiters: Vec<ConnId>,
+}
+
+/// What a store request is for.
+pub(super) enum Pending {
+    Load(Box<Loading>),
+    Commit(Slot, Vec<Change>, Outcome),
+    Append(Vec<Slot>),
+    Read(Slot, PublicKey, QueueKey, Vec<u64>),
+    List,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Timer {
+    Session(ConnId),
+    Unload(Slot),
+}
+
+/// Everything that handling an event needs besides the namespace.
+pub(super) struct Context<'a> {
+    pub(super) now: Now,
+    pub(super) fx: &'a mut dyn Effects,
+    pub(super) shard: &'a mut Common,
+}
+
+impl Context<'_> {
+    pub(super) fn ask(&mut self, purpose: Pending, request: Request) {
+        self.shard.tickets.ask(purpose, request, self.fx);
+    }
+
+    pub(super) fn random(&mut self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        self.shard.random.fill(&mut bytes);
+        bytes
+    }
+
+    pub(super) fn horizon(&self) -> Horizon {
+        Horizon {
+            durable: self.shard.commits.done(),
+            oldest_ms: (self.now.wall_ms + 1).saturating_sub(self.shard.config.queue_ttl_ms),
+        }
+    }
+
+    pub(super) fn log_store_failure(&mut self) {
+        if let Some(suppressed) = self.shard.failure_log.due(self.now.mono_ms) {
+            tracing::warn!(suppressed, "skald: the store failed a request");
+        }
+    }
+}

@@ -1,0 +1,398 @@
+//! Logins, pairing, authorization and expiry.
+//!
+//! A namespace runs these one at a time: decide on memory, write one atomic commit, apply it to memory, answer.
+//! Messages keep flowing meanwhile, under the state before the commit.
+
+use super::context::{Context, Pending};
+use super::namespace::{CACHE_MS, Member, Namespace};
+use super::records::{Change, Header, Membership, PairingWindow, QueueKey, Standing};
+use super::session::{End, encoded};
+use crate::core::{CloseHow, ConnId, Request};
+use drover_storage::control::ControlBatch;
+use drover_storage::{Generation, Partition};
+use drover_wire::id::PublicKey;
+use drover_wire::skald::pipe::Hello;
+use drover_wire::skald::{Code, Device, Frame, Login, Role, proto};
+use std::collections::BTreeSet;
+
+/// Paired devices per namespace: twice what one `Authorize` frame can list.
+const MEMBERS_MAX: usize = 4096;
+/// A login that changes nothing else updates a device's record at most this often.
+const SEEN_PRECISION_MS: u64 = 3_600_000;
+
+/// A connection's request that reads or changes its namespace's records.
+pub(super) enum Command {
+    Login { login: Login, may_create: bool },
+    OpenPipe(Hello),
+    Authorize(BTreeSet<PublicKey>),
+    StartPairing { token: [u8; 32], ttl_secs: u32 },
+    StopPairing,
+}
+
+pub(super) enum Job {
+    Command(ConnId, Command),
+    /// The push service no longer knows this token of this device.
+    ForgetToken(PublicKey, String),
+    Sweep,
+}
+
+impl Job {
+    pub(super) fn refuse(self, code: Code, cx: &mut Context) {
+        match self {
+            Self::Command(conn, _) => drop(cx.close(conn, End::Error(code), CloseHow::Flush)),
+            Self::ForgetToken(..) => {}
+            Self::Sweep => cx.shard.sweep.busy = false,
+        }
+    }
+}
+
+/// What follows a commit.
+pub(super) enum Outcome {
+    Nothing,
+    Connect(ConnId, PublicKey),
+    Paired(ConnId, PublicKey),
+    OpenPipe(ConnId, Hello),
+    Reply(ConnId, Frame),
+    Swept,
+}
+
+type Plan = (Vec<Change>, Outcome);
+
+impl Namespace {
+    /// Runs expiry and the waiting jobs until one needs a commit.
+    pub(super) fn run_jobs(&mut self, cx: &mut Context) {
+        while !self.committing && !self.failed {
+            let (mut changes, mut outcome) = (self.housekeeping(cx), Outcome::Nothing);
+            if changes.is_empty() {
+                let Some(job) = self.jobs.pop_front() else {
+                    return self.jobs.shrink_to_fit();
+                };
+                match self.plan(&job, cx) {
+                    Ok(plan) => (changes, outcome) = plan,
+                    Err(code) => job.refuse(code, cx),
+                }
+            }
+            if changes.is_empty() {
+                self.conclude(outcome, cx);
+                continue;
+            }
+            self.committing = true;
+            let batch = ControlBatch {
+                writes: changes.iter().map(Change::encode).collect(),
+                ..ControlBatch::default()
+            };
+            let request = Request::Commit(Partition::main(self.realm.clone()), Generation::FIRST, batch);
+            cx.ask(Pending::Commit(self.slot, changes, outcome), request);
+        }
+    }
+
+    /// Takes the store's answer to a commit.
+    pub(super) fn committed(
+        &mut self,
+        changes: Vec<Change>,
+        outcome: Outcome,
+        is_durable: bool,
+        cx: &mut Context,
+    ) {
+        self.committing = false;
+        if !is_durable || self.failed {
+            if let Outcome::Connect(conn, _) | Outcome::Paired(conn, _) = outcome {
+                cx.close(conn, End::Error(Code::Internal), CloseHow::Flush);
+            }
+            return self.fail(cx);
+        }
+        for change in changes {
+            self.apply(change, cx);
+        }
+        self.conclude(outcome, cx);
+        self.run_jobs(cx);
+    }
+
+    /// What time and ended connections have made due. It precedes every job, so no job sees expired state.
+    fn housekeeping(&self, cx: &Context) -> Vec<Change> {
+        let (config, now_ms) = (&cx.shard.config, cx.now.wall_ms);
+        let purged = self
+            .purges
+            .iter()
+            .filter(|(_, batch)| *batch <= cx.shard.commits.done());
+        let mut changes: Vec<_> = purged.map(|(queue, _)| Change::Purge(*queue, false)).collect();
+        let Some(header) = self.header else { return changes };
+        let idle_since_ms = (!self.has_connections()).then(|| header.idle_since_ms.unwrap_or(now_ms));
+        let is_abandoned = idle_since_ms.is_some_and(|since_ms| since_ms + config.namespace_ttl_ms <= now_ms);
+        changes.extend(self.set_header((!is_abandoned).then_some(Header {
+            idle_since_ms,
+            ..header
+        })));
+        for member in &self.members {
+            if is_abandoned
+                || member.is(Standing::Pending) && member.record.seen_ms + config.pending_ttl_ms <= now_ms
+            {
+                changes.extend(replace(member, None));
+            }
+        }
+        changes
+    }
+
+    fn set_header(&self, header: Option<Header>) -> Option<Change> {
+        (header != self.header).then_some(Change::Header(header))
+    }
+
+    fn set_window(&self, window: Option<PairingWindow>) -> Vec<Change> {
+        Vec::from_iter(self.set_header(self.header.map(|header| Header { window, ..header })))
+    }
+
+    fn plan(&mut self, job: &Job, cx: &mut Context) -> Result<Plan, Code> {
+        let (conn, command) = match job {
+            Job::Command(conn, command) if cx.shard.sessions.get(*conn).is_some() => (*conn, command),
+            Job::Command(..) => return Ok((Vec::new(), Outcome::Nothing)),
+            Job::Sweep => return Ok((Vec::new(), Outcome::Swept)),
+            Job::ForgetToken(key, token) => {
+                let member = self
+                    .member(key)
+                    .filter(|member| member.record.push_token == *token);
+                let change = member.and_then(|member| update(member, |record| record.push_token.clear()));
+                return Ok((Vec::from_iter(change), Outcome::Nothing));
+            }
+        };
+        self.cached_until_ms = cx.now.mono_ms + CACHE_MS;
+        Ok(match command {
+            Command::Login {
+                login: Login { key, role, .. },
+                may_create,
+            } => match role {
+                Role::Agent => (
+                    self.agent_login(*key, *may_create, cx)?,
+                    Outcome::Connect(conn, *key),
+                ),
+                Role::Client(device) => (self.client_login(key, device, cx)?, Outcome::Connect(conn, *key)),
+                Role::Pairing {
+                    device,
+                    x25519,
+                    token,
+                } => (
+                    self.pair(*key, device, *x25519, token, cx)?,
+                    Outcome::Paired(conn, *key),
+                ),
+            },
+            Command::OpenPipe(hello) => {
+                self.routable(&hello.key).ok_or(Code::Unauthorized)?;
+                (Vec::new(), Outcome::OpenPipe(conn, *hello))
+            }
+            Command::Authorize(list) => self.authorize(conn, list),
+            Command::StartPairing { token, ttl_secs } => {
+                let config = &cx.shard.config;
+                let ttl = if *ttl_secs == 0 {
+                    config.pairing_ttl_default_secs
+                } else {
+                    *ttl_secs
+                };
+                let ttl = ttl.min(config.pairing_ttl_max_secs);
+                let window = PairingWindow {
+                    token_hash: blake3::hash(token).into(),
+                    expires_ms: cx.now.wall_ms + u64::from(ttl) * 1000,
+                };
+                (
+                    self.set_window(Some(window)),
+                    Outcome::Reply(conn, Frame::PairingReady(proto::PairingReady { ttl })),
+                )
+            }
+            Command::StopPairing => (
+                self.set_window(None),
+                Outcome::Reply(conn, Frame::PairingStopOk(proto::PairingStopOk {})),
+            ),
+        })
+    }
+
+    fn agent_login(&self, key: PublicKey, may_create: bool, cx: &mut Context) -> Result<Vec<Change>, Code> {
+        if let Some(header) = self.header {
+            self.member(&key)
+                .filter(|member| member.is(Standing::Agent))
+                .ok_or(Code::NotFound)?;
+            return Ok(Vec::from_iter(self.set_header(Some(Header {
+                idle_since_ms: None,
+                ..header
+            }))));
+        }
+        if !may_create {
+            return Err(Code::Unauthorized);
+        }
+        let header = Header {
+            created_ms: cx.now.wall_ms,
+            idle_since_ms: None,
+            window: None,
+        };
+        let agent = Membership {
+            standing: Standing::Agent,
+            queue: cx.random(),
+            ..Membership::default()
+        };
+        Ok(vec![
+            Change::Header(Some(header)),
+            Change::Member(key, Some(agent)),
+        ])
+    }
+
+    fn client_login(&self, key: &PublicKey, device: &Device, cx: &Context) -> Result<Vec<Change>, Code> {
+        let header = Header {
+            idle_since_ms: None,
+            ..self.header.ok_or(Code::NotFound)?
+        };
+        let member = self.member(key).filter(|member| member.is(Standing::Authorized));
+        let change = update(member.ok_or(Code::Unauthorized)?, |record| {
+            set_device(record, device);
+            if record.seen_ms + SEEN_PRECISION_MS <= cx.now.wall_ms {
+                record.seen_ms = cx.now.wall_ms;
+            }
+        });
+        Ok(change.into_iter().chain(self.set_header(Some(header))).collect())
+    }
+
+    /// Consumes the window and records the device as pending. A known device starts over with an empty queue.
+    fn pair(
+        &self,
+        key: PublicKey,
+        device: &Device,
+        x25519: [u8; 32],
+        token: &[u8; 32],
+        cx: &mut Context,
+    ) -> Result<Vec<Change>, Code> {
+        let (header, known) = (self.header.ok_or(Code::NotFound)?, self.member(&key));
+        if known.is_some_and(|member| member.is(Standing::Agent)) {
+            return Err(Code::BadRequest);
+        }
+        // `blake3::Hash` compares in constant time.
+        let is_open = |window: PairingWindow| {
+            blake3::hash(token) == window.token_hash && cx.now.wall_ms < window.expires_ms
+        };
+        if !header.window.is_some_and(is_open) || known.is_none() && self.members.len() > MEMBERS_MAX {
+            return Err(Code::PairingClosed);
+        }
+        let mut record = Membership {
+            standing: Standing::Pending,
+            queue: cx.random(),
+            seen_ms: cx.now.wall_ms,
+            x25519,
+            ..known.map(|member| member.record.clone()).unwrap_or_default()
+        };
+        set_device(&mut record, device);
+        let mut changes = self.set_window(None);
+        match known {
+            Some(member) => changes.extend(replace(member, Some(record))),
+            None => changes.push(Change::Member(key, Some(record))),
+        }
+        Ok(changes)
+    }
+
+    fn authorize(&self, conn: ConnId, list: &BTreeSet<PublicKey>) -> Plan {
+        let (mut changes, mut authorized) = (Vec::new(), 0);
+        for member in self.members.iter().filter(|member| !member.is(Standing::Agent)) {
+            if list.contains(&member.key) {
+                authorized += 1;
+                changes.extend(update(member, |record| record.standing = Standing::Authorized));
+            } else if member.is(Standing::Authorized) {
+                changes.extend(replace(member, None));
+            }
+        }
+        (
+            changes,
+            Outcome::Reply(conn, Frame::AuthorizeOk(proto::AuthorizeOk { authorized })),
+        )
+    }
+
+    /// Brings memory in line with a stored record.
+    pub(super) fn apply(&mut self, change: Change, cx: &mut Context) {
+        match change {
+            Change::Header(header) => {
+                cx.shard.metrics.namespaces_removed.add(header.is_none().into());
+                self.header = header;
+            }
+            Change::Member(key, record) => match (self.search(&key), record) {
+                (Ok(at), Some(record)) if record.queue == self.members[at].record.queue => {
+                    self.members[at].record = record
+                }
+                (found @ (Ok(at) | Err(at)), record) => {
+                    if found.is_ok() {
+                        self.remove(at, cx);
+                    }
+                    if let Some(record) = record {
+                        // Most namespaces have two or three members.
+                        self.members.reserve_exact(1);
+                        self.members.insert(at, Member::new(key, record));
+                    }
+                }
+            },
+            // The member's removal in the same commit starts the purge.
+            Change::Purge(_, true) => {}
+            Change::Purge(queue, false) => self.purges.retain(|(purged, _)| *purged != queue),
+        }
+    }
+
+    fn remove(&mut self, at: usize, cx: &mut Context) {
+        // What returns to the queue of a removed device causes no push.
+        self.members[at].record.push_token.clear();
+        self.disconnect(at, End::Evicted, cx);
+        let member = self.members.remove(at);
+        self.close_pipes_of(&member.key, cx);
+        if !member.is(Standing::Pending) {
+            self.purge(member.record.queue, member.queue.head, cx);
+        }
+    }
+
+    /// Empties a queue that has lost its member. Housekeeping then deletes its purge record.
+    pub(super) fn purge(&mut self, queue: QueueKey, head: u64, cx: &mut Context) {
+        if head > 0 {
+            self.trim(queue, head, cx);
+        }
+        self.purges.push((queue, self.batch));
+    }
+
+    fn conclude(&mut self, outcome: Outcome, cx: &mut Context) {
+        match outcome {
+            Outcome::Nothing => {}
+            Outcome::Connect(conn, key) => {
+                if let (Ok(at), Some(_)) = (self.search(&key), cx.shard.sessions.get(conn)) {
+                    self.connect(at, conn, cx);
+                }
+            }
+            Outcome::Paired(conn, key) => {
+                let agent = self.members.iter().find(|member| member.is(Standing::Agent));
+                if let (Some(agent), Some(device)) = (agent.and_then(|agent| agent.conn), self.member(&key)) {
+                    cx.notify(agent, encoded(&device.paired()));
+                }
+                cx.fx.send(conn, encoded(&self.auth_ok()));
+                cx.close(conn, End::Done, CloseHow::Flush);
+            }
+            Outcome::OpenPipe(conn, hello) => self.open_pipe_end(conn, hello, cx),
+            Outcome::Reply(conn, frame) => {
+                if let Some(link) = cx.link(conn) {
+                    link.busy = false;
+                }
+                cx.reply(conn, encoded(&frame));
+            }
+            Outcome::Swept => {
+                (0..self.members.len()).for_each(|at| self.mark_dirty(at, cx));
+                cx.shard.sweep.busy = false;
+            }
+        }
+    }
+}
+
+fn set_device(record: &mut Membership, device: &Device) {
+    record.platform = device.platform.into();
+    if !device.token.is_empty() {
+        record.push_token.clone_from(&device.token);
+    }
+}
+
+/// The change that `edit` makes, if any.
+fn update(member: &Member, edit: impl FnOnce(&mut Membership)) -> Option<Change> {
+    let mut record = member.record.clone();
+    edit(&mut record);
+    (record != member.record).then_some(Change::Member(member.key, Some(record)))
+}
+
+/// Ends a membership. A pending device has never had a message, so its queue needs no purge.
+fn replace(member: &Member, successor: Option<Membership>) -> impl Iterator<Item = Change> {
+    let purge = (!member.is(Standing::Pending)).then_some(Change::Purge(member.record.queue, true));
+    purge.into_iter().chain([Change::Member(member.key, successor)])
+}

@@ -1,0 +1,239 @@
+//! A message's way from its sender through the recipient's queue to the socket.
+//!
+//! A store-and-forward message is sent only after its commit, and deleted only after the socket has taken it.
+
+use super::Push;
+use super::context::{Context, Pending};
+use super::namespace::Namespace;
+use super::queue::stream;
+use super::records::QueueKey;
+use super::session::{End, Session, encoded};
+use crate::core::{ConnId, Request};
+use drover_storage::log::Record;
+use drover_storage::stream::{Delete, Part};
+use drover_storage::{Generation, StoreError};
+use drover_wire::id::PublicKey;
+use drover_wire::skald::{Code, Device, Frame, Sealed, Status, proto};
+
+/// Senders pause while the open batch holds this much.
+const BATCH_BYTES_MAX: usize = 8 << 20;
+/// Deletions wait this long for a batch with messages, to share its sync.
+const TRIM_DELAY_MS: u64 = 10;
+
+impl Namespace {
+    /// Accepts a message from the member on `conn`, or answers that a live one cannot be delivered.
+    pub(super) fn route(&mut self, conn: ConnId, message: Sealed<'_>, cx: &mut Context) -> Result<(), Code> {
+        let at = self.routable(&message.peer).ok_or(Code::NotFound)?;
+        let (recipient, horizon, shard) = (&mut self.members[at], cx.horizon(), &mut *cx.shard);
+        let Some(sender) = shard.sessions.get_mut(conn).and_then(Session::link) else {
+            return Ok(());
+        };
+        let (queue, batch, is_online) = (
+            &mut recipient.queue,
+            shard.commits.open_number(),
+            recipient.conn.is_some(),
+        );
+        if message.live {
+            if !is_online || !queue.has_live_room() {
+                cx.reply(
+                    conn,
+                    encoded(&Frame::PeerOffline(proto::PeerOffline {
+                        peer: message.peer.0.into(),
+                    })),
+                );
+                return Ok(());
+            }
+            shard.metrics.live.add(1);
+        } else {
+            let limit = shard.config.queue_max;
+            queue.expire(horizon);
+            if queue.stored_messages() >= limit && (!is_online || queue.backlog(horizon.durable) >= limit) {
+                return Err(Code::QueueFull);
+            }
+            let open = &mut shard.commits.open;
+            if std::mem::replace(&mut sender.batch, batch) != batch {
+                open.waiters.push(conn);
+            }
+            open.bytes += message.encoded_len();
+            open.due_ms = Some(0);
+            // A burst that outruns the store, not the recipient, is slowed down instead of refused.
+            sender.throttled = open.bytes >= BATCH_BYTES_MAX || queue.stored_messages() + 1 >= limit;
+            shard.metrics.stored.add(1);
+        }
+        queue.push(
+            &Sealed {
+                peer: sender.key,
+                ..message
+            },
+            batch,
+            cx.now.wall_ms,
+        );
+        match recipient.conn == Some(conn) {
+            // An echo precedes the reply to the sender's next frame.
+            true => self.deliver(at, cx),
+            false => self.mark_dirty(at, cx),
+        }
+        Ok(())
+    }
+
+    /// Schedules [`Self::flush`] for the end of the turn.
+    pub(super) fn mark_dirty(&mut self, at: usize, cx: &mut Context) {
+        let member = &mut self.members[at];
+        if !std::mem::replace(&mut member.dirty, true) {
+            cx.shard.dirty.push((self.slot, member.key));
+        }
+    }
+
+    /// Advances a member's queue before the end of the turn.
+    pub(super) fn deliver(&mut self, at: usize, cx: &mut Context) {
+        self.advance(at, cx);
+        self.mark_dirty(at, cx);
+    }
+
+    /// Advances a member's queue and asks to be told when what was sent has been written.
+    pub(super) fn flush(&mut self, at: usize, cx: &mut Context) {
+        let has_room = self.advance(at, cx);
+        let member = &mut self.members[at];
+        member.dirty = false;
+        if let (Some(conn), None) = (member.conn, member.writing)
+            && (member.queue.sent() > 0 || !has_room)
+        {
+            member.writing = Some((member.queue.sent(), cx.now.mono_ms));
+            cx.fx.watch_written(conn);
+        }
+    }
+
+    /// Stores, deletes, sends and pushes whatever is due. Returns `false` if the member's outbox is full.
+    fn advance(&mut self, at: usize, cx: &mut Context) -> bool {
+        self.persist(at, cx);
+        let (member, horizon) = (&mut self.members[at], cx.horizon());
+        let Some(conn) = member.conn else {
+            self.push_notifications(at, cx);
+            return true;
+        };
+        // A connection that is about to close could not confirm the write.
+        if cx
+            .link(conn)
+            .is_some_and(|link| matches!(link.closing, Some(End::Done | End::Shutdown)))
+        {
+            return true;
+        }
+        let has_room = member.queue.send(horizon, |run| cx.fx.send(conn, run));
+        let seqs = if member.reading {
+            Vec::new()
+        } else {
+            member.queue.wanted()
+        };
+        if !seqs.is_empty() {
+            member.reading = true;
+            self.reads += 1;
+            let purpose = Pending::Read(self.slot, member.key, member.record.queue, seqs.clone());
+            cx.ask(
+                purpose,
+                Request::ReadSeqs {
+                    stream: stream(member.record.queue),
+                    seqs,
+                    bytes_max: usize::MAX,
+                },
+            );
+        }
+        if member
+            .announce_after
+            .take_if(|seq| member.queue.has_passed(*seq))
+            .is_some()
+        {
+            self.announce(at, Status::Online, cx);
+        }
+        has_room
+    }
+
+    /// Adds a queue's new and removed runs to the open batch.
+    fn persist(&mut self, at: usize, cx: &mut Context) {
+        let (member, mut appends) = (&mut self.members[at], Vec::new());
+        let (key, queue) = (member.key, member.record.queue);
+        member.queue.seal(queue, |append| appends.push(append));
+        member.queue.expire(cx.horizon());
+        if let Some(seq) = member.queue.take_trim() {
+            self.trim(queue, seq, cx);
+        }
+        if !appends.is_empty() {
+            self.part(cx).appends.append(&mut appends);
+            cx.shard.commits.open.recipients.push((self.slot, key));
+        }
+    }
+
+    fn push_notifications(&mut self, at: usize, cx: &mut Context) {
+        let member = &mut self.members[at];
+        let device = Device {
+            platform: member.record.platform.try_into().unwrap_or_default(),
+            token: member.record.push_token.clone(),
+        };
+        member.queue.park(cx.shard.commits.done(), |message| {
+            if !device.token.is_empty() {
+                cx.shard.metrics.pushes.add(1);
+                (cx.shard.push)(Push {
+                    namespace: self.id,
+                    recipient: member.key,
+                    device: &device,
+                    message,
+                });
+            }
+        });
+    }
+
+    /// Deletes a queue's records through `seq`.
+    pub(super) fn trim(&mut self, queue: QueueKey, seq: u64, cx: &mut Context) {
+        self.part(cx).deletes.push(Delete::Range(stream(queue), 0..=seq));
+        cx.shard
+            .commits
+            .open
+            .due_ms
+            .get_or_insert(cx.now.mono_ms + TRIM_DELAY_MS);
+    }
+
+    fn part<'a>(&mut self, cx: &'a mut Context) -> &'a mut Part {
+        self.batch = cx.shard.commits.open_number();
+        let part = cx.shard.commits.open.parts.entry(self.slot);
+        part.or_insert_with(|| Part::new(self.realm.clone(), Generation::FIRST))
+    }
+
+    /// The socket has taken the runs that [`Self::flush`] watched.
+    pub(super) fn written(&mut self, at: usize, cx: &mut Context) {
+        let member = &mut self.members[at];
+        if let Some((runs, _)) = member.writing.take() {
+            cx.shard.metrics.delivered.add(member.queue.written(runs) as u64);
+            self.deliver(at, cx);
+        }
+    }
+
+    /// Takes the store's answer to a read of the runs `asked`.
+    pub(super) fn read(
+        &mut self,
+        key: &PublicKey,
+        queue: QueueKey,
+        asked: &[u64],
+        result: Result<Vec<Record>, StoreError>,
+        cx: &mut Context,
+    ) {
+        self.reads -= 1;
+        let Some(at) = self
+            .search(key)
+            .ok()
+            .filter(|&at| self.members[at].record.queue == queue)
+        else {
+            return;
+        };
+        let member = &mut self.members[at];
+        member.reading = false;
+        match (result, member.conn) {
+            (_, None) => return,
+            (Ok(records), _) => member.queue.fill(asked, &records),
+            (Err(StoreError::Damaged), _) => member.queue.fill(asked, &[]),
+            (Err(_), Some(conn)) => {
+                cx.log_store_failure();
+                return self.close(conn, End::StoreFailed, cx);
+            }
+        }
+        self.deliver(at, cx);
+    }
+}

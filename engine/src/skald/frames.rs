@@ -1,0 +1,95 @@
+//! What a member may send after its login.
+
+use super::context::Context;
+use super::control::{Command, Job};
+use super::namespace::Namespace;
+use super::session::{End, Session, encoded};
+use crate::core::ConnId;
+use drover_wire::id::PublicKey;
+use drover_wire::skald::{Code, Frame, Sealed, fixed};
+
+/// Why a frame was refused.
+enum Refusal {
+    /// The connection stays open.
+    Reply(Code),
+    Close(End),
+}
+
+impl From<Code> for Refusal {
+    fn from(code: Code) -> Self {
+        Self::Reply(code)
+    }
+}
+
+impl Namespace {
+    /// Handles one message of a member. Returns whether it was accepted.
+    pub(super) fn receive(&mut self, conn: ConnId, bytes: &[u8], cx: &mut Context) -> bool {
+        match self.dispatch(conn, bytes, cx) {
+            Ok(()) => return true,
+            Err(Refusal::Reply(code)) => {
+                cx.shard.metrics.errors.add(1);
+                cx.reply(conn, encoded(&code.frame(true)));
+            }
+            Err(Refusal::Close(end)) => self.close_when_durable(conn, end, cx),
+        }
+        false
+    }
+
+    fn dispatch(&mut self, conn: ConnId, bytes: &[u8], cx: &mut Context) -> Result<(), Refusal> {
+        let Some(link) = cx.shard.sessions.get_mut(conn).and_then(Session::link) else {
+            return Ok(());
+        };
+        let (config, is_agent) = (&cx.shard.config, link.is_agent);
+        let fatal = |code| Refusal::Close(End::Error(code));
+        let check_size = |live| {
+            let limit = if live {
+                config.live_frame_bytes_max
+            } else {
+                config.frame_bytes_max
+            };
+            (bytes.len() <= limit)
+                .then_some(())
+                .ok_or(fatal(Code::PayloadTooLarge))
+        };
+        let mut charge = || {
+            link.charge(cx.now.mono_ms, config.messages_per_minute)
+                .map_err(Refusal::Close)
+        };
+        if let Some(message) = Sealed::parse(bytes) {
+            check_size(message.live)?;
+            charge()?;
+            return Ok(self.route(conn, message, cx)?);
+        }
+        let frame = Frame::decode(bytes).map_err(fatal)?;
+        check_size(matches!(&frame, Some(Frame::Message(message)) if message.live))?;
+        let command = match frame.ok_or(Code::BadRequest)? {
+            Frame::Message(message) => {
+                charge()?;
+                return Ok(self.route(conn, Sealed::try_from(&message)?, cx)?);
+            }
+            Frame::PresenceRequest(_) => {
+                charge()?;
+                cx.reply(conn, encoded(&self.presence()));
+                return Ok(());
+            }
+            Frame::Authorize(list) => {
+                let keys = list.clients.iter().map(|key| fixed(key).map(PublicKey));
+                Command::Authorize(keys.collect::<Result<_, _>>()?)
+            }
+            Frame::PairingStart(start) => Command::StartPairing {
+                token: fixed(&start.pairing_token)?,
+                ttl_secs: start.ttl,
+            },
+            Frame::PairingStop(_) => Command::StopPairing,
+            // A second `Auth`, and frames that only a relay sends.
+            _ => return Ok(()),
+        };
+        if !is_agent {
+            return Err(Code::BadRequest.into());
+        }
+        link.busy = true;
+        self.jobs.push_back(Job::Command(conn, command));
+        self.run_jobs(cx);
+        Ok(())
+    }
+}

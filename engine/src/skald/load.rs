@@ -1,0 +1,97 @@
+//! Reading a namespace from the store: its records, then the head and index of each queue.
+
+use super::context::{Context, Pending};
+use super::namespace::Namespace;
+use super::queue::stream;
+use super::records::{Change, QueueKey, Standing};
+use crate::core::{Answer, Request};
+use drover_storage::{Partition, StoreError};
+
+const INDEX_PAGE: usize = 4096;
+
+pub(super) struct Loading {
+    namespace: Namespace,
+    /// The queues still to read, last first, each with its member's index.
+    queues: Vec<(QueueKey, Option<usize>)>,
+    /// Purges that a crash interrupted, each with its queue's head.
+    purges: Vec<(QueueKey, u64)>,
+}
+
+impl Loading {
+    pub(super) fn start(namespace: Namespace, cx: &mut Context) {
+        let request = Request::Load(Partition::main(namespace.realm.clone()));
+        cx.ask(
+            Pending::Load(Box::new(Self {
+                namespace,
+                queues: Vec::new(),
+                purges: Vec::new(),
+            })),
+            request,
+        );
+    }
+
+    /// Takes an answer. Returns the namespace once it is complete or has failed.
+    pub(super) fn answered(mut self: Box<Self>, answer: Answer, cx: &mut Context) -> Option<Namespace> {
+        match self.step(answer, cx) {
+            Ok(Some(request)) => {
+                cx.ask(Pending::Load(self), request);
+                return None;
+            }
+            Ok(None) => {
+                for (queue, head) in self.purges {
+                    self.namespace.purge(queue, head, cx);
+                }
+            }
+            Err(_) => self.namespace.fail(cx),
+        }
+        Some(self.namespace)
+    }
+
+    fn step(&mut self, answer: Answer, cx: &mut Context) -> Result<Option<Request>, StoreError> {
+        let namespace = &mut self.namespace;
+        let index = |queue, from| {
+            Ok(Some(Request::Index {
+                stream: stream(queue),
+                from,
+                max: INDEX_PAGE,
+            }))
+        };
+        match (answer, self.queues.pop()) {
+            (Answer::Load(records), _) => {
+                for (key, value) in records? {
+                    match Change::decode(&key, &value).ok_or(StoreError::Damaged)? {
+                        Change::Purge(queue, _) => self.queues.push((queue, None)),
+                        change => namespace.apply(change, cx),
+                    }
+                }
+                let members = namespace
+                    .members
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, member)| !member.is(Standing::Pending));
+                self.queues
+                    .extend(members.map(|(at, member)| (member.record.queue, Some(at))));
+            }
+            (Answer::Head(head), Some((queue, None))) => self.purges.push((queue, head?.unwrap_or(0))),
+            (Answer::Head(head), Some((queue, Some(at)))) => {
+                if let Some(head) = head? {
+                    namespace.members[at].queue.head = head;
+                    self.queues.push((queue, Some(at)));
+                    return index(queue, 0);
+                }
+            }
+            (Answer::Index(entries), Some((queue, Some(at)))) => {
+                let entries = entries?;
+                entries
+                    .iter()
+                    .for_each(|entry| namespace.members[at].queue.restore(entry));
+                if let Some(last) = entries.get(INDEX_PAGE - 1) {
+                    self.queues.push((queue, Some(at)));
+                    return index(queue, last.seq + 1);
+                }
+            }
+            _ => return Err(StoreError::Unknown),
+        }
+        Ok(self.queues.last().map(|(queue, _)| Request::Head(stream(*queue))))
+    }
+}

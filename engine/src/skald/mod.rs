@@ -1,0 +1,256 @@
+//! The Skald relay. A namespace is a realm: one shard owns its members, queues and pipes.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `router` | takes each event to its namespace |
+//! | `handshake`, `session`, `frames` | one connection: its challenge, its state and replies, its frames |
+//! | `namespace` | members, their connections, presence |
+//! | `control` | logins, pairing, authorization and expiry, each as one commit |
+//! | `delivery`, `queue` | store-and-forward and live messages |
+//! | `pipe` | spliced connections |
+//! | `records`, `load`, `sweep` | the stored form, reading it, and freeing what has expired |
+//! | `config`, `context` | settings and counters; what a shard's namespaces share |
+
+mod config;
+mod context;
+mod control;
+mod delivery;
+mod frames;
+mod handshake;
+mod load;
+mod namespace;
+mod pipe;
+mod queue;
+mod records;
+mod router;
+mod session;
+mod sweep;
+
+pub use config::{Config, Metrics, Push, PushSink};
+
+use crate::core::outbox::Outbound;
+use crate::core::{
+    Answer, ConnId, Effects, Flow, Inbound, Mail, Migration, Now, Opening, Protocol, Realms, Rules, Ticket,
+    Tickets, shard_of,
+};
+use bytes::Bytes;
+use context::{Common, Context};
+use drover_wire::id::PublicKey;
+use drover_wire::skald::{Code, NamespaceId};
+use router::Router;
+use session::{End, Stage};
+use std::sync::Arc;
+
+/// Skald's number among the protocols of a shard.
+pub const PROTOCOL: Protocol = Protocol(1);
+
+/// Skald's mail.
+enum Note {
+    ForgetToken(NamespaceId, PublicKey, String),
+    /// A pipe end waits on another shard. An end with the same id here is in a different namespace.
+    PipeWaiting {
+        id: [u8; 32],
+        shard: usize,
+        conn: ConnId,
+    },
+    /// The wrong peer came for this pipe end.
+    PipeMismatch(ConnId),
+}
+
+/// The mail that removes a dead push token unless the device has replaced it, and which of `shards` to post it to.
+pub fn forget_token(
+    namespace: NamespaceId,
+    device: PublicKey,
+    token: String,
+    shards: usize,
+) -> (usize, Mail) {
+    let mail = Mail::new(PROTOCOL, Note::ForgetToken(namespace, device, token));
+    (shard_of(&records::realm_of(&namespace), shards), mail)
+}
+
+/// Skald's state on one shard.
+pub struct Skald {
+    namespaces: Realms<namespace::Namespace, control::Job>,
+    shard: Common,
+}
+
+impl Skald {
+    /// The state of shard `index` of `shards`. Challenges and queue names derive from `seed`, which must be secret
+    /// and never used again.
+    pub fn new(
+        config: Arc<Config>,
+        index: usize,
+        shards: usize,
+        seed: [u8; 32],
+        push: PushSink,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let shard = Common {
+            config,
+            metrics,
+            push,
+            index,
+            shards,
+            random: blake3::Hasher::new_keyed(&seed)
+                .update(&index.to_be_bytes())
+                .finalize_xof(),
+            sessions: Default::default(),
+            tickets: Tickets::new(PROTOCOL),
+            timers: Default::default(),
+            commits: Default::default(),
+            dirty: Vec::new(),
+            rendezvous: Default::default(),
+            sweep: Default::default(),
+            failure_log: Default::default(),
+            draining: false,
+        };
+        Self {
+            namespaces: Realms::default(),
+            shard,
+        }
+    }
+
+    fn router<'a>(&'a mut self, now: Now, fx: &'a mut dyn Effects) -> Router<'a> {
+        Router {
+            namespaces: &mut self.namespaces,
+            cx: Context {
+                now,
+                fx,
+                shard: &mut self.shard,
+            },
+        }
+    }
+}
+
+impl Rules for Skald {
+    fn protocol(&self) -> Protocol {
+        PROTOCOL
+    }
+
+    fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects) {
+        let mut router = self.router(now, fx);
+        handshake::challenge(conn, &opening.target, &mut router.cx);
+        if router.cx.shard.draining {
+            router.close(conn, End::Shutdown);
+        }
+    }
+
+    fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {
+        self.router(now, fx).admit(conn, *migration.open(), true);
+    }
+
+    fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow {
+        self.router(now, fx).message(conn, message)
+    }
+
+    fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
+        self.activity(now, conn, fx);
+        let (mut cx, pong) = (
+            self.router(now, fx).cx,
+            Outbound {
+                bytes: pong,
+                messages: 1,
+                cost: 0,
+            },
+        );
+        match cx.link(conn) {
+            Some(_) => cx.reply(conn, pong),
+            None => drop(cx.fx.send(conn, pong)),
+        }
+        cx.flow(conn)
+    }
+
+    fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        match self.shard.sessions.get_mut(conn) {
+            Some(session) if matches!(session.stage, Stage::Member(_)) => {
+                session.deadline_ms = now.mono_ms + self.shard.config.idle_timeout_ms;
+            }
+            _ => drop(self.router(now, fx).cx.pipe_activity(conn)),
+        }
+    }
+
+    fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.activity(now, conn, fx);
+        let mut router = self.router(now, fx);
+        if router.cx.link(conn).is_none() {
+            router.close(conn, End::Error(Code::BadRequest));
+        }
+    }
+
+    fn oversize(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.router(now, fx)
+            .close(conn, End::Error(Code::PayloadTooLarge));
+    }
+
+    fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.router(now, fx).close_when_durable(conn, End::Done);
+    }
+
+    fn closed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.router(now, fx).close(conn, End::Done);
+    }
+
+    fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.router(now, fx).with_conn(conn, |namespace, cx| {
+            match cx.pipe_end(conn).and_then(|end| end.peer) {
+                Some(sender) => drop(cx.forward(sender)),
+                None => namespace.release(conn, cx),
+            }
+        });
+    }
+
+    fn written(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.router(now, fx)
+            .with_conn(conn, |namespace, cx| match namespace.owner(conn, cx) {
+                Some(at) => namespace.written(at, cx),
+                // A pipe end is watched only after its peer has closed.
+                None => namespace.close(conn, End::Done, cx),
+            });
+    }
+
+    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+        if let Some(pending) = self.shard.tickets.redeem(ticket) {
+            self.router(now, fx).stored(pending, answer);
+        }
+    }
+
+    fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {
+        self.router(now, fx).posted(mail.open());
+    }
+
+    fn next_wake_ms(&self) -> Option<u64> {
+        let shard = &self.shard;
+        let flush = (!shard.dirty.is_empty()).then_some(0);
+        let submit = shard
+            .commits
+            .open
+            .due_ms
+            .filter(|_| shard.commits.in_flight().is_none());
+        let sweep = shard.sweep.next_ms().filter(|_| !shard.draining);
+        [flush, submit, sweep, shard.timers.next_ms()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn tick(&mut self, now: Now, fx: &mut dyn Effects) {
+        self.router(now, fx).tick();
+    }
+
+    fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
+        self.router(now, fx).end_of_turn();
+    }
+
+    fn drain(&mut self, now: Now, fx: &mut dyn Effects) {
+        self.shard.draining = true;
+        for conn in self.shard.sessions.ids() {
+            self.router(now, fx).close_when_durable(conn, End::Shutdown);
+        }
+    }
+
+    fn drained(&self) -> bool {
+        self.shard.tickets.is_empty()
+            && self.shard.dirty.is_empty()
+            && self.shard.commits.open.due_ms.is_none()
+    }
+}

@@ -1,0 +1,183 @@
+//! Pipes: two members' sockets spliced together.
+//!
+//! As with media frames, a message is forwarded as a reference to the buffer it was read into. A pipe carries a byte
+//! stream and must not shed, so a full outbox pauses the sender instead.
+
+use super::context::{Context, Slot};
+use super::namespace::Namespace;
+use super::session::{End, Stage};
+use super::{Note, PROTOCOL};
+use crate::core::outbox::{self, Outbound};
+use crate::core::{CloseHow, ConnId, Inbound, Mail};
+use drover_wire::id::PublicKey;
+use drover_wire::skald::Code;
+use drover_wire::skald::pipe::Hello;
+
+/// A forwarded message keeps its whole read buffer alive, and is charged for that.
+const READ_BUFFER_BYTES: usize = 128 << 10;
+/// The rate limit allows a burst of this much time's worth.
+const BURST_MS: u64 = 1000;
+const REFUSED: End = End::Error(Code::Unauthorized);
+
+pub(super) struct PipeEnd {
+    pub(super) slot: Slot,
+    pub(super) hello: Hello,
+    /// The other end, once it has arrived.
+    pub(super) peer: Option<ConnId>,
+    /// A message from this end that waits for the peer, for room or for the rate limit.
+    pub(super) held: Option<Outbound>,
+    /// The time by which the rate limit has paid for everything read so far.
+    paid_us: u64,
+}
+
+impl PipeEnd {
+    /// When the rate limit lets the held message go.
+    pub(super) fn release_ms(&self) -> u64 {
+        (self.paid_us / 1000).saturating_sub(BURST_MS)
+    }
+}
+
+impl Namespace {
+    pub(super) fn open_pipe_end(&mut self, conn: ConnId, hello: Hello, cx: &mut Context) {
+        let config = cx.shard.config.clone();
+        let peer = cx.shard.rendezvous.get(&hello.connection_id).copied();
+        let is_admitted = match peer.and_then(|peer| cx.pipe_end(peer)) {
+            Some(waiting) => waiting.hello.matches(&hello),
+            None => self.pipes.len() < config.pipes_max,
+        };
+        if !is_admitted {
+            cx.close(conn, REFUSED, CloseHow::Flush);
+            if let Some(peer) = peer {
+                // It may belong to another namespace.
+                cx.fx
+                    .post(cx.shard.index, Mail::new(PROTOCOL, Note::PipeMismatch(peer)));
+            }
+            return;
+        }
+        let end = PipeEnd {
+            slot: self.slot,
+            hello,
+            peer,
+            held: None,
+            paid_us: 0,
+        };
+        cx.admit(
+            conn,
+            Stage::Pipe(Box::new(end)),
+            config.pipe_pending_ttl_ms,
+            config.pipe_frame_bytes_max,
+        );
+        let Some(peer) = peer else {
+            self.pipes.push(vec![conn]);
+            cx.shard.rendezvous.insert(hello.connection_id, conn);
+            let from = cx.shard.index;
+            for shard in (0..cx.shard.shards).filter(|shard| *shard != from) {
+                cx.fx.post(
+                    shard,
+                    Mail::new(
+                        PROTOCOL,
+                        Note::PipeWaiting {
+                            id: hello.connection_id,
+                            shard: from,
+                            conn,
+                        },
+                    ),
+                );
+            }
+            return;
+        };
+        cx.shard.rendezvous.remove(&hello.connection_id);
+        if let (Some(ends), Some(waiting)) = (
+            self.pipes.iter_mut().find(|ends| ends[0] == peer),
+            cx.pipe_end(peer),
+        ) {
+            ends.push(conn);
+            waiting.peer = Some(conn);
+        }
+        cx.pipe_activity(conn);
+        cx.forward(peer);
+    }
+
+    /// Closes one end. The other follows once it has been sent everything that was forwarded to it.
+    pub(super) fn close_pipe_end(&mut self, conn: ConnId, end: End, cx: &mut Context) {
+        let how = if end == End::Evicted {
+            CloseHow::Evict
+        } else {
+            CloseHow::Flush
+        };
+        let Some(Stage::Pipe(closed)) = cx.close(conn, end, how).map(|session| session.stage) else {
+            return;
+        };
+        self.pipes.retain_mut(|ends| {
+            ends.retain(|open| *open != conn);
+            !ends.is_empty()
+        });
+        match closed.peer {
+            Some(peer) => cx.fx.watch_written(peer),
+            None => drop(cx.shard.rendezvous.remove(&closed.hello.connection_id)),
+        }
+    }
+
+    pub(super) fn close_pipes_of(&mut self, key: &PublicKey, cx: &mut Context) {
+        for conn in self.pipes.concat() {
+            if cx.pipe_end(conn).is_some_and(|end| end.hello.key == *key) {
+                self.close_pipe_end(conn, End::Evicted, cx);
+            }
+        }
+    }
+}
+
+impl Context<'_> {
+    pub(super) fn pipe_end(&mut self, conn: ConnId) -> Option<&mut PipeEnd> {
+        match &mut self.shard.sessions.get_mut(conn)?.stage {
+            Stage::Pipe(end) => Some(end),
+            _ => None,
+        }
+    }
+
+    /// Restarts the idle timer of both ends of a running pipe.
+    pub(super) fn pipe_activity(&mut self, conn: ConnId) -> Option<()> {
+        for end in [self.pipe_end(conn)?.peer?, conn] {
+            self.shard.sessions.get_mut(end)?.deadline_ms =
+                self.now.mono_ms + self.shard.config.pipe_idle_timeout_ms;
+            self.arm(end);
+        }
+        Some(())
+    }
+
+    pub(super) fn pipe_message(&mut self, conn: ConnId, message: Inbound) {
+        let (len, rate, now_us) = (
+            message.payload().len(),
+            self.shard.config.pipe_bytes_per_sec,
+            self.now.mono_ms * 1000,
+        );
+        self.shard.metrics.pipe_bytes.add(len as u64);
+        let Some(end) = self.pipe_end(conn) else { return };
+        if rate > 0 {
+            end.paid_us = end.paid_us.max(now_us) + (len as u64 * 1_000_000).div_ceil(rate);
+        }
+        // `watch_room` promises a quarter of the outbox.
+        let cost = (len + READ_BUFFER_BYTES).min(outbox::COST_MAX / 4) as u32;
+        end.held = Some(Outbound {
+            bytes: message.into_framed().0,
+            messages: 1,
+            cost,
+        });
+        self.pipe_activity(conn);
+        self.forward(conn);
+    }
+
+    /// Forwards the message held for `conn`, if it can go now.
+    pub(super) fn forward(&mut self, conn: ConnId) -> Option<()> {
+        let now_ms = self.now.mono_ms;
+        let end = self.pipe_end(conn).filter(|end| end.release_ms() <= now_ms)?;
+        let (peer, message) = (end.peer?, end.held.clone()?);
+        if !self.fx.send(peer, message) {
+            self.fx.watch_room(peer);
+            return None;
+        }
+        self.pipe_end(conn)?.held = None;
+        self.resume(conn);
+        Some(())
+    }
+}

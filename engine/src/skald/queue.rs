@@ -1,0 +1,339 @@
+//! One recipient's messages, stored and live, in the order they were accepted.
+//!
+//! Messages of one class that arrive in one turn form a *run*: one buffer of outbound WebSocket messages, which is
+//! also one record of the queue's stream. The record's index id holds the time of acceptance (8 bytes) and the number
+//! of messages (4 bytes), big-endian, so a queue loads without reading any message.
+
+use super::records::QueueKey;
+use crate::core::outbox::{self, Outbound};
+use bytes::Bytes;
+use drover_storage::log::{IndexEntry, Record};
+use drover_storage::stream::{Append, Kind, Stream};
+use drover_wire::id::Hash;
+use drover_wire::skald::Sealed;
+use drover_wire::ws;
+use std::collections::VecDeque;
+
+const RUN_MESSAGES_MAX: usize = 64;
+const RUN_BYTES_MAX: usize = 72 << 10;
+/// No further run is sent while this much is unwritten. It bounds what a broken connection makes the relay repeat.
+const WINDOW_BYTES: usize = 256 << 10;
+/// Leaves a quarter of the outbox to replies.
+const WINDOW_MESSAGES: usize = outbox::MESSAGES_MAX * 3 / 4 - RUN_MESSAGES_MAX;
+/// Live messages may wait for a slow recipient up to this outbox cost.
+const LIVE_COST_MAX: usize = outbox::COST_MAX;
+
+pub(super) fn stream(key: QueueKey) -> Stream {
+    Stream {
+        kind: Kind::QUEUE,
+        key,
+    }
+}
+
+enum Body {
+    /// Still growing in this turn.
+    Open(Vec<u8>),
+    InMemory(Bytes),
+    InStore,
+}
+
+struct Run {
+    /// Its number in the stream; `None` for live messages.
+    seq: Option<u64>,
+    /// The batch that makes it durable; 0 if it needs none.
+    batch: u64,
+    accepted_ms: u64,
+    messages: usize,
+    bytes: usize,
+    body: Body,
+    /// No push notification has been considered for it yet.
+    unannounced: bool,
+}
+
+impl Run {
+    fn cost(&self) -> usize {
+        self.bytes + self.messages * outbox::MESSAGE_COST
+    }
+
+    fn stored_messages(&self) -> usize {
+        self.seq.map_or(0, |_| self.messages)
+    }
+}
+
+/// Which stored runs can be delivered now.
+#[derive(Clone, Copy)]
+pub(super) struct Horizon {
+    /// The last durable batch.
+    pub(super) durable: u64,
+    /// Runs accepted before this have expired.
+    pub(super) oldest_ms: u64,
+}
+
+impl Horizon {
+    fn has_expired(self, run: &Run) -> bool {
+        run.seq.is_some() && run.accepted_ms < self.oldest_ms
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Queue {
+    /// The highest number the stream has used.
+    pub(super) head: u64,
+    runs: VecDeque<Run>,
+    /// This many runs at the front are in the recipient's outbox.
+    sent: usize,
+    stored_messages: usize,
+    live_cost: usize,
+    /// The stream is to be trimmed through this number.
+    trim: Option<u64>,
+}
+
+impl Queue {
+    /// Adds a run that is in the store.
+    pub(super) fn restore(&mut self, entry: &IndexEntry) {
+        let mut id = &entry.id.0[..];
+        let (accepted_ms, messages) = (
+            bytes::Buf::get_u64(&mut id),
+            bytes::Buf::get_u32(&mut id) as usize,
+        );
+        self.stored_messages += messages;
+        self.runs.push_back(Run {
+            seq: Some(entry.seq),
+            batch: 0,
+            accepted_ms,
+            messages,
+            bytes: entry.bytes as usize,
+            body: Body::InStore,
+            unannounced: false,
+        });
+    }
+
+    /// Store-and-forward messages that have not been written to the recipient's socket.
+    pub(super) fn stored_messages(&self) -> usize {
+        self.stored_messages
+    }
+
+    /// Those of them that wait for the recipient, as opposed to waiting for a commit or being in its outbox.
+    pub(super) fn backlog(&self, durable: u64) -> usize {
+        let waiting = self.runs.range(self.sent..).filter(|run| run.batch <= durable);
+        waiting.map(Run::stored_messages).sum()
+    }
+
+    pub(super) fn has_live_room(&self) -> bool {
+        self.live_cost < LIVE_COST_MAX
+    }
+
+    /// Whether every stored run up to `seq` is gone.
+    pub(super) fn has_passed(&self, seq: u64) -> bool {
+        self.runs
+            .iter()
+            .find_map(|run| run.seq)
+            .is_none_or(|first| first > seq)
+    }
+
+    /// The number of runs in the recipient's outbox.
+    pub(super) fn sent(&self) -> usize {
+        self.sent
+    }
+
+    /// Accepts a message. Unless it is live, it becomes durable with `batch`.
+    pub(super) fn push(&mut self, message: &Sealed<'_>, batch: u64, wall_ms: u64) {
+        let frame_bytes = message.encoded_len();
+        let bytes = ws::head_len(frame_bytes) + frame_bytes;
+        let fits = self.runs.back().is_some_and(|run| {
+            matches!(run.body, Body::Open(_))
+                && run.seq.is_none() == message.live
+                && run.messages < RUN_MESSAGES_MAX
+                && run.bytes + bytes <= RUN_BYTES_MAX
+        });
+        if !fits {
+            self.head += u64::from(!message.live);
+            self.runs.push_back(Run {
+                seq: (!message.live).then_some(self.head),
+                batch: if message.live { 0 } else { batch },
+                accepted_ms: wall_ms,
+                messages: 0,
+                bytes: 0,
+                body: Body::Open(Vec::with_capacity(bytes)),
+                unannounced: true,
+            });
+        }
+        if let Some(run) = self.runs.back_mut()
+            && let Body::Open(buffer) = &mut run.body
+        {
+            if buffer.capacity() < run.bytes + bytes {
+                // Growing by eight copies much less of a burst than doubling.
+                buffer.reserve_exact((run.bytes * 7).clamp(bytes, RUN_BYTES_MAX - run.bytes));
+            }
+            ws::binary_head(frame_bytes, buffer);
+            message.encode(buffer);
+            run.messages += 1;
+            run.bytes += bytes;
+        }
+        match message.live {
+            true => self.live_cost += bytes + outbox::MESSAGE_COST,
+            false => self.stored_messages += 1,
+        }
+    }
+
+    /// Ends the open runs and hands those that are to be stored to `append`.
+    pub(super) fn seal(&mut self, key: QueueKey, mut append: impl FnMut(Append)) {
+        for run in self.suffix(|run| matches!(run.body, Body::Open(_))) {
+            let Body::Open(buffer) = &mut run.body else {
+                continue;
+            };
+            let bytes = Bytes::from(std::mem::take(buffer));
+            if let Some(seq) = run.seq {
+                let mut id = Hash([0; 32]);
+                id.0[..8].copy_from_slice(&run.accepted_ms.to_be_bytes());
+                id.0[8..12].copy_from_slice(&(run.messages as u32).to_be_bytes());
+                append(Append {
+                    stream: stream(key),
+                    seq,
+                    id,
+                    bytes: bytes.clone(),
+                    budget_bytes: 0,
+                });
+            }
+            run.body = Body::InMemory(bytes);
+        }
+    }
+
+    /// Drops expired runs.
+    pub(super) fn expire(&mut self, horizon: Horizon) {
+        let is_due = |run: &Run| run.batch <= horizon.durable && horizon.has_expired(run);
+        while self.sent == 0 && self.runs.front().is_some_and(is_due) {
+            self.pop();
+        }
+    }
+
+    /// Hands the next deliverable runs to `send`. Returns `false` if it refused one.
+    pub(super) fn send(&mut self, horizon: Horizon, mut send: impl FnMut(Outbound) -> bool) -> bool {
+        let (mut bytes, mut messages) = (0, 0);
+        for (at, run) in self.runs.iter().enumerate() {
+            if at == self.sent {
+                let Body::InMemory(body) = &run.body else { break };
+                if bytes >= WINDOW_BYTES
+                    || messages >= WINDOW_MESSAGES
+                    || run.batch > horizon.durable
+                    || horizon.has_expired(run)
+                {
+                    break;
+                }
+                if !send(Outbound {
+                    bytes: body.clone(),
+                    messages: run.messages as u32,
+                    cost: run.cost().min(outbox::COST_MAX) as u32,
+                }) {
+                    return false;
+                }
+                self.sent += 1;
+            }
+            bytes += run.bytes;
+            messages += run.messages;
+        }
+        true
+    }
+
+    /// The first `runs` runs have been written to the socket. Returns the number of their messages.
+    pub(super) fn written(&mut self, runs: usize) -> usize {
+        self.sent -= runs;
+        (0..runs).map(|_| self.pop()).sum()
+    }
+
+    /// The number through which the stream can be trimmed, if that has advanced.
+    pub(super) fn take_trim(&mut self) -> Option<u64> {
+        self.trim.take()
+    }
+
+    /// The runs to read from the store before sending can continue: one window's worth.
+    pub(super) fn wanted(&self) -> Vec<u64> {
+        let mut bytes = 0;
+        let wanted = self
+            .runs
+            .range(self.sent..)
+            .take(WINDOW_MESSAGES)
+            .map_while(|run| {
+                let fits = bytes < WINDOW_BYTES;
+                bytes += run.bytes;
+                run.seq.filter(|_| fits && matches!(run.body, Body::InStore))
+            });
+        wanted.collect()
+    }
+
+    /// Takes the answer to a read of `asked`. Runs that the store has lost to damage are dropped.
+    pub(super) fn fill(&mut self, asked: &[u64], records: &[Record]) {
+        for &seq in asked {
+            let Some(at) = self.runs.iter().position(|run| run.seq == Some(seq)) else {
+                continue;
+            };
+            match records.iter().find(|record| record.seq == seq) {
+                Some(record) => self.runs[at].body = Body::InMemory(record.bytes.clone()),
+                None => {
+                    tracing::warn!("skald: skipping a damaged queue record");
+                    self.stored_messages -= self.runs.remove(at).map_or(0, |run| run.messages);
+                }
+            }
+        }
+    }
+
+    /// The recipient's connection has ended: live messages are dropped, and unwritten stored ones wait again.
+    pub(super) fn rewind(&mut self) {
+        (self.sent, self.live_cost) = (0, 0);
+        self.runs.retain_mut(|run| {
+            if !run.unannounced {
+                run.body = Body::InStore;
+            }
+            run.seq.is_some()
+        });
+    }
+
+    /// For an offline recipient: frees the memory of durable runs, after showing each of their messages to `announce`.
+    pub(super) fn park(&mut self, durable: u64, mut announce: impl FnMut(Sealed<'_>)) {
+        for run in self
+            .suffix(|run| run.unannounced)
+            .take_while(|run| run.batch <= durable)
+        {
+            run.unannounced = false;
+            let Body::InMemory(body) = std::mem::replace(&mut run.body, Body::InStore) else {
+                continue;
+            };
+            let mut rest = &body[..];
+            while let [_, length, ..] = *rest {
+                let head = match length {
+                    127 => 10,
+                    126 => 4,
+                    _ => 2,
+                };
+                let (message, after) = rest.split_at(ws::message_len(rest));
+                Sealed::parse(&message[head..]).map(&mut announce);
+                rest = after;
+            }
+        }
+    }
+
+    fn suffix(&mut self, is_part: impl Fn(&Run) -> bool) -> impl Iterator<Item = &mut Run> {
+        let from = self
+            .runs
+            .iter()
+            .rposition(|run| !is_part(run))
+            .map_or(0, |at| at + 1);
+        self.runs.range_mut(from..)
+    }
+
+    fn pop(&mut self) -> usize {
+        let Some(run) = self.runs.pop_front() else {
+            return 0;
+        };
+        match run.seq {
+            Some(_) => self.stored_messages -= run.messages,
+            None => self.live_cost -= run.cost(),
+        }
+        self.trim = run.seq.or(self.trim);
+        if self.runs.is_empty() {
+            // An idle member keeps no buffer.
+            self.runs = VecDeque::new();
+        }
+        run.messages
+    }
+}

@@ -1,0 +1,114 @@
+//! The control records of a namespace, as CBOR arrays in the main partition of the realm `skald:<hex id>`.
+//!
+//! | Key | Value |
+//! | --- | --- |
+//! | `h` | [`Header`] |
+//! | `m` + Ed25519 key | [`Membership`] |
+//! | `p` + queue key | one zero byte: the queue has lost its member and must be purged |
+
+use drover_storage::RealmId;
+use drover_storage::control::Write;
+use drover_wire::hex;
+use drover_wire::id::PublicKey;
+use drover_wire::skald::NamespaceId;
+use minicbor::{Decode, Encode};
+
+pub(super) const REALM_PREFIX: &str = "skald:";
+
+/// Names a queue's stream. It is random and new with each pairing, so one control commit empties a queue atomically.
+pub(super) type QueueKey = [u8; 32];
+
+pub(super) fn realm_of(namespace: &NamespaceId) -> RealmId {
+    RealmId(format!("{REALM_PREFIX}{}", hex::encode(&namespace.0)).into())
+}
+
+pub(super) fn namespace_of(realm: &RealmId) -> Option<NamespaceId> {
+    hex::decode(realm.0.strip_prefix(REALM_PREFIX)?)?
+        .try_into()
+        .ok()
+        .map(NamespaceId)
+}
+
+/// Exists for as long as the namespace does.
+#[derive(Clone, Copy, PartialEq, Encode, Decode)]
+pub(super) struct Header {
+    #[n(0)]
+    pub(super) created_ms: u64,
+    /// When the last connection ended. `None` while one is open, so a crash never makes a namespace look idle.
+    #[n(1)]
+    pub(super) idle_since_ms: Option<u64>,
+    #[n(2)]
+    pub(super) window: Option<PairingWindow>,
+}
+
+#[derive(Clone, Copy, PartialEq, Encode, Decode)]
+pub(super) struct PairingWindow {
+    /// BLAKE3 of the token: a copy of the store cannot be used to pair.
+    #[cbor(n(0), with = "minicbor::bytes")]
+    pub(super) token_hash: [u8; 32],
+    #[n(1)]
+    pub(super) expires_ms: u64,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Encode, Decode)]
+#[cbor(index_only)]
+pub(super) enum Standing {
+    #[n(0)]
+    #[default]
+    Pending,
+    #[n(1)]
+    Authorized,
+    #[n(2)]
+    Agent,
+}
+
+/// The agent or a paired device. An agent's device fields are zero or empty.
+#[derive(Clone, Default, PartialEq, Encode, Decode)]
+pub(super) struct Membership {
+    #[n(0)]
+    pub(super) standing: Standing,
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub(super) queue: QueueKey,
+    /// The time of pairing, later that of the last login to within an hour.
+    #[n(2)]
+    pub(super) seen_ms: u64,
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub(super) x25519: [u8; 32],
+    #[n(4)]
+    pub(super) platform: i32,
+    #[n(5)]
+    pub(super) push_token: String,
+}
+
+/// One record written or, with `None` or `false`, deleted.
+pub(super) enum Change {
+    Header(Option<Header>),
+    Member(PublicKey, Option<Membership>),
+    Purge(QueueKey, bool),
+}
+
+impl Change {
+    pub(super) fn encode(&self) -> Write {
+        let (tag, name, value): (u8, &[u8], _) = match self {
+            Self::Header(header) => (b'h', &[], header.map(minicbor::to_vec)),
+            Self::Member(key, member) => (b'm', &key.0, member.as_ref().map(minicbor::to_vec)),
+            Self::Purge(queue, due) => (b'p', queue, due.then_some(0).map(minicbor::to_vec)),
+        };
+        Write {
+            key: [&[tag], name].concat(),
+            value: value.map(|value| value.expect("writing to a vector").into()),
+        }
+    }
+
+    /// The change that wrote this record; `None` if it is damaged.
+    pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
+        Some(match key {
+            b"h" => Self::Header(Some(minicbor::decode(value).ok()?)),
+            [b'm', key @ ..] => {
+                Self::Member(PublicKey::from_slice(key)?, Some(minicbor::decode(value).ok()?))
+            }
+            [b'p', queue @ ..] => Self::Purge(queue.try_into().ok()?, true),
+            _ => return None,
+        })
+    }
+}

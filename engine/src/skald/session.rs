@@ -1,0 +1,260 @@
+//! A connection's state, the order of what it is sent, and the ways it ends.
+
+use super::context::{Context, Slot, Timer};
+use super::pipe::PipeEnd;
+use crate::core::outbox::{self, Outbound};
+use crate::core::{CloseHow, CloseReason, ConnId, Flow, Replies};
+use drover_wire::id::PublicKey;
+use drover_wire::skald::{Code, Frame};
+use drover_wire::ws;
+
+/// Notifications held for a member that does not read. Further ones are dropped.
+const NOTIFICATIONS_MAX: usize = 4096;
+
+pub(super) struct Session {
+    pub(super) stage: Stage,
+    pub(super) is_pipe: bool,
+    /// The connection is closed at this time.
+    pub(super) deadline_ms: u64,
+    pub(super) armed_ms: Option<u64>,
+    /// The transport has been told to stop reading.
+    pub(super) paused: bool,
+}
+
+pub(super) enum Stage {
+    Challenged {
+        nonce: [u8; 32],
+        may_create: bool,
+    },
+    /// The signature is valid, and the namespace has yet to decide.
+    Admitting,
+    Member(Link),
+    Pipe(Box<PipeEnd>),
+}
+
+/// A member's connection.
+pub(super) struct Link {
+    pub(super) slot: Slot,
+    pub(super) key: PublicKey,
+    pub(super) is_agent: bool,
+    pub(super) ping_ms: u64,
+    /// The start of the rate limit's window, and the frames counted in it.
+    pub(super) window: (u64, u64),
+    /// The batch of its last stored message. Replies wait for it, so any reply acknowledges the messages before it.
+    pub(super) batch: u64,
+    /// It is not read until `batch` is durable.
+    pub(super) throttled: bool,
+    /// A control frame of it is being committed.
+    pub(super) busy: bool,
+    pub(super) replies: Replies<Outbound>,
+    /// It ends once `batch` is durable.
+    pub(super) closing: Option<End>,
+}
+
+impl Link {
+    /// Counts a frame against the rate limit, whose first window opens at the login.
+    pub(super) fn charge(&mut self, mono_ms: u64, limit: u64) -> Result<(), End> {
+        if mono_ms >= self.window.0 + 60_000 {
+            self.window = (mono_ms, 0);
+        }
+        self.window.1 += 1;
+        (self.window.1 <= limit)
+            .then_some(())
+            .ok_or(End::Error(Code::RateLimited))
+    }
+}
+
+/// Why a connection ends.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum End {
+    /// The peer has left, or has finished pairing.
+    Done,
+    Error(Code),
+    Idle,
+    SlowReader,
+    /// Displaced by a newer login, or no longer a member.
+    Evicted,
+    StoreFailed,
+    Shutdown,
+}
+
+impl Session {
+    pub(super) fn new(stage: Stage, is_pipe: bool, deadline_ms: u64) -> Self {
+        Self {
+            stage,
+            is_pipe,
+            deadline_ms,
+            armed_ms: None,
+            paused: false,
+        }
+    }
+
+    pub(super) fn link(&mut self) -> Option<&mut Link> {
+        match &mut self.stage {
+            Stage::Member(link) => Some(link),
+            _ => None,
+        }
+    }
+
+    pub(super) fn slot(&self) -> Option<Slot> {
+        match &self.stage {
+            Stage::Member(link) => Some(link.slot),
+            Stage::Pipe(end) => Some(end.slot),
+            _ => None,
+        }
+    }
+
+    /// Whether its next message has to wait. That keeps replies in request order and their number bounded.
+    fn is_blocked(&self) -> bool {
+        match &self.stage {
+            Stage::Challenged { .. } => false,
+            Stage::Admitting => true,
+            Stage::Member(link) => {
+                link.busy || link.throttled || link.closing.is_some() || !link.replies.is_empty()
+            }
+            Stage::Pipe(end) => end.held.is_some(),
+        }
+    }
+}
+
+/// Payloads as one outbox entry.
+pub(super) fn outbound(payloads: impl IntoIterator<Item = Vec<u8>>) -> Outbound {
+    let mut bytes = Vec::new();
+    for payload in payloads {
+        ws::binary_head(payload.len(), &mut bytes);
+        bytes.extend(payload);
+    }
+    Outbound {
+        messages: 1,
+        cost: outbox::cost(bytes.len()) as u32,
+        bytes: bytes.into(),
+    }
+}
+
+pub(super) fn encoded(frame: &Frame) -> Outbound {
+    outbound([frame.to_vec()])
+}
+
+impl Context<'_> {
+    pub(super) fn link(&mut self, conn: ConnId) -> Option<&mut Link> {
+        self.shard.sessions.get_mut(conn)?.link()
+    }
+
+    /// Moves an admitted connection to its final stage and starts reading it.
+    pub(super) fn admit(&mut self, conn: ConnId, stage: Stage, timeout_ms: u64, message_bytes_max: usize) {
+        if let Some(session) = self.shard.sessions.get_mut(conn) {
+            (session.stage, session.deadline_ms) = (stage, self.now.mono_ms + timeout_ms);
+        }
+        self.fx.authenticated(conn);
+        self.fx.message_limit(conn, message_bytes_max);
+        self.arm(conn);
+        self.resume(conn);
+    }
+
+    /// Schedules the connection's next timer.
+    pub(super) fn arm(&mut self, conn: ConnId) {
+        let Some(session) = self.shard.sessions.get_mut(conn) else {
+            return;
+        };
+        let next_ms = match &session.stage {
+            Stage::Member(link) => link.ping_ms,
+            Stage::Pipe(end) if end.release_ms() > self.now.mono_ms => end.release_ms(),
+            _ => u64::MAX,
+        };
+        self.shard.timers.arm(
+            &mut session.armed_ms,
+            next_ms.min(session.deadline_ms),
+            Timer::Session(conn),
+        );
+    }
+
+    /// What to tell the transport after a message.
+    pub(super) fn flow(&mut self, conn: ConnId) -> Flow {
+        match self.shard.sessions.get_mut(conn) {
+            Some(session) if session.is_blocked() => session.paused = true,
+            Some(_) => return Flow::Continue,
+            None => {}
+        }
+        Flow::Pause
+    }
+
+    /// Resumes reading if nothing blocks the connection any more.
+    pub(super) fn resume(&mut self, conn: ConnId) {
+        if let Some(session) = self.shard.sessions.get_mut(conn)
+            && session.paused
+            && !session.is_blocked()
+        {
+            session.paused = false;
+            self.fx.resume(conn);
+        }
+    }
+
+    /// Answers a member's frame, after its earlier messages are durable.
+    pub(super) fn reply(&mut self, conn: ConnId, reply: Outbound) {
+        if let Some(link) = self.link(conn) {
+            link.replies.push_after(link.batch, reply);
+            self.release(conn);
+        }
+    }
+
+    /// Sends a member an event. It follows held replies, so that a `PresenceList` or `PeerOffline` never undoes it.
+    pub(super) fn notify(&mut self, conn: ConnId, event: Outbound) {
+        let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link) else {
+            return;
+        };
+        let is_sent = link.replies.is_empty() && self.fx.send(conn, event.clone());
+        if !is_sent && link.replies.len() < NOTIFICATIONS_MAX {
+            link.replies.push(event);
+            self.release(conn);
+        }
+    }
+
+    /// Sends the held replies that are due. Returns how the connection ends, if it was waiting to and now can.
+    pub(super) fn release(&mut self, conn: ConnId) -> Option<End> {
+        let (link, durable) = (
+            self.shard.sessions.get_mut(conn)?.link()?,
+            self.shard.commits.done(),
+        );
+        loop {
+            let Some(reply) = link.replies.due(durable).next().cloned() else {
+                break;
+            };
+            if !self.fx.send(conn, reply) {
+                self.fx.watch_room(conn);
+                break;
+            }
+            link.replies.pop();
+        }
+        if link.replies.is_empty() {
+            link.replies = Replies::default();
+        }
+        link.throttled &= link.batch > durable;
+        let end = link.closing.filter(|_| link.batch <= durable);
+        self.resume(conn);
+        end
+    }
+
+    /// Closes the socket and forgets the session. The caller updates the namespace.
+    pub(super) fn close(&mut self, conn: ConnId, end: End, how: CloseHow) -> Option<Box<Session>> {
+        let mut session = self.shard.sessions.remove(conn)?;
+        if let (End::Error(code), false) = (end, session.is_pipe) {
+            self.shard.metrics.errors.add(1);
+            self.fx.send(conn, encoded(&code.frame(session.link().is_some())));
+        }
+        let (reason, status) = match end {
+            End::Done => (CloseReason::Client, 1000),
+            End::Error(Code::ChallengeTimeout) => (CloseReason::HandshakeDeadline, 1008),
+            End::Error(Code::PayloadTooLarge) => (CloseReason::Protocol, 1009),
+            End::Error(Code::Internal) | End::StoreFailed => (CloseReason::Evicted, 1011),
+            End::Error(_) => (CloseReason::Protocol, 1008),
+            End::Idle => (CloseReason::IdleDeadline, 1001),
+            End::SlowReader => (CloseReason::SlowReader, 1008),
+            End::Evicted => (CloseReason::Evicted, 1000),
+            End::Shutdown => (CloseReason::Shutdown, 1001),
+        };
+        // A pipe gives no reason.
+        self.fx
+            .close_with(conn, how, reason, if session.is_pipe { 1000 } else { status });
+        Some(session)
+    }
+}
