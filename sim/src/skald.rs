@@ -1,0 +1,254 @@
+//! Skald in the simulator: namespaces whose phones race for pairing windows, exchange messages and reconnect.
+
+mod model;
+
+use crate::harness::{Host, Line, Scenario, Simulation, Violation};
+use bytes::Bytes;
+use drover_client::Identity;
+use drover_engine::core::{self, Answer, Opening, Request, Rules};
+use drover_engine::skald::{Config, Skald};
+use drover_wire::skald::{Device, Frame, Login, NamespaceId, Role, Sealed, Status, challenge_bytes, proto};
+use model::Model;
+use std::sync::Arc;
+
+/// Skald's entry in the list of simulations.
+pub const SIMULATION: Simulation = Simulation {
+    name: "skald",
+    saboteurs: &["lost-queue-entry", "early-commit", "offline-twice", "two-winners"],
+    new: |host| Box::new(Namespaces::new(host)),
+};
+
+/// Peers per namespace: the agent, two phones that stay authorized, and the guest.
+const PEERS: usize = 4;
+/// The phone that is revoked and pairs again.
+const GUEST: usize = 3;
+const PUSH_TOKEN: &str = "simulated-push-token";
+
+struct Peer {
+    identity: Identity,
+    /// Its newest connection and the role it logs in with.
+    connection: Option<(Line, Role)>,
+    logged_in: bool,
+    /// Its last login was refused, so it pairs next.
+    is_unknown: bool,
+    actions_left: u32,
+}
+
+struct Namespaces {
+    config: Arc<Config>,
+    peers: Vec<Peer>,
+    /// Each namespace's latest pairing token, which all its phones see.
+    tokens: Vec<[u8; 32]>,
+    model: Model,
+}
+
+impl Namespaces {
+    fn new(host: &mut Host) -> Self {
+        let mut config = Config::default();
+        // Beyond any jump of the clock: the model does not allow for expiry.
+        (config.queue_ttl_ms, config.namespace_ttl_ms) = (u64::MAX / 2, u64::MAX / 2);
+        config.messages_per_minute = u64::MAX;
+        config.queue_max = host.dice.skewed(2, 200) as usize;
+        config.gc_interval_ms = host.dice.skewed(5_000, 100_000);
+        host.secret(PUSH_TOKEN);
+        let peers: Vec<_> = (0..host.plan.workspaces * PEERS)
+            .map(|peer| {
+                host.act_in(peer, 1);
+                Peer { identity: Identity::from_seed(&host.dice.bytes()), connection: None, logged_in: false, is_unknown: false, actions_left: host.plan.actions + 20 }
+            })
+            .collect();
+        Self {
+            config: Arc::new(config),
+            tokens: vec![[0; 32]; host.plan.workspaces],
+            model: Model::new(peers.iter().map(|peer| peer.identity.public()).collect()),
+            peers,
+        }
+    }
+
+    /// Opens a connection. An earlier one stays open, for the relay to displace.
+    fn connect(&mut self, own: usize, host: &mut Host) {
+        let (peer, device) = (&mut self.peers[own], Device::ios(PUSH_TOKEN));
+        let may_pair = own % PEERS == GUEST || !self.model.has_logged_in(own);
+        let token = (std::mem::take(&mut peer.is_unknown) && may_pair).then_some(self.tokens[own / PEERS]);
+        let role = match token {
+            Some(token) => Role::Pairing { device, x25519: [0; 32], token },
+            None if own.is_multiple_of(PEERS) => Role::Agent,
+            None => Role::Client(device),
+        };
+        if let Some(line) = host.connect(own, Opening::from(core::Peer { source: "sim".into() })) {
+            (peer.connection, peer.logged_in) = (Some((line, role)), false);
+            self.model.opened(line, own, token);
+        }
+    }
+
+    /// Sends a burst, then a presence request whose answer confirms it.
+    fn send_messages(&self, own: usize, line: Line, host: &mut Host) {
+        let to = match host.dice.chance(0.05) {
+            true => host.dice.below(self.peers.len()),
+            false => own / PEERS * PEERS + host.dice.below(PEERS),
+        };
+        // Until then it may pair again, which empties its queue.
+        if !self.model.has_logged_in(to) {
+            return;
+        }
+        for _ in 0..host.dice.skewed(1, host.plan.burst.clamp(1, 80) as u64) {
+            let nonce: [u8; 12] = host.dice.bytes();
+            let ciphertext = &vec![nonce[0]; host.dice.below(host.plan.ct_bytes.min(20_000) + 1)];
+            let message = Sealed { ciphertext, nonce, peer: self.peers[to].identity.public(), live: host.dice.chance(0.3) };
+            host.send(line, message.to_vec().into());
+        }
+        send(line, Frame::PresenceRequest(proto::PresenceRequest {}), host);
+    }
+
+    /// Authorizes the phones, sometimes without the guest, and opens a new window.
+    fn manage(&mut self, agent: usize, line: Line, host: &mut Host) {
+        let end = agent + if host.dice.chance(0.2) { GUEST } else { PEERS };
+        let clients = self.peers[agent + 1..end].iter().map(|phone| phone.identity.public().0.into()).collect();
+        send(line, Frame::Authorize(proto::Authorize { clients }), host);
+        self.tokens[agent / PEERS] = host.dice.bytes();
+        let pairing_token = self.tokens[agent / PEERS].into();
+        send(line, Frame::PairingStart(proto::PairingStart { pairing_token, ttl: 0 }), host);
+    }
+}
+
+fn send(line: Line, frame: Frame, host: &mut Host) {
+    host.send(line, frame.to_vec().into());
+}
+
+fn decode(message: &[u8]) -> Frame {
+    Frame::decode(message).ok().flatten().expect("a valid frame")
+}
+
+impl Scenario for Namespaces {
+    fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>> {
+        let (shards, seed) = (host.plan.shards, host.dice.bytes());
+        let shard = |index| Skald::new(self.config.clone(), index, shards, seed, Arc::new(|_| {}), Arc::default());
+        (0..shards).map(|index| Box::new(shard(index)) as _).collect()
+    }
+
+    fn act(&mut self, own: usize, host: &mut Host) {
+        let peer = &mut self.peers[own];
+        peer.actions_left = peer.actions_left.saturating_sub(1);
+        let is_active = peer.actions_left > 0 && !host.is_healed();
+        let pause_us = if is_active { host.dice.skewed(10_000, 3_000_000) } else { 10_000_000 };
+        host.act_in(own, pause_us);
+        match peer.connection {
+            None if is_active || own % PEERS != GUEST && self.model.has_logged_in(own) => self.connect(own, host),
+            Some((line, _)) if is_active && peer.logged_in => match host.dice.below(10) {
+                0 => self.connect(own, host),
+                1 | 2 => {
+                    peer.connection = None;
+                    host.hang_up(line);
+                }
+                3 | 4 if own.is_multiple_of(PEERS) => self.manage(own, line, host),
+                _ => self.send_messages(own, line, host),
+            },
+            _ => {}
+        }
+    }
+
+    fn received(&mut self, own: usize, line: Line, message: Bytes, host: &mut Host) {
+        let namespace = NamespaceId::of(&self.peers[own / PEERS * PEERS].identity.public());
+        let peer = &mut self.peers[own];
+        let Some((_, role)) = peer.connection.clone().filter(|(newest, _)| *newest == line) else { return };
+        match (decode(&message), role) {
+            (Frame::Challenge(challenge), role) => {
+                let signature = peer.identity.sign(&challenge_bytes(&challenge.nonce.try_into().expect("32 bytes")));
+                send(line, Login { namespace, key: peer.identity.public(), role }.frame(signature), host);
+            }
+            (Frame::AuthOk(_) | Frame::ClientPaired(_), Role::Agent) => {
+                peer.logged_in = true;
+                self.manage(own, line, host);
+            }
+            (Frame::AuthOk(_), Role::Client(_)) => peer.logged_in = true,
+            (Frame::AuthOk(_) | Frame::AuthError(_), role) => {
+                (peer.connection, peer.is_unknown) = (None, matches!(role, Role::Client(_)));
+                host.hang_up(line);
+            }
+            _ => {}
+        }
+    }
+
+    fn disconnected(&mut self, own: usize, line: Line, _: &mut Host) {
+        self.peers[own].connection.take_if(|(newest, _)| *newest == line);
+    }
+
+    fn workload_done(&mut self, _: &mut Host) -> bool {
+        self.peers.iter().all(|peer| peer.actions_left == 0)
+    }
+
+    fn settled(&mut self, _: &mut Host) -> Result<(), Violation> {
+        self.model.settled()
+    }
+
+    fn crashed(&mut self, _: &mut Host) {
+        self.model.crashed();
+    }
+
+    fn closed(&mut self, line: Line, _: Option<u16>, _: &mut Host) {
+        self.model.closed(line);
+    }
+
+    fn inbound(&mut self, line: Line, message: Bytes, _: &mut Host) -> Option<Bytes> {
+        self.model.inbound(line, decode(&message));
+        Some(message)
+    }
+
+    fn outbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Vec<Bytes> {
+        let messages = match decode(&message) {
+            Frame::PresenceEvent(event) if event.status() == Status::Offline && host.sabotaged("offline-twice") => vec![message; 2],
+            Frame::AuthError(error) if error.code == "pairing_closed" && host.sabotaged("two-winners") => {
+                vec![Frame::AuthOk(proto::AuthOk::default()).to_vec().into()]
+            }
+            _ => vec![message],
+        };
+        for message in &messages {
+            if let Err(rule) = self.model.outbound(line, decode(message), host) {
+                host.fail(rule, format!("connection {line}: {}", crate::log::hex(message, 48)));
+            }
+        }
+        messages
+    }
+
+    fn request(&mut self, request: &mut Request, host: &mut Host) -> Option<Answer> {
+        let Request::Append(parts) = request else { return None };
+        if host.sabotaged("lost-queue-entry") && host.dice.chance(0.1) {
+            parts[0].appends.pop();
+        }
+        host.sabotaged("early-commit").then(|| Answer::Append(vec![Ok(()); parts.len()]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Seed;
+
+    fn run(seed: u64, saboteur: Option<&str>) -> crate::world::Summary {
+        SIMULATION.run(&Seed { seed, ..Seed::default() }, saboteur, false)
+    }
+
+    #[test]
+    fn the_relay_keeps_the_model_and_a_seed_repeats() {
+        let mut coverage = crate::coverage::Coverage::default();
+        for seed in 0..12 {
+            let summary = run(seed, None);
+            assert!(summary.violation.is_none(), "seed {seed}: {:?}", summary.violation);
+            coverage.merge(&summary.coverage);
+        }
+        for what in ["pairings", "revocations", "queued messages", "refused messages", "repeated deliveries"] {
+            assert!(coverage.of(what) > 0, "no {what}");
+        }
+        assert_eq!(run(0, None).hash, run(0, None).hash);
+    }
+
+    #[test]
+    fn each_saboteur_breaks_its_rule() {
+        let lost = "no accepted message is lost";
+        let rules = [lost, lost, "one OFFLINE per transition", "a pairing window has one winner"];
+        for (saboteur, rule) in SIMULATION.saboteurs.iter().zip(rules) {
+            let mut violations = (0..60).filter_map(|seed| run(seed, Some(saboteur)).violation);
+            assert!(violations.any(|violation| violation.rule == rule), "{saboteur}");
+        }
+    }
+}

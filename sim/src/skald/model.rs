@@ -1,0 +1,174 @@
+//! What a Skald relay may and must send, judged from the frames that enter and leave the engine.
+
+use super::{GUEST, PEERS};
+use crate::harness::{Host, Line, Violation};
+use drover_wire::id::PublicKey;
+use drover_wire::skald::{Frame, Status, proto};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+struct Connection {
+    peer: usize,
+    pairing_token: Option<Vec<u8>>,
+    logged_in: bool,
+    /// Its messages since its last presence list, by order of arrival.
+    unconfirmed: Vec<usize>,
+    /// Its last `Authorize` left the guest out.
+    revokes: bool,
+    last_delivered: Option<usize>,
+    offline: BTreeSet<usize>,
+}
+
+#[derive(Default)]
+struct Peer {
+    has_logged_in: bool,
+    /// Its queue may be purged at any time, so nothing is owed to it.
+    may_be_purged: bool,
+    is_revoked: bool,
+    /// Messages that arrived earlier must not be delivered.
+    purged_before: usize,
+    last_delivered: Option<usize>,
+}
+
+struct Message {
+    to: usize,
+    /// As the recipient must get it.
+    frame: proto::Message,
+    refused: bool,
+    delivered: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Model {
+    keys: Vec<PublicKey>,
+    peers: Vec<Peer>,
+    connections: BTreeMap<Line, Connection>,
+    /// In order of arrival.
+    messages: Vec<Message>,
+    by_nonce: BTreeMap<Vec<u8>, usize>,
+    /// Confirmed store-and-forward messages that have not been delivered.
+    owed: BTreeSet<usize>,
+    used_tokens: BTreeSet<Vec<u8>>,
+}
+
+impl Model {
+    pub(super) fn new(keys: Vec<PublicKey>) -> Self {
+        let peers = (0..keys.len()).map(|peer| Peer { may_be_purged: peer % PEERS == GUEST, ..Peer::default() });
+        Self { peers: peers.collect(), keys, ..Self::default() }
+    }
+
+    pub(super) fn has_logged_in(&self, peer: usize) -> bool {
+        self.peers[peer].has_logged_in
+    }
+
+    pub(super) fn opened(&mut self, line: Line, peer: usize, pairing_token: Option<[u8; 32]>) {
+        self.connections.insert(line, Connection { peer, pairing_token: pairing_token.map(Vec::from), ..Connection::default() });
+    }
+
+    pub(super) fn closed(&mut self, line: Line) {
+        self.connections.remove(&line);
+    }
+
+    pub(super) fn crashed(&mut self) {
+        self.connections.clear();
+    }
+
+    pub(super) fn inbound(&mut self, line: Line, frame: Frame) {
+        let Some(connection) = self.connections.get_mut(&line) else { return };
+        match frame {
+            Frame::Message(message) => {
+                let (from, to) = (connection.peer, peer_of(&self.keys, &message.peer));
+                connection.unconfirmed.push(self.messages.len());
+                self.by_nonce.insert(message.nonce.clone(), self.messages.len());
+                self.messages.push(Message {
+                    to,
+                    frame: proto::Message { peer: self.keys[from].0.into(), ..message },
+                    refused: self.peers[from].is_revoked || from / PEERS != to / PEERS,
+                    delivered: false,
+                });
+            }
+            Frame::Authorize(list) => {
+                let guest = connection.peer + GUEST;
+                connection.revokes = !list.clients.contains(&self.keys[guest].0.into());
+                self.peers[guest].is_revoked &= connection.revokes;
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the rule that the frame breaks, if any.
+    pub(super) fn outbound(&mut self, line: Line, frame: Frame, host: &mut Host) -> Result<(), &'static str> {
+        let require = |holds: bool, rule| holds.then_some(()).ok_or(rule);
+        let connection = self.connections.get_mut(&line).ok_or("nothing follows a close")?;
+        let (own, peer) = (connection.peer, &mut self.peers[connection.peer]);
+        let is_handshake = matches!(frame, Frame::Challenge(_) | Frame::AuthOk(_) | Frame::AuthError(_));
+        require(connection.logged_in != is_handshake, "nothing precedes AuthOk")?;
+        match frame {
+            Frame::AuthOk(_) => {
+                if let Some(token) = connection.pairing_token.take() {
+                    host.coverage.add("pairings", 1);
+                    return require(self.used_tokens.insert(token), "a pairing window has one winner");
+                }
+                (connection.logged_in, peer.has_logged_in) = (true, true);
+                // A pairing that is still on its way would empty its queue.
+                peer.may_be_purged |= self.connections.values().any(|other| other.peer == own && other.pairing_token.is_some());
+                require(!peer.is_revoked, "a revoked device stays out")?;
+            }
+            Frame::AuthorizeOk(_) if connection.revokes => {
+                host.coverage.add("revocations", 1);
+                let guest = &mut self.peers[own + GUEST];
+                (guest.is_revoked, guest.purged_before) = (true, self.messages.len());
+            }
+            // The relay reads no further frame before it has answered one.
+            Frame::Error(_) | Frame::PeerOffline(_) => {
+                host.coverage.add("refused messages", 1);
+                let message = &mut self.messages[connection.unconfirmed.pop().ok_or("only messages are refused")?];
+                message.refused = true;
+                require(!message.delivered, "a refused message is not delivered")?;
+            }
+            Frame::PresenceList(_) => {
+                for number in connection.unconfirmed.drain(..) {
+                    let message = &self.messages[number];
+                    if !message.frame.live && !message.delivered && !self.peers[message.to].may_be_purged {
+                        host.coverage.add("queued messages", 1);
+                        self.owed.insert(number);
+                    }
+                }
+            }
+            Frame::PresenceEvent(event) => {
+                let subject = peer_of(&self.keys, &event.pubkey);
+                require(subject != own && subject / PEERS == own / PEERS, "presence is about other members")?;
+                match event.status() {
+                    Status::Offline => require(connection.offline.insert(subject), "one OFFLINE per transition")?,
+                    _ => drop(connection.offline.remove(&subject)),
+                }
+            }
+            Frame::Message(frame) => {
+                let number = *self.by_nonce.get(&frame.nonce).ok_or("a message arrives unchanged")?;
+                let message = &mut self.messages[number];
+                require(message.to == own && message.frame == frame, "a message arrives unchanged")?;
+                require(!message.refused, "a refused message is not delivered")?;
+                require(!peer.is_revoked && number >= peer.purged_before, "revocation purges the queue")?;
+                let is_repeat = std::mem::replace(&mut message.delivered, true) && !frame.live;
+                host.coverage.add(if is_repeat { "repeated deliveries" } else { "deliveries" }, 1);
+                let is_next = |last: &mut Option<usize>| last.replace(number) < Some(number);
+                require(is_next(&mut connection.last_delivered) && (is_repeat || is_next(&mut peer.last_delivered)), "messages keep their order")?;
+                self.owed.remove(&number);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn settled(&self) -> Result<(), Violation> {
+        if let Some(&number) = self.owed.first() {
+            let what = format!("message {number} never reached peer {}", self.messages[number].to);
+            return Err(Violation { rule: "no accepted message is lost", what });
+        }
+        Ok(())
+    }
+}
+
+fn peer_of(keys: &[PublicKey], key: &[u8]) -> usize {
+    keys.iter().position(|known| known.0 == key).expect("a simulated peer")
+}
