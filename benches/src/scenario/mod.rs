@@ -16,6 +16,7 @@ mod media;
 mod open;
 mod recon;
 mod replay;
+mod skald;
 mod stamped;
 mod steady;
 pub(crate) mod table;

@@ -269,6 +269,22 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
             ("replay", "raw-cql-read"),
         ],
     ),
+    Scenario::new(
+        "skald",
+        "Skald messages and presence, beside Weald",
+        super::skald::run,
+    )
+    .beside(
+        super::skald::weald,
+        &[("skald-live", "weald-pairs"), ("skald-stored", "weald-pairs")],
+    )
+    .over(&[Transport::Ws, Transport::Wss], &[]),
+    Scenario::new(
+        "skald-idle",
+        "Memory of idle Skald connections",
+        super::skald::idle,
+    )
+    .over(&[Transport::Ws, Transport::Wss], &[]),
     Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
     Scenario::new(
         "peers",

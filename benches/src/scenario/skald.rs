@@ -1,0 +1,347 @@
+//! Skald: live and store-and-forward messages from agents to their phones, presence, and idle connections.
+
+use super::{DRAIN_TIMEOUT, RAMP, TICK, fanout, row, turn_until};
+use crate::error::Error;
+use crate::inflight::{InFlight, Latencies, latencies, record};
+use crate::link::Target;
+use crate::measure::{Row, Run, Window};
+use crate::net::{Load, Net};
+use crate::options::Options;
+use crate::peer::{Peer, open_all};
+use crate::process::Process;
+use crate::spawn::Relay;
+use crate::wsframe;
+use drover_client::Identity;
+use drover_wire::skald::{Device, Frame, Login, NamespaceId, PATH, Role, Sealed, challenge_bytes, proto};
+use std::time::{Duration, Instant};
+
+const PAIRS: usize = 100;
+const SIZE_BYTES: usize = 1024;
+const IDLE_CONNECTIONS: usize = 10_000;
+
+/// Messages and presence between pairs of an agent and a phone.
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let (count, size) = (args.connections.unwrap_or(PAIRS).max(1), args.size_or(SIZE_BYTES));
+    let site = Site::enter(args)?;
+    let pairs = site.pair(count)?;
+    let mut net = Net::new()?;
+    for peer in site.connect(&pairs)? {
+        net.add(peer)?;
+    }
+    let ciphertext = vec![0x5a; size];
+    let message = |pair: &Pair, live| Sealed {
+        ciphertext: &ciphertext,
+        nonce: [1; 12],
+        peer: pair.phone.public(),
+        live,
+    };
+    let mut rows = Vec::new();
+    for (name, what, live) in [
+        ("skald-live", format!("live message, {size} B"), Some(true)),
+        ("skald-stored", format!("durable message, {size} B"), Some(false)),
+        ("skald-presence", "presence request".to_owned(), None),
+    ] {
+        let flows = pairs.iter().map(|pair| {
+            let frame = live.map_or_else(
+                || presence_request().to_vec(),
+                |live| message(pair, live).to_vec(),
+            );
+            let mut flow = Flow::default();
+            wsframe::put_message(&frame, &mut flow.request);
+            flow
+        });
+        let mut load = Traffic {
+            flows: flows.collect(),
+            window: 0,
+            finished: 0,
+            latencies: latencies(),
+        };
+        let runs = (0..args.runs)
+            .map(|_| load.measure(args, &site, &mut net))
+            .collect::<Result<_, _>>()?;
+        rows.push(row(
+            name,
+            format!("{what}, {count} pairs, window {}", args.window),
+            runs,
+        ));
+    }
+    let runs = (0..args.runs)
+        .map(|_| transitions(args, &site))
+        .collect::<Result<_, _>>()?;
+    rows.push(row(
+        "skald-login",
+        "a phone's login, ONLINE, disconnect and OFFLINE".into(),
+        runs,
+    ));
+    Ok(rows)
+}
+
+/// The same pairs on Weald: one writer and one subscriber per group.
+pub(super) fn weald(args: &Options) -> Result<Vec<Row>, Error> {
+    if !args.is_spawned() {
+        return Ok(Vec::new());
+    }
+    let pairs = args.connections.or(Some(PAIRS));
+    let args = Options {
+        connections: pairs,
+        groups: pairs,
+        size: vec![args.size_or(SIZE_BYTES)],
+        ..args.clone()
+    };
+    Ok(vec![Row {
+        name: "weald-pairs",
+        ..fanout::run(&args)?
+    }])
+}
+
+/// Resident memory per idle connection, including its half of a namespace.
+pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
+    let count = args.connections.unwrap_or(IDLE_CONNECTIONS).div_ceil(2).max(1);
+    let measure = |_| {
+        let site = Site::enter(args)?;
+        let server = site
+            .server
+            .as_ref()
+            .ok_or_else(|| Error::Usage("skald-idle needs --pid or --spawn".into()))?;
+        let settled = || {
+            std::thread::sleep(Duration::from_secs(1));
+            server.resident_bytes()
+        };
+        // These pay for what the relay allocates only once.
+        let _warm = site.connect(&site.pair(count.div_ceil(4))?)?;
+        let before = settled()?;
+        let idle = site.connect(&site.pair(count)?)?;
+        let window = Window::open(Some(server))?;
+        let each = settled()?.saturating_sub(before) as f64 / idle.len() as f64;
+        let mut run = window.close(0, latencies())?;
+        run.extra = vec![("kib_per_connection", each / 1024.0)];
+        Ok(run)
+    };
+    let runs = (0..args.runs).map(measure).collect::<Result<_, Error>>()?;
+    Ok(vec![row(
+        "skald-idle",
+        format!("{} idle connections in {count} namespaces", 2 * count),
+        runs,
+    )])
+}
+
+fn transitions(args: &Options, site: &Site) -> Result<Run, Error> {
+    let pair = &site.pair(1)?[0];
+    let (mut agent, mut taken) = (site.login(pair, Role::Agent)?, latencies());
+    let window = Window::open(site.server.as_ref())?;
+    while window.elapsed().as_secs_f64() < args.seconds {
+        let began = Instant::now();
+        drop(site.login(pair, Role::Client(Device::ios("")))?);
+        for _ in ["ONLINE", "OFFLINE"] {
+            wait_for(&mut agent, |frame| matches!(frame, Frame::PresenceEvent(_)))?;
+        }
+        record(&mut taken, began.elapsed().as_nanos() as u64, 1);
+    }
+    window.close(taken.len(), taken)
+}
+
+struct Pair {
+    agent: Identity,
+    phone: Identity,
+}
+
+/// The relay under load.
+struct Site {
+    _relay: Option<Relay>,
+    target: Target,
+    server: Option<Process>,
+}
+
+impl Site {
+    fn enter(args: &Options) -> Result<Self, Error> {
+        let mut args = args.clone();
+        let limits = ["IP_NEW_CONN_PER_MIN", "CONN_MSG_PER_MIN", "IDLE_TIMEOUT_SECS"]
+            .map(|name| format!("DROVER_SKALD_{name}=1000000000"));
+        args.env
+            .splice(..0, limits.into_iter().chain(["DROVER_SKALD=on".into()]));
+        let relay = args.is_spawned().then(|| Relay::start(&args)).transpose()?;
+        let url = match (&relay, &args.url) {
+            (Some(relay), _) => format!("{}://{}", args.transport().name(), relay.address),
+            (None, Some(url)) => url.trim_end_matches('/').to_owned(),
+            (None, None) => return Err(Error::Usage("--spawn or --url is needed".into())),
+        };
+        let path = if url.contains(PATH) { "" } else { PATH };
+        let target = Target::parse(&format!("{url}{path}"))?;
+        Ok(Self {
+            target: if relay.is_some() {
+                target
+            } else {
+                target.verified(&args)?
+            },
+            server: relay
+                .as_ref()
+                .map(Relay::pid)
+                .or(args.pid)
+                .map(Process::new)
+                .transpose()?,
+            _relay: relay,
+        })
+    }
+
+    /// Creates namespaces with one authorized phone each.
+    fn pair(&self, count: usize) -> Result<Vec<Pair>, Error> {
+        let pairs: Vec<_> = (0..count)
+            .map(|_| Pair {
+                agent: Identity::generate(),
+                phone: Identity::generate(),
+            })
+            .collect();
+        open_all(count, |number| {
+            let (pair, token) = (&pairs[number], crate::workspace::random::<32>());
+            let mut agent = self.login(pair, Role::Agent)?;
+            agent.send(
+                &Frame::PairingStart(proto::PairingStart {
+                    pairing_token: token.into(),
+                    ttl: 0,
+                })
+                .to_vec(),
+            )?;
+            wait_for(&mut agent, |frame| matches!(frame, Frame::PairingReady(_)))?;
+            self.login(
+                pair,
+                Role::Pairing {
+                    device: Device::ios(""),
+                    x25519: [9; 32],
+                    token,
+                },
+            )?;
+            agent.send(
+                &Frame::Authorize(proto::Authorize {
+                    clients: vec![pair.phone.public().0.into()],
+                })
+                .to_vec(),
+            )?;
+            wait_for(&mut agent, |frame| matches!(frame, Frame::AuthorizeOk(_)))?;
+            Ok(agent)
+        })?;
+        Ok(pairs)
+    }
+
+    /// Connection `2n` is the agent of pair `n`, and `2n + 1` its phone.
+    fn connect(&self, pairs: &[Pair]) -> Result<Vec<Peer>, Error> {
+        let roles = [Role::Agent, Role::Client(Device::ios(""))];
+        open_all(2 * pairs.len(), |number| {
+            self.login(&pairs[number / 2], roles[number % 2].clone())
+        })
+    }
+
+    fn login(&self, pair: &Pair, role: Role) -> Result<Peer, Error> {
+        let mut peer = Peer::open(&self.target)?;
+        let nonce = match wait_for(&mut peer, |_| true)? {
+            Frame::Challenge(challenge) => challenge.nonce.try_into().ok(),
+            _ => None,
+        };
+        let nonce = nonce.ok_or_else(|| Error::Unexpected("the relay sent no challenge".into()))?;
+        let identity = if role == Role::Agent {
+            &pair.agent
+        } else {
+            &pair.phone
+        };
+        let login = Login {
+            namespace: NamespaceId::of(&pair.agent.public()),
+            key: identity.public(),
+            role,
+        };
+        peer.send(&login.frame(identity.sign(&challenge_bytes(&nonce))).to_vec())?;
+        wait_for(&mut peer, |frame| matches!(frame, Frame::AuthOk(_)))?;
+        Ok(peer)
+    }
+}
+
+fn presence_request() -> Frame {
+    Frame::PresenceRequest(proto::PresenceRequest {})
+}
+
+/// Decodes a frame; a refusal of any kind is an error.
+fn decode(message: &[u8]) -> Result<Frame, Error> {
+    let refusal = match Frame::decode(message) {
+        Ok(Some(Frame::Error(error))) => error.code,
+        Ok(Some(Frame::AuthError(error))) => error.code,
+        Ok(Some(Frame::PeerOffline(_))) => "PeerOffline".into(),
+        Ok(Some(frame)) => return Ok(frame),
+        _ => "an unknown frame".into(),
+    };
+    Err(Error::Unexpected(format!("the relay sent {refusal}")))
+}
+
+fn wait_for(peer: &mut Peer, is_awaited: fn(&Frame) -> bool) -> Result<Frame, Error> {
+    loop {
+        let frame = peer.message(decode)?;
+        if is_awaited(&frame) {
+            return Ok(frame);
+        }
+    }
+}
+
+/// One agent's closed loop. An operation ends when its message or presence list arrives.
+#[derive(Default)]
+struct Flow {
+    request: Vec<u8>,
+    in_flight: InFlight,
+    arrived: usize,
+}
+
+struct Traffic {
+    flows: Vec<Flow>,
+    window: usize,
+    finished: u64,
+    latencies: Latencies,
+}
+
+impl Traffic {
+    fn measure(&mut self, args: &Options, site: &Site, net: &mut Net) -> Result<Run, Error> {
+        self.window = args.window.max(1);
+        self.drive(net, RAMP)?;
+        (self.finished, self.latencies) = (0, latencies());
+        let window = Window::open(site.server.as_ref())?;
+        self.drive(net, Duration::from_secs_f64(args.seconds))?;
+        let run = window.close(self.finished, self.latencies.clone())?;
+        self.window = 0;
+        turn_until(net, self, DRAIN_TIMEOUT, "delivery", |load| {
+            load.flows.iter().all(|flow| flow.in_flight.count() == 0)
+        })?;
+        Ok(run)
+    }
+
+    fn drive(&mut self, net: &mut Net, length: Duration) -> Result<(), Error> {
+        let began = Instant::now();
+        while began.elapsed() < length {
+            for pair in 0..self.flows.len() {
+                net.nudge(2 * pair, self)?;
+            }
+            net.turn(Some(TICK), self)?;
+        }
+        Ok(())
+    }
+}
+
+impl Load for Traffic {
+    fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
+        if Sealed::parse(message).is_some()
+            || matches!(decode(message)?, Frame::Message(_) | Frame::PresenceList(_))
+        {
+            self.flows[connection / 2].arrived += 1;
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
+        let flow = &mut self.flows[connection / 2];
+        let arrived = std::mem::take(&mut flow.arrived);
+        if !flow.in_flight.finished(arrived, now_ns, &mut self.latencies) {
+            return Err(Error::Unexpected("more arrived than was sent".into()));
+        }
+        self.finished += arrived as u64;
+        if connection.is_multiple_of(2) {
+            let count = self.window.saturating_sub(flow.in_flight.count());
+            (0..count).for_each(|_| out.extend_from_slice(&flow.request));
+            flow.in_flight.sent(count, now_ns);
+        }
+        Ok(())
+    }
+}
