@@ -56,6 +56,7 @@ mod ringer;
 mod running;
 mod serve;
 mod service;
+mod skald;
 mod store_check;
 mod trueseal;
 mod workspace;

@@ -20,6 +20,7 @@ type Attach = fn(&mut Setup<'_>) -> Result<Box<dyn Service>, Failure>;
 const SERVICES: &[(Key, Attach)] = &[
     (Key::TrueSeal, crate::trueseal::attach),
     (Key::Federation, crate::federation::attach),
+    (Key::Skald, crate::skald::attach),
 ];
 
 /// A running protocol, as the process sees it.

@@ -14,8 +14,8 @@ mod compat;
 pub mod core;
 pub mod federation;
 pub mod shard;
-pub mod trueseal;
 pub mod skald;
+pub mod trueseal;
 pub mod weald;
 
 pub use crate::core::event::Event;

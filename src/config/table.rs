@@ -29,6 +29,7 @@ pub(super) const SECTIONS: &[Section] = &[
     crate::quic::settings::SECTION,
     crate::trueseal::settings::SECTION,
     crate::federation::SECTION,
+    crate::skald::settings::SECTION,
 ];
 
 /// The settings of one feature.

@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`runner`] | [`conform`]: all scripts against one relay |
 //! | [`report`] | what came out, as a table, JSON or JUnit |
+//! | [`skald`] | the vectors and the runner of the Skald protocol |
 //! | [`script`] | scripts as the data files hold them |
 //! | [`frames`] | frames by name and field, from `weald/schema.json` |
 //! | [`values`] | the notation of values, byte expressions and patterns |
@@ -26,6 +27,7 @@ pub mod report;
 pub mod run;
 pub mod runner;
 pub mod script;
+pub mod skald;
 pub mod values;
 
 pub use founding::Invite;

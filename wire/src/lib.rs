@@ -19,8 +19,8 @@ pub mod federation;
 pub mod hex;
 pub mod id;
 pub mod quic;
-pub mod trueseal;
 pub mod skald;
+pub mod trueseal;
 pub mod weald;
 pub mod ws;
 

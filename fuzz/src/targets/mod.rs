@@ -52,6 +52,7 @@ targets! {
     client 2_000,
     store 400,
     config 3_000,
+    skald 4_000,
 }
 
 /// The target of this name.

@@ -1,0 +1,177 @@
+//! Decides whether an upgrade is accepted: the TLS requirement, trusted proxies and the rate limit per address.
+
+use super::text_page;
+use crate::config::{Config, Key};
+use drover_engine::core::budget::Window;
+use drover_transport::{Gate, Page, Upgrade};
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+/// Addresses counted per generation. Beyond that, windows are forgotten early rather than memory growing.
+const ADDRESSES_MAX: usize = 100_000;
+
+/// A network as IPv6 bits, with IPv4 mapped, and its prefix length.
+pub(super) struct Network(u128, u32);
+
+fn bits(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+/// Parses a comma-separated list of addresses and networks.
+pub(super) fn networks(text: &str) -> Result<Vec<Network>, String> {
+    let parse = |item: &str| {
+        let mut parts = item.trim().splitn(2, '/');
+        let address: IpAddr = parts.next()?.parse().ok()?;
+        let width: u32 = if address.is_ipv4() { 32 } else { 128 };
+        let host_bits = width.checked_sub(parts.next().map_or(Ok(width), str::parse).ok()?)?;
+        Some(Network(bits(address), 128 - host_bits))
+    };
+    let networks: Option<_> = text.split(',').map(parse).collect();
+    networks.ok_or_else(|| "must be addresses or networks such as 10.0.0.0/8, separated by commas".to_owned())
+}
+
+enum Proxies {
+    /// On Skald's own listener.
+    Networks(Vec<Network>),
+    /// On the common listener, which finds the client's address by counting hops.
+    Hops(u64),
+}
+
+struct Policy {
+    proxies: Proxies,
+    allow_insecure: bool,
+    allow_insecure_loopback: bool,
+    per_minute: u32,
+    started: Instant,
+    windows: Mutex<Windows>,
+}
+
+/// The gate that Skald's routes share.
+pub(super) fn gate(config: &Config, has_own_listener: bool) -> Gate {
+    let listed = config
+        .text(Key::SkaldTrustedProxies)
+        .and_then(|text| networks(text).ok());
+    if listed.is_some() && !has_own_listener {
+        tracing::warn!("skald: on the common listener WEALD_RELAY_TRUSTED_PROXY_HOPS names the proxies");
+    }
+    let policy = Policy {
+        proxies: match has_own_listener {
+            true => Proxies::Networks(listed.unwrap_or_default()),
+            false => Proxies::Hops(config.number(Key::TrustedProxyHops)),
+        },
+        allow_insecure: config.on(Key::SkaldAllowInsecure),
+        allow_insecure_loopback: config.on(Key::SkaldAllowInsecureLoopback),
+        per_minute: config
+            .number(Key::SkaldIpNewConnPerMin)
+            .try_into()
+            .unwrap_or(u32::MAX),
+        started: Instant::now(),
+        windows: Mutex::default(),
+    };
+    if config.word(Key::Tls) == "off" && (policy.allow_insecure || policy.allow_insecure_loopback) {
+        let from = if policy.allow_insecure {
+            "any address"
+        } else {
+            "loopback"
+        };
+        tracing::warn!("skald: insecure connections without TLS are accepted from {from}");
+    }
+    Arc::new(move |upgrade| policy.admit(upgrade))
+}
+
+impl Policy {
+    fn admit(&self, upgrade: &Upgrade<'_>) -> Result<Box<str>, Page> {
+        let peer = upgrade.peer.ip().to_canonical();
+        let proto = upgrade.header("x-forwarded-proto").next_back();
+        let (is_proxied, source) = match &self.proxies {
+            Proxies::Hops(hops) => (
+                *hops > 0 && proto.is_some(),
+                address(upgrade.source.as_bytes()).map_or_else(|| upgrade.source.into(), source),
+            ),
+            Proxies::Networks(networks) => {
+                let is_trusted = |ip| {
+                    networks
+                        .iter()
+                        .any(|net| (bits(ip) ^ net.0).leading_zeros() >= net.1)
+                };
+                // An entry that is no address ends the chain: what is left of it is the client's own claim.
+                let forwarded = upgrade.header("x-forwarded-for").rev().map_while(address);
+                let client = std::iter::once(peer)
+                    .chain(forwarded)
+                    .find(|hop| !is_trusted(*hop));
+                (is_trusted(peer), source(client.unwrap_or(peer)))
+            }
+        };
+        let is_secure = match is_proxied {
+            true => proto.is_some_and(|proto| {
+                proto.eq_ignore_ascii_case(b"https") || proto.eq_ignore_ascii_case(b"wss")
+            }),
+            false => upgrade.tls || self.allow_insecure || self.allow_insecure_loopback && peer.is_loopback(),
+        };
+        if !is_secure {
+            return Err(text_page("403 Forbidden", "tls_required"));
+        }
+        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        match windows.charge(
+            &source,
+            self.started.elapsed().as_millis() as u64,
+            self.per_minute,
+        ) {
+            true => Ok(source),
+            false => Err(text_page("429 Too Many Requests", "rate_limited")),
+        }
+    }
+}
+
+fn address(text: &[u8]) -> Option<IpAddr> {
+    let text = str::from_utf8(text).ok()?;
+    text.parse()
+        .or_else(|_| text.parse().map(|with_port: SocketAddr| with_port.ip()))
+        .ok()
+}
+
+fn source(address: IpAddr) -> Box<str> {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)
+            .to_string()
+            .into(),
+        address => address.to_string().into(),
+    }
+}
+
+/// A fixed window per source, in two generations, so that idle sources are dropped without a scan.
+#[derive(Default)]
+struct Windows {
+    current: HashMap<Box<str>, Window>,
+    previous: HashMap<Box<str>, Window>,
+    rotated_ms: u64,
+}
+
+impl Windows {
+    fn charge(&mut self, source: &str, now_ms: u64, limit: u32) -> bool {
+        if now_ms >= self.rotated_ms + 60_000 || self.current.len() >= ADDRESSES_MAX {
+            (self.previous, self.rotated_ms) = (std::mem::take(&mut self.current), now_ms);
+        }
+        let window = self.current.entry(source.into());
+        window
+            .or_insert_with(|| self.previous.remove(source).unwrap_or_default())
+            .charge(now_ms, limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_survives_a_rotation_and_ends_after_a_minute() {
+        let mut windows = Windows::default();
+        let allowed = [59_000, 61_000, 118_999, 119_000].map(|now_ms| windows.charge("a", now_ms, 1));
+        assert_eq!(allowed, [true, false, false, true]);
+    }
+}

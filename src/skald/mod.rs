@@ -1,0 +1,147 @@
+//! Skald in the process: its settings, routes, push notifications and metrics. The rules are in `drover_engine::skald`.
+
+mod gate;
+mod push;
+pub(crate) mod settings;
+
+use crate::config::Key;
+use crate::failure::Failure;
+use crate::private::metrics;
+use crate::service::{Service, Setup};
+use drover_engine::core::Counter;
+use drover_engine::skald::{self, Metrics, PROTOCOL, Skald};
+use drover_transport::{ConnectionLimit, Page, PublicPages, Relay, Route, WebSocketListener};
+use drover_wire::skald::{PATH, pipe};
+use push::Pusher;
+use std::sync::Arc;
+
+/// Time for TLS and the upgrade request on Skald's own listener.
+const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
+
+struct SkaldService {
+    shards: Vec<Arc<Metrics>>,
+    pusher: Arc<Pusher>,
+}
+
+/// Adds Skald's rules and routes to the relay.
+pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure> {
+    let config = &setup.running.config;
+    if config.variable("RELAY_DB").is_some() {
+        tracing::warn!("skald: RELAY_DB is ignored; namespaces are kept in the relay's store");
+    }
+    let pusher = Pusher::new(config)?;
+    let shards: Vec<Arc<Metrics>> = (0..config.shards()).map(|_| Arc::default()).collect();
+    let (engine, metrics, sink) = (
+        Arc::new(settings::engine_config(config)),
+        shards.clone(),
+        pusher.sink(),
+    );
+    setup.relay.add_protocol(move |index| {
+        Box::new(Skald::new(
+            engine.clone(),
+            index,
+            metrics.len(),
+            random(),
+            sink.clone(),
+            metrics[index].clone(),
+        ))
+    });
+
+    let listen = settings::listen_address(config)?;
+    let route = Route {
+        gate: Some(gate::gate(config, listen.is_some())),
+        limit: Some(ConnectionLimit::new(config.limit(Key::SkaldMaxConnections))),
+        ..Route::new(PATH, PROTOCOL)
+    };
+    let pipes = config.on(Key::SkaldPipe).then(|| Route {
+        path: pipe::PATH,
+        ..route.clone()
+    });
+    let routes = [route].into_iter().chain(pipes);
+    let address = match listen {
+        Some(listen) => setup.listen(WebSocketListener {
+            listen,
+            tls: setup.tls.clone(),
+            routes: routes.collect(),
+            pages: Some(Arc::new(Health)),
+            handshake_timeout_ms: HANDSHAKE_TIMEOUT_MS,
+        })?,
+        None => {
+            routes.for_each(|route| setup.relay.route(route));
+            setup.relay.local_addr()
+        }
+    };
+    tracing::info!(%address, "skald listening");
+    Ok(Box::new(SkaldService { shards, pusher }))
+}
+
+impl Service for SkaldService {
+    fn started(&self, relay: &Relay) {
+        let (post, shards) = (relay.poster(), self.shards.len());
+        self.pusher.on_unregistered(move |notification| {
+            let (shard, mail) = skald::forget_token(
+                notification.namespace,
+                notification.recipient,
+                notification.device.token,
+                shards,
+            );
+            post(shard, mail);
+        });
+    }
+
+    fn metrics(&self, page: &mut metrics::Page) {
+        let sum =
+            |field: fn(&Metrics) -> &Counter| self.shards.iter().map(|shard| field(shard).get() as f64).sum();
+        page.gauge(
+            "drover_skald_members",
+            "Agents and clients that are logged in.",
+            sum(|m| &m.members),
+        );
+        let counters = [
+            (
+                "stored_messages",
+                "Store-and-forward messages accepted.",
+                sum(|m| &m.stored),
+            ),
+            ("live_messages", "Live messages accepted.", sum(|m| &m.live)),
+            (
+                "delivered_messages",
+                "Messages written to a recipient.",
+                sum(|m| &m.delivered),
+            ),
+            ("errors", "Logins and frames refused.", sum(|m| &m.errors)),
+            ("pipe_bytes", "Bytes sent into pipes.", sum(|m| &m.pipe_bytes)),
+            (
+                "namespaces_removed",
+                "Namespaces removed for inactivity.",
+                sum(|m| &m.namespaces_removed),
+            ),
+            ("pushes", "Notifications that became due.", sum(|m| &m.pushes)),
+        ];
+        for (name, help, value) in counters.into_iter().chain(self.pusher.counters()) {
+            page.counter(&format!("drover_skald_{name}_total"), help, value);
+        }
+    }
+}
+
+struct Health;
+
+impl PublicPages for Health {
+    fn page(&self, path: &str, _: Option<&[u8]>) -> Option<Page> {
+        (path == "/healthz").then(|| text_page("200 OK", "ok"))
+    }
+}
+
+fn text_page(status: &'static str, body: &str) -> Page {
+    Page {
+        status,
+        content_type: "text/plain; charset=utf-8",
+        body: body.to_owned(),
+    }
+}
+
+fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).expect("the operating system's random source");
+    bytes
+}

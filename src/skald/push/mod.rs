@@ -1,0 +1,267 @@
+//! Push notifications: a bounded queue between the shards and the push service, with retries.
+
+mod apns;
+mod credentials;
+mod fcm;
+mod payload;
+mod webhook;
+
+use crate::config::{Config, ConfigError, Key};
+use crate::failure::Failure;
+use crate::gateway::{self, Gateway};
+use drover_engine::core::budget::LogThrottle;
+use drover_engine::skald::PushSink;
+use hyper::http::{Request, Response, StatusCode, request};
+use payload::Notification;
+use serde_json::Value;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, Semaphore};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const IN_FLIGHT_MAX: usize = 64;
+/// The pauses before the second and the third, last, attempt.
+const BACKOFF: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
+/// The longest `Retry-After` that is honoured.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// The configured push services. A notification that none of them takes is logged.
+pub(super) struct Backends {
+    webhook: Option<webhook::Webhook>,
+    apns: Option<apns::Apns>,
+    fcm: Option<fcm::Fcm>,
+}
+
+impl Backends {
+    pub(super) fn configured(config: &Config) -> Result<Self, ConfigError> {
+        // The deployed relay has no mode: it uses APNs if it has the credentials.
+        let implies_apns = !config.is_stated(Key::SkaldPushMode)
+            && config.is_set(Key::SkaldApnsBundleId)
+            && config
+                .text(Key::SkaldApnsKeyFile)
+                .is_some_and(|path| Path::new(path).exists());
+        let mode = if implies_apns {
+            "apns"
+        } else {
+            config.word(Key::SkaldPushMode)
+        };
+        Ok(Self {
+            webhook: (mode == "webhook")
+                .then(|| webhook::Webhook::configured(config))
+                .transpose()?,
+            apns: mode
+                .contains("apns")
+                .then(|| apns::Apns::configured(config))
+                .transpose()?,
+            fcm: mode
+                .contains("fcm")
+                .then(|| fcm::Fcm::configured(config))
+                .transpose()?,
+        })
+    }
+}
+
+struct Http {
+    negotiating: Gateway,
+    http2: Gateway,
+}
+
+fn json_post(url: &str) -> request::Builder {
+    Request::post(url).header("content-type", "application/json")
+}
+
+/// Sends a request. A response body that is not JSON becomes `null`.
+async fn post(gateway: &Gateway, request: request::Builder, body: String) -> anyhow::Result<Response<Value>> {
+    let response = gateway.post(request.body(body.into())?, TIMEOUT).await?;
+    Ok(response.map(|body| serde_json::from_slice(&body).unwrap_or_default()))
+}
+
+/// The result of one attempt.
+enum Verdict {
+    Sent,
+    /// No service is configured for the platform.
+    Unrouted,
+    /// The device's token is dead.
+    Unregistered,
+    Failed {
+        why: String,
+        retry_after: Option<Duration>,
+    },
+}
+
+impl Verdict {
+    fn of(response: &Response<Value>, reason: Option<&str>) -> Self {
+        // Only a plain error name is logged: a longer text might quote the token.
+        let is_name = |reason: &&str| {
+            reason.len() <= 40 && reason.bytes().all(|b| b.is_ascii_alphabetic() || b == b'_')
+        };
+        match response.status() {
+            status if status.is_success() => Self::Sent,
+            StatusCode::GONE => Self::Unregistered,
+            status => Self::Failed {
+                why: format!("{status} {}", reason.filter(is_name).unwrap_or_default()),
+                retry_after: gateway::retry_after(response.headers()),
+            },
+        }
+    }
+}
+
+#[derive(Default)]
+struct Counts {
+    sent: AtomicU64,
+    failed: AtomicU64,
+    unregistered: AtomicU64,
+    dropped: AtomicU64,
+}
+
+pub(super) struct Pusher {
+    backends: Backends,
+    /// `None` without a backend.
+    http: Option<Http>,
+    is_off: bool,
+    content_max: usize,
+    /// One permit per notification that may wait or be in flight.
+    queue: Arc<Semaphore>,
+    in_flight: Semaphore,
+    unregistered: OnceLock<Box<dyn Fn(Notification) + Send + Sync>>,
+    counts: Counts,
+    failure_log: Mutex<LogThrottle>,
+    started: Instant,
+}
+
+impl Pusher {
+    pub(super) fn new(config: &Config) -> Result<Arc<Self>, Failure> {
+        let backends = Backends::configured(config)?;
+        if backends.apns.is_none() && config.is_set(Key::SkaldApnsBundleId) {
+            tracing::warn!("skald: APNs is not used: its key file is missing or another push mode is set");
+        }
+        let client = |http2_only| {
+            Gateway::new(gateway::Options { http2_only })
+                .map_err(|error| Failure::unavailable(format!("skald push: {error}")))
+        };
+        let http = match backends.webhook.is_some() || backends.apns.is_some() || backends.fcm.is_some() {
+            true => Some(Http {
+                negotiating: client(false)?,
+                http2: client(true)?,
+            }),
+            false => None,
+        };
+        Ok(Arc::new(Self {
+            backends,
+            http,
+            is_off: config.word(Key::SkaldPushMode) == "none",
+            content_max: config.number(Key::SkaldPushContentMax) as usize,
+            queue: Arc::new(Semaphore::new(config.number(Key::SkaldPushQueue) as usize)),
+            in_flight: Semaphore::new(IN_FLIGHT_MAX),
+            unregistered: OnceLock::new(),
+            counts: Counts::default(),
+            failure_log: Mutex::default(),
+            started: Instant::now(),
+        }))
+    }
+
+    /// Sets who is told about dead tokens.
+    pub(super) fn on_unregistered(&self, forget: impl Fn(Notification) + Send + Sync + 'static) {
+        self.unregistered.get_or_init(|| Box::new(forget));
+    }
+
+    /// What the shards hand notifications to. They are sent on the current runtime.
+    pub(super) fn sink(self: &Arc<Self>) -> PushSink {
+        if self.is_off {
+            return Arc::new(|_| {});
+        }
+        let (pusher, runtime) = (self.clone(), tokio::runtime::Handle::current());
+        Arc::new(move |push| {
+            let Ok(permit) = pusher.queue.clone().try_acquire_owned() else {
+                return count(&pusher.counts.dropped);
+            };
+            let (notification, pusher) = (Notification::new(&push, pusher.content_max), pusher.clone());
+            runtime.spawn(async move {
+                pusher.deliver(notification).await;
+                drop(permit);
+            });
+        })
+    }
+
+    /// Name, help text and value of each counter.
+    pub(super) fn counters(&self) -> [(&'static str, &'static str, f64); 4] {
+        let counts = &self.counts;
+        [
+            (
+                "pushes_sent",
+                "Notifications the push service accepted.",
+                &counts.sent,
+            ),
+            (
+                "pushes_failed",
+                "Notifications that failed three times.",
+                &counts.failed,
+            ),
+            (
+                "pushes_unregistered",
+                "Notifications to a dead token.",
+                &counts.unregistered,
+            ),
+            (
+                "pushes_dropped",
+                "Notifications dropped by the full queue.",
+                &counts.dropped,
+            ),
+        ]
+        .map(|(name, help, count)| (name, help, count.load(Ordering::Relaxed) as f64))
+    }
+
+    async fn deliver(&self, notification: Notification) {
+        let mut pauses = BACKOFF.into_iter();
+        let why = loop {
+            let (why, retry_after) = match self.attempt(&notification).await {
+                Ok(Verdict::Sent) => return count(&self.counts.sent),
+                Ok(Verdict::Unrouted) => return notification.log(),
+                Ok(Verdict::Unregistered) => {
+                    if let Some(forget) = self.unregistered.get() {
+                        forget(notification);
+                    }
+                    return count(&self.counts.unregistered);
+                }
+                Ok(Verdict::Failed { why, retry_after }) => (why, retry_after),
+                Err(error) => (format!("{error:#}"), None),
+            };
+            let Some(pause) = pauses.next() else { break why };
+            tokio::time::sleep(retry_after.unwrap_or_default().clamp(pause, PAUSE_MAX)).await;
+        };
+        count(&self.counts.failed);
+        if let Some(suppressed) = self
+            .failure_log
+            .lock()
+            .await
+            .due(self.started.elapsed().as_millis() as u64)
+        {
+            tracing::warn!(
+                platform = notification.platform(),
+                why,
+                suppressed,
+                "skald: a push failed"
+            );
+        }
+    }
+
+    async fn attempt(&self, notification: &Notification) -> anyhow::Result<Verdict> {
+        let Some(http) = &self.http else {
+            return Ok(Verdict::Unrouted);
+        };
+        let _permit = self.in_flight.acquire().await?;
+        // Boxed, so that a notification in the queue does not carry the state of a request.
+        match (&self.backends.webhook, &self.backends.apns, &self.backends.fcm) {
+            (Some(webhook), ..) => Box::pin(webhook.send(notification, http)).await,
+            (_, Some(apns), _) if notification.is_ios() => Box::pin(apns.send(notification, http)).await,
+            (.., Some(fcm)) if !notification.is_ios() => Box::pin(fcm.send(notification, http)).await,
+            _ => Ok(Verdict::Unrouted),
+        }
+    }
+}
+
+fn count(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}

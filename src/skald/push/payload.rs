@@ -1,0 +1,83 @@
+//! A notification, and the JSON that APNs and FCM expect for it.
+
+use base64::prelude::*;
+use drover_engine::skald::Push;
+use drover_wire::hex;
+use drover_wire::id::PublicKey;
+use drover_wire::skald::{Device, NamespaceId, Platform};
+use serde_json::{Value, json};
+
+/// A notification that waits to be sent.
+pub(in crate::skald) struct Notification {
+    pub(in crate::skald) namespace: NamespaceId,
+    pub(in crate::skald) recipient: PublicKey,
+    pub(in crate::skald) device: Device,
+    sender: PublicKey,
+    nonce: [u8; 12],
+    base64_len: usize,
+    /// The ciphertext, if it is short enough. Otherwise the phone is only woken.
+    pub(super) content: Option<Vec<u8>>,
+}
+
+impl Notification {
+    pub(super) fn new(push: &Push<'_>, content_max: usize) -> Self {
+        let base64_len = push.message.ciphertext.len().div_ceil(3) * 4;
+        Self {
+            namespace: push.namespace,
+            recipient: push.recipient,
+            device: push.device.clone(),
+            sender: push.message.peer,
+            nonce: push.message.nonce,
+            base64_len,
+            content: (base64_len <= content_max).then(|| push.message.ciphertext.to_vec()),
+        }
+    }
+
+    pub(super) fn is_ios(&self) -> bool {
+        self.device.platform == Platform::Ios
+    }
+
+    pub(super) fn platform(&self) -> &'static str {
+        if self.is_ios() { "ios" } else { "android" }
+    }
+
+    pub(super) fn kind(&self) -> &'static str {
+        if self.content.is_some() { "content" } else { "wake" }
+    }
+
+    /// Logs it with at most eight characters, and at most half, of the token.
+    pub(super) fn log(&self) {
+        let token = self.device.token.chars();
+        let device: String = token.clone().take(8.min(token.count() / 2)).collect();
+        let (platform, kind, base64_len) = (self.platform(), self.kind(), self.base64_len);
+        tracing::info!(platform, kind, namespace = ?self.namespace, device, base64_len, "skald push");
+    }
+
+    /// The request body for the device's platform.
+    pub(super) fn payload(&self) -> Value {
+        let ns = hex::encode(&self.namespace.0);
+        let data = match &self.content {
+            Some(content) => json!({
+                "ns": ns,
+                "from": hex::encode(&self.sender.0),
+                "n": hex::encode(&self.nonce),
+                "c": BASE64_STANDARD.encode(content),
+            }),
+            None if self.is_ios() => json!({"ns": ns, "wake": true}),
+            // FCM takes only strings.
+            None => json!({"ns": ns, "wake": "true"}),
+        };
+        if !self.is_ios() {
+            return json!({"message": {"token": self.device.token, "android": {"priority": "high"}, "data": data}});
+        }
+        let mut aps =
+            json!({"alert": {"title": "Skald", "body": "Action required"}, "badge": 1, "sound": "default"});
+        if self.content.is_some() {
+            aps["mutable-content"] = 1.into();
+            aps["category"] = "skald_inbox".into();
+        } else {
+            aps["content-available"] = 1.into();
+        }
+        json!({"aps": aps, "d": data})
+    }
+}

@@ -1,0 +1,45 @@
+//! Posts notifications to the operator's own gateway, which adds the credentials for Apple and Google.
+
+use super::{Http, Notification, Verdict, credentials, json_post};
+use crate::config::{Config, ConfigError, Key};
+use aws_lc_rs::hmac;
+use drover_wire::hex;
+use serde_json::json;
+
+pub(super) struct Webhook {
+    url: String,
+    secret: Option<hmac::Key>,
+}
+
+impl Webhook {
+    pub(super) fn configured(config: &Config) -> Result<Self, ConfigError> {
+        Ok(Self {
+            url: credentials::required(config, Key::SkaldWebhookUrl)?.to_owned(),
+            secret: config
+                .text(Key::SkaldWebhookSecret)
+                .map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())),
+        })
+    }
+
+    pub(super) async fn send(&self, notification: &Notification, http: &Http) -> anyhow::Result<Verdict> {
+        let body = json!({
+            "v": 1,
+            "protocol": "skald",
+            "platform": notification.platform(),
+            "device_token": notification.device.token,
+            "kind": notification.kind(),
+            "namespace_id": hex::encode(&notification.namespace.0),
+            "payload": notification.payload(),
+        })
+        .to_string();
+        let mut request = json_post(&self.url);
+        if let Some(secret) = &self.secret {
+            let tag = hex::encode(hmac::sign(secret, body.as_bytes()).as_ref());
+            request = request.header("x-relay-signature", format!("sha256={tag}"));
+        }
+        Ok(Verdict::of(
+            &super::post(&http.negotiating, request, body).await?,
+            None,
+        ))
+    }
+}

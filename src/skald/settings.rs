@@ -1,0 +1,173 @@
+//! Skald's settings.
+
+use crate::config::table::*;
+use drover_engine::skald;
+
+pub(crate) const SECTION: Section = Section {
+    intro: "See [skald.md](skald.md).",
+    switch: Some(Key::Skald),
+    check: |config| listen_address(config).map(drop),
+    check_files: |config| super::push::Backends::configured(config).map(drop),
+    ..Section::new("Skald", "skald", KEYS)
+};
+
+const POSITIVE: Kind = Kind::Number {
+    min: 1,
+    max: u32::MAX as u64,
+    off: Off::Never,
+};
+const FRAME_BYTES: Kind = Kind::Number {
+    min: 1,
+    max: 16 << 20,
+    off: Off::Never,
+};
+const NETWORKS: Kind = Kind::Checked("addresses or CIDR networks, separated by commas", |text| {
+    super::gate::networks(text).map(drop)
+});
+const WEBHOOK_URL: Kind = Kind::Checked("an http or https URL", |text| {
+    let without_query = text
+        .split('?')
+        .next()
+        .filter(|_| text.parse::<hyper::Uri>().is_ok());
+    let parsed = without_query.and_then(|url| Kind::HttpUrl.parse(url).ok());
+    parsed
+        .map(drop)
+        .ok_or_else(|| "must be an http or https URL without a user".to_owned())
+});
+
+settings! {
+    Skald "DROVER_SKALD": Kind::Flag, Some("off"), Plain, "Serves the Skald protocol at `/v1/ws`.";
+    SkaldListen "DROVER_SKALD_LISTEN" | "RELAY_BIND": Kind::Bind, None, Plain,
+        "Skald's own listener. Unset: `0.0.0.0:$PORT` if `PORT` is set, otherwise the common listener.";
+    SkaldTrustedProxies "DROVER_SKALD_TRUSTED_PROXIES": NETWORKS, None, Plain,
+        "Proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` count on Skald's own listener.";
+    SkaldAllowInsecure "DROVER_SKALD_ALLOW_INSECURE": Kind::Flag, Some("off"), Plain,
+        "Accepts plain `ws://` from any peer.";
+    SkaldAllowInsecureLoopback "DROVER_SKALD_ALLOW_INSECURE_LOOPBACK": Kind::Flag, Some("on"), Plain,
+        "Accepts plain `ws://` from loopback addresses.";
+    SkaldNamespaceToken "DROVER_SKALD_NAMESPACE_TOKEN": Kind::Text, None, Set,
+        "Closes the relay: an agent needs `?token=` with this value in its URL to create a namespace.";
+    SkaldMaxConnections "DROVER_SKALD_MAX_CONNECTIONS": CEILING, Some("100000"), Plain,
+        "Open Skald connections. They do not count towards Weald's limit.";
+    SkaldIpNewConnPerMin "DROVER_SKALD_IP_NEW_CONN_PER_MIN": AT_LEAST_1, Some("30"), Plain,
+        "Upgrades per minute from one IPv4 address or IPv6 /64.";
+    SkaldConnMsgPerMin "DROVER_SKALD_CONN_MSG_PER_MIN": AT_LEAST_1, Some("60"), Plain,
+        "Messages and presence requests per minute on one connection.";
+    SkaldMaxFrameBytes "DROVER_SKALD_MAX_FRAME_BYTES": FRAME_BYTES, Some("65536"), Plain,
+        "The largest frame other than a live message.";
+    SkaldMaxLiveFrameBytes "DROVER_SKALD_MAX_LIVE_FRAME_BYTES": FRAME_BYTES, Some("524288"), Plain,
+        "The largest frame with a live message.";
+    SkaldChallengeTimeout "DROVER_SKALD_CHALLENGE_TIMEOUT_SECS": POSITIVE, Some("30"), Plain,
+        "Time to answer the challenge.";
+    SkaldPingInterval "DROVER_SKALD_PING_INTERVAL_SECS": POSITIVE, Some("30"), Plain, "Time between pings.";
+    SkaldIdleTimeout "DROVER_SKALD_IDLE_TIMEOUT_SECS": POSITIVE, Some("120"), Plain,
+        "A member is disconnected after sending nothing, or reading nothing, for this long.";
+    SkaldQueueMax "DROVER_SKALD_QUEUE_MAX_PER_DEST": POSITIVE, Some("200"), Plain, "Stored messages per recipient.";
+    SkaldQueueTtl "DROVER_SKALD_QUEUE_TTL_SECS": POSITIVE, Some("604800"), Plain, "Lifetime of a stored message.";
+    SkaldNamespaceTtl "DROVER_SKALD_NAMESPACE_TTL_SECS": POSITIVE, Some("604800"), Plain,
+        "Lifetime of a namespace without connections.";
+    SkaldPendingTtl "DROVER_SKALD_PENDING_TTL_SECS": POSITIVE, Some("86400"), Plain,
+        "Lifetime of a paired device that is not authorized.";
+    SkaldPairingTtlDefault "DROVER_SKALD_PAIRING_TTL_DEFAULT_SECS": POSITIVE, Some("300"), Plain,
+        "Lifetime of a pairing window if the agent names none.";
+    SkaldPairingTtlMax "DROVER_SKALD_PAIRING_TTL_MAX_SECS": POSITIVE, Some("600"), Plain,
+        "The longest pairing window.";
+    SkaldGcInterval "DROVER_SKALD_GC_INTERVAL_SECS": POSITIVE, Some("3600"), Plain,
+        "Time between sweeps that free the storage of expired data.";
+    SkaldPushMode "DROVER_SKALD_PUSH_MODE": Kind::Word(&["none", "log", "webhook", "apns", "fcm", "apns,fcm"]),
+        Some("log"), Plain, "Where push notifications go. If unset, an APNs bundle id and key file select `apns`.";
+    SkaldPushContentMax "DROVER_SKALD_PUSH_CONTENT_MAX_B64": FROM_0, Some("3500"), Plain,
+        "A notification carries the message if its base64 is at most this long.";
+    SkaldPushQueue "DROVER_SKALD_PUSH_QUEUE": POSITIVE, Some("4096"), Plain,
+        "Notifications waiting or in flight. Further ones are dropped.";
+    SkaldWebhookUrl "DROVER_SKALD_PUSH_WEBHOOK_URL": WEBHOOK_URL, None, Set, "Where mode `webhook` posts to.";
+    SkaldWebhookSecret "DROVER_SKALD_PUSH_WEBHOOK_SECRET": Kind::Text, None, Set,
+        "The HMAC key of the `X-Relay-Signature` header.";
+    SkaldApnsKeyFile "DROVER_SKALD_PUSH_APNS_KEY_FILE" | "APNS_KEY_PATH": Kind::Path, Some("./config/apns-key.json"),
+        Plain, "A JSON file with `team_id`, `key_id` and `private_key` (PKCS#8 PEM).";
+    SkaldApnsBundleId "DROVER_SKALD_PUSH_APNS_BUNDLE_ID" | "APNS_BUNDLE_ID": Kind::Text, None, Plain,
+        "The APNs topic.";
+    SkaldApnsSandbox "DROVER_SKALD_PUSH_APNS_SANDBOX" | "APNS_SANDBOX": Kind::Flag, Some("off"), Plain,
+        "Uses Apple's sandbox host.";
+    SkaldApnsUrl "DROVER_SKALD_PUSH_APNS_URL": Kind::HttpUrl, None, Plain, "A base URL to use instead of Apple's.";
+    SkaldFcmKeyFile "DROVER_SKALD_PUSH_FCM_KEY_FILE": Kind::Path, None, Plain, "A Google service account file.";
+    SkaldFcmUrl "DROVER_SKALD_PUSH_FCM_URL": Kind::HttpUrl, Some("https://fcm.googleapis.com"), Plain,
+        "The base URL of FCM.";
+    SkaldPipe "DROVER_SKALD_PIPE": Kind::Flag, Some("off"), Plain, "Serves pipes at `/v1/pipe`.";
+    SkaldPipeMaxPerNs "DROVER_SKALD_PIPE_MAX_PER_NS" | "RELAY_PIPE_MAX_PER_NS": FROM_0, Some("8"), Plain,
+        "Waiting and running pipes per namespace.";
+    SkaldPipeMaxBps "DROVER_SKALD_PIPE_MAX_BPS" | "RELAY_PIPE_MAX_BPS": FROM_0, Some("0"), Plain,
+        "Bytes per second in each direction of a pipe; 0 is unlimited.";
+    SkaldPipeMaxFrameBytes "DROVER_SKALD_PIPE_MAX_FRAME_BYTES" | "RELAY_PIPE_MAX_FRAME_BYTES": FRAME_BYTES,
+        Some("1048576"), Plain, "The largest pipe message.";
+    SkaldPipePendingTtl "DROVER_SKALD_PIPE_PENDING_TTL_SECS" | "RELAY_PIPE_PENDING_TTL_SECS": POSITIVE, Some("30"),
+        Plain, "How long one end of a pipe waits for the other.";
+    SkaldPipeIdleTimeout "DROVER_SKALD_PIPE_IDLE_TIMEOUT_SECS" | "RELAY_PIPE_IDLE_TIMEOUT_SECS": POSITIVE,
+        Some("120"), Plain, "A pipe is closed after both ends sent nothing for this long.";
+}
+
+/// The address of Skald's own listener; `None` if it uses the common one.
+pub(super) fn listen_address(config: &Config) -> Result<Option<String>, ConfigError> {
+    let common = config.address(Key::Listen);
+    let own = match config.variable("PORT") {
+        _ if !config.on(Key::Skald) => return Ok(None),
+        _ if config.is_set(Key::SkaldListen) => config.address(Key::SkaldListen).to_string(),
+        Some(port) if port.parse::<u16>().is_ok() => format!("0.0.0.0:{port}"),
+        Some(_) => return Err(ConfigError::of_name("PORT", "must be a number from 0 to 65535")),
+        None => return Ok(None),
+    };
+    Ok((common.port == 0 || own != common.to_string()).then_some(own))
+}
+
+pub(super) fn engine_config(config: &Config) -> skald::Config {
+    let (size, ms) = (|key| config.number(key) as usize, |key| config.number(key) * 1000);
+    let mut engine = skald::Config::default();
+    engine.frame_bytes_max = size(Key::SkaldMaxFrameBytes);
+    engine.live_frame_bytes_max = size(Key::SkaldMaxLiveFrameBytes);
+    engine.challenge_timeout_ms = ms(Key::SkaldChallengeTimeout);
+    engine.ping_interval_ms = ms(Key::SkaldPingInterval);
+    engine.idle_timeout_ms = ms(Key::SkaldIdleTimeout);
+    engine.messages_per_minute = config.number(Key::SkaldConnMsgPerMin);
+    engine.queue_max = size(Key::SkaldQueueMax);
+    engine.queue_ttl_ms = ms(Key::SkaldQueueTtl);
+    engine.namespace_ttl_ms = ms(Key::SkaldNamespaceTtl);
+    engine.pending_ttl_ms = ms(Key::SkaldPendingTtl);
+    engine.pairing_ttl_default_secs = config.number(Key::SkaldPairingTtlDefault) as u32;
+    engine.pairing_ttl_max_secs = config.number(Key::SkaldPairingTtlMax) as u32;
+    engine.gc_interval_ms = ms(Key::SkaldGcInterval);
+    engine.namespace_token = config.text(Key::SkaldNamespaceToken).map(str::to_owned);
+    engine.pipes_max = size(Key::SkaldPipeMaxPerNs);
+    engine.pipe_frame_bytes_max = size(Key::SkaldPipeMaxFrameBytes);
+    engine.pipe_bytes_per_sec = config.number(Key::SkaldPipeMaxBps);
+    engine.pipe_pending_ttl_ms = ms(Key::SkaldPipePendingTtl);
+    engine.pipe_idle_timeout_ms = ms(Key::SkaldPipeIdleTimeout);
+    engine
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_applies_only_while_skald_is_on_and_no_address_is_set() {
+        let address = |variables: &[(&str, &str)]| {
+            let environment = variables
+                .iter()
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect();
+            listen_address(&Config::without_file(&environment).ok()?).ok()
+        };
+        let (on, port) = (("DROVER_SKALD", "on"), ("PORT", "81"));
+        assert_eq!(address(&[("PORT", "http")]), Some(None));
+        assert_eq!(address(&[on, ("PORT", "http")]), None);
+        assert_eq!(address(&[on, port]), Some(Some("0.0.0.0:81".into())));
+        assert_eq!(
+            address(&[on, port, ("RELAY_BIND", "[::1]:82")]),
+            Some(Some("[::1]:82".into()))
+        );
+        assert_eq!(
+            address(&[on, port, ("WEALD_RELAY_LISTEN", "0.0.0.0:81")]),
+            Some(None)
+        );
+    }
+}

@@ -1,0 +1,16 @@
+//! The Skald relay through real sockets.
+#![allow(missing_docs, clippy::unwrap_used)]
+
+#[path = "../e2e/relay.rs"]
+mod relay;
+
+mod admission;
+mod commands;
+mod login;
+mod messages;
+mod pairing;
+mod pipes;
+mod presence;
+mod push;
+mod restart;
+mod support;

@@ -1,0 +1,318 @@
+//! Push notifications, against a local HTTP server that stands in for a webhook, APNs or FCM.
+
+use crate::support::*;
+use aws_lc_rs::{hmac, signature};
+use base64::prelude::*;
+use bytes::Bytes;
+use drover_wire::hex;
+use http_body_util::{BodyExt, Full};
+use hyper::{Request, Response, Version, body::Incoming, http::request::Parts};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+use tokio::sync::{mpsc, oneshot};
+
+type Exchange = (Parts, Bytes, oneshot::Sender<Response<Full<Bytes>>>);
+
+/// An HTTP/1.1 and HTTP/2 server whose requests the test answers one by one.
+struct Service {
+    url: String,
+    requests: mpsc::UnboundedReceiver<Exchange>,
+}
+
+impl Service {
+    /// Accepts `dead` connections that it never reads from, then serves.
+    async fn start(dead: usize) -> Self {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (sender, requests) = mpsc::unbounded_channel();
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            let (sender, (head, body), (answer, response)) =
+                (sender.clone(), request.into_parts(), oneshot::channel());
+            async move {
+                let _ = sender.send((head, body.collect().await.unwrap().to_bytes(), answer));
+                response.await
+            }
+        });
+        tokio::spawn(async move {
+            let mut ignored = Vec::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                if ignored.len() < dead {
+                    ignored.push(stream);
+                    continue;
+                }
+                let server = Builder::new(TokioExecutor::new());
+                tokio::spawn(
+                    server
+                        .serve_connection(TokioIo::new(stream), service.clone())
+                        .into_owned(),
+                );
+            }
+        });
+        Self { url, requests }
+    }
+
+    async fn answer(&mut self, status: u16, body: Value) -> (Parts, Bytes) {
+        let (head, request, answer) = soon(self.requests.recv()).await.unwrap();
+        let _ = answer.send(
+            Response::builder()
+                .status(status)
+                .body(body.to_string().into())
+                .unwrap(),
+        );
+        (head, request)
+    }
+
+    async fn json(&mut self, status: u16) -> Value {
+        parse(&self.answer(status, json!({})).await.1)
+    }
+}
+
+fn parse(bytes: &[u8]) -> Value {
+    serde_json::from_slice(bytes).unwrap()
+}
+
+async fn webhook() -> (Service, Home) {
+    let service = Service::start(0).await;
+    let settings = [
+        ("DROVER_SKALD_PUSH_MODE", "webhook"),
+        ("DROVER_SKALD_PUSH_WEBHOOK_URL", &service.url),
+        ("DROVER_SKALD_PUSH_WEBHOOK_SECRET", "secret"),
+    ];
+    let home = Home::new(&settings).await;
+    (service, home)
+}
+
+async fn register(home: &Home, device: Device) {
+    Client::connect(&home.at, &home.a, home.id, &device)
+        .await
+        .unwrap()
+        .close()
+        .await;
+}
+
+async fn wait_for_outcome(home: &Home, outcome: &str, count: u64) {
+    soon(async {
+        while home.relay.metric(&format!("drover_skald_pushes_{outcome}_total")) < count {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+}
+
+/// Waits for the `count`th dead token and checks that phone `a` gets no more pushes.
+async fn assert_token_forgotten(home: &mut Home, count: u64) {
+    wait_for_outcome(home, "unregistered", count).await;
+    // The namespace's changes are committed in order, so this reply follows the token's removal.
+    home.agent.stop_pairing().await.unwrap();
+    let before = home.relay.metric("drover_skald_pushes_total");
+    home.store(90..91, 1).await;
+    assert_eq!(home.relay.metric("drover_skald_pushes_total"), before);
+}
+
+fn key_file(content: Value) -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, content.to_string()).unwrap();
+    file
+}
+
+/// Verifies a JWT and returns its header and claims.
+fn verified(
+    jwt: &str,
+    algorithm: &'static dyn signature::VerificationAlgorithm,
+    key: &rcgen::KeyPair,
+) -> [Value; 2] {
+    let decode = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).unwrap();
+    let (signed, tag) = jwt.rsplit_once('.').unwrap();
+    signature::UnparsedPublicKey::new(algorithm, key.public_key_raw())
+        .verify(signed.as_bytes(), &decode(tag))
+        .unwrap();
+    <[&str; 2]>::from(signed.split_once('.').unwrap()).map(|part| parse(&decode(part)))
+}
+
+/// SK.61, SK.62
+#[tokio::test]
+async fn a_push_carries_the_message_if_it_fits() {
+    let (mut service, mut home) = webhook().await;
+    let (ns, message) = (hex::encode(&home.id.0), numbered(&home.a, 1, 2625));
+    home.store(1..2, 2625).await;
+    let (head, body) = service.answer(200, json!({})).await;
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, b"secret"), &body);
+    assert_eq!(
+        head.headers["x-relay-signature"],
+        format!("sha256={}", hex::encode(tag.as_ref()))
+    );
+    let push = parse(&body);
+    assert_eq!(
+        [&push["kind"], &push["platform"], &push["device_token"]],
+        ["content", "ios", TOKEN]
+    );
+    let (from, content) = (
+        hex::encode(&home.keys.public().0),
+        BASE64_STANDARD.encode(&message.ciphertext),
+    );
+    assert_eq!(
+        push["payload"]["d"],
+        json!({"ns": ns, "from": from, "n": hex::encode(&message.nonce), "c": content})
+    );
+    home.store(2..3, 2626).await;
+    assert_eq!(
+        service.json(200).await["payload"]["d"],
+        json!({"ns": ns, "wake": true})
+    );
+}
+
+/// SK.63
+#[tokio::test]
+async fn only_a_message_stored_for_an_offline_phone_with_a_token_is_pushed() {
+    let ((mut service, mut home), tokenless) = (webhook().await, Keys::generate());
+    let invitation = home.agent.invite(0).await.unwrap();
+    skald::pair(&home.at, &tokenless, &invitation, &Device::ios(""))
+        .await
+        .unwrap();
+    home.agent
+        .authorize(&[&home.a, &home.b, &tokenless].map(Keys::public))
+        .await
+        .unwrap();
+    home.agent.close().await;
+    let mut sender = home.login(&home.b).await;
+    for (to, live) in [
+        (&home.b, false),
+        (&home.a, true),
+        (&home.keys, false),
+        (&tokenless, false),
+    ] {
+        sender
+            .send(&Message {
+                live,
+                ..numbered(to, 0, 1)
+            })
+            .await
+            .unwrap();
+    }
+    sender.send(&numbered(&home.a, 0, 3000)).await.unwrap();
+    sender.presence().await.unwrap();
+    assert_eq!(service.json(200).await["kind"], "wake");
+    assert_eq!(home.relay.metric("drover_skald_pushes_total"), 1);
+}
+
+/// SK.64
+#[tokio::test]
+async fn a_failing_webhook_is_tried_three_times_and_delays_nothing() {
+    let (mut service, mut home) = webhook().await;
+    assert_eq!(home.store(0..1, 9).await, []);
+    assert_eq!(collect(&home).await, [0], "while the push is unanswered");
+    let first = service.json(500).await;
+    assert_eq!([&service.json(404).await, &service.json(503).await], [&first; 2]);
+    wait_for_outcome(&home, "failed", 1).await;
+    assert!(service.requests.is_empty());
+}
+
+#[tokio::test]
+async fn status_410_forgets_a_token_unless_it_was_replaced() {
+    let (mut service, mut home) = webhook().await;
+    home.store(0..1, 9).await;
+    register(&home, Device::ios("newer")).await;
+    assert_eq!(service.json(410).await["device_token"], TOKEN);
+    wait_for_outcome(&home, "unregistered", 1).await;
+    home.agent.stop_pairing().await.unwrap();
+    home.store(1..2, 9).await;
+    assert_eq!(service.json(410).await["device_token"], "newer");
+    assert_token_forgotten(&mut home, 2).await;
+}
+
+#[tokio::test]
+async fn apns_gets_signed_http2_requests_even_after_a_dead_connection() {
+    let (mut service, key) = (Service::start(1).await, rcgen::KeyPair::generate().unwrap());
+    let file = key_file(json!({"team_id": "TEAM", "key_id": "KEY", "private_key": key.serialize_pem()}));
+    let mut home = Home::new(&[
+        ("DROVER_SKALD_PUSH_APNS_URL", &service.url),
+        ("APNS_KEY_PATH", file.path().to_str().unwrap()),
+        ("APNS_BUNDLE_ID", "net.example.app"),
+    ])
+    .await;
+    register(&home, Device::ios("ab/../c?")).await;
+    home.store(0..1, 9).await;
+    let (alert, body) = service.answer(200, json!({})).await;
+    assert_eq!(
+        (alert.version, alert.uri.path()),
+        (Version::HTTP_2, "/3/device/ab%2F%2E%2E%2Fc%3F")
+    );
+    assert_eq!(
+        [&alert.headers["apns-topic"], &alert.headers["apns-push-type"]],
+        ["net.example.app", "alert"]
+    );
+    assert_eq!(parse(&body)["aps"]["mutable-content"], 1);
+    let jwt = alert.headers["authorization"]
+        .to_str()
+        .unwrap()
+        .strip_prefix("bearer ")
+        .unwrap();
+    let [header, claims] = verified(jwt, &signature::ECDSA_P256_SHA256_FIXED, &key);
+    assert_eq!(
+        [&header["alg"], &header["kid"], &claims["iss"]],
+        ["ES256", "KEY", "TEAM"]
+    );
+
+    home.store(1..2, 3000).await;
+    let (wake, _) = service
+        .answer(403, json!({"reason": "ExpiredProviderToken"}))
+        .await;
+    assert_eq!(wake.headers["apns-push-type"], "background");
+    assert_eq!(wake.headers["authorization"], alert.headers["authorization"]);
+    assert_ne!(wake.headers["apns-id"], alert.headers["apns-id"]);
+    let (retry, _) = service.answer(410, json!({"reason": "Unregistered"})).await;
+    assert_ne!(retry.headers["authorization"], alert.headers["authorization"]);
+    assert_token_forgotten(&mut home, 1).await;
+}
+
+#[tokio::test]
+async fn fcm_gets_an_oauth_token_and_only_unregistered_forgets_the_device() {
+    let mut service = Service::start(0).await;
+    let (key, token_uri) = (
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap(),
+        format!("{}/token", service.url),
+    );
+    let file = key_file(json!({
+        "project_id": "app", "client_email": "push@app.example",
+        "token_uri": token_uri, "private_key": key.serialize_pem(),
+    }));
+    let mut home = Home::new(&[
+        ("DROVER_SKALD_PUSH_MODE", "fcm"),
+        ("DROVER_SKALD_PUSH_FCM_URL", &service.url),
+        ("DROVER_SKALD_PUSH_FCM_KEY_FILE", file.path().to_str().unwrap()),
+    ])
+    .await;
+    register(&home, Device::android("")).await;
+    home.store(0..1, 3000).await;
+    for (access, status) in [("revoked", 401), ("fresh", 404)] {
+        let (_, form) = service
+            .answer(200, json!({"access_token": access, "expires_in": 3600}))
+            .await;
+        let (_, jwt) = str::from_utf8(&form)
+            .unwrap()
+            .split_once("jwt-bearer&assertion=")
+            .unwrap();
+        let [_, claims] = verified(jwt, &signature::RSA_PKCS1_2048_8192_SHA256, &key);
+        assert_eq!([&claims["iss"], &claims["aud"]], ["push@app.example", &token_uri]);
+        let (head, body) = service.answer(status, json!({})).await;
+        assert_eq!(
+            (head.version, head.uri.path()),
+            (Version::HTTP_2, "/v1/projects/app/messages:send")
+        );
+        assert_eq!(head.headers["authorization"], format!("Bearer {access}"));
+        let data = json!({"ns": hex::encode(&home.id.0), "wake": "true"});
+        assert_eq!(
+            parse(&body),
+            json!({"message": {"token": TOKEN, "android": {"priority": "high"}, "data": data}})
+        );
+    }
+    service
+        .answer(
+            404,
+            json!({"error": {"details": [{"errorCode": "UNREGISTERED"}]}}),
+        )
+        .await;
+    assert_token_forgotten(&mut home, 1).await;
+}

@@ -1,0 +1,254 @@
+//! Checks a Skald relay with the vectors in `skald/`. The README there describes the files.
+
+use crate::report::{Line, Report, Verdict};
+use crate::script::Level;
+use crate::{Form, Target, hex};
+use drover_client::raw::{Outgoing, RawConnection, Received};
+use drover_client::skald::{self, Keys, Message, NamespaceId, Payload};
+use drover_client::wire::skald::{Frame, PATH, challenge_bytes};
+use serde_json::Value;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// The start of every rule's name.
+pub(crate) const RULE_PREFIX: &str = "skald/";
+
+const KEYS: &str = include_str!("../skald/keys.json");
+const FRAMES: &str = include_str!("../skald/frames.json");
+const SCRIPT: &str = include_str!("../skald/script.json");
+
+type Checked<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Plays the script. Each rule builds on those before it, so a required rule that fails skips the rest.
+///
+/// # Errors
+/// If the relay cannot be reached at all.
+pub async fn conform(target: &Target) -> Result<Report, skald::Error> {
+    let began = Instant::now();
+    connect(target).await?;
+    let mut player = Player {
+        target,
+        connections: HashMap::new(),
+    };
+    let mut report = Report {
+        lines: Vec::new(),
+        missing: Vec::new(),
+        gone: None,
+        took: Duration::ZERO,
+    };
+    let keys = serde_json::json!({"rule": "keys", "case": "SK.2", "text": "this client derives, signs and seals correctly"});
+    let script: Vec<Value> = serde_json::from_str(SCRIPT).expect("built-in JSON");
+    for (index, rule) in [keys].iter().chain(&script).enumerate() {
+        let (started, field) = (Instant::now(), |name| {
+            rule[name].as_str().unwrap_or_default().to_owned()
+        });
+        let verdict =
+            |result: Checked| result.map_or_else(|why| Verdict::Failed(why.to_string()), |()| Verdict::Kept);
+        let verdict = match (report.failures(false).next(), rule["steps"].as_array()) {
+            (Some(failed), _) => Verdict::Skipped(format!("needs {}", failed.rule)),
+            (None, Some(steps)) => verdict(player.play(steps).await),
+            (None, None) => verdict(check_keys()),
+        };
+        report.lines.push(Line {
+            index,
+            rule: format!("{RULE_PREFIX}{}", field("rule")),
+            text: field("text"),
+            spec: field("case"),
+            level: if field("level") == "drover" {
+                Level::Drover
+            } else {
+                Level::Required
+            },
+            form: Form::Array,
+            verdict,
+            took: started.elapsed(),
+        });
+    }
+    report.took = began.elapsed();
+    Ok(report)
+}
+
+fn vector(file: &str, name: &str) -> Vec<u8> {
+    let file: Value = serde_json::from_str(file).expect("built-in JSON");
+    file[name]
+        .as_str()
+        .and_then(hex::decode)
+        .expect("a built-in vector")
+}
+
+fn keys(owner: &str) -> Keys {
+    Keys::from_seed(
+        &vector(KEYS, &format!("{owner}_seed"))
+            .try_into()
+            .expect("32 bytes"),
+    )
+}
+
+fn check_keys() -> Checked {
+    let same = |name: &str, bytes: &[u8]| {
+        (vector(KEYS, name) == bytes)
+            .then_some(())
+            .ok_or(format!("{name} differs"))
+    };
+    let signed = challenge_bytes(vector(KEYS, "challenge_nonce")[..].try_into()?);
+    same("signed_bytes", &signed)?;
+    let (agent, client) = (keys("agent"), keys("client"));
+    for (owner, keys) in [("agent", &agent), ("client", &client)] {
+        same(&format!("{owner}_ed25519_private"), &keys.identity().seed())?;
+        same(&format!("{owner}_ed25519_public"), &keys.public().0)?;
+        same(&format!("{owner}_x25519_public"), &keys.contact().x25519)?;
+        same(&format!("{owner}_signature"), &keys.identity().sign(&signed).0)?;
+    }
+    same("namespace_id", &NamespaceId::of(&agent.public()).0)?;
+    let payload = Payload::Json(vector(KEYS, "plaintext_to_agent").split_off(2));
+    let sealed = client.channel_to_agent(&agent.contact())?.seal(&payload, false);
+    same("nonce_to_agent", &sealed.nonce)?;
+    same("sealed_to_agent", &sealed.ciphertext)?;
+    let mut channel = agent.channel_to_client(&client.contact())?;
+    same("nonce_to_client", &channel.seal(&payload, false).nonce)?;
+    let opened = channel.open(&Message {
+        peer: client.public(),
+        ..sealed
+    });
+    Ok((opened == Some(payload))
+        .then_some(())
+        .ok_or("the sealed message does not open")?)
+}
+
+/// Connects, waiting out the relay's limit of upgrades per minute if necessary.
+async fn connect(target: &Target) -> Result<RawConnection, skald::Error> {
+    let (endpoint, began) = (skald::endpoint_at(&target.endpoint, PATH)?, Instant::now());
+    loop {
+        match RawConnection::open(&endpoint).await {
+            Err(drover_client::Error::Unavailable { status: 429, .. }) if began.elapsed().as_secs() < 65 => {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            }
+            result => return Ok(result?),
+        }
+    }
+}
+
+struct Player<'a> {
+    target: &'a Target,
+    connections: HashMap<String, RawConnection>,
+}
+
+impl Player<'_> {
+    async fn play(&mut self, steps: &[Value]) -> Checked {
+        for step in steps.iter().filter_map(Value::as_str) {
+            let mut words = step.split(' ');
+            let [name, verb, frame, count] = [(); 4].map(|()| words.next().unwrap_or_default());
+            if matches!(verb, "open" | "login") {
+                self.connections
+                    .insert(name.to_owned(), connect(self.target).await?);
+            }
+            let connection = self.connections.get_mut(name).ok_or("no such connection")?;
+            for _ in 0..count.parse().unwrap_or(1) {
+                let result = tokio::time::timeout(self.target.patience, act(connection, verb, frame)).await;
+                result
+                    .unwrap_or_else(|_| Err("timed out".into()))
+                    .map_err(|why| format!("{step}: {why}"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn act(connection: &mut RawConnection, verb: &str, name: &str) -> Checked {
+    let mut frame = if name.is_empty() {
+        Vec::new()
+    } else {
+        vector(FRAMES, name)
+    };
+    match verb {
+        "open" => return challenge(connection).await.map(drop),
+        "login" => {
+            let signer = keys(if name == "auth_agent" { "agent" } else { "client" });
+            frame.truncate(frame.len() - 64);
+            frame.extend(
+                signer
+                    .identity()
+                    .sign(&challenge_bytes(&challenge(connection).await?))
+                    .0,
+            );
+        }
+        "send" => {}
+        _ => {
+            return expect(
+                connection,
+                (verb != "closed").then_some(&frame),
+                verb == "skip-to",
+            )
+            .await;
+        }
+    }
+    Ok(connection.send(Outgoing::Binary(frame.into())).await?)
+}
+
+async fn challenge(connection: &mut RawConnection) -> Checked<[u8; 32]> {
+    let Received::Binary(frame) = connection.receive().await? else {
+        return Err("no challenge".into());
+    };
+    let nonce = frame
+        .strip_prefix(&vector(FRAMES, "challenge")[..4])
+        .and_then(|nonce| nonce.try_into().ok());
+    Ok(nonce.ok_or("a malformed challenge")?)
+}
+
+/// Waits for this frame or, with `None`, for the close.
+async fn expect(connection: &mut RawConnection, wanted: Option<&[u8]>, skip_others: bool) -> Checked {
+    loop {
+        let got = match connection.receive().await? {
+            Received::Binary(got) if Some(&got[..]) == wanted => return Ok(()),
+            Received::Closed(_) if wanted.is_none() => return Ok(()),
+            Received::Binary(got) => got,
+            other => return Err(format!("got {other:?}").into()),
+        };
+        match (Frame::decode(&got)?, Frame::decode(wanted.unwrap_or_default())?) {
+            (Some(Frame::Error(got)), Some(Frame::Error(wanted))) if got.code == wanted.code => return Ok(()),
+            (Some(Frame::AuthError(got)), Some(Frame::AuthError(wanted))) if got.code == wanted.code => {
+                return Ok(());
+            }
+            (Some(Frame::PresenceEvent(_)), _) => {}
+            _ if skip_others => {}
+            (Some(error @ (Frame::Error(_) | Frame::AuthError(_))), _) => {
+                return Err(format!("got {error:?}").into());
+            }
+            _ => return Err(format!("got {}", hex::encode(&got[..got.len().min(100)])).into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use drover_client::wire::skald::Login;
+
+    #[test]
+    fn the_client_reproduces_the_key_vectors() {
+        check_keys().unwrap();
+    }
+
+    #[test]
+    fn every_frame_is_encoded_again_byte_for_byte() {
+        let nonce = vector(KEYS, "challenge_nonce").try_into().unwrap();
+        for name in serde_json::from_str::<HashMap<&str, &str>>(FRAMES)
+            .unwrap()
+            .into_keys()
+        {
+            let bytes = vector(FRAMES, name);
+            match Frame::decode(&bytes) {
+                Ok(Some(Frame::Auth(auth))) => {
+                    let signature = <[u8; 64]>::try_from(auth.signature).unwrap().into();
+                    assert_eq!(
+                        Login::verify(&bytes, &nonce).unwrap().frame(signature).to_vec(),
+                        bytes
+                    );
+                }
+                Ok(Some(frame)) => assert_eq!(frame.to_vec(), bytes),
+                Ok(None) => assert_eq!(name, "empty"),
+                Err(_) => assert_eq!(name, "undecodable"),
+            }
+        }
+    }
+}
