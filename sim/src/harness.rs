@@ -22,6 +22,7 @@ use std::ops::Range;
 /// The protocols that `drover-sim --protocol` knows.
 #[rustfmt::skip]
 pub const SIMULATIONS: &[Simulation] = &[
+    crate::skald::SIMULATION,
     crate::trueseal::SIMULATION,
     crate::federation::SIMULATION,
 ];

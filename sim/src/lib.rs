@@ -31,6 +31,7 @@ pub mod model;
 pub mod plan;
 pub mod report;
 pub mod sabotage;
+pub mod skald;
 pub mod store;
 pub mod trace;
 pub mod trueseal;

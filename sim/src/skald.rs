@@ -54,7 +54,13 @@ impl Namespaces {
         let peers: Vec<_> = (0..host.plan.workspaces * PEERS)
             .map(|peer| {
                 host.act_in(peer, 1);
-                Peer { identity: Identity::from_seed(&host.dice.bytes()), connection: None, logged_in: false, is_unknown: false, actions_left: host.plan.actions + 20 }
+                Peer {
+                    identity: Identity::from_seed(&host.dice.bytes()),
+                    connection: None,
+                    logged_in: false,
+                    is_unknown: false,
+                    actions_left: host.plan.actions + 20,
+                }
             })
             .collect();
         Self {
@@ -71,7 +77,11 @@ impl Namespaces {
         let may_pair = own % PEERS == GUEST || !self.model.has_logged_in(own);
         let token = (std::mem::take(&mut peer.is_unknown) && may_pair).then_some(self.tokens[own / PEERS]);
         let role = match token {
-            Some(token) => Role::Pairing { device, x25519: [0; 32], token },
+            Some(token) => Role::Pairing {
+                device,
+                x25519: [0; 32],
+                token,
+            },
             None if own.is_multiple_of(PEERS) => Role::Agent,
             None => Role::Client(device),
         };
@@ -94,7 +104,12 @@ impl Namespaces {
         for _ in 0..host.dice.skewed(1, host.plan.burst.clamp(1, 80) as u64) {
             let nonce: [u8; 12] = host.dice.bytes();
             let ciphertext = &vec![nonce[0]; host.dice.below(host.plan.ct_bytes.min(20_000) + 1)];
-            let message = Sealed { ciphertext, nonce, peer: self.peers[to].identity.public(), live: host.dice.chance(0.3) };
+            let message = Sealed {
+                ciphertext,
+                nonce,
+                peer: self.peers[to].identity.public(),
+                live: host.dice.chance(0.3),
+            };
             host.send(line, message.to_vec().into());
         }
         send(line, Frame::PresenceRequest(proto::PresenceRequest {}), host);
@@ -103,11 +118,21 @@ impl Namespaces {
     /// Authorizes the phones, sometimes without the guest, and opens a new window.
     fn manage(&mut self, agent: usize, line: Line, host: &mut Host) {
         let end = agent + if host.dice.chance(0.2) { GUEST } else { PEERS };
-        let clients = self.peers[agent + 1..end].iter().map(|phone| phone.identity.public().0.into()).collect();
+        let clients = self.peers[agent + 1..end]
+            .iter()
+            .map(|phone| phone.identity.public().0.into())
+            .collect();
         send(line, Frame::Authorize(proto::Authorize { clients }), host);
         self.tokens[agent / PEERS] = host.dice.bytes();
         let pairing_token = self.tokens[agent / PEERS].into();
-        send(line, Frame::PairingStart(proto::PairingStart { pairing_token, ttl: 0 }), host);
+        send(
+            line,
+            Frame::PairingStart(proto::PairingStart {
+                pairing_token,
+                ttl: 0,
+            }),
+            host,
+        );
     }
 }
 
@@ -122,7 +147,16 @@ fn decode(message: &[u8]) -> Frame {
 impl Scenario for Namespaces {
     fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>> {
         let (shards, seed) = (host.plan.shards, host.dice.bytes());
-        let shard = |index| Skald::new(self.config.clone(), index, shards, seed, Arc::new(|_| {}), Arc::default());
+        let shard = |index| {
+            Skald::new(
+                self.config.clone(),
+                index,
+                shards,
+                seed,
+                Arc::new(|_| {}),
+                Arc::default(),
+            )
+        };
         (0..shards).map(|index| Box::new(shard(index)) as _).collect()
     }
 
@@ -130,10 +164,16 @@ impl Scenario for Namespaces {
         let peer = &mut self.peers[own];
         peer.actions_left = peer.actions_left.saturating_sub(1);
         let is_active = peer.actions_left > 0 && !host.is_healed();
-        let pause_us = if is_active { host.dice.skewed(10_000, 3_000_000) } else { 10_000_000 };
+        let pause_us = if is_active {
+            host.dice.skewed(10_000, 3_000_000)
+        } else {
+            10_000_000
+        };
         host.act_in(own, pause_us);
         match peer.connection {
-            None if is_active || own % PEERS != GUEST && self.model.has_logged_in(own) => self.connect(own, host),
+            None if is_active || own % PEERS != GUEST && self.model.has_logged_in(own) => {
+                self.connect(own, host)
+            }
             Some((line, _)) if is_active && peer.logged_in => match host.dice.below(10) {
                 0 => self.connect(own, host),
                 1 | 2 => {
@@ -150,11 +190,24 @@ impl Scenario for Namespaces {
     fn received(&mut self, own: usize, line: Line, message: Bytes, host: &mut Host) {
         let namespace = NamespaceId::of(&self.peers[own / PEERS * PEERS].identity.public());
         let peer = &mut self.peers[own];
-        let Some((_, role)) = peer.connection.clone().filter(|(newest, _)| *newest == line) else { return };
+        let Some((_, role)) = peer.connection.clone().filter(|(newest, _)| *newest == line) else {
+            return;
+        };
         match (decode(&message), role) {
             (Frame::Challenge(challenge), role) => {
-                let signature = peer.identity.sign(&challenge_bytes(&challenge.nonce.try_into().expect("32 bytes")));
-                send(line, Login { namespace, key: peer.identity.public(), role }.frame(signature), host);
+                let signature = peer
+                    .identity
+                    .sign(&challenge_bytes(&challenge.nonce.try_into().expect("32 bytes")));
+                send(
+                    line,
+                    Login {
+                        namespace,
+                        key: peer.identity.public(),
+                        role,
+                    }
+                    .frame(signature),
+                    host,
+                );
             }
             (Frame::AuthOk(_) | Frame::ClientPaired(_), Role::Agent) => {
                 peer.logged_in = true;
@@ -196,7 +249,11 @@ impl Scenario for Namespaces {
 
     fn outbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Vec<Bytes> {
         let messages = match decode(&message) {
-            Frame::PresenceEvent(event) if event.status() == Status::Offline && host.sabotaged("offline-twice") => vec![message; 2],
+            Frame::PresenceEvent(event)
+                if event.status() == Status::Offline && host.sabotaged("offline-twice") =>
+            {
+                vec![message; 2]
+            }
             Frame::AuthError(error) if error.code == "pairing_closed" && host.sabotaged("two-winners") => {
                 vec![Frame::AuthOk(proto::AuthOk::default()).to_vec().into()]
             }
@@ -204,18 +261,24 @@ impl Scenario for Namespaces {
         };
         for message in &messages {
             if let Err(rule) = self.model.outbound(line, decode(message), host) {
-                host.fail(rule, format!("connection {line}: {}", crate::log::hex(message, 48)));
+                host.fail(
+                    rule,
+                    format!("connection {line}: {}", crate::log::hex(message, 48)),
+                );
             }
         }
         messages
     }
 
     fn request(&mut self, request: &mut Request, host: &mut Host) -> Option<Answer> {
-        let Request::Append(parts) = request else { return None };
+        let Request::Append(parts) = request else {
+            return None;
+        };
         if host.sabotaged("lost-queue-entry") && host.dice.chance(0.1) {
             parts[0].appends.pop();
         }
-        host.sabotaged("early-commit").then(|| Answer::Append(vec![Ok(()); parts.len()]))
+        host.sabotaged("early-commit")
+            .then(|| Answer::Append(vec![Ok(()); parts.len()]))
     }
 }
 
@@ -225,7 +288,14 @@ mod tests {
     use crate::Seed;
 
     fn run(seed: u64, saboteur: Option<&str>) -> crate::world::Summary {
-        SIMULATION.run(&Seed { seed, ..Seed::default() }, saboteur, false)
+        SIMULATION.run(
+            &Seed {
+                seed,
+                ..Seed::default()
+            },
+            saboteur,
+            false,
+        )
     }
 
     #[test]
@@ -233,10 +303,20 @@ mod tests {
         let mut coverage = crate::coverage::Coverage::default();
         for seed in 0..12 {
             let summary = run(seed, None);
-            assert!(summary.violation.is_none(), "seed {seed}: {:?}", summary.violation);
+            assert!(
+                summary.violation.is_none(),
+                "seed {seed}: {:?}",
+                summary.violation
+            );
             coverage.merge(&summary.coverage);
         }
-        for what in ["pairings", "revocations", "queued messages", "refused messages", "repeated deliveries"] {
+        for what in [
+            "pairings",
+            "revocations",
+            "queued messages",
+            "refused messages",
+            "repeated deliveries",
+        ] {
             assert!(coverage.of(what) > 0, "no {what}");
         }
         assert_eq!(run(0, None).hash, run(0, None).hash);
@@ -245,7 +325,12 @@ mod tests {
     #[test]
     fn each_saboteur_breaks_its_rule() {
         let lost = "no accepted message is lost";
-        let rules = [lost, lost, "one OFFLINE per transition", "a pairing window has one winner"];
+        let rules = [
+            lost,
+            lost,
+            "one OFFLINE per transition",
+            "a pairing window has one winner",
+        ];
         for (saboteur, rule) in SIMULATION.saboteurs.iter().zip(rules) {
             let mut violations = (0..60).filter_map(|seed| run(seed, Some(saboteur)).violation);
             assert!(violations.any(|violation| violation.rule == rule), "{saboteur}");

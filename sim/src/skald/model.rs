@@ -53,8 +53,15 @@ pub(super) struct Model {
 
 impl Model {
     pub(super) fn new(keys: Vec<PublicKey>) -> Self {
-        let peers = (0..keys.len()).map(|peer| Peer { may_be_purged: peer % PEERS == GUEST, ..Peer::default() });
-        Self { peers: peers.collect(), keys, ..Self::default() }
+        let peers = (0..keys.len()).map(|peer| Peer {
+            may_be_purged: peer % PEERS == GUEST,
+            ..Peer::default()
+        });
+        Self {
+            peers: peers.collect(),
+            keys,
+            ..Self::default()
+        }
     }
 
     pub(super) fn has_logged_in(&self, peer: usize) -> bool {
@@ -62,7 +69,14 @@ impl Model {
     }
 
     pub(super) fn opened(&mut self, line: Line, peer: usize, pairing_token: Option<[u8; 32]>) {
-        self.connections.insert(line, Connection { peer, pairing_token: pairing_token.map(Vec::from), ..Connection::default() });
+        self.connections.insert(
+            line,
+            Connection {
+                peer,
+                pairing_token: pairing_token.map(Vec::from),
+                ..Connection::default()
+            },
+        );
     }
 
     pub(super) fn closed(&mut self, line: Line) {
@@ -74,7 +88,9 @@ impl Model {
     }
 
     pub(super) fn inbound(&mut self, line: Line, frame: Frame) {
-        let Some(connection) = self.connections.get_mut(&line) else { return };
+        let Some(connection) = self.connections.get_mut(&line) else {
+            return;
+        };
         match frame {
             Frame::Message(message) => {
                 let (from, to) = (connection.peer, peer_of(&self.keys, &message.peer));
@@ -82,7 +98,10 @@ impl Model {
                 self.by_nonce.insert(message.nonce.clone(), self.messages.len());
                 self.messages.push(Message {
                     to,
-                    frame: proto::Message { peer: self.keys[from].0.into(), ..message },
+                    frame: proto::Message {
+                        peer: self.keys[from].0.into(),
+                        ..message
+                    },
                     refused: self.peers[from].is_revoked || from / PEERS != to / PEERS,
                     delivered: false,
                 });
@@ -101,7 +120,10 @@ impl Model {
         let require = |holds: bool, rule| holds.then_some(()).ok_or(rule);
         let connection = self.connections.get_mut(&line).ok_or("nothing follows a close")?;
         let (own, peer) = (connection.peer, &mut self.peers[connection.peer]);
-        let is_handshake = matches!(frame, Frame::Challenge(_) | Frame::AuthOk(_) | Frame::AuthError(_));
+        let is_handshake = matches!(
+            frame,
+            Frame::Challenge(_) | Frame::AuthOk(_) | Frame::AuthError(_)
+        );
         require(connection.logged_in != is_handshake, "nothing precedes AuthOk")?;
         match frame {
             Frame::AuthOk(_) => {
@@ -111,7 +133,10 @@ impl Model {
                 }
                 (connection.logged_in, peer.has_logged_in) = (true, true);
                 // A pairing that is still on its way would empty its queue.
-                peer.may_be_purged |= self.connections.values().any(|other| other.peer == own && other.pairing_token.is_some());
+                peer.may_be_purged |= self
+                    .connections
+                    .values()
+                    .any(|other| other.peer == own && other.pairing_token.is_some());
                 require(!peer.is_revoked, "a revoked device stays out")?;
             }
             Frame::AuthorizeOk(_) if connection.revokes => {
@@ -122,7 +147,8 @@ impl Model {
             // The relay reads no further frame before it has answered one.
             Frame::Error(_) | Frame::PeerOffline(_) => {
                 host.coverage.add("refused messages", 1);
-                let message = &mut self.messages[connection.unconfirmed.pop().ok_or("only messages are refused")?];
+                let message =
+                    &mut self.messages[connection.unconfirmed.pop().ok_or("only messages are refused")?];
                 message.refused = true;
                 require(!message.delivered, "a refused message is not delivered")?;
             }
@@ -137,22 +163,47 @@ impl Model {
             }
             Frame::PresenceEvent(event) => {
                 let subject = peer_of(&self.keys, &event.pubkey);
-                require(subject != own && subject / PEERS == own / PEERS, "presence is about other members")?;
+                require(
+                    subject != own && subject / PEERS == own / PEERS,
+                    "presence is about other members",
+                )?;
                 match event.status() {
-                    Status::Offline => require(connection.offline.insert(subject), "one OFFLINE per transition")?,
+                    Status::Offline => {
+                        require(connection.offline.insert(subject), "one OFFLINE per transition")?
+                    }
                     _ => drop(connection.offline.remove(&subject)),
                 }
             }
             Frame::Message(frame) => {
-                let number = *self.by_nonce.get(&frame.nonce).ok_or("a message arrives unchanged")?;
+                let number = *self
+                    .by_nonce
+                    .get(&frame.nonce)
+                    .ok_or("a message arrives unchanged")?;
                 let message = &mut self.messages[number];
-                require(message.to == own && message.frame == frame, "a message arrives unchanged")?;
+                require(
+                    message.to == own && message.frame == frame,
+                    "a message arrives unchanged",
+                )?;
                 require(!message.refused, "a refused message is not delivered")?;
-                require(!peer.is_revoked && number >= peer.purged_before, "revocation purges the queue")?;
+                require(
+                    !peer.is_revoked && number >= peer.purged_before,
+                    "revocation purges the queue",
+                )?;
                 let is_repeat = std::mem::replace(&mut message.delivered, true) && !frame.live;
-                host.coverage.add(if is_repeat { "repeated deliveries" } else { "deliveries" }, 1);
+                host.coverage.add(
+                    if is_repeat {
+                        "repeated deliveries"
+                    } else {
+                        "deliveries"
+                    },
+                    1,
+                );
                 let is_next = |last: &mut Option<usize>| last.replace(number) < Some(number);
-                require(is_next(&mut connection.last_delivered) && (is_repeat || is_next(&mut peer.last_delivered)), "messages keep their order")?;
+                require(
+                    is_next(&mut connection.last_delivered)
+                        && (is_repeat || is_next(&mut peer.last_delivered)),
+                    "messages keep their order",
+                )?;
                 self.owed.remove(&number);
             }
             _ => {}
@@ -163,12 +214,17 @@ impl Model {
     pub(super) fn settled(&self) -> Result<(), Violation> {
         if let Some(&number) = self.owed.first() {
             let what = format!("message {number} never reached peer {}", self.messages[number].to);
-            return Err(Violation { rule: "no accepted message is lost", what });
+            return Err(Violation {
+                rule: "no accepted message is lost",
+                what,
+            });
         }
         Ok(())
     }
 }
 
 fn peer_of(keys: &[PublicKey], key: &[u8]) -> usize {
-    keys.iter().position(|known| known.0 == key).expect("a simulated peer")
+    keys.iter()
+        .position(|known| known.0 == key)
+        .expect("a simulated peer")
 }
