@@ -14,9 +14,13 @@ use std::time::Duration;
 /// What follows `drover conform`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("invites").required(true).multiple(true))]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct ConformArgs {
+    #[command(subcommand)]
+    protocol: Option<Protocol>,
     /// The relay, such as ws://127.0.0.1:8443 or wss://relay.example/relay
-    url: String,
+    #[arg(required = true)]
+    url: Option<String>,
     /// A bootstrap invite of the relay, not redeemed yet: its link and its code. A second one adds the rules about
     /// foreign workspaces
     #[arg(long, num_args = 1..=2, value_names = ["LINK", "CODE"], group = "invites")]
@@ -28,7 +32,7 @@ pub(crate) struct ConformArgs {
     #[arg(long, value_name = "FILE", group = "invites")]
     bootstrap_from_log: Vec<PathBuf>,
     /// Trust this certificate authority, or this self-signed certificate, for wss
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true)]
     ca: Option<PathBuf>,
     /// Run only rules with this name prefix, or those that test this case (W02.13)
     #[arg(long, value_name = "RULE")]
@@ -43,17 +47,26 @@ pub(crate) struct ConformArgs {
     #[arg(long)]
     slow: bool,
     /// Also fail on rules that are specific to Drover
-    #[arg(long)]
+    #[arg(long, global = true)]
     strict: bool,
     /// How long one answer may take
-    #[arg(long, value_name = "SECONDS", default_value_t = PATIENCE.as_secs(), value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = PATIENCE.as_secs(), value_parser = clap::value_parser!(u64).range(1..=600), global = true)]
     patience: u64,
     /// Write JUnit XML
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true)]
     junit: Option<PathBuf>,
     /// Write JSON
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true)]
     json: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Protocol {
+    /// Test a Skald relay
+    Skald {
+        /// The relay, such as wss://relay.example/v1/ws
+        url: String,
+    },
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -72,13 +85,18 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
         .enable_all()
         .build()
         .map_err(|error| Failure::unavailable(format!("no runtime: {error}")))?;
-    let report = runtime.block_on(conform(&options)).map_err(|error| match error {
-        Error::NoSuchRule(_) | Error::Invite { .. } | Error::NoBootstrap(_) => {
-            Failure::usage(error.to_string())
-        }
-        Error::Founding(_) => Failure::unavailable(error.to_string()),
-        Error::Scripts(_) => Failure::config(error.to_string()),
-    })?;
+    let report = match args.protocol {
+        Some(Protocol::Skald { .. }) => runtime
+            .block_on(drover_vectors::skald::conform(&options.target))
+            .map_err(|error| Failure::unavailable(format!("cannot reach a Skald relay: {error}")))?,
+        None => runtime.block_on(conform(&options)).map_err(|error| match error {
+            Error::NoSuchRule(_) | Error::Invite { .. } | Error::NoBootstrap(_) => {
+                Failure::usage(error.to_string())
+            }
+            Error::Founding(_) => Failure::unavailable(error.to_string()),
+            Error::Scripts(_) => Failure::config(error.to_string()),
+        })?,
+    };
     let _ = out.print(&report.table());
     write(json, || format!("{:#}\n", report.json()))?;
     write(junit, || report.junit())?;
@@ -116,10 +134,13 @@ fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
 }
 
 fn options(args: &ConformArgs) -> Result<Options, Failure> {
-    let url: RelayUrl = args
-        .url
+    let url = match &args.protocol {
+        Some(Protocol::Skald { url }) => url,
+        None => args.url.as_deref().unwrap_or_default(),
+    };
+    let url: RelayUrl = url
         .parse()
-        .map_err(|error| Failure::usage(format!("{}: {error}", args.url)))?;
+        .map_err(|error| Failure::usage(format!("{url}: {error}")))?;
     let tls = match &args.ca {
         Some(path) => Some(Tls::ca_pem(&read(path)?).map_err(|error| Failure::usage(error.to_string()))?),
         None => None,

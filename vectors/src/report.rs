@@ -83,6 +83,19 @@ pub struct Report {
 }
 
 impl Report {
+    /// The protocol that was tested, and its name for `form`. Skald has one wire form, filed under [`Form::Array`].
+    fn label(&self, form: Form) -> (&'static str, &'static str) {
+        let is_skald = self
+            .lines
+            .first()
+            .is_some_and(|line| line.rule.starts_with(crate::skald::RULE_PREFIX));
+        match (is_skald, form) {
+            (false, _) => ("weald", form.name()),
+            (true, Form::Array) => ("skald", "proto"),
+            (true, Form::Map) => ("skald", ""),
+        }
+    }
+
     /// Rules that were not kept; those of [`Level::Drover`] only where `strict`.
     pub fn failures(&self, strict: bool) -> impl Iterator<Item = &Line> {
         self.lines.iter().filter(move |line| {
@@ -138,7 +151,14 @@ impl Report {
                 rules.push(&line.rule);
             }
         }
-        let _ = writeln!(out, "{:<44} {:<7} {:<7} {:<8} what", "rule", "array", "map", "");
+        let _ = writeln!(
+            out,
+            "{:<44} {:<7} {:<7} {:<8} what",
+            "rule",
+            self.label(Form::Array).1,
+            self.label(Form::Map).1,
+            ""
+        );
         for rule in rules {
             let lines: Vec<&Line> = self.lines.iter().filter(|line| line.rule == rule).collect();
             let word = |form: Form| match lines
@@ -166,7 +186,7 @@ impl Report {
             for line in lines {
                 match &line.verdict {
                     Verdict::Failed(why) | Verdict::Skipped(why) | Verdict::CutOff(why) => {
-                        let _ = writeln!(out, "    {}: {why}", line.form.name());
+                        let _ = writeln!(out, "    {}: {why}", self.label(line.form).1);
                     }
                     Verdict::Kept | Verdict::NotRun => {}
                 }
@@ -208,7 +228,7 @@ impl Report {
                     Verdict::NotRun => ("not_run", None),
                 };
                 json!({
-                    "rule": line.rule, "text": line.text, "spec": line.spec, "form": line.form.name(),
+                    "rule": line.rule, "text": line.text, "spec": line.spec, "form": self.label(line.form).1,
                     "level": match line.level { Level::Required => "required", Level::Drover => "drover" },
                     "verdict": verdict, "why": why, "ms": line.took.as_millis() as u64,
                 })
@@ -237,6 +257,10 @@ impl Report {
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites name=\"drover conform\">\n",
         );
         for form in Form::ALL {
+            let (protocol, name) = self.label(form);
+            if name.is_empty() {
+                continue;
+            }
             let lines: Vec<&Line> = self.lines.iter().filter(|line| line.form == form).collect();
             let fails =
                 |line: &Line| matches!(line.verdict, Verdict::Failed(_)) && line.level == Level::Required;
@@ -247,16 +271,14 @@ impl Report {
             let skipped = lines.len() - kept - failures - errors;
             let _ = writeln!(
                 out,
-                "  <testsuite name=\"{}\" tests=\"{}\" failures=\"{failures}\" errors=\"{errors}\" \
+                "  <testsuite name=\"{name}\" tests=\"{}\" failures=\"{failures}\" errors=\"{errors}\" \
                  skipped=\"{skipped}\">",
-                form.name(),
                 lines.len(),
             );
             for line in lines {
                 let _ = write!(
                     out,
-                    "    <testcase classname=\"weald.{}\" name=\"{}\" time=\"{:.3}\"",
-                    form.name(),
+                    "    <testcase classname=\"{protocol}.{name}\" name=\"{}\" time=\"{:.3}\"",
                     escaped(&line.rule),
                     line.took.as_secs_f64()
                 );
