@@ -155,6 +155,30 @@ async fn a_recipient_that_does_not_read_stalls_nobody_and_loses_nothing_stored()
     assert_eq!(collect(&home).await, [0, 1, 2]);
 }
 
+#[tokio::test]
+async fn many_recipients_that_do_not_read_are_disconnected_before_they_fill_the_memory() {
+    let (mut home, phones) = (Home::new(&[]).await, [(); 10].map(|()| Keys::generate()));
+    for phone in &phones {
+        home.pair(phone).await;
+    }
+    home.agent
+        .authorize(&phones.each_ref().map(Keys::public))
+        .await
+        .unwrap();
+    let mut stuck = Vec::new();
+    for phone in &phones {
+        stuck.push(home.socket(phone).await);
+        while !events(&mut home.agent)
+            .await
+            .contains(&Event::PeerOffline(phone.public()))
+        {
+            home.agent.send(&live(numbered(phone, 0, 500_000))).await.unwrap();
+        }
+    }
+    let connected = home.agent.presence().await.unwrap().len() - 1;
+    assert!((7..=8).contains(&connected), "{connected} hold 8 MiB each");
+}
+
 /// SK.47
 #[tokio::test]
 async fn the_61st_message_in_a_minute_closes_the_connection() {

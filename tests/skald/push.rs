@@ -197,6 +197,36 @@ async fn only_a_message_stored_for_an_offline_phone_with_a_token_is_pushed() {
     assert_eq!(home.relay.metric("drover_skald_pushes_total"), 1);
 }
 
+#[tokio::test]
+async fn a_direct_delivery_that_fails_is_pushed() {
+    let (mut service, mut home) = webhook().await;
+    let stuck = home.socket(&home.a).await;
+    while !events(&mut home.agent)
+        .await
+        .contains(&Event::PeerOffline(home.a.public()))
+    {
+        home.agent
+            .send(&live(numbered(&home.a, 0, 500_000)))
+            .await
+            .unwrap();
+    }
+    home.store(0..1, 9).await;
+    assert_eq!(home.relay.metric("drover_skald_pushes_total"), 0);
+    drop(stuck);
+    assert_eq!(service.json(200).await["kind"], "content");
+}
+
+#[tokio::test]
+async fn the_push_queue_is_bounded() {
+    let (_silent, mut home) = webhook().await;
+    home.relay.set("DROVER_SKALD_PUSH_QUEUE", "2");
+    home.relay.kill_and_restart();
+    home.reconnect().await;
+    home.store(0..5, 9).await;
+    assert_eq!(home.relay.metric("drover_skald_pushes_dropped_total"), 3);
+    assert_eq!(collect(&home).await.len(), 5);
+}
+
 /// SK.64
 #[tokio::test]
 async fn a_failing_webhook_is_tried_three_times_and_delays_nothing() {

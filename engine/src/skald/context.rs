@@ -34,6 +34,8 @@ pub(super) struct Common {
     pub(super) dirty: Vec<(Slot, PublicKey)>,
     /// Pipe ends that wait for their peer, by connection id.
     pub(super) rendezvous: HashMap<[u8; 32], ConnId>,
+    /// The sum of its members' `backed_up_bytes`.
+    pub(super) backed_up_bytes: usize,
     pub(super) sweep: Sweep,
     pub(super) failure_log: LogThrottle,
     pub(super) draining: bool,

@@ -17,6 +17,9 @@ use drover_wire::skald::{Code, Device, Frame, Sealed, Status, proto};
 
 /// Senders pause while the open batch holds this much.
 const BATCH_BYTES_MAX: usize = 8 << 20;
+/// While this much waits for the full sockets of a shard, a recipient is disconnected beyond its allowance.
+const BACKED_UP_BYTES_MAX: usize = 64 << 20;
+const BACKED_UP_BYTES_ALLOWED: usize = 1 << 20;
 /// Deletions wait this long for a batch with messages, to share its sync.
 const TRIM_DELAY_MS: u64 = 10;
 
@@ -95,6 +98,15 @@ impl Namespace {
         let has_room = self.advance(at, cx);
         let member = &mut self.members[at];
         member.dirty = false;
+        let bytes = member.writing.map_or(0, |_| member.queue.buffered_bytes());
+        cx.shard.backed_up_bytes =
+            cx.shard.backed_up_bytes + bytes - std::mem::replace(&mut member.backed_up_bytes, bytes);
+        if let Some(conn) = member.conn
+            && bytes > BACKED_UP_BYTES_ALLOWED
+            && cx.shard.backed_up_bytes > BACKED_UP_BYTES_MAX
+        {
+            return self.close(conn, End::SlowReader, cx);
+        }
         if let (Some(conn), None) = (member.conn, member.writing)
             && (member.queue.sent() > 0 || !has_room)
         {

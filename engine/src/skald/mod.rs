@@ -100,6 +100,7 @@ impl Skald {
             commits: Default::default(),
             dirty: Vec::new(),
             rendezvous: Default::default(),
+            backed_up_bytes: 0,
             sweep: Default::default(),
             failure_log: Default::default(),
             draining: false,

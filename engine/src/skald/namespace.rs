@@ -52,6 +52,8 @@ pub(super) struct Member {
     pub(super) announce_after: Option<u64>,
     /// How many runs the awaited `written` event covers, and since when it is awaited.
     pub(super) writing: Option<(usize, u64)>,
+    /// What waits in memory because its socket is full.
+    pub(super) backed_up_bytes: usize,
     pub(super) reading: bool,
     pub(super) dirty: bool,
 }
@@ -66,6 +68,7 @@ impl Member {
             announced: false,
             announce_after: None,
             writing: None,
+            backed_up_bytes: 0,
             reading: false,
             dirty: false,
         }
@@ -227,6 +230,7 @@ impl Namespace {
         let discard = member.queue.sent() > 0 && matches!(end, End::Evicted | End::SlowReader | End::Idle);
         cx.close(conn, end, if discard { CloseHow::Evict } else { CloseHow::Flush });
         member.queue.rewind();
+        cx.shard.backed_up_bytes -= std::mem::take(&mut member.backed_up_bytes);
         (member.writing, member.announce_after) = (None, None);
         self.online -= 1;
         cx.shard.metrics.members.sub(1);

@@ -137,9 +137,15 @@ impl Context<'_> {
 
     /// Restarts the idle timer of both ends of a running pipe.
     pub(super) fn pipe_activity(&mut self, conn: ConnId) -> Option<()> {
-        for end in [self.pipe_end(conn)?.peer?, conn] {
+        let peer = self.pipe_end(conn)?.peer?;
+        // Waiting for the rate limit is not idling.
+        let busy_until_ms = self
+            .pipe_end(conn)?
+            .release_ms()
+            .max(self.pipe_end(peer)?.release_ms());
+        for end in [peer, conn] {
             self.shard.sessions.get_mut(end)?.deadline_ms =
-                self.now.mono_ms + self.shard.config.pipe_idle_timeout_ms;
+                busy_until_ms.max(self.now.mono_ms) + self.shard.config.pipe_idle_timeout_ms;
             self.arm(end);
         }
         Some(())

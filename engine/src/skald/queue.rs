@@ -84,6 +84,8 @@ pub(super) struct Queue {
     sent: usize,
     stored_messages: usize,
     live_cost: usize,
+    /// Bytes of the stored runs that stay in memory until they are delivered or announced.
+    unannounced_bytes: usize,
     /// The stream is to be trimmed through this number.
     trim: Option<u64>,
 }
@@ -117,6 +119,11 @@ impl Queue {
     pub(super) fn backlog(&self, durable: u64) -> usize {
         let waiting = self.runs.range(self.sent..).filter(|run| run.batch <= durable);
         waiting.map(Run::stored_messages).sum()
+    }
+
+    /// The memory of the messages that arrived while the recipient was connected.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.live_cost + self.unannounced_bytes
     }
 
     pub(super) fn has_live_room(&self) -> bool {
@@ -172,7 +179,10 @@ impl Queue {
         }
         match message.live {
             true => self.live_cost += bytes + outbox::MESSAGE_COST,
-            false => self.stored_messages += 1,
+            false => {
+                self.stored_messages += 1;
+                self.unannounced_bytes += bytes;
+            }
         }
     }
 
@@ -290,11 +300,13 @@ impl Queue {
 
     /// For an offline recipient: frees the memory of durable runs, after showing each of their messages to `announce`.
     pub(super) fn park(&mut self, durable: u64, mut announce: impl FnMut(Sealed<'_>)) {
+        let mut freed = 0;
         for run in self
             .suffix(|run| run.unannounced)
             .take_while(|run| run.batch <= durable)
         {
             run.unannounced = false;
+            freed += run.bytes;
             let Body::InMemory(body) = std::mem::replace(&mut run.body, Body::InStore) else {
                 continue;
             };
@@ -310,6 +322,7 @@ impl Queue {
                 rest = after;
             }
         }
+        self.unannounced_bytes -= freed;
     }
 
     fn suffix(&mut self, is_part: impl Fn(&Run) -> bool) -> impl Iterator<Item = &mut Run> {
@@ -326,7 +339,10 @@ impl Queue {
             return 0;
         };
         match run.seq {
-            Some(_) => self.stored_messages -= run.messages,
+            Some(_) => {
+                self.stored_messages -= run.messages;
+                self.unannounced_bytes -= usize::from(run.unannounced) * run.bytes;
+            }
             None => self.live_cost -= run.cost(),
         }
         self.trim = run.seq.or(self.trim);
