@@ -3,37 +3,14 @@
 use super::text_page;
 use crate::config::{Config, Key};
 use drover_engine::core::budget::Window;
+use drover_transport::source::{self, Network};
 use drover_transport::{Gate, Page, Upgrade};
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 /// Addresses counted per generation. Beyond that, windows are forgotten early rather than memory growing.
 const ADDRESSES_MAX: usize = 100_000;
-
-/// A network as IPv6 bits, with IPv4 mapped, and its prefix length.
-pub(super) struct Network(u128, u32);
-
-fn bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
-        IpAddr::V6(address) => address.to_bits(),
-    }
-}
-
-/// Parses a comma-separated list of addresses and networks.
-pub(super) fn networks(text: &str) -> Result<Vec<Network>, String> {
-    let parse = |item: &str| {
-        let mut parts = item.trim().splitn(2, '/');
-        let address: IpAddr = parts.next()?.parse().ok()?;
-        let width: u32 = if address.is_ipv4() { 32 } else { 128 };
-        let host_bits = width.checked_sub(parts.next().map_or(Ok(width), str::parse).ok()?)?;
-        Some(Network(bits(address), 128 - host_bits))
-    };
-    let networks: Option<_> = text.split(',').map(parse).collect();
-    networks.ok_or_else(|| "must be addresses or networks such as 10.0.0.0/8, separated by commas".to_owned())
-}
 
 enum Proxies {
     /// On Skald's own listener.
@@ -55,7 +32,7 @@ struct Policy {
 pub(super) fn gate(config: &Config, has_own_listener: bool) -> Gate {
     let listed = config
         .text(Key::SkaldTrustedProxies)
-        .and_then(|text| networks(text).ok());
+        .and_then(|text| Network::list(text).ok());
     if listed.is_some() && !has_own_listener {
         tracing::warn!("skald: on the common listener WEALD_RELAY_TRUSTED_PROXY_HOPS names the proxies");
     }
@@ -89,22 +66,18 @@ impl Policy {
         let peer = upgrade.peer.ip().to_canonical();
         let proto = upgrade.header("x-forwarded-proto").next_back();
         let (is_proxied, source) = match &self.proxies {
-            Proxies::Hops(hops) => (
-                *hops > 0 && proto.is_some(),
-                address(upgrade.source.as_bytes()).map_or_else(|| upgrade.source.into(), source),
-            ),
+            Proxies::Hops(hops) => (*hops > 0 && proto.is_some(), upgrade.source.into()),
             Proxies::Networks(networks) => {
-                let is_trusted = |ip| {
-                    networks
-                        .iter()
-                        .any(|net| (bits(ip) ^ net.0).leading_zeros() >= net.1)
-                };
+                let is_trusted = |ip| networks.iter().any(|net| net.contains(ip));
                 // An entry that is no address ends the chain: what is left of it is the client's own claim.
-                let forwarded = upgrade.header("x-forwarded-for").rev().map_while(address);
+                let forwarded = upgrade
+                    .header("x-forwarded-for")
+                    .rev()
+                    .map_while(source::forwarded_address);
                 let client = std::iter::once(peer)
                     .chain(forwarded)
                     .find(|hop| !is_trusted(*hop));
-                (is_trusted(peer), source(client.unwrap_or(peer)))
+                (is_trusted(peer), source::of_address(client.unwrap_or(peer)))
             }
         };
         let is_secure = match is_proxied {
@@ -125,22 +98,6 @@ impl Policy {
             true => Ok(source),
             false => Err(text_page("429 Too Many Requests", "rate_limited")),
         }
-    }
-}
-
-fn address(text: &[u8]) -> Option<IpAddr> {
-    let text = str::from_utf8(text).ok()?;
-    text.parse()
-        .or_else(|_| text.parse().map(|with_port: SocketAddr| with_port.ip()))
-        .ok()
-}
-
-fn source(address: IpAddr) -> Box<str> {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)
-            .to_string()
-            .into(),
-        address => address.to_string().into(),
     }
 }
 

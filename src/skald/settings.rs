@@ -22,7 +22,7 @@ const FRAME_BYTES: Kind = Kind::Number {
     off: Off::Never,
 };
 const NETWORKS: Kind = Kind::Checked("addresses or CIDR networks, separated by commas", |text| {
-    super::gate::networks(text).map(drop)
+    drover_transport::source::Network::list(text).map(drop)
 });
 const WEBHOOK_URL: Kind = Kind::Checked("an http or https URL", |text| {
     let without_query = text
