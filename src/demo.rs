@@ -4,6 +4,7 @@
 
 mod browser;
 mod relay;
+mod skald;
 mod trueseal;
 
 use crate::cli::Failure;
@@ -44,6 +45,7 @@ pub(crate) struct DemoArgs {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Protocol {
+    Skald,
     Trueseal,
     Federation,
 }
@@ -61,6 +63,7 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
         runtime.map_err(|error| Failure::unavailable(format!("cannot start the runtime: {error}")))?;
     let shown = runtime.block_on(async {
         match args.protocol {
+            Some(Protocol::Skald) => tokio::time::timeout(PATIENCE, skald::show(out)).await,
             Some(Protocol::Trueseal) => tokio::time::timeout(PATIENCE, trueseal::show(out)).await,
             Some(Protocol::Federation) => {
                 tokio::time::timeout(PATIENCE, crate::federation::demo::show(out)).await
