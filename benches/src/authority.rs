@@ -1,5 +1,4 @@
-//! The founder of a workspace: whoever may publish its access sets, admit guests by invite, and let a log be dropped
-//! (05 §7.4, 06 §2, 08 §12).
+//! The founder of a workspace, who publishes access sets, issues invites and authorises DROP.
 
 use crate::error::Error;
 use crate::peer::{Peer, encoded, public_key};
@@ -15,7 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// How long an invite is good.
 const INVITE_LIFE: Duration = Duration::from_secs(3600);
 
-/// See the module.
+/// The founder's key and the current access set.
 #[derive(Debug)]
 pub(crate) struct Authority {
     pub(crate) key: SigningKey,
@@ -137,7 +136,7 @@ fn publish(peer: &mut Peer, set: &AccessSet) -> Result<(), Error> {
     Ok(())
 }
 
-/// Argon2id as 06 §3 has it.
+/// Argon2id with the protocol's parameters, salted with the token.
 fn hash_code(symbols: &[u8; 12], token: &Token) -> Option<Hash> {
     let params = argon2::Params::new(19_456, 2, 1, Some(Hash::LEN)).ok()?;
     let mut hash = [0; Hash::LEN];

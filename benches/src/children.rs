@@ -1,5 +1,4 @@
-//! Processes and folders that must not outlive the bench, whatever ends it: who drops them removes them, and who is
-//! interrupted calls [`abandon`].
+//! Tracks child processes and their folders, so that [`abandon`] can remove them when the bench is interrupted.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;

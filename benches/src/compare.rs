@@ -1,4 +1,4 @@
-//! `drover bench compare`: two measurements side by side, and what of the second is worse than the first.
+//! `drover bench compare`: finds regressions between two reports.
 //!
 //! A row is compared with the row of the same name and settings; where there is none, with the only one that differs in
 //! its driver, or else its transport, so that drivers can be told from each other. A figure is worse when its median is

@@ -1,4 +1,4 @@
-//! What can go wrong, said so that one knows what to change.
+//! Errors, with hints on what to change.
 
 use crate::args::Scenario;
 use drover_wire::weald::error::Code;

@@ -1,5 +1,4 @@
-//! When what is under way was sent, and latencies from it. Operations finish in the order they were sent, so a batch
-//! of sends costs one entry, and a batch of answers one record per entry it finishes.
+//! Send times of operations in flight. They finish in order, so a batch needs only one entry.
 
 use hdrhistogram::Histogram;
 use std::collections::VecDeque;

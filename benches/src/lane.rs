@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 /// Bytes of a ciphertext that tell it from the others of its lane; shorter ones cannot be told apart.
 pub(crate) const CT_BYTES_MIN: usize = 8;
 
-/// See the module.
+/// A SEND template and precomputed hashes.
 pub(crate) struct Lane {
     group: GroupId,
     ct: Vec<u8>,

@@ -3,7 +3,7 @@
 //! One thread, one epoll loop. Everything expensive (hashing envelopes, signing, founding a workspace) happens before
 //! a measured window opens; inside it a SEND is one copy of a template and a PUSH is one look at its head.
 //!
-//! | Module | Story |
+//! | Module | Purpose |
 //! | --- | --- |
 //! | `options` | the command line |
 //! | `runner` | variants of a scenario, measured in alternation |

@@ -1,4 +1,4 @@
-//! The machine the load came from, as figures have to be read with it.
+//! The hardware and build that a report describes.
 
 use crate::process::parse_kib;
 use serde::{Deserialize, Serialize};

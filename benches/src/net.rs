@@ -1,4 +1,4 @@
-//! The loop: many connections in one thread, one [`Load`] that says what is sent and judges what arrives.
+//! The event loop: many connections on one thread, driven by a [`Load`].
 //!
 //! A turn reads every socket that has something, hands the messages over one by one without copying, and writes what
 //! the load wants sent once per socket.
@@ -48,7 +48,7 @@ struct Conn {
     is_stalled: bool,
 }
 
-/// See the module.
+/// An epoll loop and its connections.
 pub(crate) struct Net {
     poll: Poll,
     events: Events,

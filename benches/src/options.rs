@@ -84,7 +84,7 @@ pub enum Side {
     /// All of them.
     #[default]
     Both,
-    /// All but the last of each call, which is of a process with `--side far`: round trips only.
+    /// All but the last of each call, which a process with `--side far` runs. Measures round trips only.
     Near,
     /// The last of each call, which answers. Ends when nothing has come for a while.
     Far,
@@ -103,8 +103,7 @@ pub struct BenchCommand {
 /// What is done with the files of earlier measurements.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Tool {
-    /// Both files of --json side by side: exit code 1 if a figure of the second is worse than the first's by more than
-    /// the tolerance and beyond what its runs were apart
+    /// Compare two --json reports. Exits 1 if the second is worse by more than the tolerance and the spread
     Compare(CompareArgs),
     /// The raw forwarder that `media` compares a relay with, which starts it
     #[command(hide = true)]
@@ -146,10 +145,10 @@ pub struct ForwarderArgs {
 /// Options of `drover bench compare`.
 #[derive(Clone, Debug, Args)]
 pub struct CompareArgs {
-    /// What is compared with
+    /// The earlier report
     pub before: PathBuf,
 
-    /// What is judged
+    /// The later report
     pub after: PathBuf,
 
     /// Per cent by which a figure may be worse
@@ -168,7 +167,7 @@ pub(crate) struct Options {
     #[arg(value_enum)]
     pub(crate) attacks: Vec<Attack>,
 
-    /// Start a relay of this binary on a temporary directory, with its budgets opened
+    /// Start a relay of this binary on a temporary directory, with its rate limits lifted
     #[arg(long, conflicts_with_all = ["url", "pid"])]
     pub(crate) spawn: bool,
 
@@ -181,7 +180,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", requires = "url")]
     pub(crate) ca: Option<PathBuf>,
 
-    /// Charge the CPU time and memory of this process
+    /// Measure the CPU time and memory of this process
     #[arg(long)]
     pub(crate) pid: Option<u32>,
 
@@ -217,7 +216,7 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',')]
     pub(crate) size: Vec<usize>,
 
-    /// Operations a connection has under way at most
+    /// Operations in flight per connection
     #[arg(long, default_value_t = 64)]
     pub(crate) window: usize,
 
@@ -267,11 +266,11 @@ pub(crate) struct Options {
     #[arg(long, value_enum, default_value_t)]
     pub(crate) latency: Latency,
 
-    /// Whose participants this process is (media)
+    /// Which participants this process runs (media)
     #[arg(long, value_enum, default_value_t, conflicts_with_all = ["spawn", "pid"])]
     pub(crate) side: Side,
 
-    /// HOST:PORT of the relay's private listener, whose /metrics tells what was shed (media; known of a spawned relay)
+    /// HOST:PORT of the relay's private listener, for shed frames and QUIC settings
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "spawn")]
     pub(crate) metrics: Option<String>,
 
@@ -311,7 +310,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
 
-    /// Environment of the spawned relay, beside what opens its budgets (repeatable)
+    /// A setting of the spawned relay (repeatable)
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Bytes asked for by one read.
 const READ_BYTES: usize = 16 << 10;
 
-/// See the module.
+/// A blocking connection and its unread bytes.
 pub(crate) struct Peer {
     link: Link,
     inbound: Vec<u8>,

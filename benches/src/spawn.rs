@@ -1,4 +1,4 @@
-//! A relay of this binary on a temporary directory, with every budget opened.
+//! A relay process on a temporary directory, with its rate limits lifted.
 
 use crate::error::{Doing, Error};
 use crate::options::{Options, Transport};

@@ -1,4 +1,4 @@
-//! Founding and joining a workspace, admitting devices, files of device keys (05 §7.2, 06 §12, §13).
+//! Founding and joining a workspace, admitting devices, files of device keys.
 
 use crate::authority::Authority;
 use crate::error::Error;

@@ -20,11 +20,17 @@ const FRAME_BYTES: usize = 160;
 /// Runs until SIGINT or SIGTERM.
 pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let serving = async {
+        let failed = serve(out).await;
+        // Ctrl-C stops the relay too, and its close may be noticed before the signal.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        failed
+    };
     tokio::select! {
         biased;
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
-        failed = serve(out) => failed,
+        failed = serving => failed,
     }
 }
 

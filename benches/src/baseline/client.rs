@@ -16,7 +16,7 @@ const REQUEST_BYTES: usize = 50;
 /// How long answers may be outstanding after the last request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// The connections that load a baseline.
 pub(super) struct Client {
     work: Work,
     message_bytes: usize,

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::net::TcpStream;
 
-/// See the module.
+/// A baseline's server loop.
 pub(super) struct Server {
     work: Work,
     message_bytes: usize,

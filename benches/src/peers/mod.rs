@@ -1,5 +1,4 @@
-//! The same shapes of work done by servers others use, in the same run and by the same thread. What is not installed is
-//! left out, aloud.
+//! Equivalent workloads on Redis and coturn. A server that is not installed is reported and skipped.
 //!
 //! | Row | Work |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! The figures that must be reached in the reference settings, and which raw baseline does the same work as a row.
+//! Performance targets for the default options, and ratios between rows.
 
 use super::document::{Judged, Multiple, RowDocument};
 use crate::options::Attack;
@@ -171,7 +171,7 @@ const TARGETS: [Target; 23] = [
     ),
 ];
 
-/// The most an attack may slow down a client beside it (issue: 3× idle).
+/// The most an attack may slow down a client beside it.
 const HOSTILE: Bound = Bound::AtMost(3.0);
 
 /// Every figure for which there is a bound.

@@ -1,5 +1,5 @@
-//! What was measured, as it is written to a file and read back: the one model that the tables, the HTML page and the
-//! comparison are made of. docs/benchmarking.md describes it for other programs.
+//! The data model of a report, used by the tables, the HTML page and `compare`. docs/benchmarking.md describes its
+//! JSON.
 
 use crate::error::Error;
 use crate::machine::Machine;

@@ -1,6 +1,6 @@
-//! What was measured, shown: a table, Markdown, JSON, a page with plots.
+//! Reports as text, Markdown, JSON and HTML.
 //!
-//! | Module | Story |
+//! | Module | Purpose |
 //! | --- | --- |
 //! | [`document`] | the model that all of them show, and its file |
 //! | [`bounds`] | figures that must be reached, and multiples of the raw baselines |

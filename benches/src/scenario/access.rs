@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 
 /// Connected devices that a publication of the reference setting drops.
 const DROPPED: usize = 100;
-/// Publications by one connection: ACCESS is budgeted per connection and minute (04 §3).
+/// Publications by one connection: ACCESS is budgeted per connection and minute.
 const PER_CONNECTION: usize = 25;
 /// The relay has nothing to do for this long before its CPU time is read, which is behind for a thread that runs.
 const SETTLE: Duration = Duration::from_millis(5);
-/// Within this a dropped device has to be gone (W05.13).
+/// Within this a dropped device has to be gone.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Measures it.

@@ -1,5 +1,5 @@
-//! DROP of a long log: an operation is one envelope deleted. Once alone, for its CPU time, and once beside SENDs of other
-//! groups of the same shard, for what they notice of it. And what they notice of the compaction that follows.
+//! DROP of a long log; an operation is one envelope deleted. Measured alone for CPU time, and beside SENDs to other
+//! groups for their latency. The compaction that follows is measured likewise.
 
 use super::ingest::Ingest;
 use super::steady::{self, Carries, Steady};
@@ -96,7 +96,7 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
 /// A workspace that may drop, and the second key of its policy.
 fn enter(args: &Options) -> Result<(Bench, SigningKey), Error> {
     let mut bench = Bench::enter(args, super::LOADERS.max(steady::WRITERS))?;
-    // A policy that is due at once takes two authorizers (08 §12).
+    // A policy that is due at once takes two authorizers.
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
     let second = bench.workspace.device(0).clone();
     let set = bench.workspace.authority()?.joined_by(&second);

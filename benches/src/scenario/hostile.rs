@@ -5,7 +5,7 @@
 //! Attackers run on a thread of the lowest priority: on a real network they bring their own cores, and here they must not
 //! take the relay's. The relay has its default limits, except for the client's own budgets.
 //!
-//! | Module | Story |
+//! | Module | Purpose |
 //! | --- | --- |
 //! | [`attack`] | what each attack does |
 //! | [`crowd`] | its sockets |

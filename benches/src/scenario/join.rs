@@ -1,7 +1,7 @@
 //! JOIN: many devices race for the one seat of an invite (an operation is one JOIN answered), and devices whose one-time
 //! codes are being hashed beside SENDs of the same shard (an operation is one SEND acknowledged).
 //!
-//! Attempts are budgeted per token and source (06 §6), so every connection comes from an address of its own, as a proxy
+//! Attempts are budgeted per token and source, so every connection comes from an address of its own, as a proxy
 //! would say it; a relay that is not spawned needs `WEALD_RELAY_TRUSTED_PROXY_HOPS=1` for that. JOINs are budgeted per
 //! connection and minute too.
 

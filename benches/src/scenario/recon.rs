@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 /// Ciphertext of the reference setting, bytes.
 const SIZE_BYTES: usize = 256;
-/// Reconciliations by one connection: RECONs are budgeted per connection and minute (04 §3).
+/// Reconciliations by one connection: RECONs are budgeted per connection and minute.
 const PER_CONNECTION: u64 = 60;
-/// A client gives up after this many rounds (03 §8).
+/// A client gives up after this many rounds.
 const ROUNDS_MAX: usize = 64;
 
 /// Measures it.

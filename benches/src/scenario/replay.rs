@@ -1,7 +1,7 @@
 //! One reader fetches a stored log by repeated SUB from the last seq and one; an operation is one envelope delivered.
 //!
 //! Every pass is made by a connection of its own, opened outside the measured windows: SUBs are budgeted per
-//! connection (04 §3).
+//! connection.
 
 use super::fanout::push_seq;
 use super::ingest::Ingest;
@@ -23,7 +23,7 @@ const SIZE_BYTES: usize = 1024;
 const STALL: Duration = Duration::from_millis(50);
 /// A pass that has brought nothing for this long has failed.
 const PASS_TIMEOUT: Duration = Duration::from_secs(20);
-/// The bounds of one backfill (02 §8): envelopes, and bytes with 256 of overhead each.
+/// The bounds of one backfill: envelopes, and bytes with 256 of overhead each.
 pub(super) const BACKFILL_ENVELOPES: usize = 255;
 const BACKFILL_BYTES: usize = 7_335_936;
 const BACKFILL_OVERHEAD_BYTES: usize = 256;
@@ -40,7 +40,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     let mut batch_max =
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
     // The first pass warms the relay, and tells how many envelopes a backfill of it really has.
-    // How much room it keeps in its queue is its own business (02 §8).
+    // How much room it keeps in its queue is its own business.
     let warm = pass(args, bench, group, batch_max)?;
     if warm.stalls > 1 {
         batch_max = warm.stalled_at_max;

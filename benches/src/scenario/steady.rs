@@ -1,5 +1,5 @@
-//! SENDs at a fixed rate beside something else: what that does to their latency. Writers are the first connections of
-//! the loop.
+//! SENDs at a fixed rate, to measure how other work affects their latency. The writers are the loop's first
+//! connections.
 
 use super::writer::Writer;
 use crate::error::Error;
@@ -15,7 +15,7 @@ pub(super) const RATE: f64 = 500.0;
 /// Ciphertext, bytes.
 const SIZE_BYTES: usize = 256;
 
-/// See the module.
+/// Writers that send at a fixed rate.
 pub(super) struct Steady {
     /// Each with the SENDs that are due on it.
     writers: Vec<(Writer, usize)>,

@@ -6,7 +6,7 @@ use crate::lane::Lane;
 use crate::peer;
 use drover_wire::id::GroupId;
 
-/// See the module.
+/// One connection's envelopes and unacknowledged SENDs.
 pub(super) struct Writer {
     lane: Lane,
     in_flight: InFlight,

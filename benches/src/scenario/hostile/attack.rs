@@ -1,4 +1,4 @@
-//! What each attack does: how many sockets, how far they are let in, and the bytes each says over and over.
+//! The attacks: their number of sockets, how far each connects, and the bytes it repeats.
 
 use super::super::Bench;
 use crate::error::Error;

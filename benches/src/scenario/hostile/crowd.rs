@@ -1,4 +1,4 @@
-//! The attackers' sockets: each says its words as fast as they are taken, and is opened anew when it is closed.
+//! The attackers' sockets. Each writes as fast as it can and reconnects when it is closed.
 
 use super::attack::{Opening, Scene};
 use crate::link::{Link, Target};
@@ -25,7 +25,7 @@ struct Member {
     said: usize,
 }
 
-/// See the module.
+/// The sockets of one attack.
 pub(super) struct Crowd {
     scene: Scene,
     target: Target,

@@ -1,6 +1,5 @@
-//! What an attack before the upgrade costs where no relay is attacked: one thread accepts its sockets, reads no more than
-//! a relay has to before it refuses a head, and closes. The client works with the relay meanwhile, so what it notices is
-//! the attackers' own work and the system's.
+//! A bare server that accepts, reads a request head and closes. Attacking it instead of the relay shows how much
+//! latency the attackers and the kernel cause by themselves.
 
 use crate::error::{Doing, Error};
 use crate::link::Target;
@@ -23,7 +22,7 @@ const LOOK: Duration = Duration::from_millis(20);
 const LISTENER: Token = Token(usize::MAX);
 const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
 
-/// See the module.
+/// A running sink.
 pub(super) struct Sink {
     pub(super) target: Target,
     over: Arc<AtomicBool>,

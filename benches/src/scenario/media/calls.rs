@@ -11,7 +11,7 @@ use crate::scenario::TICK;
 use crate::wsframe;
 use drover_wire::weald::error::Code;
 
-/// See the module.
+/// The send schedule and counters of all participants.
 pub(super) struct Calls {
     pub(super) plan: Plan,
     /// Whether what arrives is masked as it was sent: the raw forwarder unmasks nothing.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// Without frames for so long the near side has ended. Longer than it takes between two of its runs.
 const QUIET: Duration = Duration::from_secs(5);
-/// A call without frames for 120 s is forgotten (10 §3), so while nobody is there yet it is joined over and over.
+/// A call without frames for 120 s is forgotten, so while nobody is there yet it is joined over and over.
 const REJOIN: Duration = Duration::from_secs(60);
 
 /// Answers, from the first frame to the last.

@@ -6,7 +6,7 @@
 //! at once and with the same number, and the first sees how long that took; so the last may be a process on another
 //! machine (`--side`). The answers are its frames: the load is that of the other method.
 //!
-//! | Module | Story |
+//! | Module | Purpose |
 //! | --- | --- |
 //! | [`plan`] | one combination, and its frames |
 //! | [`calls`] | the participants of this process |

@@ -1,4 +1,4 @@
-//! What is asked for: calls, who of them is of this process, and frames as they leave.
+//! One combination of call options, and its frame templates.
 
 use crate::error::Error;
 use crate::options::{Latency, Options, Side};
@@ -15,7 +15,7 @@ const PARTICIPANTS: usize = 5;
 const SIZE_BYTES: usize = 160;
 const FRAMES_PER_S: f64 = 50.0;
 
-/// What the protocol allows (10 §3, §5): participants of a call, bytes of a frame, of a connection's frames in a minute,
+/// What the protocol allows: participants of a call, bytes of a frame, of a connection's frames in a minute,
 /// and streams of a connection.
 const PARTICIPANTS_MAX: usize = 5;
 const SIZE_BYTES_MAX: usize = 1500;

@@ -11,7 +11,7 @@ use drover_wire::weald::frame::Frame;
 pub(super) const SIZE_BYTES: usize = 28_000;
 pub(super) const ENVELOPES: usize = 1_785;
 
-/// See the module.
+/// A participant's position in the log.
 pub(super) struct Replay {
     group: GroupId,
     bytes_max: u64,

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// How long frames may be under way after the last one was sent.
 const DRAIN: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// Connected participants on one event loop.
 pub(super) struct Room<'a> {
     pub(super) bench: &'a Bench,
     /// Tells the calls of one room from those of the rooms before it, whose end the relay may not have seen yet.

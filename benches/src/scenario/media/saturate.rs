@@ -1,6 +1,4 @@
-//! The most calls whose p99 stays within a bound: more and more of them, half as many again each time, until one load
-//! does not hold; then halves of what lies between. A load that fails is tried once more before it counts, and the one
-//! that is reported is measured as often as any other row.
+//! Finds the most calls whose p99 stays within a bound: grows the load by half until it fails twice, then bisects.
 
 use super::room::Room;
 use crate::error::Error;
