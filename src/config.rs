@@ -205,10 +205,10 @@ impl Config {
     }
 
     /// What is accepted but probably not meant.
-    pub(crate) fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self, serves_weald: bool) -> Vec<String> {
         let mut warnings = self.warnings.clone();
-        if !self.is_stated(Key::Hostname) {
-            warnings.push("WEALD_RELAY_HOSTNAME is not set: invite links point to localhost (systemd ignores the first line of an \
+        if serves_weald && !self.is_stated(Key::Hostname) {
+            warnings.push("WEALD_RELAY_HOSTNAME is not set: invitations point to localhost (systemd ignores the first line of an \
                  environment file that starts with a byte order mark)".to_owned());
         }
         warnings

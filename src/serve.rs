@@ -2,6 +2,7 @@
 //! process that is about to serve. On a signal readiness goes first, then the shards finish what is under way.
 
 pub(crate) mod connections;
+mod first_invite;
 pub(crate) mod preflight;
 mod reload;
 mod signals;
@@ -16,15 +17,15 @@ use crate::handoff::HandoffPage;
 use crate::limits;
 use crate::logging::{self, Safe};
 use crate::ringer::{Posting, Ringer};
-use crate::running::{Mint, Running, probe_folder};
+use crate::running::{Running, probe_folder};
 use crate::service::{Service, Setup};
-use crate::workspace::{self, Banner, Shown};
 use crate::{operator_key, private};
 use drover_engine::Directory;
 use drover_engine::effects::Stores;
+use drover_storage::Store;
 use drover_storage::embedded::{Embedded, OpenError};
-use drover_storage::{RealmId, Store};
 use drover_transport::{BindError, Io, PublicPages, Relay, RelayConfig, TlsSource};
+use first_invite::{first_workspace, invite_once_there_is_room};
 use std::fs::DirBuilder;
 use std::io::{self, ErrorKind, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -45,8 +46,6 @@ const LAST_REQUESTS: Duration = Duration::from_secs(1);
 const LAST_RESORT: Duration = Duration::from_secs(9);
 /// How often it is looked whether a shard or the store died.
 const WATCH: Duration = Duration::from_millis(500);
-/// How often a relay without a workspace looks whether its store takes one now.
-const MINT_AGAIN: Duration = Duration::from_secs(1);
 /// Longer than any process runs, and short enough to be added to a moment.
 const FOREVER_MS: u64 = 1 << 48;
 /// What `WEALD_RELAY_MAX_LOG_GB` counts in.
@@ -70,7 +69,7 @@ fn run(config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Fa
     logging::install(&config);
     limits::raise_open_files(config.limit(Key::MaxConnections), config.shards())?;
     limits::avoid_huge_pages();
-    preflight::before_start(&config)?;
+    preflight::before_start(&config, alone.is_none())?;
     let runtime = runtime()?;
     let served = runtime.block_on(async {
         let mut signals = Signals::new()?;
@@ -277,80 +276,6 @@ impl Server {
             let _ = tokio::time::timeout(LAST_REQUESTS, self.surface).await;
         }
     }
-}
-
-/// A first start on a full disk has no workspace and no invite: both come as soon as the store takes them.
-async fn invite_once_there_is_room(running: &Running, out: &mut dyn Write) -> ! {
-    while running.first().is_none() {
-        tokio::time::sleep(MINT_AGAIN).await;
-        if running.database().await.is_ok() {
-            first_workspace(running, out).await;
-        }
-    }
-    std::future::pending().await
-}
-
-/// Makes the relay's own workspace if it has none, and prints its invite while nobody has used it.
-async fn first_workspace(running: &Running, out: &mut dyn Write) {
-    if let Some(banner) = first_banner(running).await
-        && let Err(error) = write!(out, "{banner}").and_then(|()| out.flush())
-    {
-        // The log goes where the invite went. Serving goes on: nobody's traffic should wait for a reader.
-        logging::complain(format_args!(
-            "the invite could not be printed ({error}); drover workspace new makes another"
-        ));
-    }
-}
-
-/// What is to be printed about the relay's own workspace, which is made if there is none. A failure is logged: the relay
-/// serves what it has.
-async fn first_banner(running: &Running) -> Option<Banner> {
-    let config = &running.config;
-    let Some(realm) = running.first() else {
-        let minted = match workspace::realm(config.hostname()) {
-            Ok(realm) => running.mint(&realm, true).await.map(|mint| (realm, mint)),
-            Err(what) => Err(anyhow::anyhow!(what)),
-        };
-        return match minted {
-            Ok((realm, Mint::Minted(banner))) => {
-                let (realm, fingerprint) = (Safe(&*realm.0), Safe(&banner.fingerprint));
-                tracing::info!(workspace = %realm, %fingerprint, redeemed = false, "minted the genesis key");
-                Some(banner)
-            }
-            Ok((realm, Mint::Existed)) => remind(running, &realm).await,
-            Err(error) => {
-                tracing::warn!(%error, "the genesis key could not be minted");
-                None
-            }
-        };
-    };
-    remind(running, &realm).await
-}
-
-/// Link and fingerprint of a workspace that still waits for its founder.
-async fn remind(running: &Running, realm: &RealmId) -> Option<Banner> {
-    let report = match running.report(realm).await {
-        Ok(report) => report,
-        Err(error) => {
-            tracing::warn!(%error, "the first workspace could not be read");
-            return None;
-        }
-    };
-    let config = &running.config;
-    let banner = report.unredeemed.map(|(token, fingerprint)| Banner {
-        invite: Shown::Open {
-            link: workspace::link(config.hostname(), &token.0),
-            code: None,
-        },
-        fingerprint: workspace::hex(&fingerprint.0),
-    });
-    let fingerprint = banner
-        .as_ref()
-        .map(|banner| tracing::field::display(Safe(&banner.fingerprint)));
-    let redeemed = banner.is_none();
-    tracing::info!(workspace = %Safe(&*realm.0), fingerprint, redeemed, "genesis key already exists");
-    // Where invites are sealed, nobody who reads the log is shown one.
-    banner.filter(|_| config.handoff_key().is_none())
 }
 
 fn announce(running: &Running, public: SocketAddr, private: SocketAddr) {

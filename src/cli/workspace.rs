@@ -9,11 +9,12 @@ use crate::inspect::{NO_SUCH, Question};
 use crate::output::Output;
 use crate::workspace;
 use drover_storage::StoreError;
-use std::io::Write as _;
+use drover_storage::control::DirectoryKind;
+use std::io::{self, Write as _};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Create and inspect workspaces
+    /// Create, inspect and remove workspaces
     #[command(subcommand)]
     Workspace(Action),
 }
@@ -32,6 +33,14 @@ pub(crate) enum Action {
         /// Its name
         name: String,
     },
+    /// Delete a workspace with all its messages and blobs. The relay must be stopped
+    Remove {
+        /// Its name
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Verify and print a workspace's transparency log
     Log {
         /// Its name
@@ -46,6 +55,7 @@ impl Command {
         let named = |name: &str| workspace::realm(name).map_err(Failure::usage);
         match command {
             Action::New { name } => new_workspace(&config, &name, out),
+            Action::Remove { name, yes } => remove(&config, &name, yes, out),
             Action::List => see(&config, &Question::List, out),
             Action::Show { name } => see(&config, &Question::Show(named(&name)?), out),
             Action::Log { name } => see(&config, &Question::Log(named(&name)?), out),
@@ -149,4 +159,58 @@ fn see_running(config: &Config, question: &Question) -> Result<Option<serde_json
         (404, _) if answer.body.trim() == NO_SUCH => Ok(None),
         _ => Err(unexpected(&answer)),
     }
+}
+
+fn remove(config: &Config, name: &str, yes: bool, out: &mut Output<'_>) -> Result<(), Failure> {
+    let realm = workspace::realm(name).map_err(Failure::usage)?;
+    if database::is_missing(config) {
+        return Err(no_store(config));
+    }
+    let Opened::Store(store) = database::try_open(config)? else {
+        return Err(Failure::unavailable(
+            "the store is in use: stop the relay before you remove a workspace",
+        ));
+    };
+    refuse_beside_a_relay(config)?;
+    let failed = |error| Failure::unavailable(format!("the store: {error}; run the command again"));
+    if !store
+        .directory(DirectoryKind::Realm)
+        .map_err(failed)?
+        .iter()
+        .any(|entry| entry.realm == realm)
+    {
+        return Err(Failure::usage("there is no workspace of that name"));
+    }
+    if !yes && !confirmed(name) {
+        return Err(Failure::usage("nothing was removed: confirm, or pass --yes"));
+    }
+    let objects = crate::blob::open(config)?;
+    let delete_blobs = || {
+        // A name with a slash has no blobs.
+        if name.contains('/') {
+            return Ok(());
+        }
+        let names = objects
+            .list(&realm.0)?
+            .map(|object| Ok(object?.name))
+            .collect::<io::Result<Vec<_>>>()?;
+        match objects.delete(&names)?.contains(&false) {
+            true => Err(io::Error::other("some blobs could not be deleted")),
+            false => Ok(()),
+        }
+    };
+    delete_blobs().map_err(|error| crate::blob::unavailable(config, &error))?;
+    drover_engine::weald::removal::remove(&*store, &realm).map_err(failed)?;
+    store.reclaim();
+    let _ = out.print(&format!("removed {name}\n"));
+    Ok(())
+}
+
+fn confirmed(name: &str) -> bool {
+    let _ = write!(
+        io::stderr(),
+        "Delete {name} with all its messages and blobs? This cannot be undone. [y/N] "
+    );
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&&*answer.trim().to_lowercase())
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// Everything a start would refuse or warn about, as far as that is known without opening the store or a port.
 pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
-    let mut warnings = config.warnings();
+    let mut warnings = config.warnings(true);
     if let (Some(cert), Some(key)) = (config.text(Key::TlsCertFile), config.text(Key::TlsKeyFile)) {
         let inspected =
             drover_transport::Certificates::inspect(cert.as_ref(), key.as_ref(), config.hostname());
@@ -22,9 +22,9 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
 }
 
 /// Refuses data that this user cannot write, and logs the warnings.
-pub(super) fn before_start(config: &Config) -> Result<(), Failure> {
+pub(super) fn before_start(config: &Config, serves_weald: bool) -> Result<(), Failure> {
     check_owners(config)?;
-    for warning in config.warnings() {
+    for warning in config.warnings(serves_weald) {
         tracing::warn!("{warning}");
     }
     if config.is_embedded() && !Embedded::is_in(&config.store_dir()) {

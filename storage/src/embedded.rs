@@ -263,6 +263,10 @@ impl crate::Store for Embedded {
             .ask(|db| keys.into_iter().map(|key| db.lookup(key)).collect(), done);
     }
 
+    fn reclaim(&self) {
+        self.inner.log.reclaim();
+    }
+
     fn health(&self) -> Health {
         match self.ailment() {
             None => Health::Ready,

@@ -156,6 +156,9 @@ pub trait Store: Send + Sync {
     /// Whether it would accept a commit now.
     fn health(&self) -> Health;
 
+    /// Waits for the background work that frees the space of deleted records. Blocks: it is for commands.
+    fn reclaim(&self) {}
+
     /// Appends the store's own metrics in the Prometheus text format.
     fn metrics(&self, _out: &mut String) {}
 

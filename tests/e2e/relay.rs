@@ -110,6 +110,11 @@ impl Relay {
         self.said.lock().unwrap().join("\n")
     }
 
+    /// Whether a line of this run's output contains `text`.
+    pub(crate) fn has_said(&self, text: &str) -> bool {
+        self.said.lock().unwrap().iter().any(|line| line.contains(text))
+    }
+
     /// Where clients connect to.
     pub(crate) fn address(&self) -> String {
         self.listen.clone()

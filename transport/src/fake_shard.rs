@@ -200,6 +200,7 @@ impl Shard {
         assert!(matches!(answer, Answer::Usage(Ok(0))));
         if let Some(conn) = self.asked.remove(&ticket) {
             fx.send(conn, framed(b"stored"));
+            fx.resume(conn);
         }
     }
 

@@ -106,6 +106,23 @@ pub fn report(stores: &Stores, directory: &Directory, realm: &RealmId) -> Result
     Ok(RealmReport::of(&realm, groups))
 }
 
+/// Whether an invite's lifetime is over, or the collector has deleted it. Blocks.
+///
+/// # Errors
+/// The store does not answer, or the record is damaged.
+pub fn invite_has_expired(
+    store: &dyn drover_storage::Store,
+    realm: &RealmId,
+    token: &Token,
+    now_ms: u64,
+) -> Result<bool, StoreError> {
+    let partition = drover_storage::Partition::main(realm.clone());
+    match wait(|done| store.get(partition, records::invite_key(token), done))? {
+        Some(bytes) => Ok(records::get::<records::Invite>(&bytes)?.expires_ms <= now_ms),
+        None => Ok(true),
+    }
+}
+
 /// Reads the transparency log of a workspace of a store that no relay has open. Blocks.
 ///
 /// # Errors

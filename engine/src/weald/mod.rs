@@ -37,6 +37,7 @@ mod realms;
 mod reapply_drops;
 mod reconcile;
 mod records;
+pub mod removal;
 mod replay;
 mod retention;
 mod rules;

@@ -57,6 +57,8 @@ pub(super) struct Maintenance {
     /// By writer: a next segment is asked for.
     next_segment_wanted: Vec<AtomicBool>,
     tidy_wanted: AtomicBool,
+    /// Dropped at the end of the next round of compaction.
+    tidy_waiters: Mutex<Vec<std::sync::mpsc::Sender<()>>>,
     /// One that was tried since this was last set to false failed.
     pub(super) seal_failed: AtomicBool,
     /// Told of each sealing that was tried.
@@ -69,6 +71,20 @@ pub(super) struct Maintenance {
     index: Mutex<Vec<u8>>,
 }
 
+impl super::SegmentLog {
+    /// [`crate::Store::reclaim`].
+    pub(crate) fn reclaim(&self) {
+        let (maintenance, (waiter, ended)) = (&self.core.maintenance, std::sync::mpsc::channel());
+        maintenance
+            .tidy_waiters
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(waiter);
+        maintenance.want(Task::Tidy);
+        let _ = ended.recv();
+    }
+}
+
 impl Maintenance {
     pub(super) fn new(writers: usize) -> Self {
         Self {
@@ -77,6 +93,7 @@ impl Maintenance {
             next_segments: Mutex::default(),
             next_segment_wanted: (0..writers).map(|_| AtomicBool::new(false)).collect(),
             tidy_wanted: AtomicBool::new(false),
+            tidy_waiters: Mutex::default(),
             seal_failed: AtomicBool::new(false),
             sealed: Default::default(),
             deleted: Mutex::default(),
@@ -273,6 +290,13 @@ fn complete(core: &Core) -> Vec<u64> {
 
 /// Counts what was deleted lately, and rewrites what is not worth its room any more.
 fn tidy(core: &Arc<Core>) {
+    let _waiters = std::mem::take(
+        &mut *core
+            .maintenance
+            .tidy_waiters
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner),
+    );
     let deleted = std::mem::take(
         &mut *core
             .maintenance

@@ -1,0 +1,97 @@
+//! The first workspace: created at the first start, with its invite printed until it is used or expires.
+
+use crate::logging::{self, Safe};
+use crate::running::{Mint, Running};
+use crate::workspace::{self, Banner, Shown};
+use drover_engine::weald::inspect::invite_has_expired;
+use drover_storage::RealmId;
+use std::io::Write;
+use std::time::Duration;
+
+/// How often a relay without a workspace looks whether its store takes one now.
+const MINT_AGAIN: Duration = Duration::from_secs(1);
+
+/// A first start on a full disk has no workspace and no invite: both come as soon as the store takes them.
+pub(super) async fn invite_once_there_is_room(running: &Running, out: &mut dyn Write) -> ! {
+    while running.first().is_none() {
+        tokio::time::sleep(MINT_AGAIN).await;
+        if running.database().await.is_ok() {
+            first_workspace(running, out).await;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Makes the relay's own workspace if it has none, and prints its invite while nobody has used it.
+pub(super) async fn first_workspace(running: &Running, out: &mut dyn Write) {
+    if let Some(banner) = first_banner(running).await
+        && let Err(error) = write!(out, "{banner}").and_then(|()| out.flush())
+    {
+        // The log goes where the invite went. Serving goes on: nobody's traffic should wait for a reader.
+        logging::complain(format_args!(
+            "the invite could not be printed ({error}); drover workspace new makes another"
+        ));
+    }
+}
+
+/// What is to be printed about the relay's own workspace, which is made if there is none. A failure is logged: the relay
+/// serves what it has.
+async fn first_banner(running: &Running) -> Option<String> {
+    let config = &running.config;
+    let Some(realm) = running.first() else {
+        let minted = match workspace::realm(config.hostname()) {
+            Ok(realm) => running.mint(&realm, true).await.map(|mint| (realm, mint)),
+            Err(what) => Err(anyhow::anyhow!(what)),
+        };
+        return match minted {
+            Ok((realm, Mint::Minted(banner))) => {
+                let (realm, fingerprint) = (Safe(&*realm.0), Safe(&banner.fingerprint));
+                tracing::info!(workspace = %realm, %fingerprint, redeemed = false, "minted the genesis key");
+                Some(banner.to_string())
+            }
+            Ok((realm, Mint::Existed)) => remind(running, &realm).await,
+            Err(error) => {
+                tracing::warn!(%error, "the genesis key could not be minted");
+                None
+            }
+        };
+    };
+    remind(running, &realm).await
+}
+
+/// Link and fingerprint of a workspace that still waits for its founder.
+async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
+    let report = match running.report(realm).await {
+        Ok(report) => report,
+        Err(error) => {
+            tracing::warn!(%error, "the first workspace could not be read");
+            return None;
+        }
+    };
+    let config = &running.config;
+    let banner = report.unredeemed.map(|(token, fingerprint)| Banner {
+        invite: Shown::Open {
+            link: workspace::link(config.hostname(), &token.0),
+            code: None,
+        },
+        fingerprint: workspace::hex(&fingerprint.0),
+    });
+    let fingerprint = banner
+        .as_ref()
+        .map(|banner| tracing::field::display(Safe(&banner.fingerprint)));
+    let redeemed = banner.is_none();
+    tracing::info!(workspace = %Safe(&*realm.0), fingerprint, redeemed, "genesis key already exists");
+    let (store, realm, (token, _)) = (running.store.clone(), realm.clone(), report.unredeemed?);
+    let expired =
+        tokio::task::spawn_blocking(move || invite_has_expired(&*store, &realm, &token, workspace::now_ms()));
+    if matches!(expired.await, Ok(Ok(true))) {
+        return Some(
+            "weald:   the first invite has expired; for a new one, run: drover workspace new OTHER-NAME\n"
+                .to_owned(),
+        );
+    }
+    // Where invites are sealed, nobody who reads the log is shown one.
+    banner
+        .filter(|_| config.handoff_key().is_none())
+        .map(|banner| banner.to_string())
+}

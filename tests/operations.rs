@@ -1,0 +1,58 @@
+//! What operators do to the program: signals, renewals, proxies, mistakes.
+#![allow(missing_docs, clippy::unwrap_used)]
+
+#[path = "operations/commands.rs"]
+mod commands;
+#[path = "operations/proxies.rs"]
+mod proxies;
+#[path = "e2e/relay.rs"]
+mod relay;
+#[path = "operations/running.rs"]
+mod running;
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// Polls until the condition holds.
+#[track_caller]
+fn until(mut condition: impl FnMut() -> bool) {
+    let end = Instant::now() + Duration::from_secs(60);
+    while !condition() {
+        assert!(Instant::now() < end, "it never happened");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// Runs a command, and checks its exit code and what it says on standard error.
+#[track_caller]
+fn assert_ends(command: &mut Command, code: i32, mention: &str) {
+    let done = command.output().unwrap();
+    let [out, said] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(
+        done.status.code() == Some(code) && said.contains(mention),
+        "{}: {out}{said}",
+        done.status
+    );
+}
+
+/// Writes `cert.pem` and `key.pem` with a new key, and returns their paths.
+fn certificate(folder: &Path) -> [String; 2] {
+    let made = rcgen::generate_simple_self_signed(["relay.example", "localhost"].map(String::from)).unwrap();
+    [
+        ("cert.pem", made.cert.pem()),
+        ("key.pem", made.signing_key.serialize_pem()),
+    ]
+    .map(|(name, pem)| {
+        std::fs::write(folder.join(name), pem).unwrap();
+        folder.join(name).display().to_string()
+    })
+}
+
+fn tls_settings([cert, key]: &[String; 2]) -> [(&str, &str); 3] {
+    [
+        ("WEALD_RELAY_TLS", "file"),
+        ("DROVER_TLS_CERT_FILE", cert),
+        ("DROVER_TLS_KEY_FILE", key),
+    ]
+}

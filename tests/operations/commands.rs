@@ -1,0 +1,169 @@
+//! Commands with the wrong folder, user or invite, and `workspace remove`.
+
+use crate::assert_ends;
+use crate::relay::{PROGRAM, Relay, banner, settings};
+use drover_client::{Connection, Error, Hello, SealedEnvelope};
+use drover_storage::embedded::Embedded;
+use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+
+#[test]
+fn a_stray_data_folder_is_refused_while_the_relay_runs_elsewhere() {
+    let (relay, mut stray) = (Relay::start(&[]), Relay::start(&[]));
+    stray.kill();
+    for arguments in [["workspace", "list"], ["snapshot", "copy"]] {
+        let both = format!(
+            "{}, and its store is not the one in {}",
+            relay.private_address(),
+            stray.data.path().display()
+        );
+        assert_ends(
+            relay
+                .prepare(&arguments)
+                .env("DROVER_DATA_DIR", stray.data.path()),
+            69,
+            &both,
+        );
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_snapshot_that_only_the_relay_can_see_fails() {
+    let (relay, elsewhere) = (Relay::start(&[]), tempfile::tempdir().unwrap());
+    // Like a private /tmp, this path is another folder for each process.
+    assert_ends(
+        relay
+            .prepare(&["snapshot", "/proc/self/cwd/copy"])
+            .current_dir(&elsewhere),
+        74,
+        "not visible",
+    );
+}
+
+#[test]
+fn check_config_warns_of_what_is_probably_a_mistake() {
+    let relay = Relay::start(&[]);
+    assert_ends(
+        &mut relay.prepare(&["--check-config", "other.toml"]),
+        0,
+        "ignoring the argument \"other.toml\"",
+    );
+    assert_ends(
+        relay
+            .prepare(&["--check-config"])
+            .env_remove("WEALD_RELAY_HOSTNAME"),
+        0,
+        "HOSTNAME is not set",
+    );
+}
+
+#[test]
+fn a_data_folder_of_root_is_refused_naming_the_owner() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
+    let mut command = std::process::Command::new(PROGRAM);
+    settings(&mut command, folder.path(), "127.0.0.1:0", "127.0.0.1:0", &[]);
+    if rustix::process::geteuid().is_root() && command.uid(65534).output().is_ok() {
+        assert_ends(&mut command, 78, "is owned by root");
+    } else {
+        let _ = writeln!(
+            std::io::stderr(),
+            "skipped: the relay cannot be run as another user"
+        );
+    }
+}
+
+#[test]
+fn conform_takes_a_pasted_invite_and_reports_a_full_relay() {
+    let relay = Relay::start(&[("WEALD_RELAY_MAX_CONNECTIONS", "8")]);
+    let (link, code) = (format!("<{}?utm=x>.", relay.link), relay.code.replace('-', "–"));
+    assert_ends(
+        &mut relay.prepare(&[
+            "conform",
+            &relay.url().to_string(),
+            "--invite",
+            &link,
+            "--code",
+            &code,
+        ]),
+        75,
+        "the relay is full",
+    );
+}
+
+#[test]
+fn an_expired_first_invite_is_not_printed() {
+    let mut relay = Relay::start(&[]);
+    relay.kill();
+    let folder = relay.data.path().join("store");
+    fs::remove_dir_all(&folder).unwrap();
+    let realm = RealmId("ws:relay.example".into());
+    let in_1970 = drover_engine::bootstrap::mint(&realm, 1, true)
+        .unwrap()
+        .into_batch();
+    let store = Embedded::open(&folder).unwrap();
+    wait(|done| store.commit(Partition::main(realm), Generation::FIRST, in_1970, done)).unwrap();
+    drop(store);
+    relay.restart();
+    assert!(
+        relay.has_said("has expired") && relay.has_said("drover workspace new") && !relay.has_said("/join/")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_workspace_is_gone_and_its_neighbour_is_not() {
+    let mut relay = Relay::start(&[]);
+    let endpoint = relay.endpoint();
+    let mut teams = Vec::new();
+    for name in ["team", "team.b"] {
+        let lines: Vec<_> = relay
+            .command(&["workspace", "new", name])
+            .lines()
+            .map(String::from)
+            .collect();
+        let (workspace, device) = relay.found_with(&banner(&lines).unwrap(), &[]).await;
+        let hello = Hello::groups([workspace.root()]);
+        let mut connection = Connection::connect(&endpoint, &device, &hello).await.unwrap();
+        connection
+            .send_envelope(&SealedEnvelope::new(workspace.root(), 1, vec![1]).unwrap())
+            .await
+            .unwrap();
+        let blob = relay
+            .data
+            .path()
+            .join(format!("blobs/ws:{name}/{0}/{0}", "ab".repeat(32)));
+        fs::create_dir_all(blob.parent().unwrap()).unwrap();
+        fs::write(&blob, "sealed").unwrap();
+        teams.push((device, hello, blob));
+    }
+    let remove = ["workspace", "remove", "team", "--yes"];
+    assert_ends(&mut relay.prepare(&remove), 69, "stop the relay");
+    relay.kill();
+    assert_ends(&mut relay.prepare(&remove[..3]), 64, "nothing was removed");
+    relay.command(&remove);
+    assert_ends(&mut relay.prepare(&remove), 64, "no workspace");
+
+    let store = Embedded::open(&relay.data.path().join("store")).unwrap();
+    let streams = wait(|done| store.streams(None, None, 9, done)).unwrap();
+    assert_eq!(streams.iter().filter(|stream| !stream.is_empty).count(), 1);
+    drop(store);
+    relay.restart();
+    for ((device, hello, blob), stays) in teams.iter().zip([false, true]) {
+        assert_eq!(blob.exists(), stays);
+        match Connection::connect(&endpoint, device, hello).await {
+            Err(Error::Refused(refusal)) => {
+                assert!(!stays && refusal.to_string().starts_with("denied/"), "{refusal}")
+            }
+            other => assert!(stays && other.is_ok()),
+        }
+    }
+    assert!(
+        relay
+            .command(&["workspace", "new", "team"])
+            .contains("invite code")
+    );
+}
