@@ -63,7 +63,7 @@ async fn an_idle_peer_is_probed() {
     peer.fails_with(Code::RateLimited).await;
 }
 
-/// Q.27: with four shards most connections move. Each feature set then carries a whole session.
+/// Q.1, Q.27: each feature set carries a session from AUTH to BYE. With four shards most connections move first.
 #[tokio::test]
 async fn every_feature_set_works_after_a_move_between_shards() {
     let (relay, dialer) = start(&[("DROVER_SHARDS", "4")]).await;

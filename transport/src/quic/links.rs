@@ -232,6 +232,11 @@ impl Links {
         self.tell(shard, note);
     }
 
+    /// How many notes wait for the end of the turn.
+    pub(super) fn forwarding(&self) -> usize {
+        self.notes.iter().map(Vec::len).sum()
+    }
+
     fn tell(&mut self, shard: usize, note: Note) {
         if shard == self.me {
             return self.apply(note);
