@@ -31,6 +31,8 @@ pub struct Directory {
     pub(super) objects: Arc<LocalFileSystem>,
     signer: UrlSigner,
     active: Mutex<Vec<(ObjectName, Shared)>>,
+    /// Concurrent uploads take turns at the disk. Otherwise they fill its queue, and the log's syncs wait behind them.
+    disk: Mutex<()>,
 }
 
 struct Staged {
@@ -60,6 +62,7 @@ impl Directory {
             objects: Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)),
             signer,
             active: Mutex::default(),
+            disk: Mutex::default(),
         })
     }
 
@@ -283,6 +286,7 @@ impl Upload<'_> {
     /// # Errors
     /// `InvalidInput` beyond the declared length, `ResourceBusy` if another request ended this upload; disk errors.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let is_alone = lock(&self.directory.active).len() == 1;
         let mut state = lock(&self.state);
         let staged = state.as_mut().ok_or(ErrorKind::ResourceBusy)?;
         if staged.written + bytes.len() as u64 > staged.total {
@@ -294,8 +298,12 @@ impl Upload<'_> {
             .map_or((&staged.file, 0), |(file, base)| (file, *base));
         file.write_all_at(bytes, base + staged.written)?;
         staged.written += bytes.len() as u64;
-        let dirty = (staged.written - staged.flushed) / WRITEBACK_BYTES * WRITEBACK_BYTES;
-        if dirty > 0 {
+        let dirty = staged.written.saturating_sub(staged.flushed) / WRITEBACK_BYTES * WRITEBACK_BYTES;
+        if dirty > 0 && !is_alone {
+            let _turn = lock(&self.directory.disk);
+            // A failed sync is reported only once, so these bytes must not be kept for resumption.
+            file.sync_data().inspect_err(|_| staged.written = 0)?;
+        } else if dirty > 0 {
             // On dirty pages this advice starts writeback without waiting for it.
             #[cfg(target_os = "linux")]
             let _ = rustix::fs::fadvise(
@@ -304,8 +312,8 @@ impl Upload<'_> {
                 dirty.try_into().ok(),
                 rustix::fs::Advice::DontNeed,
             );
-            staged.flushed += dirty;
         }
+        staged.flushed += dirty;
         Ok(())
     }
 
