@@ -16,17 +16,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("archive").required(true))]
 pub(crate) struct Args {
     /// A path (compressed if it ends in .gz or .tgz), s3://BUCKET/KEY, or - for standard output
-    #[arg(required_unless_present = "out")]
+    #[arg(group = "archive")]
     file: Option<Location>,
     /// The same as FILE
-    #[arg(
-        long,
-        value_name = "FILE",
-        conflicts_with = "file",
-        required_unless_present = "file"
-    )]
+    #[arg(long, value_name = "FILE", group = "archive")]
     out: Option<Location>,
     /// Leave out the media objects
     #[arg(long)]

@@ -13,17 +13,13 @@ use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read};
 
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("archive").required(true))]
 pub(crate) struct Args {
     /// A path, s3://BUCKET/KEY, or - for standard input
-    #[arg(required_unless_present = "from")]
+    #[arg(group = "archive")]
     file: Option<Location>,
     /// The same as FILE
-    #[arg(
-        long,
-        value_name = "FILE",
-        conflicts_with = "file",
-        required_unless_present = "file"
-    )]
+    #[arg(long, value_name = "FILE", group = "archive")]
     from: Option<Location>,
     /// Replace a store that is not empty
     #[arg(long)]
