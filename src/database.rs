@@ -3,9 +3,9 @@
 use crate::config::table::*;
 use crate::failure::Failure;
 use crate::serve::{make_private, open_embedded, store_failure};
+use drover_backends::scylla::{ConnectError, Options, Replication, Scylla};
 use drover_engine::effects::Stores;
 use drover_storage::report::OpenError;
-use drover_storage::scylla::{ConnectError, Options, Replication, Scylla};
 use drover_storage::{Store, compat};
 use drover_wire::id::Hash;
 use rustls::pki_types::pem::PemObject as _;

@@ -1,7 +1,8 @@
 //! `/blob/…` on the public listener: uploads and downloads of the directory store, authorised by a signed URL.
 
 use crate::workspace::now_ms;
-use drover_storage::blob::{Access, BlobStore, Directory, Grant, ObjectName, PART_BYTES};
+use drover_backends::objects::{BlobStore, Directory};
+use drover_storage::blob::{Access, Grant, ObjectName, PART_BYTES};
 use drover_transport::{BulkService, HttpExchange, RequestHead};
 use rustix::process::{Resource, getrlimit};
 use std::fs::File;

@@ -6,8 +6,8 @@ use crate::config::Config;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::{database, serve, store_check};
+use drover_backends::scylla::Scylla;
 use drover_storage::embedded::{Embedded, OpenError};
-use drover_storage::scylla::Scylla;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

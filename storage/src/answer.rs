@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
 
 /// Runs somebody else's code on a thread that must not die of it.
-pub(crate) fn guarded(what: &str, run: impl FnOnce()) {
+pub fn guarded(what: &str, run: impl FnOnce()) {
     if catch_unwind(AssertUnwindSafe(run)).is_err() {
         tracing::error!("{what} panicked");
     }
@@ -23,14 +23,16 @@ pub fn wait<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> Result<T, StoreErro
 
 /// Where an answer goes; gives [`StoreError::Unknown`] if nothing else was given, so that every request is answered
 /// once, whatever happens.
-pub(crate) struct Answer<T>(Option<Done<T>>);
+pub struct Answer<T>(Option<Done<T>>);
 
 impl<T> Answer<T> {
-    pub(crate) fn new(done: Done<T>) -> Self {
+    /// Wraps a callback.
+    pub fn new(done: Done<T>) -> Self {
         Self(Some(done))
     }
 
-    pub(crate) fn give(mut self, result: Result<T, StoreError>) {
+    /// Calls it.
+    pub fn give(mut self, result: Result<T, StoreError>) {
         if let Some(done) = self.0.take() {
             done(result);
         }

@@ -4,12 +4,10 @@
 mod job;
 mod name;
 mod signer;
-mod store;
 
 pub use job::{Job, Output};
 pub use name::{ObjectName, UploadId};
 pub use signer::{Access, Grant, UrlSigner};
-pub use store::{BlobStore, Directory, Upload};
 
 /// Largest body of one upload request, and so the size of a part.
 pub const PART_BYTES: u64 = 64 << 20;

@@ -369,9 +369,3 @@ impl Image {
             .collect()
     }
 }
-
-impl AsStore for crate::scylla::Scylla {
-    fn as_store(&self) -> &dyn Store {
-        self
-    }
-}

@@ -5,18 +5,18 @@
 //! | [`stream`], [`log`] | numbered records: what is written, and what is read |
 //! | [`control`] | ordered records with conditional commits, and the directory of unique names |
 //! | [`memory`] | the store of the tests and the simulator |
-//! | [`scylla`](mod@scylla) | the store on ScyllaDB or Cassandra |
 //! | [`report`] | what opening, verifying and repairing report |
 //! | [`embedded`] | the store in one folder: the default |
 //! | `segments` | its log: segments of our own |
-//! | [`blob`] | media objects, in a directory or a bucket |
+//! | [`blob`] | names and signed URLs of media objects |
+//! | [`answer`] | completion callbacks, for implementations |
 //! | [`archive`] | a store's contents as chunks, for export and import |
 //! | [`wake_queue`] | a bounded lock-free queue whose consumer sleeps when it is empty |
 //! | `contract` | what every implementation must do, as a test suite (feature `contract`) |
 
 #![forbid(unsafe_code)]
 
-mod answer;
+pub mod answer;
 pub mod archive;
 pub mod blob;
 #[doc(hidden)]
@@ -30,7 +30,6 @@ mod health;
 pub mod log;
 pub mod memory;
 pub mod report;
-pub mod scylla;
 mod segments;
 mod store;
 pub mod stream;
@@ -39,6 +38,7 @@ pub mod wake_queue;
 pub use answer::wait;
 #[doc(hidden)]
 pub use compat::handoff;
+pub use segments::beyond as first_seq_of_copy;
 use std::fmt;
 use std::sync::Arc;
 pub use store::{Appended, Generation, Health, Partition, Records, Store};

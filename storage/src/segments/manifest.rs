@@ -28,7 +28,7 @@ const SEQS_PER_MS: u64 = 1 << 10;
 /// The number envelopes go on from in a store that was made of another one and is opened for the first time at this moment.
 /// Numbers that begin with the time are higher than all that were given before it, by the other store or by another copy of
 /// it. `first` is where the other one began: if that is later, the clock went back.
-pub(crate) fn beyond(first: u64, now: SystemTime) -> u64 {
+pub fn beyond(first: u64, now: SystemTime) -> u64 {
     let now_ms = now
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_millis() as u64);

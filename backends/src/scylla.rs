@@ -32,11 +32,13 @@ use self::cache::Cache;
 use self::lease::Origin;
 use self::queue::{Lane, Queue};
 use self::session::Cql;
-use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
-use crate::log::{IndexEntry, Record};
-use crate::stream::{Kind, Listed, Part, Stream};
-use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, Store, StoreError, wait};
 use bytes::Bytes;
+use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
+use drover_storage::log::{IndexEntry, Record};
+use drover_storage::stream::{Kind, Listed, Part, Stream};
+use drover_storage::{
+    Appended, Done, Generation, Health, Partition, RealmId, Records, Store, StoreError, wait,
+};
 use futures_util::future::{join_all, try_join_all};
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -391,4 +393,10 @@ fn all_or_unknown<T>(results: Vec<Result<T>>) -> Result<Vec<T>> {
 /// A version, bucket id or lease holder that nobody has used.
 fn unique() -> Result<i64> {
     Ok(getrandom::u64().or(Err(StoreError::NotCommitted))? as i64)
+}
+
+impl drover_storage::compat::AsStore for Scylla {
+    fn as_store(&self) -> &dyn Store {
+        self
+    }
 }

@@ -6,10 +6,10 @@ mod worker;
 
 pub use directory::{Directory, Upload};
 
-use crate::blob::{
+use bytes::{Buf as _, Bytes};
+use drover_storage::blob::{
     Access, Grant, Job, Object, ObjectName, Output, PART_BYTES, URL_LIFETIME_S, UploadId, UrlSigner,
 };
-use bytes::{Buf as _, Bytes};
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use object_store::path::Path as Location;
 use object_store::{ObjectStore, ObjectStoreExt as _};

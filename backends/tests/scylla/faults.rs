@@ -2,10 +2,10 @@
 
 use crate::Keyspace;
 use crate::proxy::{Fault, Proxy};
+use drover_backends::scylla::{ConnectError, Options, Scylla};
 use drover_storage::StoreError::{self, NotCommitted, Unknown};
 use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wait};
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Outcome, Write};
-use drover_storage::scylla::{ConnectError, Options, Scylla};
 use drover_storage::stream::{Delete, Part};
 use drover_storage::{Generation, Health, Partition, Store};
 use std::time::{Duration, Instant};

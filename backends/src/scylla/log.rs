@@ -4,10 +4,10 @@
 use super::buckets::{self, Layout, View};
 use super::schema::Query;
 use super::{Database, Result, all_or_unknown, dialect};
-use crate::log::{IndexEntry, Record};
-use crate::stream::{Append, Kind, Listed, Part, Stream};
-use crate::{Generation, Health, RealmId, StoreError};
 use bytes::Bytes;
+use drover_storage::log::{IndexEntry, Record};
+use drover_storage::stream::{Append, Kind, Listed, Part, Stream};
+use drover_storage::{Generation, Health, RealmId, StoreError};
 use drover_wire::id::Hash;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, HashMap};

@@ -6,7 +6,7 @@
 use super::schema::{Query, Schema};
 use super::session::{Cql, Fault};
 use super::{ConnectError, Result, unique};
-use crate::{Health, StoreError};
+use drover_storage::{Health, StoreError};
 use scylla::errors::DbError;
 use scylla::policies::timestamp_generator::TimestampGenerator as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -202,14 +202,14 @@ impl Cql {
         }
     }
 
-    /// [`crate::Store::first_seq`]. Imported data gets a new one when a writer first opens it. Also returns whether an
+    /// [`drover_storage::Store::first_seq`]. Imported data gets a new one when a writer first opens it. Also returns whether an
     /// import is unfinished.
     pub(super) async fn origin(&self) -> Result<(u64, bool)> {
         let (first, origin): (Option<i64>, Option<i8>) =
             self.row(Query::Origin.with(())).await?.unwrap_or_default();
         let mut first = first.unwrap_or(1) as u64;
         if self.is_writer && origin == Some(Origin::Imported as i8) {
-            first = crate::segments::beyond(first, SystemTime::now());
+            first = drover_storage::first_seq_of_copy(first, SystemTime::now());
             self.set_origin(first, Origin::Served).await?;
         }
         Ok((first, origin == Some(Origin::Importing as i8)))

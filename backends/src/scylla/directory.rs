@@ -6,9 +6,9 @@
 
 use super::schema::Query;
 use super::{Database, Result};
-use crate::control::{DirectoryEntry, DirectoryKey, DirectoryKind};
-use crate::{RealmId, StoreError};
 use bytes::Bytes;
+use drover_storage::control::{DirectoryEntry, DirectoryKey, DirectoryKind};
+use drover_storage::{RealmId, StoreError};
 use std::collections::BTreeMap;
 
 /// Attempts to change an entry that others are changing too.

@@ -6,9 +6,9 @@
 use super::cache::Cached;
 use super::schema::Query;
 use super::{Database, Result, unique};
-use crate::control::{Check, ControlBatch, DirectoryKey, Outcome};
-use crate::{Generation, Partition, RealmId, Records, StoreError};
 use bytes::Bytes;
+use drover_storage::control::{Check, ControlBatch, DirectoryKey, Outcome};
+use drover_storage::{Generation, Partition, RealmId, Records, StoreError};
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 use tokio::sync::Mutex;

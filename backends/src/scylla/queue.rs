@@ -1,8 +1,8 @@
 //! Bounds the requests that wait for the database, and keeps each realm's writes in order.
 
 use super::Result;
-use crate::answer::{Answer, guarded};
-use crate::{Done, RealmId, StoreError};
+use drover_storage::answer::{Answer, guarded};
+use drover_storage::{Done, RealmId, StoreError};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::runtime::Handle;

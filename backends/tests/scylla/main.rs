@@ -4,8 +4,8 @@
 mod faults;
 mod proxy;
 
+use drover_backends::scylla::{Options, Scylla};
 use drover_storage::contract::{self, Subject};
-use drover_storage::scylla::{Options, Scylla};
 use scylla::client::session_builder::SessionBuilder;
 use std::io::Write as _;
 use std::sync::Once;

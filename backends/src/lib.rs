@@ -1,0 +1,12 @@
+//! The stores that need an async runtime and a network client. They are apart from `drover-storage` so that the engine
+//! and its users link neither.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`scylla`](mod@scylla) | the store on ScyllaDB or Cassandra |
+//! | [`objects`] | media objects, in a directory or an S3 bucket |
+
+#![forbid(unsafe_code)]
+
+pub mod objects;
+pub mod scylla;
