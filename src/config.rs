@@ -1,5 +1,5 @@
-//! What the operator chose (13 §a): environment before relay.toml before the default, each value understood once, then
-//! the rules over several of them.
+//! Settings (docs/configuration.md). The environment overrides relay.toml, which overrides the defaults. Each value is
+//! parsed once, then combinations are checked.
 //!
 //! | Module | Story |
 //! | --- | --- |
@@ -111,7 +111,7 @@ impl Config {
     /// Resolves every setting. `file` is the argument of `--config`.
     ///
     /// # Errors
-    /// The first thing that is wrong, in the order of 13 §a.3.
+    /// The first thing that is wrong, in the order of docs/configuration.md.
     pub(crate) fn load(environment: &Environment, file: Option<&Path>) -> Result<Self, ConfigError> {
         let mut config = Self::resolve(environment, file::read(file)?)?;
         config.file = file.map(Path::to_owned);
@@ -384,7 +384,7 @@ impl Config {
             .unwrap_or_else(cores)
     }
 
-    /// Where devices are told to register while push is on (12 §8).
+    /// Where devices are told to register while push is on.
     pub(crate) fn push_register_url(&self) -> Option<String> {
         if !self.on(Key::Push) {
             return None;

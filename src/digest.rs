@@ -1,4 +1,4 @@
-//! What this build calls itself (13 §k). A self-report: it shows drift and honest mistakes, it proves nothing.
+//! The build digest (docs/operations.md). It is self-reported, so it reveals drift but proves nothing.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The sealed bootstrap handoff (06 §14): for a host that must not see the first invite, its link and code are sealed to
+//! The sealed bootstrap handoff (docs/protocol/invites.md): for a host that must not see the first invite, its link and code are sealed to
 //! a key of the operator's at the mint, and whoever has the operator token may fetch them. Only the key's owner can
 //! open them.
 
@@ -24,7 +24,7 @@ const PATH: &str = "/handoff/";
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct HandoffKey([u8; 32]);
 
-/// Not even a public key is quoted (13 §a.1).
+/// Not even a public key is quoted.
 impl fmt::Debug for HandoffKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("HandoffKey")
@@ -63,7 +63,7 @@ impl HandoffKey {
         Ok(STANDARD.encode(sealed))
     }
 
-    /// Has a mint's link and code stored sealed, in the commit that makes the workspace (13 B25).
+    /// Has a mint's link and code stored sealed, in the commit that makes the workspace.
     ///
     /// # Errors
     /// When the system gives no randomness.
@@ -199,7 +199,7 @@ pub(crate) mod tests {
 
     /// The key pair of vector 1: the private key, and the public one as an operator states it.
     pub(crate) const PAIR: ([u8; 32], &str) = ([0x11; 32], "e06Qm75//kTEZaIgA31gjuNYl9Me+XLwf3SJLLD3PxM=");
-    /// Of that pair (06 §14).
+    /// Of that pair.
     pub(crate) const ID: &str = "0Zvz8IJ4LIe3g_5xNGmK7_bmbZ-Gr698-em4v0C6s_8";
 
     fn key(base64: &str) -> HandoffKey {

@@ -1,5 +1,5 @@
-//! What `drover workspace list`, `show` and `log` ask, and how the answer is told: counts, and the transparency log. The
-//! private listener of a running relay and a store that nobody has open give the same answer.
+//! The queries behind `drover workspace list`, `show` and `log`. A running relay and a stopped store give the same
+//! answer.
 
 use crate::cli::Failure;
 use crate::workspace::hex;

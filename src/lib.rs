@@ -1,5 +1,5 @@
 //! The `drover` program as a library, which `main.rs` runs and the fuzz targets look into: command line, configuration,
-//! wiring. No protocol logic (architecture.md §2).
+//! wiring. No protocol logic (docs/architecture.md).
 //!
 //! | Module | Story |
 //! | --- | --- |

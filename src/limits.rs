@@ -1,5 +1,5 @@
-//! What the system allows the process: open files, and memory in small pages. Every client is an open file, and so is
-//! every file of the store, which does not survive being refused one.
+//! Process limits: open files and page size. Clients and the store both need descriptors, and the store fails without
+//! one.
 
 use crate::cli::Failure;
 use drover_transport::{DESCRIPTORS_RESERVED, descriptors_of_shards};

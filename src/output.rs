@@ -1,5 +1,4 @@
-//! What commands print. A write that failed is remembered here, so that no command has to look after each line: it ends
-//! with 74 then, unless the reader only went away (`| head`), who has seen enough.
+//! Command output. A failed write is remembered and becomes exit code 74, unless the reader closed the pipe.
 
 use crate::cli::Failure;
 use std::io::{self, ErrorKind, Write};

@@ -1,4 +1,4 @@
-//! The private listener (13 §c): liveness, readiness, metrics, and what an operator may ask. Plain HTTP, never routed to
+//! The private listener (docs/monitoring.md): liveness, readiness, metrics, and what an operator may ask. Plain HTTP, never routed to
 //! the outside; operator routes exist only here.
 //!
 //! | Module | Story |
@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What pollers of the deployed relay know the program as (13 §c.1, c.2).
+/// What pollers of the deployed relay know the program as (c.2).
 const PROGRAM: &str = "wealdrelay";
 
 /// What every handler sees.

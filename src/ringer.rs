@@ -45,7 +45,7 @@ struct Counts {
     pauses: AtomicU64,
 }
 
-/// The same at one moment, for the metrics page (13 §c.3).
+/// The same at one moment, for the metrics page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
     /// Taken by the ringer.
@@ -135,7 +135,7 @@ impl Ringer {
         Arc::new(move |wakes| ringer.push(wakes))
     }
 
-    /// Whether the last attempt got an answer, or there was none yet (12 §8).
+    /// Whether the last attempt got an answer, or there was none yet.
     pub(crate) fn is_reachable(&self) -> bool {
         !self.is_silent.load(Ordering::Relaxed)
     }
@@ -269,7 +269,7 @@ impl Ringer {
     }
 }
 
-/// The request's body, byte for byte (12 §7).
+/// The request's body, byte for byte.
 fn body(wake: &Wake) -> String {
     let mut body = String::with_capacity(68);
     body.push_str(r#"{"handle":""#);

@@ -1,5 +1,4 @@
-//! The relay while it runs, as the operator's surface sees it: what to count, what to ask a workspace, whether it is
-//! fit to serve.
+//! The running relay, as the operator's routes see it: counters, workspace queries and readiness.
 
 use crate::config::{Config, Key, Storage};
 use crate::inspect::{self, Question};
@@ -27,11 +26,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// How long a pass of the collector may take for somebody who waits for it.
 const PASS_PATIENCE: Duration = Duration::from_secs(600);
 
-/// See the module.
+/// Handles to the shards, the store and the settings.
 pub(crate) struct Running {
     /// What the operator chose.
     pub(crate) config: Config,
-    /// The build's digest (13 §k).
+    /// The build's digest.
     pub(crate) digest: String,
     /// When it began to serve.
     pub(crate) started: SystemTime,
@@ -284,7 +283,7 @@ impl Running {
         self.with_relay(|relay| relay.post(shard, message));
     }
 
-    /// Entries of the newest access set, summed over all workspaces (13 §c.1).
+    /// Entries of the newest access set, summed over all workspaces.
     ///
     /// # Errors
     /// When one can't be read: a sum with a hole in it is no sum.
@@ -296,7 +295,7 @@ impl Running {
         Ok(sum)
     }
 
-    /// Groups frozen by a retention conflict, as the first twelve hex digits of their ids (13 §c.2). A workspace that
+    /// Groups frozen by a retention conflict, as the first twelve hex digits of their ids. A workspace that
     /// can't be read is left out: the database's own health says so.
     pub(crate) async fn frozen(&self) -> Vec<String> {
         let mut frozen = Vec::new();
@@ -356,7 +355,7 @@ impl Running {
     }
 }
 
-/// Writes a hidden file and removes it (13 §c.2).
+/// Writes a hidden file and removes it.
 ///
 /// # Errors
 /// What the system said.

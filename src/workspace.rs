@@ -1,4 +1,4 @@
-//! Minting workspaces: the first one at the first start, further ones for `drover workspace new` (decisions.md 49).
+//! Minting workspaces: the first one at the first start, further ones for `drover workspace new`.
 //! A workspace that exists is never minted again, and no code is ever shown twice.
 
 use crate::handoff::HandoffKey;
@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const NAME_BYTES_MAX: usize = 253;
 
 /// What is printed about a workspace nobody has founded yet. Scripts look for the labels and take the last word of the
-/// line (13 §d).
+/// line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Banner {
     pub(crate) invite: Shown,
@@ -215,7 +215,7 @@ mod tests {
         }
     }
 
-    /// decisions.md 49, on a stopped store.
+    /// On a stopped store.
     #[test]
     fn a_stopped_store_mints_a_workspace_once() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! Chaos: the program with real processes and files, and what goes wrong below it. Whatever does, nothing acknowledged is
-//! lost, nothing is acknowledged that could be, and the program says what it lacks. One binary, a module for each story.
+//! Chaos tests: the real program over failing disks, limits and signals. It must lose nothing acknowledged and must
+//! report the cause.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 #[path = "chaos/damage.rs"]

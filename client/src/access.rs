@@ -1,4 +1,4 @@
-//! Access sets from the client's side: who may connect, and how the next set is made and published (05).
+//! Access sets from the client's side: who may connect, and how the next set is made and published (docs/protocol/access.md).
 //!
 //! The relay hands out only the head's version and digest. The sets themselves travel among members, through the root
 //! group's log, so a client that lost a race has to obtain the winner's set before it can build upon it.
@@ -19,7 +19,7 @@ use crate::identity::Identity;
 /// ACCESS, both ways.
 const ACCESS: u8 = 6;
 
-/// Asks for the workspace's salt and the head of its set chain (05 §5.1).
+/// Asks for the workspace's salt and the head of its set chain.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -89,12 +89,12 @@ impl Workspace {
         }
     }
 
-    /// The set a spent recovery key signs (05 §7.5): `replacement` becomes an authorizer, `successor` the new recovery
+    /// The set a spent recovery key signs: `replacement` becomes an authorizer, `successor` the new recovery
     /// key, and nothing else changes. `pending` lists entries the replacement may later remove: its owner's lost devices
     /// that are no authorizers.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the rotation breaks a rule of 05 §7.5.
+    /// [`Error::Invalid`] when the rotation breaks a rule of docs/protocol/access.md.
     pub fn recovery_rotation(
         &self,
         spent: &Identity,
@@ -132,7 +132,7 @@ impl Workspace {
     }
 
     /// Takes over a set that was accepted elsewhere, if it follows the head: shape, version, link, workspace, signer and
-    /// signature (05 §7.1, §7.3). The relay judged the finer rules.
+    /// signature. The relay judged the finer rules.
     ///
     /// # Errors
     /// [`Error::Invalid`], with what is wrong.
@@ -218,7 +218,7 @@ pub struct SetDraft {
 }
 
 impl SetDraft {
-    /// Version 0 of a new workspace with this root group: nobody in it yet (05 §7.2).
+    /// Version 0 of a new workspace with this root group: nobody in it yet.
     pub fn genesis(salt: Salt, root: GroupId) -> Self {
         let next = AccessSet {
             workspace: root.0,
@@ -252,7 +252,7 @@ impl SetDraft {
         self
     }
 
-    /// Removes a principal altogether: its sockets are closed when the set is accepted (05 §9).
+    /// Removes a principal altogether: its sockets are closed when the set is accepted.
     pub fn remove(&mut self, key: &PublicKey) -> &mut Self {
         self.next.authorizers.retain(|k| k != key);
         self.next.recovery.retain(|k| k != key);
@@ -291,7 +291,7 @@ impl SetDraft {
         self.remove_entry(&entry)
     }
 
-    /// Registers outside keys of which `threshold` together confirm a recovery (05 §8); `None` drops them.
+    /// Registers outside keys of which `threshold` together confirm a recovery; `None` drops them.
     pub fn quorum(&mut self, quorum: Option<(u8, Vec<PublicKey>)>) -> &mut Self {
         self.next.quorum = quorum.map(|(threshold, keys)| {
             let keys: BTreeSet<_> = keys.into_iter().collect();
@@ -348,7 +348,7 @@ impl SetDraft {
     }
 }
 
-/// Attaches an outside key's confirmation that `replacement`'s recovery is genuine (05 §8). The set's own signature does
+/// Attaches an outside key's confirmation that `replacement`'s recovery is genuine. The set's own signature does
 /// not cover it, so it may be added afterwards.
 pub fn confirm_recovery(
     set: &mut AccessSet,
@@ -397,7 +397,7 @@ mod tests {
         Workspace::new(salt, draft.sign(&id(1)).expect("genesis"))
     }
 
-    /// 05 §16, vector case 1.
+    /// docs/protocol/access.md, vector case 1.
     #[test]
     fn genesis_is_the_worked_example() {
         let workspace = workspace();
@@ -450,7 +450,7 @@ mod tests {
         assert!(workspace.draft().sign(&id(2)).is_err());
     }
 
-    /// 05 §16, the recovery rotation upon version 1.
+    /// docs/protocol/access.md, the recovery rotation upon version 1.
     #[test]
     fn the_recovery_rotation_is_the_worked_example() {
         let mut workspace = workspace();

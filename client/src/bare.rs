@@ -1,5 +1,4 @@
-//! A client's protocol without a connection: what [`Client`](crate::Client) does between two reads of its socket, for
-//! whoever wants to say what the relay sends.
+//! The protocol state of [`Client`](crate::Client) without a socket, for tests that supply the relay's messages.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,7 +18,7 @@ use crate::store::Store;
 /// Where an answer comes.
 pub type Answer<T> = oneshot::Receiver<Result<T, Error>>;
 
-/// See the module. Nothing is sent or received before [`connected`](Self::connected).
+/// A client session that the caller feeds with messages. Nothing is sent or received before [`connected`](Self::connected).
 pub struct Bare(Session);
 
 impl Bare {

@@ -1,5 +1,5 @@
-//! A call (10): a connection of its own that joins, sends sealed audio and hears the others'. Who is called hears of it as
-//! [`crate::Event::Call`] on whatever connection it is subscribed with. Needs protocol version 3; joining asks for 4.
+//! A call on its own connection: join, send and receive sealed audio (docs/protocol/calls.md). Callees get
+//! [`crate::Event::Call`] on their subscription. Needs protocol version 3; joining asks for 4.
 
 use bytes::Bytes;
 use drover_wire::id::{CallId, GroupId};
@@ -72,7 +72,7 @@ impl Call {
         })
     }
 
-    /// Sends one frame. A key and a stream must never see a counter twice: it is the nonce (10 §1).
+    /// Sends one frame. A key and a stream must never see a counter twice: it is the nonce.
     ///
     /// # Errors
     /// [`Error::Invalid`] for more than 1500 bytes; connection failures. Refusals come as [`CallEvent::Refused`].

@@ -1,4 +1,4 @@
-//! The client applications use: one handle over a connection that comes back by itself.
+//! The client for applications: a handle to a connection that reconnects automatically.
 
 mod driver;
 
@@ -206,7 +206,7 @@ impl Client {
     }
 
     /// SEND, reliably: the same bytes again after a lost connection, `retry/*` or a rate limit, until the relay
-    /// acknowledges or refuses them (02 §6, §14). Waits while 1024 writes or 32 MiB are unsettled. Run several at once to
+    /// acknowledges or refuses them. Waits while 1024 writes or 32 MiB are unsettled. Run several at once to
     /// use the connection well. Cancel-safe: once it has waited for room the envelope is sent even if the call is dropped,
     /// and sending it again is harmless.
     ///
@@ -218,7 +218,7 @@ impl Client {
         self.ask(|done| Command::Send(envelope, done, permits)).await
     }
 
-    /// HANDSHAKE, as reliably as [`Client::send`]: the message's number in the group (07 C2). If the group is subscribed,
+    /// HANDSHAKE, as reliably as [`Client::send`]: the message's number in the group. If the group is subscribed,
     /// the message also comes as the event with that number, in order.
     ///
     /// # Errors
@@ -262,7 +262,7 @@ impl Client {
         Ok(Subscription { group, queue })
     }
 
-    /// Reconciles a group with the client's store now (03), subscribed or not: afterwards each side holds what the other
+    /// Reconciles a group with the client's store now, subscribed or not: afterwards each side holds what the other
     /// held. At most 64 rounds, then the log is read through from the start. Survives reconnects.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! How far the local clock is from the relay's, and what that forbids.
+//! Clock skew against the relay.
 //!
 //! Beyond five minutes nothing that expires is issued (invites, certificates), since others would judge it by another
 //! clock. Reading, writing and syncing go on: refusing to work would be worse than a stale expiry.

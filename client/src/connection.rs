@@ -1,6 +1,6 @@
 //! One authenticated socket, driven by hand: for tests, tools, and everything [`crate::Client`] is built on.
 //!
-//! Answers come in request order and carry no correlation id (02 §14). [`Connection::exchange`] therefore allows one
+//! Answers come in request order and carry no correlation id (docs/protocol/session.md). [`Connection::exchange`] therefore allows one
 //! outstanding request; a caller that pipelines uses [`Connection::send`] and [`Connection::recv`] and counts.
 
 use std::collections::VecDeque;
@@ -24,11 +24,11 @@ use crate::recon::{Next, Reconciled, Reconciler};
 use crate::store::Store;
 use crate::transport::{self, Endpoint, Socket};
 
-/// What CONNECT says (02 §4).
+/// What CONNECT says.
 #[derive(Clone, Debug)]
 pub struct Hello {
     /// Groups to name, at most 256. They decide which workspace the session is bound to, and unknown ones are created
-    /// when the device is in that workspace's access set (05 §6.2).
+    /// when the device is in that workspace's access set.
     pub groups: Vec<GroupId>,
     /// Newest protocol version offered, 1 to 4.
     pub version_max: u16,
@@ -59,7 +59,7 @@ impl Hello {
     }
 }
 
-/// What the relay said about the session in CONNECT_ACK and AUTH_ACK (01 §3).
+/// What the relay said about the session in CONNECT_ACK and AUTH_ACK.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionInfo {
     /// Selected protocol version.
@@ -101,7 +101,7 @@ impl Incoming {
     }
 }
 
-/// One acknowledged write (02 §6): the envelope's cursor, the first one it ever got when it was a duplicate.
+/// One acknowledged write: the envelope's cursor, the first one it ever got when it was a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SendAck {
     /// Content address of the envelope.
@@ -145,7 +145,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects and upgrades, without authenticating. Only JOIN, CONNECT and BYE are legal now (02 §3.1), and the relay
+    /// Connects and upgrades, without authenticating. Only JOIN, CONNECT and BYE are legal now, and the relay
     /// allows 10 s until AUTH_ACK.
     ///
     /// # Errors
@@ -194,7 +194,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// CONNECT and AUTH (02 §4, §5).
+    /// CONNECT and AUTH.
     ///
     /// # Errors
     /// [`Error::Refused`], after which the relay has closed the socket: `denied/writer_not_in_access_set` (not
@@ -347,10 +347,10 @@ impl Connection {
         }
     }
 
-    /// SEND and its acknowledgement (02 §6).
+    /// SEND and its acknowledgement.
     ///
     /// # Errors
-    /// [`Error::Refused`] with the code of 02 §6; connection failures.
+    /// [`Error::Refused`] with the code of docs/protocol/session.md; connection failures.
     pub async fn send_envelope(&mut self, envelope: &SealedEnvelope) -> Result<SendAck, Error> {
         self.send_bytes(envelope.send_frame()).await?;
         let expected = envelope.hash();
@@ -363,7 +363,7 @@ impl Connection {
         }
     }
 
-    /// HANDSHAKE and its acknowledgement: the message's number in the group (07 C2).
+    /// HANDSHAKE and its acknowledgement: the message's number in the group.
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.
@@ -383,7 +383,7 @@ impl Connection {
         }
     }
 
-    /// SUB (02 §8): the head the relay names. Replay and live frames follow through [`Connection::recv`].
+    /// SUB: the head the relay names. Replay and live frames follow through [`Connection::recv`].
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.
@@ -410,7 +410,7 @@ impl Connection {
             .map(drop)
     }
 
-    /// Reconciles one group with `store`: afterwards each side holds what the other held (03). Pushed envelopes are
+    /// Reconciles one group with `store`: afterwards each side holds what the other held. Pushed envelopes are
     /// stored; envelopes the relay lacks are sent when the store still has their bytes.
     ///
     /// # Errors
@@ -509,7 +509,7 @@ fn selected_version(message: &[u8]) -> Option<u64> {
     reader.uint().ok()
 }
 
-/// Whether the registry entry can be the answer to an unanswered frame (LIVE, CALL): 02 §3.2 and §5.2.
+/// Whether the registry entry can be the answer to an unanswered frame (LIVE, CALL): docs/protocol/session.md.
 pub(crate) fn may_answer_live(code: Code) -> bool {
     matches!(
         code,

@@ -1,4 +1,4 @@
-//! The owned form of the durable unit: what is sent, received and stored.
+//! An owned envelope, as it is sent, received and stored.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use drover_wire::weald::frame::Frame;
 
 use crate::error::Error;
 
-/// An envelope with its content address (01 §4). The ciphertext is shared, so cloning is cheap.
+/// An envelope with its content address. The ciphertext is shared, so cloning is cheap.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SealedEnvelope {
     group: GroupId,
@@ -143,7 +143,7 @@ impl SealedEnvelope {
         out
     }
 
-    /// A SEND frame; `seq` and `ts` are sent as 0 (01 §4).
+    /// A SEND frame; `seq` and `ts` are sent as 0.
     pub(crate) fn send_frame(&self) -> Bytes {
         let envelope = Envelope {
             seq: 0,
@@ -179,7 +179,7 @@ mod tests {
         bytes.iter().map(|b| format!("{b:02x}")).collect()
     }
 
-    /// 01 §4.1, case "mls, small".
+    /// docs/protocol/frames.md, case "mls, small".
     #[test]
     fn sends_the_bytes_of_the_worked_example() {
         let envelope = SealedEnvelope::new(GroupId([0xab; 32]), 7, vec![0x68; 5]).expect("valid");

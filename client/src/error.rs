@@ -1,4 +1,4 @@
-//! What can go wrong, in types: refusals of the relay with their data, failures of the connection, misuse.
+//! Errors: refusals by the relay, connection failures and misuse.
 
 use std::fmt;
 use std::io;
@@ -9,7 +9,7 @@ use drover_wire::id::Hash;
 use drover_wire::weald::error::{Class, Code};
 use tokio_tungstenite::tungstenite;
 
-/// An ERROR frame as received (spec/weald/04-errors-and-limits.md §1).
+/// An ERROR frame as received.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// Which entry of the registry.
@@ -70,7 +70,7 @@ pub enum Error {
     /// The relay answered with an ERROR frame.
     #[error("refused: {0}")]
     Refused(Refusal),
-    /// The relay refused the WebSocket upgrade (02 §1), usually 503 at capacity.
+    /// The relay refused the WebSocket upgrade, usually 503 at capacity.
     #[error("upgrade refused with HTTP status {status}")]
     Unavailable {
         /// HTTP status.

@@ -52,7 +52,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// What it costs in the queue, as the relay counts: 256 + payload (02 §9).
+    /// What it costs in the queue, as the relay counts: 256 + payload.
     fn cost(&self) -> usize {
         256 + match self {
             Event::Handshake { message, .. } => message.len(),

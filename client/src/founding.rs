@@ -1,4 +1,4 @@
-//! Founding a workspace on a fresh relay with its bootstrap invite (06 §12, §13; 05 §7.2).
+//! Founding a workspace on a fresh relay with its bootstrap invite (docs/protocol/invites.md).
 
 use drover_wire::id::{GroupId, Hash, PublicKey, Token};
 
@@ -58,7 +58,7 @@ impl Founding {
         self
     }
 
-    /// Outside keys of which `threshold` together confirm a recovery (05 §8).
+    /// Outside keys of which `threshold` together confirm a recovery.
     #[must_use]
     pub fn quorum(mut self, threshold: u8, keys: Vec<PublicKey>) -> Self {
         self.quorum = Some((threshold, keys));
@@ -102,7 +102,7 @@ impl Founding {
         }
         let set = draft.sign(founder)?;
         access::publish(&mut connection, &set, None).await?;
-        // The founding session stays limited (02 §3), so the caller connects anew.
+        // The founding session stays limited, so the caller connects anew.
         connection.close().await;
         Ok(Workspace::new(state.salt, set))
     }

@@ -36,7 +36,7 @@ impl Identity {
         PublicKey(self.key.verifying_key().to_bytes())
     }
 
-    /// What the relay knows the principal by in the workspace with this salt (05 §2).
+    /// What the relay knows the principal by in the workspace with this salt.
     pub fn entry(&self, salt: &Salt) -> EntryHash {
         EntryHash::of(&self.public(), salt)
     }

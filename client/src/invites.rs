@@ -1,4 +1,4 @@
-//! Issuing and administering invites: for authorizers (06 §2, §3, §11).
+//! Issuing and administering invites: for authorizers (docs/protocol/invites.md).
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub struct InviteDraft {
     pub seats: u8,
     /// How long it lives, milliseconds; seven days is usual.
     pub life_ms: u64,
-    /// Capabilities, at most 64, such as `chat.read` (06 §2).
+    /// Capabilities, at most 64, such as `chat.read`.
     pub capabilities: Vec<String>,
     /// X25519 public key of the link's secret, to which the bundles are sealed.
     pub update_pub: [u8; 32],
@@ -46,7 +46,7 @@ pub struct IssuedInvite {
     pub expires_ms: u64,
 }
 
-/// One invite in the relay's list (06 §11).
+/// One invite in the relay's list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InviteSummary {
     /// Its token.
@@ -78,7 +78,7 @@ pub async fn may_invite(exchange: &mut impl Exchange) -> Result<bool, Error> {
 }
 
 /// Issues an invite signed by `issuer`, which has to be the session's device. Hashing the code takes some 20 ms and
-/// 19 MiB, on purpose (06 §3).
+/// 19 MiB, on purpose.
 ///
 /// # Errors
 /// [`Error::ClockSkew`] when the local clock is more than five minutes off; [`Error::Invalid`] for a draft the relay would
@@ -148,7 +148,7 @@ pub async fn revoke_invite(exchange: &mut impl Exchange, token: Token) -> Result
     read(&answer, 3, |r| r.fixed::<16>().map(drop))
 }
 
-/// A newer bundle for one of a live invite's groups, after a commit made the issued one stale (06 §7). Joiners are offered
+/// A newer bundle for one of a live invite's groups, after a commit made the issued one stale. Joiners are offered
 /// the three newest and the issued one. Any device of the access set may; relays without this step refuse.
 ///
 /// # Errors
@@ -228,7 +228,7 @@ impl InviteDraft {
     }
 }
 
-/// The hash of a one-time code under its invite's token (06 §3): Argon2id, 19 456 KiB, two passes, one lane.
+/// The hash of a one-time code under its invite's token: Argon2id, 19 456 KiB, two passes, one lane.
 ///
 /// # Errors
 /// [`Error::Invalid`] for text that is no code.
@@ -277,7 +277,7 @@ fn read<'a, T>(
 mod tests {
     use super::*;
 
-    /// 06 §3, vectors/invite-code.json.
+    /// docs/protocol/invites.md, vectors/invite-code.json.
     #[test]
     fn the_code_hash_is_the_vectors() {
         let hash = code_hash(

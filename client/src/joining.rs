@@ -1,4 +1,4 @@
-//! Redeeming an invite: link and code, a reserved seat, sealed bundles, scope by scope until the seat is taken (06 §4–§9).
+//! Redeeming an invite: link and code, a reserved seat, sealed bundles, scope by scope until the seat is taken (docs/protocol/invites.md).
 
 pub mod pasted;
 
@@ -46,7 +46,7 @@ impl fmt::Debug for InviteLink {
     }
 }
 
-/// A sealed bundle of an invite (06 §4.2): the joining material of one group, sealed to the link's secret.
+/// A sealed bundle of an invite: the joining material of one group, sealed to the link's secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealedBundle {
     /// The group.
@@ -78,7 +78,7 @@ pub async fn invite_record(exchange: &mut impl Exchange, token: Token) -> Result
     Ok(Some(record))
 }
 
-/// What a relay prints as its genesis key: `H("weald genesis v1", public key)` (06 §12).
+/// What a relay prints as its genesis key: `H("weald genesis v1", public key)`.
 pub fn genesis_fingerprint(issuer: &PublicKey) -> Hash {
     Hash::of(&[b"weald genesis v1", &issuer.0])
 }
@@ -101,7 +101,7 @@ impl fmt::Debug for Reservation {
 }
 
 impl Reservation {
-    /// Reserves a seat for `device` with the one-time code in any spelling (06 §5). Legal before CONNECT and after AUTH.
+    /// Reserves a seat for `device` with the one-time code in any spelling. Legal before CONNECT and after AUTH.
     ///
     /// # Errors
     /// [`Error::Invalid`] for text that is no code. [`Error::Refused`] with `quota/seats_exhausted`, the relay's one
@@ -147,7 +147,7 @@ impl Reservation {
         }
     }
 
-    /// The sealed bundles of one of the invite's groups, newest first; empty when the invite is no longer live (06 §7).
+    /// The sealed bundles of one of the invite's groups, newest first; empty when the invite is no longer live.
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.
@@ -177,7 +177,7 @@ impl Reservation {
         }
     }
 
-    /// Confirms that a group was joined (06 §9). After the last of the invite's groups the seat is taken and the device
+    /// Confirms that a group was joined. After the last of the invite's groups the seat is taken and the device
     /// stays admitted until the invite expires; an authorizer's next set makes it durable. May be repeated.
     ///
     /// # Errors
@@ -202,7 +202,7 @@ impl Reservation {
         }
     }
 
-    /// Keeps the seat until the invite expires, once: for a joiner that has to wait for a person (06 D4). Relays without
+    /// Keeps the seat until the invite expires, once: for a joiner that has to wait for a person. Relays without
     /// this step refuse.
     ///
     /// # Errors
@@ -278,7 +278,7 @@ mod tests {
         }
     }
 
-    /// 06 §13.
+    /// docs/protocol/invites.md.
     #[test]
     fn the_genesis_fingerprint_is_the_worked_example() {
         let hex: String = genesis_fingerprint(&Identity::from_seed(&[9; 32]).public())

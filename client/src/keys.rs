@@ -1,5 +1,5 @@
 //! Key material a relay keeps for others: one-time key packages on each device's shelf, and group secrets sealed for
-//! recovery (07 A, B). All of it is opaque to the relay.
+//! recovery (B). All of it is opaque to the relay.
 
 use bytes::Bytes;
 use drover_wire::id::PublicKey;
@@ -82,7 +82,7 @@ pub enum WrapStored {
     NotNewer(Option<u64>),
 }
 
-/// Stores a group secret sealed for recovery in its slot (07 B). No frame reads it back: devices recover from the copies
+/// Stores a group secret sealed for recovery in its slot. No frame reads it back: devices recover from the copies
 /// in the group's log, [`crate::payload::RecoveryWrap`].
 ///
 /// # Errors

@@ -48,7 +48,7 @@
 //! | [`federation`] | a federation edge |
 //! | [`skald`] | the client of the Skald protocol |
 //!
-//! References such as "02 §6" are to the sections of spec/weald.
+//! docs/protocol/README.md describes the protocol.
 
 #![forbid(unsafe_code)]
 

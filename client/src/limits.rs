@@ -1,31 +1,31 @@
-//! Every ceiling this crate keeps, with its reason. Names carry their unit.
+//! This crate's limits, each with its reason.
 
 use std::time::Duration;
 
-/// The largest WebSocket message accepted or sent (01 §7): a larger one ends the connection before it is buffered.
+/// The largest WebSocket message accepted or sent: a larger one ends the connection before it is buffered.
 pub const MESSAGE_BYTES_MAX: usize = 1_056_768;
 /// Bytes the WebSocket layer may hold unsent: a few whole messages, so that one large frame never stalls small ones.
 pub const WRITE_BUFFER_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
-/// Groups one CONNECT may name (02 §4).
+/// Groups one CONNECT may name.
 pub const CONNECT_GROUPS_MAX: usize = 256;
-/// The largest handshake message in bytes (01 §7).
+/// The largest handshake message in bytes.
 pub const HANDSHAKE_BYTES_MAX: usize = 524_288;
-/// The largest live beat in bytes (01 §7).
+/// The largest live beat in bytes.
 pub const LIVE_BYTES_MAX: usize = 4096;
-/// The largest body of a CALL in bytes (10 §1).
+/// The largest body of a CALL in bytes.
 pub const CALL_BODY_BYTES_MAX: usize = 4096;
-/// The largest frame of sealed audio in bytes (10 §1).
+/// The largest frame of sealed audio in bytes.
 pub const MEDIA_BYTES_MAX: usize = 1500;
-/// The largest sealed bundle or wrap in bytes (01 §7).
+/// The largest sealed bundle or wrap in bytes.
 pub const SEALED_BYTES_MAX: usize = 262_144;
-/// The largest key package in bytes (07 A2): eight of them fit into one frame.
+/// The largest key package in bytes: eight of them fit into one frame.
 pub const KEY_PACKAGE_BYTES_MAX: usize = 131_072;
-/// Key packages one fetch may ask for (07 A2); more would be enumeration.
+/// Key packages one fetch may ask for; more would be enumeration.
 pub const KEY_FETCH_MAX: u8 = 8;
 
 /// Reliable writes waiting or in flight at once; further calls of `send` wait.
 pub const OUTBOX_WRITES_MAX: usize = 1024;
-/// Their bytes. Kept here verbatim until acknowledged, since a resend has to be byte-identical (02 §14).
+/// Their bytes. Kept here verbatim until acknowledged, since a resend has to be byte-identical.
 pub const OUTBOX_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Writes in flight at once. The relay answers in order, so this is what one refusal can make us repeat.
 pub const WINDOW_WRITES_MAX: usize = 64;
@@ -33,9 +33,9 @@ pub const WINDOW_WRITES_MAX: usize = 64;
 pub const WINDOW_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Events a subscription holds for a slow reader. A replay or a reconciliation round is at most 255 envelopes
-/// (02 §8, 03 §7) and starts only below half, so it always fits.
+/// and starts only below half, so it always fits.
 pub const QUEUE_EVENTS_MAX: usize = 512;
-/// Their cost: 256 + payload bytes each, as the relay counts (02 §9).
+/// Their cost: 256 + payload bytes each, as the relay counts.
 pub const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long reading the socket waits for a full subscription before its events are skipped and reconciled later.
 pub const QUEUE_GRACE: Duration = Duration::from_millis(250);
@@ -48,7 +48,7 @@ pub const INBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const COMMANDS_MAX: usize = 64;
 /// Unanswered requests other than writes.
 pub const REQUESTS_MAX: usize = 64;
-/// Rounds of one reconciliation; then SUB from the start does it (03 §8, decision 5).
+/// Rounds of one reconciliation; then SUB from the start does it.
 pub const RECON_ROUNDS_MAX: u32 = 64;
 
 /// Time for TCP, TLS and the upgrade together.
@@ -63,7 +63,7 @@ pub const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const BACKOFF_EXTRA: Duration = Duration::from_secs(2);
 /// The longest HTTP `Retry-After` that is honoured, since it may come from a proxy or a captive portal.
 pub const HTTP_RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
-/// Time for one answer. The relay gives the whole handshake 10 s (02 §2).
+/// Time for one answer. The relay gives the whole handshake 10 s.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Silence after which the client pings. Below the idle timeouts of common proxies (60 s).
 pub const PING_AFTER: Duration = Duration::from_secs(45);

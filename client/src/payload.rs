@@ -1,8 +1,7 @@
 //! What is inside an envelope once MLS has opened it: sign-then-encrypt payloads, each author's chain of them, and how
 //! members find out that a relay shows them different histories. Relays see none of this.
 //!
-//! Pure: no MLS, no clock, no I/O. The grammar is section 3 of the wire seed (`weald-wire.cddl`), the rules are those of
-//! its prose (`weald-wire.md`, "Plaintext payload" and "The author chain").
+//! Pure: no MLS, no clock, no I/O.
 //!
 //! | Module | Story |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! The client's side of one reconciliation (03), without sockets: what to say next, what to send, when to stop.
+//! The client's side of a reconciliation, without sockets (docs/protocol/recon.md).
 
 use std::collections::HashSet;
 
@@ -43,7 +43,7 @@ pub struct Reconciler {
     pub received: u64,
     /// Counted by the caller.
     pub sent: u64,
-    /// Everything offered once; never offered again in this reconciliation, acknowledged or not (03 §8).
+    /// Everything offered once; never offered again in this reconciliation, acknowledged or not.
     offered: HashSet<Hash>,
     /// The last answer, and what was said after it.
     previous: Option<(Vec<Range>, Vec<Range>)>,
@@ -105,7 +105,7 @@ impl Reconciler {
             return Next::Done;
         };
         // Nothing wanted, nothing left to send, and both sides repeat themselves: a deployed relay does that for items
-        // below its window (03 §8). A fingerprint that still differs is no such case: something is owed there.
+        // below its window. A fingerprint that still differs is no such case: something is owed there.
         let settled = answer
             .iter()
             .all(|range| !matches!(range.mode, Mode::Fingerprint(_)));

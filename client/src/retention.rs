@@ -1,6 +1,5 @@
-//! The retention chain (08 §11, §12) and compaction (09): whose key says what a group still needs, what it says, under
-//! which policy the rest may go, and the instruction to delete what lies behind a checkpoint. The records, how they are
-//! signed and judged, are in [`crate::wire::retention`] and [`mod@crate::wire::drop`].
+//! Publishes retention records and sends DROP (docs/protocol/retention.md). The records and their signatures are in
+//! [`crate::wire::retention`] and [`mod@crate::wire::drop`].
 
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::blob::{Position, Request, Response};
@@ -79,7 +78,7 @@ pub async fn resolve(exchange: &mut impl Exchange, resolution: &Resolution) -> R
     }
 }
 
-/// Has a group's envelopes below a checkpoint deleted, or learns why not (09 §2, §3). A verdict against is an answer and
+/// Has a group's envelopes below a checkpoint deleted, or learns why not. A verdict against is an answer and
 /// no error: nothing changed then. Repeating the instruction deletes nothing further.
 ///
 /// # Errors

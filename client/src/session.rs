@@ -532,7 +532,7 @@ impl Session {
                 }
                 Ok(())
             }
-            // A deadline (02 §2); the close follows.
+            // A deadline; the close follows.
             Refused::Nobody => {
                 self.retry_after_s = Some(refusal.retry_after_s).filter(|seconds| *seconds > 0);
                 Ok(())
@@ -545,7 +545,7 @@ impl Session {
             Due::Write(id) => self.refuse_write(id, refusal, now),
             Due::Sub(id) => self.refuse_group(id, refusal, false, now),
             Due::Recon(id) => self.refuse_group(id, refusal, true, now),
-            // Within a replay: the relay's store failed (02 §8).
+            // Within a replay: the relay's store failed.
             Due::Barrier(id) => self.refuse_group(id, refusal, false, now),
             Due::Request { done, .. } => {
                 let _ = done.send(Err(Error::Refused(refusal)));

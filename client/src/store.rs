@@ -14,7 +14,7 @@ pub type StoreError = Arc<dyn std::error::Error + Send + Sync>;
 /// The durable side of a client. Called on the client's task, so it must not block for long; shared, so it locks for
 /// itself. An envelope is put before its event is handed out, and is never handed out again.
 pub trait Store: Send + Sync {
-    /// Everything held in the group that has a relay cursor, ascending: what is reconciled (03 §1).
+    /// Everything held in the group that has a relay cursor, ascending: what is reconciled.
     fn items(&self, group: GroupId) -> Vec<Item>;
 
     /// The highest cursor held; 0 when nothing is. A fresh subscription starts here.
@@ -39,7 +39,7 @@ pub trait Store: Send + Sync {
     /// Any failure stops the client ([`crate::Error::Store`]).
     fn put(&self, envelope: SealedEnvelope) -> Result<(), StoreError>;
 
-    /// How many handshake messages of the group were taken, which is the number of the next one (07 C2).
+    /// How many handshake messages of the group were taken, which is the number of the next one.
     fn handshakes(&self, group: GroupId) -> u64;
 
     /// Remembers that the handshake messages below `next` were taken.

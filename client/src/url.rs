@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use crate::error::Error;
 
-/// A relay's address. The path defaults to `/relay` (02 §1), the port to 80 (`ws`) or 443.
+/// A relay's address. The path defaults to `/relay`, the port to 80 (`ws`) or 443.
 ///
 /// `quic://` prefers QUIC and falls back to `wss` with the same port and path; see [`crate::Dialer`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

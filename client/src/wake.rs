@@ -1,5 +1,5 @@
-//! Push: whether this relay wakes sleeping devices, and for what this one wants to be woken (12). Relay and registration
-//! know a random handle; the token that names a phone is known to the ringer alone. Needs protocol version 4.
+//! Registers a device for push notifications (docs/protocol/wake.md). The relay sees a random handle; only the push
+//! gateway knows the device's token. Needs protocol version 4.
 
 use std::fmt;
 use std::ops::BitOr;

@@ -1,5 +1,5 @@
-//! Properties of the payload codec, of author chains under any order of arrival, and of the monitor under any honest
-//! behaviour: it must never cry wolf. What holds for any bytes is in `fuzz/`.
+//! Property tests of the payload codec, of author chains in any order of arrival, and of the monitor, which must raise
+//! no false alarm. Arbitrary bytes are covered in `fuzz/`.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;

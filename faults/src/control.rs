@@ -1,4 +1,4 @@
-//! What is to fail, and what has failed. Everything here uses raw system calls: the C library's are the ones replaced.
+//! Reads the control file and records failures. Uses raw system calls, since the C library's are replaced.
 
 use libc::{c_char, c_int, c_long};
 use std::ffi::{CStr, CString};

@@ -1,5 +1,4 @@
-//! What a piece of code takes from the heap at most at one time: an allocator that counts, per thread, so that tests
-//! beside each other do not disturb the figures.
+//! An allocator that measures peak heap use per thread, so parallel tests don't affect each other.
 #![allow(unsafe_code)] // GlobalAlloc is an unsafe trait; see the reason at the block.
 
 use std::alloc::{GlobalAlloc, Layout, System};

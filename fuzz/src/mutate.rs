@@ -1,5 +1,4 @@
-//! Ways to damage an input. Most places of a message lie in strings on which nothing depends, so damage is done to the
-//! heads of CBOR items as often as to any byte.
+//! Input mutations. Most bytes are opaque string content, so half of the mutations target CBOR heads.
 
 use crate::random::Rng;
 

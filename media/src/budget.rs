@@ -1,6 +1,6 @@
-//! What one connection may send (10 §5): bytes a minute, frames a second and stream, streams; and how often it is told
-//! that it may not. Windows are fixed ones from their first frame, on the wall clock; one that would begin later than
-//! now is over, so a clock that steps back freezes nothing.
+//! MEDIA rate limits of one connection: bytes per minute, frames per second and stream, streams, and error reports
+//! (docs/protocol/calls.md). Windows start at their first frame, on the wall clock. One that starts in the future
+//! counts as expired, so a clock step blocks nothing.
 
 use crate::frame::MediaFrame;
 use crate::limits::{
@@ -36,7 +36,7 @@ impl Sender {
     /// Charges one frame whose audio is no longer than [`crate::limits::CT_BYTES_MAX`].
     ///
     /// # Errors
-    /// The first budget that does not cover it, in the order of 10 §5 rows 3 to 5; nothing is charged then.
+    /// The first budget that does not cover it, in the order of docs/protocol/calls.md; nothing is charged then.
     pub fn charge(&mut self, wall_ms: u64, frame: &MediaFrame) -> Result<(), Refusal> {
         let limited =
             |limit: u64, retry_s: u32| Err(Refusal::number(Code::GroupIngressLimited, limit).after(retry_s));

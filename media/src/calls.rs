@@ -1,4 +1,4 @@
-//! One shard's calls and who is in them (10 §3). A call's group lives on one shard, and so do all its participants:
+//! One shard's calls and who is in them (docs/protocol/calls.md). A call's group lives on one shard, and so do all its participants:
 //! forwarding is a look-up and a walk over at most five entries of plain memory.
 
 use crate::limits::{JOIN_RETRY_S, PARTICIPANTS_MAX};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct Participant<P> {
     /// The connection. A participant is a connection, not a device.
     pub id: P,
-    /// Whether it is sent MEDIA: below version 3 it only keeps its seat (decisions.md 7).
+    /// Whether it is sent MEDIA: below version 3 it only keeps its seat.
     pub hears: bool,
 }
 
@@ -57,7 +57,7 @@ impl<P: Copy + PartialEq> Call<P> {
     }
 }
 
-/// See the module.
+/// The calls of one shard; `P` identifies a participant.
 #[derive(Debug)]
 pub struct Calls<P> {
     table: Arc<CallTable>,
@@ -74,9 +74,9 @@ impl<P: Copy + PartialEq> Calls<P> {
         }
     }
 
-    /// An offer or an answer (10 §3): joins the call, or opens it if there is none. `calls_max` may be open in the
+    /// An offer or an answer: joins the call, or opens it if there is none. `calls_max` may be open in the
     /// process; of those a connection may be in a quarter, at least one, when it opens another. A participant that
-    /// asks again changes nothing but that the call is alive (10 decision 5).
+    /// asks again changes nothing but that the call is alive.
     ///
     /// # Errors
     /// See [`JoinRefused`]; nothing has changed then.
@@ -135,7 +135,7 @@ impl<P: Copy + PartialEq> Calls<P> {
         }
     }
 
-    /// A decline or a bye (10 §3): the connection leaves if it is in, and nobody minds if it is not.
+    /// A decline or a bye: the connection leaves if it is in, and nobody minds if it is not.
     ///
     /// # Errors
     /// [`JoinRefused::OtherGroup`]: nobody leaves and nothing is to be forwarded.

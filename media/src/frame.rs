@@ -1,4 +1,4 @@
-//! A MEDIA frame read in place (10 §9): two constants, two heads, the exact end. The accepted language is
+//! A MEDIA frame read in place (docs/protocol/calls.md): two constants, two heads, the exact end. The accepted language is
 //! deterministic, so the bytes that were received are the bytes any encoder would write, and are forwarded as they are.
 
 use drover_wire::id::CallId;

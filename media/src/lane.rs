@@ -1,5 +1,5 @@
-//! MEDIA waiting for one recipient (10 §6, decisions.md 9): at most 64 frames, none older than 200 ms, the oldest first
-//! to go. Audio that comes late is worth nothing, so a slow recipient loses frames and nobody else notices.
+//! The MEDIA queue of one recipient: at most 64 frames and 200 ms, dropping the oldest (docs/protocol/calls.md). A slow
+//! recipient loses frames and affects nobody else.
 
 use crate::limits::{LANE_AGE_MS_MAX, LANE_FRAMES_MAX};
 use bytes::Bytes;

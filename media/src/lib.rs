@@ -1,4 +1,4 @@
-//! Calls (spec/weald/10-calls.md) as plain state: who is in which call, what a sender may send, what waits for a
+//! Calls (docs/protocol/calls.md) as plain state: who is in which call, what a sender may send, what waits for a
 //! recipient. No socket, no clock, no thread, no lock on the path of a MEDIA frame: bytes and times come in as values.
 //!
 //! A MEDIA frame is read in place ([`MediaFrame`]), charged to its sender ([`Sender`]), and handed to every other
@@ -11,7 +11,7 @@
 //! | [`calls`] | one shard's calls and their participants |
 //! | [`table`] | the calls of the whole process: which ids are taken, and how many |
 //! | [`lane`] | MEDIA waiting for one recipient: short, fresh, oldest first to go |
-//! | [`limits`] | every figure of 10-calls.md |
+//! | [`limits`] | every figure of docs/protocol/calls.md |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.

@@ -1,5 +1,5 @@
-//! The calls of the whole process (10 §3): which ids are taken by which group, and how many there are. Joins and leaves
-//! look at it under a lock; a MEDIA frame only says through [`Life`] that its call is alive.
+//! The process-wide table of call ids and their groups (docs/protocol/calls.md). Joins and leaves take its lock; MEDIA
+//! only updates [`Life`].
 
 use crate::limits::IDLE_MS;
 use drover_wire::id::{CallId, GroupId};
@@ -63,7 +63,7 @@ pub(crate) enum Standing {
     Opened(Arc<Life>),
 }
 
-/// See the module.
+/// The open call ids of all shards.
 #[derive(Debug, Default)]
 pub struct CallTable {
     calls: Mutex<HashMap<CallId, Place>>,

@@ -1,5 +1,4 @@
-//! Clients: a [`Session`] and one or more kinds of behaviour. A kind is one file: what it does when its turn comes, and
-//! what it makes of the answers to what it asked.
+//! Simulated clients: a [`Session`] and one or more behaviours, each in its own file.
 //!
 //! | Kind | Does |
 //! | --- | --- |

@@ -1,10 +1,10 @@
-//! What came to pass, counted: a simulator that never meets a full queue proves nothing about full queues.
+//! Counts the situations that runs reached. One that never occurs is not tested.
 
 use drover_engine::metrics::Metrics;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// See the module.
+/// How often each situation occurred.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
 

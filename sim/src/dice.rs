@@ -1,5 +1,4 @@
-//! Chance, from one seed. Every concern has a stream of its own, so that one that draws more or less leaves the others
-//! as they were.
+//! Seeded randomness. Each concern has its own stream, so a change in one leaves the others alone.
 
 /// A stream of draws.
 #[derive(Clone, Debug)]

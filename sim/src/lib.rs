@@ -1,4 +1,4 @@
-//! The real engine in a simulated world: one process, one thread, one seed (architecture.md §4). Network, clock, store
+//! The real engine in a simulated world: one process, one thread, one seed (docs/architecture.md). Network, clock, store
 //! and clients are simulated at the borders that production uses; nothing inside is replaced.
 //!
 //! | Module | Story |

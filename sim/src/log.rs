@@ -1,5 +1,4 @@
-//! What the engine logs, read as it is written: no line may carry an address, a key, a token, a code or a group's whole
-//! name (architecture.md §9, invariant 7; 13 §d.1).
+//! Checks that no log line contains an address, key, token, code or whole group id (docs/architecture.md).
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};

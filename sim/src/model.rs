@@ -1,5 +1,4 @@
-//! What may be expected of the relay, and the only place where the invariants of architecture.md §9 are judged. The
-//! model learns from what clients were told and looks at the disk; it never asks the engine.
+//! Checks the invariants of docs/architecture.md. The model observes clients and the disk, never the engine.
 //!
 //! | Invariant | Judged in |
 //! | --- | --- |
@@ -10,9 +9,9 @@
 //! | 5: what is bounded stays in its bound | [`Model::queued`] |
 //! | 6: everything after the cursor, or a notice | [`Subscription`] |
 //! | 7: nothing in the log that identifies | [`Model::logged`] |
-//! | a key package is handed out once (07 A3) | [`Shelves`] |
-//! | a recovery wrap never goes back (07 B2) | [`Wraps`] |
-//! | who sleeps is woken, and nobody else (12 §5) | [`Wakes`] |
+//! | a key package is handed out once (docs/protocol/keys.md) | [`Shelves`] |
+//! | a recovery wrap never goes back | [`Wraps`] |
+//! | who sleeps is woken, and nobody else (docs/protocol/wake.md) | [`Wakes`] |
 //!
 //! 8 needs several nodes, which do not exist yet.
 
@@ -85,7 +84,7 @@ struct Known {
     named: BTreeSet<Hash>,
 }
 
-/// See the module.
+/// The expected state of the relay.
 pub struct Model {
     store: Arc<SimStore>,
     /// The first broken rule.
@@ -160,7 +159,7 @@ impl Model {
         self.store.on_disk(look)
     }
 
-    /// Somebody was told that this record has this number: it is durable (architecture.md §3), has had no other number,
+    /// Somebody was told that this record has this number: it is durable, has had no other number,
     /// and no other record has had this one.
     pub fn number(&mut self, stream: StreamId, seq: u64, id: Hash) {
         let durable = self.on_disk(|disk| disk.record(stream, seq).map(|r| r.id));

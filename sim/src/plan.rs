@@ -1,5 +1,5 @@
-//! What a seed decides before anything happens: how large the world is, who is in it, and how often what goes wrong.
-//! A plan is also what shrinking makes smaller, and what a seed line on the command line says.
+//! The plan drawn from a seed: the world's size, its clients and its fault rates. Shrinking and command-line options
+//! reduce it.
 
 use crate::dice::Dice;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Many seeds at once, and what is said of one that failed: the smallest world that fails alike, and its trace.
+//! Runs many seeds, and shrinks a failure to the smallest world that reproduces it.
 
 use crate::coverage::Coverage;
 use crate::plan::{Fault, Feature, Seed};

@@ -36,7 +36,7 @@ struct Inner {
     fresh_reads: Vec<u64>,
 }
 
-/// See the module.
+/// An in-memory store whose requests complete when the simulation says so.
 #[derive(Default)]
 pub struct SimStore {
     inner: Mutex<Inner>,

@@ -1,4 +1,4 @@
-//! What happened, in order: as one number that tells two runs apart, and as text when somebody wants to read it.
+//! A run's event trace, as a hash and optionally as text.
 
 use std::fmt::Write;
 use xxhash_rust::xxh3::Xxh3;
@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::Xxh3;
 /// Lines kept: the last ones.
 const LINES_KEPT: usize = 4_000;
 
-/// See the module.
+/// The running hash of all events, and the last lines of text.
 pub struct Trace {
     hash: Xxh3,
     /// Entries so far.

@@ -13,7 +13,7 @@ use model::{ABSENT, Model};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// See the module.
+/// The TrueSeal simulation and its saboteurs.
 pub const SIMULATION: Simulation = Simulation {
     name: "trueseal",
     saboteurs: &[

@@ -39,7 +39,7 @@ use drover_engine::shard::Challenges;
 use drover_engine::{Config, Directory, Shard};
 use std::sync::Arc;
 
-/// See the module.
+/// One run: the shards, the clients and everything between them.
 pub struct World {
     config: Arc<Config>,
     shards: Vec<Shard>,

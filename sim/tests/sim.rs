@@ -1,5 +1,5 @@
-//! The simulator repeats itself, meets what it is there for, finds every saboteur, and passes the seeds that once
-//! failed.
+//! The simulator is deterministic, reaches its target situations, detects every saboteur and passes its regression
+//! seeds.
 #![allow(clippy::unwrap_used)]
 
 use drover_sim::plan::{Fault, Plan, Seed};

@@ -1,5 +1,5 @@
-//! Settings in the process environment. A name that begins like one of ours and is none of ours is refused, naming the
-//! nearest (decisions.md 16): a misspelt limit must not be a limit that is off.
+//! Settings from the environment. An unknown name with one of our prefixes is refused with a suggestion, so that a typo
+//! cannot disable a limit.
 
 use super::ConfigError;
 use super::table::{IMAGE_DIGEST, PREFIXES, Section, keys};
@@ -116,7 +116,7 @@ mod tests {
         read(&vec![(name.into(), value.into())])
     }
 
-    /// decisions.md 16; W13.44.
+    /// W13.44.
     #[test]
     fn a_misspelt_name_is_refused_naming_the_nearest() {
         for (name, meant) in [

@@ -1,4 +1,4 @@
-//! relay.toml (13 §a.1): full names at top level, or lower-case ones without their prefix under `[relay]`; both may be
+//! relay.toml (docs/configuration.md): full names at top level, or lower-case ones without their prefix under `[relay]`; both may be
 //! mixed. Absence of the default file is no error. Complaints name the file and the key, and never quote a line.
 
 use super::ConfigError;

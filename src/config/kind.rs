@@ -1,5 +1,4 @@
-//! What the value of a setting may look like, and what it means. Nothing is coerced, and no complaint quotes the value:
-//! a secret that was put into the wrong variable stays unseen.
+//! The types of setting values. Errors never quote a value, since it may be a secret in the wrong variable.
 
 use crate::handoff::HandoffKey;
 use axum::http::Uri;
@@ -55,11 +54,11 @@ pub(crate) enum Kind {
     },
     /// `host:port`, split at the last colon.
     HostPort,
-    /// Where records are kept (decisions.md 15).
+    /// Where records are kept.
     Database,
     /// Where blobs are kept.
     Storage,
-    /// `off`, `file` or `dev` (decisions.md 18).
+    /// `off`, `file` or `dev`.
     Tls,
     /// An http or https address without query and fragment.
     HttpUrl,
@@ -386,7 +385,7 @@ fn parse_http_url(text: &str) -> Result<String, String> {
     Ok(text.trim_end_matches('/').to_owned())
 }
 
-/// Whether a wake may be posted there (13 §a.2): https, or http to this machine; no user, since it is printed.
+/// Whether a wake may be posted there: https, or http to this machine; no user, since it is printed.
 pub(crate) fn check_push_url(text: &str, https_only: bool) -> Result<(), String> {
     let uri: Option<Uri> = text.parse().ok();
     let authority = uri.as_ref().and_then(Uri::authority);
@@ -403,7 +402,7 @@ pub(crate) fn check_push_url(text: &str, https_only: bool) -> Result<(), String>
     }
 }
 
-/// The X25519 key of `WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY` (06 §14), in symbols of either alphabet or both.
+/// The X25519 key of `WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY`, in symbols of either alphabet or both.
 fn handoff_key(text: &str) -> Result<HandoffKey, String> {
     let config = GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)
@@ -556,7 +555,7 @@ mod tests {
         }
     }
 
-    /// decisions.md 15: what names a store, and what a PostgreSQL address is told.
+    /// What names a store, and what a PostgreSQL address is told.
     #[test]
     fn the_store_is_a_folder_or_a_cluster() {
         assert_eq!(

@@ -1,4 +1,4 @@
-//! What `--check-config` prints (13 §a.5): one line per setting with its value and where it came from.
+//! What `--check-config` prints (docs/configuration.md): one line per setting with its value and where it came from.
 
 use super::kind::Value;
 use super::table::{Key, SECTIONS, Section, Shown};

@@ -1,4 +1,4 @@
-//! Rules over several settings (13 §a.3, §e; decisions.md 18, 25, 28), in the order they are checked. Only the first
+//! Rules over several settings (docs/configuration.md), in the order they are checked. Only the first
 //! complaint is reported.
 
 use super::kind::check_push_url;
@@ -6,7 +6,7 @@ use super::table::Key;
 use super::{Config, ConfigError};
 use std::fs::File;
 
-/// The longest address a device is told to register with, bytes (13 §a.2).
+/// The longest address a device is told to register with, bytes.
 const REGISTER_URL_BYTES_MAX: usize = 512;
 
 /// Checks every rule over several settings.

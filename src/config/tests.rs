@@ -277,7 +277,7 @@ fn complaints_come_in_order() {
     refused(&wrong, "MIN_ENC");
 }
 
-/// W13.54 rule 2; W13.28, decisions.md 18.
+/// W13.54 rule 2; W13.28.
 #[test]
 fn tls_from_files_needs_both_and_nothing_else_takes_them() {
     let files = [
@@ -306,7 +306,7 @@ fn tls_from_files_needs_both_and_nothing_else_takes_them() {
     refused(&[("TLS", "dev"), files[1]], "DROVER_TLS_KEY_FILE");
 }
 
-/// W13.54 rule 3; decisions.md 25.
+/// W13.54 rule 3.
 #[test]
 fn several_processes_need_a_store_they_can_share() {
     let redis = ("REDIS_URL", "redis://:hunter2hunter2hunter2@cache/0");
@@ -327,7 +327,7 @@ fn several_processes_need_a_store_they_can_share() {
     );
 }
 
-/// W13.54 rule 4; decisions.md 28.
+/// W13.54 rule 4.
 #[test]
 fn calls_stated_on_need_a_ceiling() {
     assert_eq!(resolve(&[]).unwrap().number(Key::MaxConcurrentCalls), 8);

@@ -1,4 +1,4 @@
-//! The last line of defence for logs (13 §d.2): what looks like a secret in a finished line becomes `[redacted]`. The
+//! The last line of defence for logs (docs/operations.md): what looks like a secret in a finished line becomes `[redacted]`. The
 //! program is written so that nothing here should ever match.
 //!
 //! Works on bytes, since every pattern is ASCII: text in other scripts is never cut, and a line that is not UTF-8 is

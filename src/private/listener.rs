@@ -1,6 +1,5 @@
-//! The private listener's connections: at most so many, and none that stays without asking anything, or in the middle of
-//! asking. `axum::serve` bounds neither, and whoever reaches the port could use up the process's files, which the public
-//! listener needs.
+//! Limits the number and idle time of private connections. `axum::serve` limits neither, so they could use up the
+//! public listener's descriptors.
 
 use axum::Router;
 use axum::body::{Body, HttpBody as _, to_bytes};

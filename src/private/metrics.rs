@@ -1,4 +1,4 @@
-//! `/metrics` (13 §c.3) in Prometheus text. Written by hand: every number is an atomic that a shard owns and this page
+//! `/metrics` (docs/monitoring.md) in Prometheus text. Written by hand: every number is an atomic that a shard owns and this page
 //! sums, so a metrics library would only add a second registry. Labels come from closed sets; none names a group, a
 //! workspace, a device or an address.
 
@@ -14,7 +14,7 @@ use std::time::UNIX_EPOCH;
 /// The text format's media type.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Names of frames by tag (01 §3); place 0 counts what could not be decoded.
+/// Names of frames by tag; place 0 counts what could not be decoded.
 const TAGS: [&str; 26] = [
     "undecodable",
     "CONNECT",

@@ -1,4 +1,4 @@
-//! `/readyz` (13 §c.2): probed afresh on each request.
+//! `/readyz` (docs/monitoring.md): probed afresh on each request.
 
 use crate::config::Key;
 use crate::running::{Health, Running};
@@ -64,7 +64,7 @@ impl Readiness {
     }
 }
 
-/// Whether wakes leave. A ringer that does not answer never makes the relay unfit (12 §8).
+/// Whether wakes leave. A ringer that does not answer never makes the relay unfit.
 fn push(running: &Running) -> &'static str {
     match &running.ringer {
         None => "off",

@@ -1,4 +1,4 @@
-//! `POST /gc/sweep`: one pass of the collector, now (13 §c.1, c.5).
+//! `POST /gc/sweep`: one pass of the collector, now (c.5).
 
 use super::Surface;
 use axum::body::Bytes;

@@ -456,7 +456,7 @@ async fn the_handoff_needs_key_and_token() {
     server.stop().await;
 }
 
-/// decisions.md 49, on a running relay.
+/// On a running relay.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_further_workspace_needs_the_data_folders_key() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! Wakes that wait for the ringer: one per handle, bounded, calls first to stay (12 §6). Plain data with the time as a
-//! value; monotonic milliseconds.
+//! The bounded queue of wakes: one per handle, with calls dropped last (docs/protocol/wake.md). Times are monotonic
+//! milliseconds, passed in.
 
 use drover_engine::wake::{Category, Wake, WakeHandle};
 use std::collections::{BTreeMap, HashMap};
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(q.next_due_ms(), Some(2_004));
     }
 
-    /// The table of 12 §6, literally: a list searched from its front.
+    /// The table of docs/protocol/wake.md, literally: a list searched from its front.
     #[derive(Default)]
     struct Model {
         entries: Vec<(u8, Category, u64)>,

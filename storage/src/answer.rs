@@ -1,4 +1,4 @@
-//! Answers that are given once, whatever happens, and code of others that must not end a thread.
+//! Completion callbacks that run exactly once and cannot panic a store's thread.
 
 use crate::{Done, StoreError};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -42,7 +42,7 @@ pub enum Outcome {
     Refused,
 }
 
-/// What is unique in the whole relay (architecture.md §2, Directory).
+/// What is unique in the whole relay (Directory).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum DirectoryKind {

@@ -1,4 +1,4 @@
-//! Both stores in one folder: the default. The log is our own ([`crate::segments`]), the control store lies on fjall.
+//! The default store, in one folder: our own log ([`crate::segments`]) and a control store on fjall.
 //!
 //! | Module | Story |
 //! | --- | --- |

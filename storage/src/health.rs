@@ -1,4 +1,4 @@
-//! Whether the log takes what it is given.
+//! Whether the log accepts commits.
 
 use crate::embedded::STUCK;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -43,7 +43,7 @@ use std::fmt;
 use std::sync::Arc;
 pub use store::{Appended, Generation, Health, Partition, Records, Store};
 
-/// The name of a realm: a workspace's internal id, `ws:` and a host or a chosen name (05 §2). Never on the wire.
+/// The name of a realm: a workspace's internal id, `ws:` and a host or a chosen name. Never on the wire.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RealmId(pub Arc<str>);
 

@@ -10,9 +10,9 @@ use std::path::Path;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum StreamKind {
-    /// Encoded envelopes, numbered from 1 with gaps allowed (02 §6).
+    /// Encoded envelopes, numbered from 1 with gaps allowed.
     Envelopes = 1,
-    /// Handshake messages, dense from 0 (07 C).
+    /// Handshake messages, dense from 0.
     Handshakes = 2,
 }
 
@@ -36,12 +36,12 @@ pub struct Append {
     pub id: Hash,
     /// What is stored. For envelopes: the encoding with seq and receipt time filled in.
     pub bytes: Bytes,
-    /// What it counts in the log budget (09 §7): of an envelope its ciphertext, of a handshake all of it. Kept beside
+    /// What it counts in the log budget: of an envelope its ciphertext, of a handshake all of it. Kept beside
     /// the record, because a deletion gives it back and must not read what it deletes.
     pub budget_bytes: u32,
 }
 
-/// Records to take out of a stream (09 §4).
+/// Records to take out of a stream.
 #[derive(Clone, Debug)]
 pub struct Delete {
     /// Where from.
@@ -60,7 +60,7 @@ pub struct AppendBatch {
     /// spreads them over batches of a few thousand, so that no other caller's batch waits long.
     pub deletes: Vec<Delete>,
     /// Bytes each realm in the batch holds after it: what it appends added, what it deletes taken away (the log
-    /// budget, 04 §3.3).
+    /// budget).
     pub usage: Vec<(RealmId, u64)>,
 }
 
@@ -139,8 +139,8 @@ pub trait LogStore: Send + Sync {
     fn usage(&self, realm: RealmId, done: Done<u64>);
 
     /// The number that a group's next envelope gets at least: 1, or more after a repair, which can't know the numbers of
-    /// what it could not save, and in a copy, whose original may have gone on; none is given twice (02 §6). Handshakes stay
-    /// dense (07 C).
+    /// what it could not save, and in a copy, whose original may have gone on; none is given twice. Handshakes stay
+    /// dense.
     fn first_seq(&self) -> u64 {
         1
     }

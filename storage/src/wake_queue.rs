@@ -1,6 +1,6 @@
 //! A bounded lock-free queue whose consumers sleep when it is empty, and are woken only if they do.
 //!
-//! Waking a thread on another core costs 20–30 µs (measurements.md §6.2), a push 30 ns; so a producer wakes only a
+//! Waking a thread on another core costs 20–30 µs, a push 30 ns; so a producer wakes only a
 //! consumer that said it sleeps, and only once. The protocol, for each consumer `c`:
 //!
 //! | Producer | Consumer `c` |

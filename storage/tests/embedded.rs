@@ -459,7 +459,7 @@ fn damage_is_found_by_verification_and_the_rest_is_saved() {
     assert_eq!(store.directory(DirectoryKind::Group).expect("lists").len(), 1);
 }
 
-/// Whatever is gone, a start refuses and verification says so; a repair tells it and gives no number twice (02 §6).
+/// Whatever is gone, a start refuses and verification says so; a repair tells it and gives no number twice.
 #[test]
 fn what_is_missing_is_told_and_its_numbers_are_not_given_again() {
     let folder = tempfile::tempdir().expect("temporary folder");

@@ -131,7 +131,7 @@ async fn a_damaged_byte_in_any_file_is_refused_or_harmless() {
 }
 
 /// The segment with the last acknowledged records is gone. A start refuses, `verify` says why, `repair` saves the rest,
-/// and no number that an envelope had is given to another one (02 §6).
+/// and no number that an envelope had is given to another one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_segment_is_told_and_no_number_is_given_twice() {
     let mut relay = Relay::start(&OPEN_BUDGETS);

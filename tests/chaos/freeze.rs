@@ -1,5 +1,4 @@
-//! The process stands still for longer than every deadline it keeps (a stopped virtual machine, a laptop's lid), and goes
-//! on as if nothing had been.
+//! The process is suspended for longer than all its deadlines, and resumes normally.
 
 use crate::faults::until;
 use crate::ledger::{Fate, Ledger, OPEN_BUDGETS};

@@ -1,5 +1,5 @@
-//! The disk takes no more: `retry/backpressure`, the connection and reading stay, readiness says 503; once there is room
-//! again the same process goes on.
+//! A full disk gives `retry/backpressure` and readiness 503. Connections and reads continue, and writes resume once
+//! there is space.
 
 use crate::faults::{Faults, until};
 use crate::keeper::Keeper;

@@ -1,4 +1,4 @@
-//! One writer and its book: what was acknowledged, to be asked for afterwards.
+//! A writer that records its acknowledgements for later verification.
 
 use crate::relay::Relay;
 use drover_client::wire::error::Code;

@@ -1,5 +1,5 @@
-//! A sync fails. What the disk holds then, nobody can tell from inside: not one acknowledgement more, the process ends
-//! with 69, and the next start writes what it finds once more before it believes in it.
+//! After a failed sync nothing more is acknowledged and the process exits with 69. The next start rewrites the
+//! unconfirmed data.
 
 use crate::faults::{Faults, until};
 use crate::ledger::{Fate, Ledger, OPEN_BUDGETS};

@@ -85,7 +85,7 @@ fn sentence(done: &Output) -> String {
 }
 
 /// Whatever is wrong with an invite, one sentence says what to do. A relay answers one that is used, expired, another
-/// relay's or mistyped in the same way (06 §5).
+/// relay's or mistyped in the same way.
 #[test]
 fn an_invite_that_is_not_taken_is_told_in_one_sentence() {
     let relay = Relay::start(&[]);

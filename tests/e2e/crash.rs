@@ -1,4 +1,4 @@
-//! Invariant 1 of architecture.md §9 against the real process: what was acknowledged survives SIGKILL at any moment.
+//! Invariant 1 of docs/architecture.md against the real process: what was acknowledged survives SIGKILL at any moment.
 
 use crate::relay::Relay;
 use drover_client::wire::envelope::Envelope;
@@ -85,7 +85,7 @@ async fn write(
     }
 }
 
-/// The whole log by repeated SUB from last + 1: a backfill is bounded (02 §8).
+/// The whole log by repeated SUB from last + 1: a backfill is bounded.
 async fn read_all(relay: &Relay, device: &Identity, group: GroupId) -> HashMap<Hash, u64> {
     let hello = Hello::groups([group]);
     let mut reader = Connection::connect(&relay.endpoint(), device, &hello)

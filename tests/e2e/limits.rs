@@ -1,5 +1,4 @@
-//! The relay at the limits the system sets it: it raises what it may raise. What it does where it can't go on stands in
-//! `tests/chaos`.
+//! The relay raises its resource limits where it may. `tests/chaos` covers the cases where it can't.
 
 use crate::relay::{PROGRAM, free_address, settings};
 use std::io::{BufRead, BufReader};

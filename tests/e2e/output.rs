@@ -1,5 +1,4 @@
-//! What becomes of a command that can't print: it must not look as if it had succeeded. One whose reader has seen enough
-//! ends quietly.
+//! A command that cannot write its output fails, unless the reader closed the pipe.
 
 use crate::relay::{PROGRAM, Relay, banner};
 use std::fs::File;

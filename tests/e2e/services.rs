@@ -27,7 +27,7 @@ fn refused<T: std::fmt::Debug>(result: Result<T, Error>) -> Option<Code> {
     result.unwrap_err().refusal().map(|refusal| refusal.code)
 }
 
-/// W07.1, W07.11, W12.5 and 06 D4 from the client's side.
+/// W07.1, W07.11, W12.5 and docs/protocol/invites.md from the client's side.
 #[tokio::test(flavor = "multi_thread")]
 async fn shelves_wraps_wakes_and_refreshed_bundles() {
     let relay = Relay::start(&[]);

@@ -1,7 +1,7 @@
 //! What each attack may cost the server, and how it is measured.
 //!
-//! A bound is reckoned from the limits the server keeps, not from what was measured, plus [`SLACK_MIB`] for what the
-//! allocator and the threads take in passing.
+//! A bound is computed from the server's limits, not from measurements, plus [`SLACK_MIB`] for the allocator and
+//! threads.
 
 use crate::relay::Relay;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Sockets that say whatever they are told.
+//! Sockets that send arbitrary bytes.
 
 use crate::relay::Relay;
 use drover_client::Identity;

@@ -1,5 +1,4 @@
-//! Where a shard reads into: one buffer for all its connections, cut off piece by piece, so that an idle connection
-//! holds no buffer and a message is a slice of what was read.
+//! A shard's shared read buffer. Messages are slices of it, so an idle connection holds no buffer.
 
 use bytes::BytesMut;
 

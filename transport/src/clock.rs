@@ -35,8 +35,8 @@ const BUSY_PER_S: u64 = 50_000;
 /// How often the rate is taken.
 const WINDOW: Duration = Duration::from_millis(20);
 
-/// How long a turn should be: nothing when calm, up to a maximum when busy (architecture.md §5). Batching is what
-/// makes a busy shard cheap: one write and one sync carry what a whole turn brought (measurements.md §1.4).
+/// How long a turn should be: nothing when calm, up to a maximum when busy. Batching is what
+/// makes a busy shard cheap: one write and one sync carry what a whole turn brought.
 #[derive(Debug)]
 pub(crate) struct Pace {
     turn_max: Duration,

@@ -1,4 +1,4 @@
-//! What the binary tells the transport.
+//! The transport's settings.
 
 use crate::io::Io;
 use crate::pages::PublicPages;
@@ -25,9 +25,9 @@ pub struct RelayConfig {
     pub copy_below: usize,
     /// TLS on the public listener.
     pub tls: TlsSource,
-    /// Most connections at a time; `None` for no ceiling and then no share per source either (02 §1).
+    /// Most connections at a time; `None` for no ceiling and then no share per source either.
     pub max_connections: Option<u64>,
-    /// How many proxies in front are trusted to have written `X-Forwarded-For`; 0: none (13 §h).
+    /// How many proxies in front are trusted to have written `X-Forwarded-For`; 0: none.
     pub trusted_proxy_hops: usize,
     /// Further pages of the public listener.
     pub public: Option<Arc<dyn PublicPages>>,
@@ -53,7 +53,7 @@ pub const TURN_US_MAX: u64 = 500;
 /// 64 of 200 B 4425/1750; but 4 of 4096 B 1548/1626, 16 of 4096 B 4326/5400. Every MEDIA frame is below it.
 pub const COPY_BELOW: usize = 2048;
 
-/// Where the certificate comes from (decisions.md 18, 40).
+/// Where the certificate comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum TlsSource {
     /// Plain text: something in front terminates TLS.
@@ -67,7 +67,7 @@ pub enum TlsSource {
         key: PathBuf,
     },
     /// A self-signed certificate for the hostname, `localhost` and the loopback addresses, made in this directory
-    /// at the first start. The key is kept, because clients pin it (13 §h).
+    /// at the first start. The key is kept, because clients pin it.
     Dev {
         /// The data directory.
         dir: PathBuf,

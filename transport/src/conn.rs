@@ -1,5 +1,4 @@
-//! One connection as a shard sees it. Small: ten thousands of them do nothing most of the time, so what is rare is
-//! boxed and what is empty owns no buffer.
+//! One connection's state. Most are idle, so rare fields are boxed and empty buffers are freed.
 
 use crate::connection_limit::Permit;
 use crate::framing::Framer;
@@ -71,7 +70,7 @@ pub(crate) struct Moving {
     pub(crate) session: Box<Session>,
 }
 
-/// See the module.
+/// A socket with its TLS, framing and outbox.
 pub(crate) struct Conn<S> {
     pub(crate) socket: Socket<S>,
     pub(crate) outbox: Outbox,

@@ -1,4 +1,4 @@
-//! How many connections there may be, in all and from one source before they have authenticated (02 §1).
+//! The connection limit, and the limit on unauthenticated connections per source (docs/protocol/session.md).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -19,7 +19,7 @@ pub(crate) enum Refusal {
 
 /// How much each peer holds of something.
 pub(crate) struct Shares {
-    /// Peers are kept as a keyed hash only (13 §h).
+    /// Peers are kept as a keyed hash only.
     key: RandomState,
     held: [Mutex<HashMap<u64, u64>>; PARTS],
 }

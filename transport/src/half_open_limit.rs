@@ -1,5 +1,4 @@
-//! How many sockets may be open before their upgrade. They cost nothing to open and are nobody's yet, so without a
-//! bound of their own they would take the descriptors that the store needs to stay alive.
+//! Limits sockets that have not upgraded yet. They are cheap to open and would otherwise take the store's descriptors.
 
 use crate::connection_limit::Shares;
 use rustix::process::{Resource, getrlimit};

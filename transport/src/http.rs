@@ -13,7 +13,7 @@ pub const HEAD_BYTES_MAX: usize = 16_384;
 const HEADERS_MAX: usize = 124;
 
 /// The page behind an invite link. The same for every token, existing or not: nothing is looked up, and the secret
-/// after `#` never leaves the browser (13 §c.1).
+/// after `#` never leaves the browser.
 const JOIN_PAGE: &str = include_str!("join.html");
 
 /// What a request head asks for.
@@ -123,7 +123,7 @@ pub(crate) fn further_page(
     })
 }
 
-/// The tests before an upgrade, in the order of 02 §1, as far as they need only the request.
+/// The tests before an upgrade, in the order of docs/protocol/session.md, as far as they need only the request.
 pub(crate) fn upgrade(
     request: &httparse::Request<'_, '_>,
     head_bytes: usize,

@@ -1,5 +1,5 @@
 //! Front ends of Drover: sockets, TLS and WebSocket on one side, the engine's shards on the other
-//! (architecture.md §5). One thread per shard runs a loop; nothing on its way takes a lock or meets another thread.
+//! (docs/architecture.md). One thread per shard runs a loop; nothing on its way takes a lock or meets another thread.
 //!
 //! | Module | Story |
 //! | --- | --- |

@@ -1,6 +1,5 @@
-//! Memory that the kernel locks for io_uring. It counts against a limit of the user (`RLIMIT_MEMLOCK`), and that of a ring
-//! that was closed still counts until the kernel has taken the ring apart, a while later: one of the probe, or one of the
-//! process before this one.
+//! Locked memory for io_uring. It counts against `RLIMIT_MEMLOCK`, and a closed ring (the probe's, or a previous
+//! process's) keeps counting until the kernel has freed it.
 
 use std::io;
 use std::thread;

@@ -1,9 +1,8 @@
 //! How other threads reach a shard: a queue that never blocks and never loses, and an eventfd that is written only
-//! if the shard sleeps, once per batch (measurements.md §6).
+//! if the shard sleeps, once per batch.
 //!
-//! The queue, the sleep flag and their protocol are [`drover_storage::handoff`]'s; what is added here is that a full
-//! queue spills over. Who posts (a store's thread, another shard) must neither wait nor be refused, and what bounds
-//! the number of events is elsewhere: requests under way, connections, shards.
+//! It adds an overflow list to [`drover_storage::wake_queue`], since a store thread or another shard must neither wait
+//! nor be refused. Requests in flight, connections and shards bound the number of events.
 //!
 //! Events of one poster arrive in the order they were posted, also across a spill:
 //!

@@ -109,7 +109,7 @@ pub struct Snapshot {
     pub accept_half_open: u64,
     /// Gauge: open sockets of any kind.
     pub sockets: u64,
-    /// Gauge: permits taken, which is what the ceiling compares (02 §1).
+    /// Gauge: permits taken, which is what the ceiling compares.
     pub connections: u64,
     /// WebSocket upgrades completed.
     pub upgraded: u64,

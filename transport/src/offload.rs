@@ -1,4 +1,4 @@
-//! Work too heavy for a shard, on threads of its own: hashing one-time codes (06 §3) and reading a changed
+//! Work too heavy for a shard, on threads of its own: hashing one-time codes (docs/protocol/invites.md) and reading a changed
 //! certificate.
 
 use crossbeam::channel::{Sender, TrySendError, bounded};

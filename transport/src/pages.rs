@@ -1,4 +1,4 @@
-//! Pages of the public listener that are not the transport's own: what the binary adds to them.
+//! Extra HTTP pages that the binary adds to a listener.
 
 /// A page, whole.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The whole of it for the binary: bind, start, look at, stop.
+//! The relay's public interface: bind, start, inspect, stop.
 
 use crate::Shard;
 use crate::clock;
@@ -238,8 +238,8 @@ impl Relay {
         self.stop.has_failed()
     }
 
-    /// Stops: upgrades are refused with 503, what is under way is finished, clients are told, sockets closed
-    /// (13 §f.2). Returns when all shards have ended, at the latest shortly after `deadline`.
+    /// Stops: upgrades are refused with 503, what is under way is finished, clients are told, sockets closed.
+    /// Returns when all shards have ended, at the latest shortly after `deadline`.
     pub fn drain(mut self, deadline: Duration) {
         self.stop
             .set_deadline(clock::mono_ms(Instant::now()) + deadline.as_millis() as u64);

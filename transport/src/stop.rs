@@ -1,4 +1,4 @@
-//! How the shards stop together: none may leave while another could still need its answer.
+//! Coordinated shutdown: no shard exits while another may still need its answer.
 
 use crate::mailbox::{Mailbox, ShardEvent};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! CBOR items as a tree, and their only encoding (01 §1). Shares no code with `wire`, so that a fault there is no fault
+//! CBOR items as a tree, and their only encoding (docs/protocol/frames.md). Shares no code with `wire`, so that a fault there is no fault
 //! here; unlike `wire` it reads whatever is canonical, negative numbers, tags and floats excepted.
 
 use std::fmt;

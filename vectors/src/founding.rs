@@ -1,5 +1,5 @@
 //! Founds the workspace all scripts share: a relay gives one bootstrap invite, and its first access set already admits
-//! every actor of every script (05 §7.2, 06 §12, §13).
+//! every actor of every script (docs/protocol/access.md).
 
 use crate::cbor::Item;
 use crate::frames::{Fields, Form};

@@ -1,4 +1,4 @@
-//! Frames by name and field, from `weald/schema.json`: to bytes in either form, and bytes held against what is expected.
+//! Encodes frames in either form from `weald/schema.json`, and matches received bytes against expectations.
 
 use crate::cbor::{Item, TOLD_CHARS_MAX};
 use crate::run::blake3;
@@ -394,7 +394,7 @@ fn signature_of(sign: &Sign, given: Option<&Json>, fields: &Fields, scope: &Scop
     }
 }
 
-/// `quorum_unsigned` is `quorum` with its signatures taken out, which is what a set's signature covers (05 §4).
+/// `quorum_unsigned` is `quorum` with its signatures taken out, which is what a set's signature covers.
 fn field(fields: &Fields, name: &str) -> Result<Item, Bad> {
     if name != "quorum_unsigned" {
         return get(fields, name).cloned();

@@ -163,7 +163,7 @@ impl<'r> Interpreter<'r> {
         }
     }
 
-    /// CONNECT and AUTH as far as the script wants it (02 §4, §5).
+    /// CONNECT and AUTH as far as the script wants it.
     async fn open(
         &mut self,
         who: &str,

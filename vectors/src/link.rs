@@ -1,4 +1,4 @@
-//! One connection of a script: it speaks one form, waits for messages with patience, and says what came.
+//! One connection of a script, in one wire form, with a timeout for each message.
 
 use crate::cbor::Item;
 use crate::frames::{Fields, Form, Refusal, Schema};
@@ -51,7 +51,7 @@ pub(crate) enum Next {
     Closed(Option<u16>),
 }
 
-/// See the module.
+/// A script's connection to the relay.
 pub(crate) struct Link {
     raw: RawConnection,
     patience: Duration,
@@ -66,7 +66,7 @@ pub(crate) struct Link {
     reserve: Option<(Bytes, u32)>,
 }
 
-/// Before a JOIN is sent again, growing: relays hash a few codes at once and send the rest away (06 D18).
+/// Before a JOIN is sent again, growing: relays hash a few codes at once and send the rest away.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 const AGAIN_MAX: u32 = 40;
 

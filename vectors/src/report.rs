@@ -1,4 +1,4 @@
-//! What came out: a table for people, JSON and JUnit for machines.
+//! Results as a table, JSON and JUnit XML.
 
 use crate::frames::Form;
 use crate::script::{Level, Script};

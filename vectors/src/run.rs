@@ -1,5 +1,5 @@
-//! What one run of the runner has of its own: keys, groups and ids made from names, the relay's clock, and the
-//! workspaces it founded. Two runs never meet, even on one relay.
+//! The state of one run: its keys, groups, ids, workspaces and the relay's clock. Runs on the same relay are
+//! independent.
 
 use crate::cbor::Item;
 use crate::frames::Fields;
@@ -36,7 +36,7 @@ pub struct Head {
     pub digest: Vec<u8>,
 }
 
-/// See the module.
+/// The keys, ids and workspaces of one run.
 #[derive(Debug)]
 pub struct Run {
     id: [u8; 16],

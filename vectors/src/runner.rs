@@ -67,7 +67,7 @@ pub enum Error {
     Founding(#[from] Stop),
 }
 
-/// What to do about an invite; a relay has one answer to all that is wrong with one (06 §5).
+/// What to do about an invite; a relay has one answer to all that is wrong with one.
 fn invite_refused(second: bool, code: &str) -> String {
     let which = match second {
         false => "the invite",

@@ -32,7 +32,7 @@ const FILES: &[(&str, &str)] = &[
 pub enum Level {
     /// The protocol: every relay has to keep it.
     Required,
-    /// This project, where the protocol leaves a choice or was amended (decisions.md). Told, but no fault of another
+    /// This project, where the protocol leaves a choice or was amended. Told, but no fault of another
     /// relay.
     Drover,
 }

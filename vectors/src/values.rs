@@ -63,7 +63,7 @@ impl<'r> Scope<'r> {
         self.outsiders.iter().any(|outsider| outsider == actor)
     }
 
-    /// An actor's entry hash in its workspace (05 §2).
+    /// An actor's entry hash in its workspace.
     pub fn entry(&self, actor: &str) -> Result<[u8; 32], Bad> {
         match self.run.workspaces.get(usize::from(self.is_outsider(actor))) {
             Some(workspace) => Ok(blake3(&[&self.key(actor), &workspace.salt])),
@@ -446,7 +446,7 @@ fn as_bytes(item: &Item) -> Result<Vec<u8>, Bad> {
     }
 }
 
-/// Argon2id of a code's twelve symbols, salted with the token (06 §3).
+/// Argon2id of a code's twelve symbols, salted with the token.
 pub fn code_hash(code: &[u8], token: &[u8]) -> Result<Vec<u8>, Bad> {
     let symbols: Vec<u8> = code.iter().copied().filter(|symbol| *symbol != b'-').collect();
     let mut hash = vec![0; 32];
@@ -513,7 +513,7 @@ mod tests {
         assert!(fits(json!({"bytes": 2}), Item::Bytes(vec![1, 2])));
     }
 
-    /// 06 §3, and the wrong code hashes to something else.
+    /// docs/protocol/invites.md, and the wrong code hashes to something else.
     #[test]
     fn code_hashes() {
         let token = [0; 16];

@@ -1,9 +1,8 @@
-//! The deterministic CBOR subset (01 §1): a strict reader over a borrowed message, and a writer.
+//! The deterministic CBOR subset (docs/protocol/frames.md): a strict reader over a borrowed message, and a writer.
 //!
-//! Reading is done by hand because minicbor's decoder accepts heads that are not in their shortest form, and the
-//! subset is exactly about refusing those; the checks run in the order of 01 §1.3, since the order decides which
-//! code a WAKE frame is refused with. Nothing here allocates: strings are slices of the message, and a length or
-//! count is compared with the bytes that are left before anyone can size a buffer by it.
+//! Reading is done by hand because minicbor accepts heads that are not in their shortest form. The order of the checks
+//! decides the error code of a WAKE frame. Nothing allocates: strings are slices of the message, and every length is
+//! checked against the remaining bytes.
 //!
 //! Writing goes through minicbor's encoder, which always picks the shortest head.
 
@@ -26,8 +25,8 @@ const NULL: u64 = 22;
 /// The whole encoding of null.
 const NULL_BYTE: u8 = 0xf6;
 
-/// Why bytes are outside the subset, in the order of 01 §1.3. Frames and bodies map these to codes of the registry
-/// (01 §7), most of them all to one.
+/// Why bytes are outside the subset, in the order of docs/protocol/frames.md. Frames and bodies map these to codes of the registry,
+/// most of them all to one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The input ends before the item, its argument, or what its length or count promises.
@@ -98,7 +97,7 @@ impl<'a> Reader<'a> {
     /// An unsigned integer of any width.
     ///
     /// # Errors
-    /// Checks 1 to 5 of 01 §1.3.
+    /// Checks 1 to 5 of docs/protocol/frames.md.
     #[inline]
     pub fn uint(&mut self) -> Result<u64, Error> {
         self.expect(UINT)
@@ -134,7 +133,7 @@ impl<'a> Reader<'a> {
     /// A byte string of any length, borrowed.
     ///
     /// # Errors
-    /// Checks 1 to 6 of 01 §1.3.
+    /// Checks 1 to 6 of docs/protocol/frames.md.
     #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], Error> {
         let len = self.sized(BYTES)?;
@@ -153,7 +152,7 @@ impl<'a> Reader<'a> {
     /// A text string, borrowed.
     ///
     /// # Errors
-    /// Checks 1 to 6 of 01 §1.3, or [`Error::InvalidText`].
+    /// Checks 1 to 6 of docs/protocol/frames.md, or [`Error::InvalidText`].
     pub fn text(&mut self) -> Result<&'a str, Error> {
         let len = self.sized(TEXT)?;
         std::str::from_utf8(self.take(len)?).map_err(|_| Error::InvalidText)
@@ -162,7 +161,7 @@ impl<'a> Reader<'a> {
     /// The count of an array. It is never more than the bytes left, because an element takes at least one.
     ///
     /// # Errors
-    /// Checks 1 to 6 of 01 §1.3.
+    /// Checks 1 to 6 of docs/protocol/frames.md.
     #[inline]
     pub fn array(&mut self) -> Result<usize, Error> {
         self.sized(ARRAY)
@@ -208,10 +207,10 @@ impl<'a> Reader<'a> {
         Ok(ids)
     }
 
-    /// The count of a map's pairs; only the map form has maps (01 §8). It is never more than the bytes left.
+    /// The count of a map's pairs; only the map form has maps. It is never more than the bytes left.
     ///
     /// # Errors
-    /// Checks 1 to 6 of 01 §1.3.
+    /// Checks 1 to 6 of docs/protocol/frames.md.
     #[inline]
     pub fn map(&mut self) -> Result<usize, Error> {
         self.sized(MAP)
@@ -221,7 +220,7 @@ impl<'a> Reader<'a> {
     /// inside are not compared.
     ///
     /// # Errors
-    /// Checks 1 to 6 of 01 §1.3, or [`Error::InvalidText`].
+    /// Checks 1 to 6 of docs/protocol/frames.md, or [`Error::InvalidText`].
     pub fn skip(&mut self) -> Result<(), Error> {
         // Counts are bounded by the bytes left at their heads, so their sum stays far below 2^64.
         let mut items = 1u64;
@@ -243,7 +242,7 @@ impl<'a> Reader<'a> {
     /// `false` or `true`.
     ///
     /// # Errors
-    /// Checks 1 to 5 of 01 §1.3.
+    /// Checks 1 to 5 of docs/protocol/frames.md.
     pub fn bool(&mut self) -> Result<bool, Error> {
         match self.expect(SIMPLE)? {
             FALSE => Ok(false),
@@ -255,7 +254,7 @@ impl<'a> Reader<'a> {
     /// Null.
     ///
     /// # Errors
-    /// Checks 1 to 5 of 01 §1.3.
+    /// Checks 1 to 5 of docs/protocol/frames.md.
     pub fn null(&mut self) -> Result<(), Error> {
         // No other form can carry 22: `f8 16` is not the shortest, a float's argument is larger.
         if self.expect(SIMPLE)? == NULL {

@@ -63,7 +63,7 @@ macro_rules! bytes_id {
             }
         }
 
-        // Twelve hex digits at most: what 13-operations.md §d.1 lets a debug line show of a group.
+        // Twelve hex digits at most: what docs/operations.md lets a debug line show of a group.
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 for byte in self.0.iter().take(6) {
@@ -88,7 +88,7 @@ bytes_id!(
     PublicKey, 32
 );
 bytes_id!(
-    /// What the relay knows a principal by: `H(public key ‖ workspace salt)` (05 §2).
+    /// What the relay knows a principal by: `H(public key ‖ workspace salt)`.
     EntryHash, 32
 );
 bytes_id!(
@@ -96,23 +96,23 @@ bytes_id!(
     Signature, 64
 );
 bytes_id!(
-    /// An invite's token (06 §1).
+    /// An invite's token.
     Token, 16
 );
 bytes_id!(
-    /// A joiner's nonce (06 §1).
+    /// A joiner's nonce.
     Nonce, 16
 );
 bytes_id!(
-    /// What a recovery wrap is kept under: blinded by clients, never computed here (07 B1).
+    /// What a recovery wrap is kept under: blinded by clients, never computed here.
     WrapTag, 32
 );
 bytes_id!(
-    /// A call (10 §1).
+    /// A call.
     CallId, 16
 );
 bytes_id!(
-    /// The random 32 bytes a workspace hashes its principals with (05 §2).
+    /// The random 32 bytes a workspace hashes its principals with.
     Salt, 32
 );
 

@@ -2,7 +2,7 @@
 //!
 //! | Module | Story |
 //! | --- | --- |
-//! | [`cbor`] | the deterministic CBOR subset of spec/weald/01-wire.md §1 |
+//! | [`cbor`] | the deterministic CBOR subset of docs/protocol/frames.md |
 //! | [`id`] | the fixed-width names everything else is built from |
 //! | [`ws`] | WebSocket heads of whole data messages (RFC 6455) |
 //! | [`quic`] | varints, hello, stream headers and close codes of the QUIC mapping |

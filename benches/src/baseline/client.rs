@@ -1,4 +1,4 @@
-//! The loading side of a baseline: the calling thread.
+//! The client side of a baseline. It runs on the calling thread.
 
 use super::socket::Socket;
 use super::{ACK_BYTES, Plan, RAMP, READ_BYTES, STREAM_BATCH, TICK, Work};

@@ -1,7 +1,6 @@
-//! Raw forwarding of calls: one thread, one epoll loop, fixed-length messages from each connection to the others of its
-//! call. Nothing is parsed, unmasked or judged; bytes are copied to each recipient's buffer and each buffer is written
-//! once per turn. The load is the relay's own, and like the relay it is a process of its own, so the two differ in what the
-//! server does and nothing else.
+//! A raw call forwarder: one thread and one epoll loop copy fixed-length messages to the other participants, with one
+//! write per recipient and turn. It parses, unmasks and checks nothing. It gets the relay's load and runs in its own
+//! process, so only the server's work differs.
 
 use super::quic::{self, Stack};
 use super::socket::Socket;

@@ -11,9 +11,8 @@
 //! | [`crowd`] | its sockets |
 //! | [`sink`] | what they meet when no relay is attacked |
 //!
-//! What is before the upgrade is mostly the system's work, and the attackers' beside the relay on one machine. So the same
-//! attack is made on a raw sink as well, while the client works with the relay as before: `sink_times_idle` is what the
-//! machine costs the client then, `times_sink` what is left to the relay.
+//! Attacks before the upgrade mostly cost the kernel and the attackers, who share the machine. So they are repeated
+//! against a raw sink: `sink_times_idle` is the machine's share of the slowdown, and `times_sink` the relay's.
 
 pub(crate) mod attack;
 mod crowd;

@@ -1,4 +1,4 @@
-//! What is measured, and what every scenario has in common.
+//! The scenarios and their shared setup.
 
 mod access;
 mod blob;

@@ -1,4 +1,4 @@
-//! Split views: members compare how far they have seen each author, and notice who should have spoken and did not.
+//! Detects split views: members compare how far they have seen each author, and notice missing attestations.
 //!
 //! Time is cut into rounds of [`ATTEST_PERIOD_MS`]. A device attests on connect and once per round while connected, so
 //! one that writes in two rounds running without attesting in either is being silenced. The expected attesters are the
@@ -14,9 +14,9 @@
 //! | a relay claims fewer attesters than there are | [`Warning::ShrunkenSet`] |
 //! | a device neither writes nor attests; an agent is silent with its device | nothing: a shut laptop |
 //!
-//! Honest people must not set these off, or nobody heeds them. Hence two refinements: a device does not have to cover an
-//! agent before that has written, and silence counts only once an envelope has come whose sender, being connected, must
-//! have attested since anybody last did. A member that joined without the history is not warned about what it can't read.
+//! Two rules avoid false alarms. A device need not attest for an agent that has not written yet. Silence counts only
+//! after an envelope from a sender who must have attested in the meantime. A member who joined without the history gets
+//! no warning about it.
 //!
 //! [`Monitor`] is told what arrives and the time, in milliseconds of a clock that never goes back.
 

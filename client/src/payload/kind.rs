@@ -1,4 +1,4 @@
-//! Event kinds: permanent numbers, most of whose bodies nobody but their application reads.
+//! Event kinds. The numbers are permanent, and most bodies are opaque here.
 
 use std::fmt;
 

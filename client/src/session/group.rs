@@ -1,6 +1,6 @@
 //! One group on one client: subscription, replay, de-duplication, reconciliation.
 //!
-//! After SUB the relay replays a bounded part of the log without an end marker (02 §8), so a barrier (a WAKE query,
+//! After SUB the relay replays a bounded part of the log without an end marker (docs/protocol/session.md), so a barrier (a WAKE query,
 //! answered in order) follows at once. Its answer shows whether the replay reached the head that SUB_ACK named. A group
 //! that held something before always reconciles: cursors have gaps, own writes are never pushed back and deployed
 //! relays may reorder, so a cursor alone proves nothing. That costs one round when nothing is missing.
@@ -237,7 +237,7 @@ impl Group {
 
     // -- receiving
 
-    /// SUB_ACK: the answer to a SUB, or unasked: the relay skipped something (02 §9).
+    /// SUB_ACK: the answer to a SUB, or unasked: the relay skipped something.
     pub(super) fn sub_ack(&mut self, answered: bool, head: u64, barriers: bool) {
         match self.sub {
             Sub::Asked { from } if answered => {
@@ -463,7 +463,7 @@ impl Group {
             self.recon_in_flight = false;
             self.recon = Recon::Wanted;
         } else if self.sub != Sub::Off {
-            // Also when the relay failed within a replay (02 §8): the replay has to be repeated.
+            // Also when the relay failed within a replay: the replay has to be repeated.
             self.sub = Sub::Wanted;
             self.barrier_wanted = false;
         }

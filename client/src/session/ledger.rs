@@ -1,4 +1,4 @@
-//! Which answers are due, in order. Errors carry no correlation id, so the order is all there is (02 §14).
+//! Matches answers to requests by their order, since errors carry no correlation id (docs/protocol/session.md).
 //!
 //! LIVE and CALL have no answer unless they are refused. An ERROR that arrives while such a frame precedes a request
 //! may belong to either. It is given to the unanswered frame and remembered as a suspicion; a fence (a request that is

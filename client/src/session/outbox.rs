@@ -1,5 +1,5 @@
-//! Reliable writes: kept verbatim until the relay acknowledged them, sent within a window, sent again after a lost
-//! connection or a refusal that only asks for patience. Duplicates cost nothing (02 §6, §10).
+//! Reliable writes: sent within a window, kept until acknowledged, and retried after a lost connection or a temporary
+//! error (docs/protocol/session.md). The relay ignores duplicates.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -72,12 +72,12 @@ impl Write {
     }
 }
 
-/// What a refusal means for a write (04 §1).
+/// What a refusal means for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reaction {
     /// The same bytes again, after a wait.
     Again,
-    /// The relay does not know the group; naming it in CONNECT creates it (05 §10).
+    /// The relay does not know the group; naming it in CONNECT creates it.
     NameGroup,
     /// The caller has to decide.
     Fail,

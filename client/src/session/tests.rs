@@ -234,7 +234,7 @@ fn a_fresh_subscription_replays_handshakes_then_envelopes_without_reconciling() 
     assert_eq!(events[102..], [Event::CaughtUp]);
 }
 
-/// 02 §8: the replay is bounded and says so only through the head it named.
+/// The replay is bounded and says so only through the head it named.
 #[test]
 fn a_truncated_replay_is_completed_by_reconciliation() {
     let mut relay = Model::default();
@@ -252,7 +252,7 @@ fn a_truncated_replay_is_completed_by_reconciliation() {
     assert_eq!(hashes.into_iter().collect::<BTreeSet<_>>(), stored);
 }
 
-/// 02 §9 and W02.16, from the client's side.
+/// docs/protocol/session.md and W02.16, from the client's side.
 #[test]
 fn a_downgrade_is_reconciled() {
     let mut relay = Model::default();
@@ -402,7 +402,7 @@ fn reading_pauses_for_a_full_reader_only_for_a_moment() {
     assert_eq!(rig.session.pause_until(rig.now), None);
 }
 
-/// 05 §10: only CONNECT creates groups.
+/// Only CONNECT creates groups.
 #[test]
 fn an_unknown_group_is_named_once() {
     let mut relay = Model::default();
@@ -556,7 +556,7 @@ fn a_refused_subscription_ends_with_the_refusal() {
     ));
 }
 
-/// 02 §8: a store that fails within a replay says so and stays subscribed; the replay has to be asked for again.
+/// A store that fails within a replay says so and stays subscribed; the replay has to be asked for again.
 #[test]
 fn a_replay_that_failed_is_repeated() {
     let mut relay = Model::default();

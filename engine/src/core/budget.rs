@@ -1,4 +1,4 @@
-//! Windows that count (04 §3): fixed ones from the first charge, and aligned clock minutes.
+//! Rate limit windows: fixed, sliding, and aligned to clock minutes (docs/protocol/errors.md).
 
 /// A fixed 60 s window opened by its first charge; a clock that moved back opens a new one.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,4 +1,4 @@
-//! What goes out of a shard. The transport implements this over real sockets and stores, the simulator over its own.
+//! A shard's output. The transport implements it with sockets and stores; the simulator has its own.
 
 use super::{Mail, Migration};
 use crate::core::event::{ConnId, Ticket};
@@ -14,11 +14,11 @@ pub enum CloseHow {
     Flush,
     /// The same with status 1012 (shutdown).
     Restart,
-    /// Eviction: what is queued is dropped, the socket closes without an ERROR, at once (05 §9).
+    /// Eviction: what is queued is dropped, the socket closes without an ERROR, at once.
     Evict,
 }
 
-/// Why the engine ended a connection, for the counters of 13 §c.3.
+/// Why the engine ended a connection, for the counters of docs/monitoring.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum CloseReason {
@@ -34,7 +34,7 @@ pub enum CloseReason {
 #[doc(hidden)]
 pub use super::compat::{StoreRequest, Stores};
 
-/// A computation too heavy for a shard: does this one-time code hash to that value (06 §3)?
+/// A computation too heavy for a shard: does this one-time code hash to that value?
 #[derive(Clone, Debug)]
 pub struct CodeCheck {
     /// The twelve canonical symbols.
@@ -94,7 +94,7 @@ pub trait Effects {
     /// After [`crate::Flow::Pause`]: the connection's next message may be handed over.
     fn resume(&mut self, conn: ConnId);
 
-    /// The connection is authenticated: its source's share is given back (02 §1).
+    /// The connection is authenticated: its source's share is given back.
     fn authenticated(&mut self, conn: ConnId);
 
     /// Moves the connection to another shard with its socket, TLS and framing state. Its id on this shard is dead.

@@ -1,4 +1,4 @@
-//! What comes into a shard.
+//! A shard's input.
 
 use super::{Mail, Migration};
 use bytes::{Buf, Bytes};
@@ -18,14 +18,14 @@ pub struct ConnId {
 pub struct Now {
     /// Monotonic milliseconds since the process began: timers.
     pub mono_ms: u64,
-    /// Wall clock, Unix milliseconds: budgets, receipt times, expiries (02 §2).
+    /// Wall clock, Unix milliseconds: budgets, receipt times, expiries.
     pub wall_ms: u64,
 }
 
 /// Who is at the other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// The source address as text: the transport peer, or the element of the forwarded chain (02 §1). Never logged
+    /// The source address as text: the transport peer, or the element of the forwarded chain. Never logged
     /// or stored.
     pub source: Box<str>,
 }
@@ -144,12 +144,12 @@ pub enum Event {
         /// What the other shard knew of it.
         session: Box<Migration>,
     },
-    /// A pong arrived: activity, nothing else (02 §1). A ping is told by [`crate::Shard::pinged`].
+    /// A pong arrived: activity, nothing else. A ping is told by [`crate::Shard::pinged`].
     Activity {
         /// Where.
         conn: ConnId,
     },
-    /// A text message arrived: `reject/malformed_header`, close (02 §1).
+    /// A text message arrived: `reject/malformed_header`, close.
     Text {
         /// Where.
         conn: ConnId,
@@ -190,7 +190,7 @@ pub enum Event {
     Tick,
     /// There is time for a piece of an answer ([`crate::Shard::is_answering`]).
     Answer,
-    /// Stop taking connections, finish what is under way, tell every client `retry/failover` (13 §f.2). The
+    /// Stop taking connections, finish what is under way, tell every client `retry/failover`. The
     /// transport ends when [`crate::Shard::drained`] says so.
     Drain,
 }

@@ -1,4 +1,4 @@
-//! One connection's bounded outbound queue (02 §9, architecture.md §5). Plain data: the transport drains it, the
+//! One connection's bounded outbound queue (docs/architecture.md). Plain data: the transport drains it, the
 //! simulator too.
 //!
 //! Two lanes. The durable one is bounded and loses nothing; MEDIA has its own ([`Lane`]), short and drop-oldest, and
@@ -291,7 +291,7 @@ mod tests {
         bytes
     }
 
-    /// Architecture §9, 4: MEDIA waits for the rest of one message and for nothing else, however the socket takes bytes.
+    /// MEDIA waits for the rest of one message and for nothing else, however the socket takes bytes.
     #[test]
     fn media_leaves_at_the_next_end_of_a_message() {
         let durable: Vec<Vec<u8>> = (1..=4).map(|n| message(n, 200)).collect();

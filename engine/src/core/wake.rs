@@ -3,7 +3,7 @@
 use drover_storage::RealmId;
 use std::fmt;
 
-/// What a device is woken by: opaque, minted by the ringer. Never rendered anywhere (12 §9).
+/// What a device is woken by: opaque, minted by the ringer. Never rendered anywhere.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WakeHandle(pub [u8; 16]);
 
@@ -13,7 +13,7 @@ impl fmt::Debug for WakeHandle {
     }
 }
 
-/// What a device is woken for (12 §1).
+/// What a device is woken for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Category {
     /// Somebody calls.
@@ -34,7 +34,7 @@ impl Category {
         }
     }
 
-    /// Its name in a request to the ringer (12 §7).
+    /// Its name in a request to the ringer.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Message => "message",

@@ -1,4 +1,4 @@
-//! What goes back to a connection: frames in their order, refusals, and the end of a session (01 §7, 02 §8).
+//! Sends answers and errors in request order, and ends sessions (docs/protocol/frames.md).
 
 use super::{Weald, flow_of};
 use crate::core::Replies;
@@ -56,7 +56,7 @@ impl Weald {
         self.reply(conn, message::refusal(&refusal, map), fx);
     }
 
-    /// `retry/*` carries 1 to 5 seconds, spread so that clients don't all come back at once (04 decision 6).
+    /// `retry/*` carries 1 to 5 seconds, spread so that clients don't all come back at once.
     pub(super) fn jittered(&mut self, refusal: Refusal) -> Refusal {
         if refusal.code.class() != drover_wire::weald::error::Class::Retry || refusal.retry_after_s != 0 {
             return refusal;
@@ -72,7 +72,7 @@ impl Weald {
         }
     }
 
-    /// An ERROR, then the end of the socket once it has left (02 §14).
+    /// An ERROR, then the end of the socket once it has left.
     pub(super) fn fail(&mut self, conn: ConnId, refusal: Refusal, reason: CloseReason, fx: &mut dyn Effects) {
         let closed = self.session(conn).is_none_or(|s| s.state == State::Closed);
         if closed {
@@ -83,7 +83,7 @@ impl Weald {
         self.close_when_flushed(conn, CloseHow::Flush, reason, fx);
     }
 
-    /// The peer has gone and may still listen: whatever it asked for is answered, be it not durable yet (02 §2, §3).
+    /// The peer has gone and may still listen: whatever it asked for is answered, be it not durable yet.
     pub(super) fn on_left(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let is_over = self.session(conn).is_none_or(|s| s.state == State::Closed);
         if !is_over {
@@ -160,7 +160,7 @@ impl Weald {
             progress = true;
         }
         if full {
-            // The peer has ten seconds for each step it makes (02 §2, decision 1).
+            // The peer has ten seconds for each step it makes.
             if progress || session.stalled_ms.is_none() {
                 session.stalled_ms = Some(now);
             }

@@ -1,4 +1,4 @@
-//! CONNECT and AUTH: the challenge, the double admission read, and the one move to the realm's shard (02 §4, §5).
+//! CONNECT and AUTH: the challenge, the double admission read, and the one move to the realm's shard (docs/protocol/session.md).
 
 use super::PROTOCOL;
 use super::{Mail, Pending, Posted, Verdict, Waiter, Weald};
@@ -94,7 +94,7 @@ impl Weald {
         }
     }
 
-    /// 02 §4; the selected version is covered as well (02 decision 8), which only the relay can tell.
+    /// docs/protocol/session.md; the selected version is covered as well, which only the relay can tell.
     fn challenge(&self, version: u16, groups: &[GroupId]) -> [u8; 32] {
         let (secret, nonce) = self.challenges.next();
         let mut hasher = blake3::Hasher::new();
@@ -126,7 +126,7 @@ impl Weald {
         }
         session.device = Some(device);
         if !self.config.access_set {
-            // Any key may connect, bound to no workspace (05 D12).
+            // Any key may connect, bound to no workspace.
             if let Some(session) = self.session(conn) {
                 session.entry = Some(EntryHash(*blake3::hash(&device.0).as_bytes()));
             }
@@ -188,7 +188,7 @@ impl Weald {
             }
             return;
         }
-        // Nobody admits: the first candidate decides how that is said (05 §6.2 b, f).
+        // Nobody admits: the first candidate decides how that is said.
         // Unless one of them could not be asked: it might have admitted.
         let is_unsure = judging.is_unsure;
         match judging.first.take() {
@@ -230,7 +230,7 @@ impl Weald {
     }
 
     /// The second read, with everything that follows it, in one step of the realm's own shard: whichever side of it a
-    /// removal commits on, either the read refuses or the registry closes the socket (02 §5).
+    /// removal commits on, either the read refuses or the registry closes the socket.
     pub(super) fn finish_auth(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let Some(judging) = self.session(conn).and_then(|s| s.judging.as_ref()) else {
             return;
@@ -277,7 +277,7 @@ impl Weald {
         self.become_ready(conn, state, fx);
     }
 
-    /// Groups named in CONNECT that nobody owns yet, as many as the workspace's ceiling allows (05 §10).
+    /// Groups named in CONNECT that nobody owns yet, as many as the workspace's ceiling allows.
     pub(super) fn unknown_groups(&mut self, conn: ConnId, slot: u32) -> Vec<GroupId> {
         let named = self.session(conn).map(|s| s.named.clone()).unwrap_or_default();
         self.unclaimed(&named, slot)

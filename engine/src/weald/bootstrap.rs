@@ -1,4 +1,4 @@
-//! Minting a workspace: a genesis key, the one invite it signs, and the salt, in one commit (06 §12). The key's private
+//! Minting a workspace: a genesis key, the one invite it signs, and the salt, in one commit (docs/protocol/invites.md). The key's private
 //! half is dropped here, after its only signature.
 
 use crate::weald::limits::BOOTSTRAP_MS;
@@ -10,7 +10,7 @@ use drover_wire::weald::invite::{Record, canonical_code, grouped_code};
 use ed25519_dalek::SigningKey;
 use std::sync::Arc;
 
-/// Marks, in the directory, the workspace that the relay made for itself at its first start (13 B9).
+/// Marks, in the directory, the workspace that the relay made for itself at its first start.
 pub const FIRST_WORKSPACE: &[u8] = b"first";
 
 pub use crate::weald::records::Handoff;
@@ -29,7 +29,7 @@ pub struct Minted {
 }
 
 impl Minted {
-    /// Stores link and code sealed, in the same commit (06 §14, 13 B25).
+    /// Stores link and code sealed, in the same commit.
     #[must_use]
     pub fn with_handoff(mut self, handoff: Handoff) -> Self {
         let key = records::HANDOFF.to_vec();

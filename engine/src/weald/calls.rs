@@ -1,5 +1,5 @@
-//! CALL and MEDIA (10): who is in a call, who is told of it, and the path of its audio. Both are forwarded as they came
-//! and forgotten; nothing of a call is ever stored.
+//! CALL and MEDIA: call membership, signalling and audio (docs/protocol/calls.md). Both frames are forwarded unchanged
+//! and never stored.
 
 use super::Weald;
 use super::live::send_sheddable;
@@ -14,7 +14,7 @@ use drover_media::{MediaFrame, Participant};
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::{Code, Refusal};
 
-/// The first protocol version that is sent CALL and MEDIA (10 §2).
+/// The first protocol version that is sent CALL and MEDIA.
 const CALL_VERSION: u16 = 3;
 
 const OFFER: u8 = 1;
@@ -31,7 +31,7 @@ pub(super) struct Call {
 }
 
 impl Weald {
-    /// 10 §4, in its order.
+    /// docs/protocol/calls.md, in its order.
     pub(super) fn call(
         &mut self,
         conn: ConnId,
@@ -95,7 +95,7 @@ impl Weald {
         self.metrics.live_shed.add(shed);
     }
 
-    /// 10 §5, in its order. `message` is what was received, forwarded by reference.
+    /// docs/protocol/calls.md, in its order. `message` is what was received, forwarded by reference.
     pub(super) fn media(&mut self, conn: ConnId, frame: &MediaFrame, message: Inbound, fx: &mut dyn Effects) {
         if self.config.max_concurrent_calls.is_none() {
             return self.refuse(conn, Code::ProtocolUnsupported, fx);
@@ -126,7 +126,7 @@ impl Weald {
                 Code::WriterNotInAccessSet.into()
             }
         };
-        // One complaint timer over all of them (decisions.md 33).
+        // One complaint timer over all of them.
         let complain = |s: &mut crate::weald::session::Session| {
             s.media
                 .as_mut()
@@ -137,7 +137,7 @@ impl Weald {
         }
     }
 
-    /// The connection is gone: it is in no call any more (10 §3).
+    /// The connection is gone: it is in no call any more.
     pub(super) fn leave_calls(&mut self, conn: ConnId) {
         if self.session(conn).is_some_and(|s| s.media.take().is_some()) {
             self.calls.gone(conn);

@@ -1,5 +1,5 @@
-//! The chain of access sets of one workspace: what a publication must satisfy and what it changes (05 §7, §8). Pure:
-//! judged against one state, applied by the realm once the commit is durable.
+//! Validates a workspace's next access set and computes its effects (docs/protocol/access.md). Pure: the realm applies
+//! them once the commit is durable.
 
 use crate::weald::limits::ROTATION_PAUSE_MS;
 use drover_wire::id::{EntryHash, Hash, PublicKey, Salt};
@@ -7,7 +7,7 @@ use drover_wire::weald::access::{self, AccessSet, Quorum, quorum_message};
 use drover_wire::weald::error::{Code, Detail, Refusal};
 use hashbrown::{HashMap, HashSet};
 
-/// A device that a recovery key brought in and nobody has confirmed yet (05 §8).
+/// A device that a recovery key brought in and nobody has confirmed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Probation {
     pub(crate) introduced_version: u64,
@@ -17,7 +17,7 @@ pub(crate) struct Probation {
     pub(crate) cleared_version: Option<u64>,
 }
 
-/// Who may found a workspace whose genesis key is unspent (05 D4, 06 §13).
+/// Who may found a workspace whose genesis key is unspent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GenesisGate<'a> {
     /// Device hash and expiry of the live reservations on the bootstrap invite.
@@ -32,7 +32,7 @@ pub(crate) struct Acceptance {
     pub(crate) removed: Vec<EntryHash>,
     /// A recovery rotation: the spent key, the successor and the device now on probation.
     pub(crate) rotation: Option<Rotation>,
-    /// Recovery keys that may not rotate for a day from now on (05 D15): both of a rotation, since a later set may list the
+    /// Recovery keys that may not rotate for a day from now on: both of a rotation, since a later set may list the
     /// spent one again, and those that a device on probation brings in, or it would escape its limits with one of its own.
     pub(crate) resting: Vec<PublicKey>,
     /// Devices whose probation ends.
@@ -90,10 +90,10 @@ fn difference<T: Copy + Eq + std::hash::Hash>(these: &[T], without: &[T]) -> Vec
 }
 
 impl Chain {
-    /// Judges a decoded publication (05 §7), in the order that decides which code is answered.
+    /// Judges a decoded publication, in the order that decides which code is answered.
     ///
     /// # Errors
-    /// The refusal of 05 §14, with the head's digest where that table says so.
+    /// The refusal of docs/protocol/access.md, with the head's digest where that table says so.
     pub(crate) fn judge(
         &self,
         set: &AccessSet,
@@ -130,7 +130,7 @@ impl Chain {
         self.judge_quorum_keys(set, salt)?;
         let mut founder = None;
         if let Some(gate) = gate {
-            // D4: while the genesis key is unspent, only the device that holds the seat, and alone.
+            // While the genesis key is unspent, only the device that holds the seat, and alone.
             rule(set.authorizers.len() == 1 && set.authorizers[0] == set.signer)?;
             let entry = EntryHash::of(&set.signer, salt);
             rule(
@@ -177,7 +177,7 @@ impl Chain {
             (Some(a), Some(b)) => a.threshold == b.threshold && a.keys == b.keys,
             _ => false,
         };
-        // D7: only an unrestricted authorizer changes the quorum.
+        // Only an unrestricted authorizer changes the quorum.
         let acceptance = if authorizer {
             self.judge_ordinary(prior, set, &removed)?;
             rule(same_quorum || !on_probation(&set.signer))?;
@@ -210,7 +210,7 @@ impl Chain {
         Ok(acceptance)
     }
 
-    /// 05 §7.4.
+    /// docs/protocol/access.md.
     fn judge_ordinary(&self, prior: &AccessSet, set: &AccessSet, removed: &[EntryHash]) -> Judged<()> {
         rule(
             prior
@@ -233,7 +233,7 @@ impl Chain {
         Ok(())
     }
 
-    /// 05 §7.5.
+    /// docs/protocol/access.md.
     fn judge_rotation(
         &self,
         head: &Head,
@@ -273,7 +273,7 @@ impl Chain {
         })
     }
 
-    /// D7: a quorum key is neither an authorizer nor an entry.
+    /// A quorum key is neither an authorizer nor an entry.
     fn judge_quorum_keys(&self, set: &AccessSet, salt: &Salt) -> Judged<()> {
         let Some(quorum) = &set.quorum else { return Ok(()) };
         rule(quorum.keys.iter().all(|k| {
@@ -288,7 +288,7 @@ impl Chain {
             .filter(|p| p.cleared_version.is_none())
     }
 
-    /// Which probations an accepted ordinary set ends (05 §8, D5).
+    /// Which probations an accepted ordinary set ends.
     fn cleared_by(
         &self,
         head: &Head,

@@ -1,4 +1,4 @@
-//! One-time codes: what an invite's code hashes to (06 §3). Costs 19 MiB and some 20 ms: never on a shard's thread.
+//! One-time codes: what an invite's code hashes to (docs/protocol/invites.md). Costs 19 MiB and some 20 ms: never on a shard's thread.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 
@@ -26,7 +26,7 @@ pub fn matches(check: &crate::core::effects::CodeCheck) -> bool {
 mod tests {
     use super::*;
 
-    /// The examples of 06 §3.
+    /// The examples of docs/protocol/invites.md.
     #[test]
     fn hashes_are_those_of_the_specification() {
         let hex = |h: [u8; 32]| h.iter().map(|b| format!("{b:02x}")).collect::<String>();

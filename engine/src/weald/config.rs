@@ -1,8 +1,8 @@
-//! What an operator can choose, resolved: the binary reads the environment, the engine gets this.
+//! The resolved settings that the binary passes to Weald.
 
 use std::sync::Arc;
 
-/// Settings of the engine (13 §a.2). Limits of `None` are off.
+/// Settings of the engine. Limits of `None` are off.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Public name: goes into links; the first workspace is `ws:` and this.
@@ -57,7 +57,7 @@ pub struct Config {
     pub recon_piece_items: usize,
 }
 
-/// What the engine must know of the ringer (12 §8).
+/// What the engine must know of the ringer.
 #[derive(Clone, Debug)]
 pub struct Push {
     /// Where devices are told to register.

@@ -1,5 +1,5 @@
 //! Which realm owns a name: read-mostly maps shared by all shards, filled from the control store at start and kept
-//! current by the realms that claim. No hot path reads them after admission (architecture.md §2).
+//! current by the realms that claim. No hot path reads them after admission (docs/architecture.md).
 
 use crate::core::shard_of;
 use crate::weald::blob::Blobs;
@@ -121,12 +121,12 @@ impl Directory {
     }
 
     /// The workspace the relay made for itself at its first start, if it has one. Its identity was stored then; a
-    /// hostname that changed since changes links and nothing else (13 B9).
+    /// hostname that changed since changes links and nothing else.
     pub fn first(&self) -> Option<RealmId> {
         self.read(|m| m.first.clone())
     }
 
-    /// The sealed bootstrap invite of a workspace that nobody has founded yet (06 §14); it may have expired.
+    /// The sealed bootstrap invite of a workspace that nobody has founded yet; it may have expired.
     pub fn handoff(&self, realm: &RealmId) -> Option<Arc<Handoff>> {
         self.read(|m| m.handoffs.get(realm).cloned())
     }
@@ -160,7 +160,7 @@ impl Directory {
         self.read(|m| m.groups.get(group).cloned())
     }
 
-    /// The distinct owners of these groups, in order of first mention (05 §6.2 a).
+    /// The distinct owners of these groups, in order of first mention.
     pub(crate) fn owners(&self, groups: &[GroupId]) -> Vec<RealmId> {
         self.read(|m| {
             let mut owners: Vec<RealmId> = Vec::new();
@@ -251,7 +251,7 @@ impl Directory {
         });
     }
 
-    /// The workspace this device is founding (05 §6.2 d).
+    /// The workspace this device is founding.
     pub(crate) fn founding(&self, device: &PublicKey, wall_ms: u64) -> Option<RealmId> {
         self.read(|m| {
             m.unfounded

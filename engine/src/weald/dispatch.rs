@@ -1,5 +1,5 @@
-//! From a message to the flow that handles it: decoded, judged by the state × frame table (02 §3.1), passed on. A frame
-//! that has to wait is parked whole and handled again.
+//! Decodes a message, checks it against the session's state and gates, and passes it to its flow
+//! (docs/protocol/session.md). A frame that must wait is parked and dispatched again.
 
 use super::{Weald, calls};
 use crate::core::effects::{CloseHow, CloseReason, Effects};

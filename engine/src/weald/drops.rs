@@ -1,12 +1,10 @@
-//! DROP: everything of a group below a checkpoint goes, save what a checkpoint rests on (09 §2 to §4).
+//! DROP: deletes a group's envelopes below a checkpoint, except for anchors (docs/protocol/retention.md).
 //!
-//! An instruction is judged in one step, on memory. From there on what it does is fixed: nothing below its barrier comes
-//! or goes but by a DROP, and a group has one at a time. So it holds up nobody: its stages wait for the store by
-//! themselves, outside of the realm's line, and the deletion itself goes in parts, each in the shard's next commit beside
-//! the SENDs of that turn and with the log budget it leaves. A crash between two parts leaves counts that are right; the
-//! same instruction again does the rest.
+//! A request is validated in one step, in memory. Only a DROP changes what is below its barrier, and a group runs one
+//! at a time, so it needs no place in the realm's operation queue. It deletes in parts, each committed with that turn's
+//! SENDs and the new log usage. After a crash the counts are correct, and repeating the request finishes it.
 //!
-//! Anchors are stored before anything is deleted, for good, in a partition of their own for each group.
+//! Anchors are stored permanently, in one partition per group, before anything is deleted.
 
 use super::ingest::Parts;
 use super::{Pending, Weald};
@@ -195,7 +193,7 @@ fn checkpoint_key(hash: &Hash) -> Vec<u8> {
     records::key(CHECKPOINT, &[&hash.0])
 }
 
-/// Judges an instruction against one state (09 §3, rows 5 to 11); the checkpoint's number is the barrier.
+/// Judges an instruction against one state; the checkpoint's number is the barrier.
 fn judge(realm: &Realm, index: &Index, request: &Request, now_s: u64) -> Result<u64, Verdict> {
     let chain = realm.retention(&request.group).ok_or(Verdict::NoRetentionChain)?;
     if chain.frozen.is_some() {

@@ -1,5 +1,5 @@
-//! What was committed reaches the subscribers: one slice of bytes for all of them, a downgrade for those whose queue
-//! is full (02 §7, §9).
+//! Delivers committed records (docs/protocol/session.md). All subscribers share one buffer; one whose outbox is full is
+//! downgraded to reconciliation.
 
 use super::Weald;
 use super::ingest::NewHandshake;
@@ -88,7 +88,7 @@ impl Weald {
     }
 
     /// HANDSHAKE to everybody who listens, its publisher excepted. A subscriber that can't take it has to replay
-    /// from zero, so its connection ends (02 decision 3).
+    /// from zero, so its connection ends.
     pub(super) fn deliver_handshake(&mut self, handshake: &NewHandshake, fx: &mut dyn Effects) {
         let group = &mut self.groups[handshake.group as usize];
         let id = group.id;
@@ -117,8 +117,8 @@ impl Weald {
     }
 
     /// A queue that the relay has just filled itself, by a replay or an answer to RECON, says nothing of how its client
-    /// reads. A HANDSHAKE that finds no room there waits with the client's answers, as long as those may (02 §2, 03 decision
-    /// 7). Returns whether it does.
+    /// reads. A HANDSHAKE that finds no room there waits with the client's answers, as long as those may.
+    /// Returns whether it does.
     fn hold_live(&mut self, conn: ConnId, handshake: &NewHandshake, fx: &mut dyn Effects) -> bool {
         let now_ms = self.now.mono_ms;
         let Some(session) = self.session(conn) else {

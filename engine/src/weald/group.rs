@@ -1,4 +1,4 @@
-//! One group in memory: what its streams hold, who listens, and what a commit is about to add (architecture.md §3).
+//! One group in memory: its indexes, subscribers and uncommitted envelopes (docs/architecture.md).
 
 use super::indexes::IndexRead;
 use crate::core::event::ConnId;
@@ -45,7 +45,7 @@ impl Loaded {
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     pub(crate) conn: ConnId,
-    /// Its replay is still running: live frames are held back by position (02 decision 4).
+    /// Its replay is still running: live frames are held back by position.
     pub(crate) replaying: bool,
     /// A PUSH did not fit: SUB_ACK with head 0 is owed before anything else of this group.
     pub(crate) needs_recon: bool,
@@ -117,7 +117,7 @@ impl SealedRun {
     }
 }
 
-/// Bytes of a device that no other subscriber of the group has been sent (decisions.md 31).
+/// Bytes of a device that no other subscriber of the group has been sent.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// (seq, bytes, device), ascending by seq.

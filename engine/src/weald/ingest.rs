@@ -1,5 +1,5 @@
-//! SEND and HANDSHAKE: judged on memory, numbered, gathered into the shard's open batch, acknowledged once that batch
-//! is durable ([`commit`]; architecture.md §3). One batch is under way at a time; the next fills meanwhile.
+//! SEND and HANDSHAKE: validated in memory, numbered, added to the open batch, and acknowledged once that is durable
+//! ([`commit`]) (docs/architecture.md).
 
 mod commit;
 
@@ -121,7 +121,7 @@ impl Ingest {
 }
 
 impl Weald {
-    /// SEND (02 §6), row by row.
+    /// SEND, row by row.
     pub(super) fn send(
         &mut self,
         conn: ConnId,
@@ -160,30 +160,30 @@ impl Weald {
         let (bound, device, map) = (session.realm, session.device_slot, session.map);
         let ct_bytes = envelope.ct.len() as u64;
         if !seen_before {
-            self.charge_device_bytes(bound, device, ct_bytes)?; // 3, on ct (decisions.md 4, 30)
+            self.charge_device_bytes(bound, device, ct_bytes)?; // 3, on ct
         }
-        let slot = self.authorize(conn, &envelope.group)?; // 5
+        let slot = self.authorize(conn, &envelope.group)?;
         if envelope.v != 1 {
-            return Err(Code::ProtocolUnsupported.into()); // 6
+            return Err(Code::ProtocolUnsupported.into());
         }
         if envelope.enc == 0 && self.config.min_enc_mls {
-            return Err(Code::PlaintextRefused.into()); // 7
+            return Err(Code::PlaintextRefused.into());
         }
         if envelope.ct.len() > CT_BYTES_MAX {
-            return Err(Code::EnvelopeTooLarge.into()); // 8
+            return Err(Code::EnvelopeTooLarge.into());
         }
         if envelope.ct.is_empty() && !self.config.allow_empty_ct {
-            return Err(Code::MalformedHeader.into()); // 8b
+            return Err(Code::MalformedHeader.into());
         }
         if envelope.content_hash() != envelope.hash {
-            return Err(Code::HashMismatch.into()); // 9
+            return Err(Code::HashMismatch.into());
         }
         let find = |index: &Index| index.find(&envelope.hash);
         let Some(original) = self.with_index(conn, slot, Kind::ENVELOPES, message, fx, find) else {
             return Ok(());
         };
         let realm = self.groups[slot as usize].realm;
-        self.charge_ingress(realm, slot, device, ct_bytes)?; // 9b
+        self.charge_ingress(realm, slot, device, ct_bytes)?;
 
         let open = self.ingest.open_number();
         if let Some((seq, durable)) = original {
@@ -209,7 +209,7 @@ impl Weald {
             .realm_mut(realm)
             .and_then(|r| r.frozen_refusal(&envelope.group));
         if let Some(refusal) = frozen {
-            return Err(refusal); // 12
+            return Err(refusal);
         }
         if self.ingest.open.bytes >= UNCOMMITTED_BYTES_MAX {
             return Err(Code::Backpressure.into());
@@ -221,7 +221,7 @@ impl Weald {
         if let Some(limit) = limit
             && state.log_bytes.saturating_add(ct_bytes) > limit
         {
-            return Err(Refusal::number(Code::LogBudgetExhausted, limit)); // 14
+            return Err(Refusal::number(Code::LogBudgetExhausted, limit));
         }
         state.log_bytes += ct_bytes;
         self.metrics.log_bytes.add(ct_bytes);
@@ -290,7 +290,7 @@ impl Weald {
         Ok(())
     }
 
-    /// The admission-blind budgets (04 decision 3): all three are tested before any is charged.
+    /// The admission-blind budgets: all three are tested before any is charged.
     fn charge_ingress(&mut self, realm: u32, group: u32, device: u32, ct_bytes: u64) -> Result<(), Refusal> {
         let wall_ms = self.now.wall_ms;
         let over = |limit: u64, after: u32| Refusal::number(Code::GroupIngressLimited, limit).after(after);
@@ -369,7 +369,7 @@ impl Weald {
         }
     }
 
-    /// HANDSHAKE (02 §10, 07 C).
+    /// HANDSHAKE.
     pub(super) fn handshake(
         &mut self,
         conn: ConnId,

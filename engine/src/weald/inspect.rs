@@ -1,4 +1,4 @@
-//! What an operator may see of a workspace: counts, and its transparency log with its chain verified (09 §10). A shard
+//! What an operator may see of a workspace: counts, and its transparency log with its chain verified (docs/protocol/retention.md). A shard
 //! answers from its memory; a store that no relay has open is read here, with the same result.
 
 use crate::core::effects::Stores;
@@ -163,7 +163,7 @@ mod tests {
         TransparencyLog::of(&records).expect("entries that decode")
     }
 
-    /// 09 §10: each entry continues the one before it, from number 0 and a hash of zeros.
+    /// Each entry continues the one before it, from number 0 and a hash of zeros.
     #[test]
     fn a_chain_is_verified() {
         let whole = stored(&["a", "b", "c"]);

@@ -1,4 +1,4 @@
-//! LIVE: forwarded and forgotten (11).
+//! LIVE: forwarded and forgotten (docs/protocol/calls.md).
 
 use super::Weald;
 use super::fanout::notify_downgrade;
@@ -16,7 +16,7 @@ use drover_wire::weald::error::{Code, Refusal};
 /// The first protocol version that is sent LIVE.
 const LIVE_VERSION: u16 = 2;
 
-/// Queues a frame that may be shed (10 §6, 11 §4): an owed notice goes first, and the frame never causes one.
+/// Queues a frame that may be shed: an owed notice goes first, and the frame never causes one.
 pub(super) fn send_sheddable(
     subscriber: &mut Subscriber,
     group: GroupId,

@@ -1,4 +1,4 @@
-//! The map form of a session's frames (01 §8, docs/map-form.md): decoded by its own codec, decided by the same flows.
+//! The map form of a session's frames (docs/map-form.md): decoded by its own codec, decided by the same flows.
 
 use super::{Pending, Weald};
 use crate::core::Request;

@@ -1,4 +1,4 @@
-//! Outbound messages: frames behind their WebSocket heads, with the cost 02 §9 gives them.
+//! Outbound messages: frames behind their WebSocket heads, with the cost docs/protocol/session.md gives them.
 
 use crate::core::Replies;
 use crate::core::outbox::{Outbound, cost};
@@ -29,7 +29,7 @@ fn framed(payload_cost: usize, capacity: usize, encode: impl FnOnce(&mut Vec<u8>
     }
 }
 
-/// Bytes of the frame's one variable field, as 02 §9 counts them.
+/// Bytes of the frame's one variable field, as docs/protocol/session.md counts them.
 fn payload(frame: &Frame<'_>) -> usize {
     match frame {
         Frame::Push { envelope: bytes }

@@ -1,4 +1,4 @@
-//! What a shard counts. One writer (the shard), read by the metrics page; labels come from closed sets only.
+//! Weald's counters on one shard. Only the shard writes them, and labels come from fixed sets.
 
 use crate::weald::collector::report::Collected;
 

@@ -1,12 +1,9 @@
-//! One core's worth of realms and connections: events in, effects out.
+//! The Weald protocol on one shard (docs/protocol/README.md).
 //!
-//! This file is the hub: it takes events. [`dispatch`] decodes frames and asks the state × frame table, [`answers`] keeps
-//! answers in request order, [`stored`] asks the store and hands what it answers to whoever waits, [`realms`] reads
-//! workspaces into memory, [`timers`] runs the deadlines.
-//! The flows live beside it: [`admission`] (CONNECT, AUTH), [`control`] (ACCESS, JOIN, INVITE, minting), [`ingest`]
-//! (SEND, HANDSHAKE, commits), [`fanout`], [`replay`] (SUB), [`reconcile`] (RECON), [`live`], [`calls`], [`keys`],
-//! [`wrap`], [`mod@wake`], [`retention`] and [`drops`], [`collector`]; [`map_form`] is the second codec, and [`later`]
-//! answers the frames whose flow is still to come.
+//! [`rules`] receives events and [`dispatch`] decodes frames. The flows are [`auth`], [`ingest`] (SEND, HANDSHAKE),
+//! [`fanout`], [`replay`] (SUB), [`reconcile`], [`live`], [`calls`], [`control`] (ACCESS, JOIN, INVITE, KEYS, WRAP,
+//! WAKE), [`blob`], [`retention`], [`drops`] and [`collector`]. They share [`answers`], [`stored`], [`realms`],
+//! [`indexes`] and [`timers`].
 
 mod answers;
 mod auth;
@@ -143,7 +140,7 @@ impl Mail {
     }
 }
 
-/// What all shards of a process share for challenges: a secret and a counter (02 §4).
+/// What all shards of a process share for challenges: a secret and a counter.
 #[derive(Debug)]
 pub struct Challenges {
     secret: [u8; 32],
@@ -241,7 +238,7 @@ pub struct Weald {
     answering: VecDeque<ConnId>,
     /// Devices to be woken at the end of this turn.
     woken: Vec<Wake>,
-    /// Registrations of the last hour by principal; reconnecting does not clear them (12 §3).
+    /// Registrations of the last hour by principal; reconnecting does not clear them.
     registered: HashMap<EntryHash, control::wake::Registered>,
     collector: collector::Collector,
     blob_tasks: blob::Tasks,
@@ -353,7 +350,7 @@ impl Weald {
         }
     }
 
-    /// Cuts a revoked device off: no frame, at once (05 §9).
+    /// Cuts a revoked device off: no frame, at once.
     fn evict(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         self.detach(conn);
         if let Some(session) = self.session(conn) {
@@ -363,7 +360,7 @@ impl Weald {
         }
     }
 
-    /// Whether this session may use that group (02 §5.2), and the group's slot.
+    /// Whether this session may use that group, and the group's slot.
     fn authorize(&mut self, conn: ConnId, group: &GroupId) -> Result<u32, Refusal> {
         let bound = self
             .session(conn)
@@ -431,7 +428,7 @@ impl Weald {
         }
     }
 
-    /// Tells a client to come back elsewhere or later; what it is owed leaves first (02 decision 14).
+    /// Tells a client to come back elsewhere or later; what it is owed leaves first.
     fn fail_over(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         // A request being worked on is answered first; that comes back here.
         let is_due = |s: &mut Session| s.state != State::Closed && !matches!(s.waiting, Waiting::Working);

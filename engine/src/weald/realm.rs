@@ -1,4 +1,4 @@
-//! One workspace in memory: everything that must be decided in one place (architecture.md §1). Decisions read this
+//! One workspace in memory: everything that must be decided in one place (docs/architecture.md). Decisions read this
 //! state; a change is made here only after its commit is durable.
 
 use crate::core::budget::{LogThrottle, Minute};
@@ -16,17 +16,17 @@ use drover_wire::weald::error::Refusal;
 use hashbrown::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// A device's SEND and chain budgets, shared by all its sockets; reconnecting does not clear them (02 §6).
+/// A device's SEND and chain budgets, shared by all its sockets; reconnecting does not clear them.
 #[derive(Debug, Default)]
 pub(crate) struct Device {
     pub(crate) frames: Minute,
     pub(crate) bytes: Minute,
-    /// Records of the retention chain (08 decision 14).
+    /// Records of the retention chain.
     pub(crate) chain: Minute,
     pub(crate) blobs: blob::Budget,
 }
 
-/// How a realm admits a device (05 §6.2.1).
+/// How a realm admits a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// In the newest set.
@@ -243,7 +243,7 @@ impl Realm {
         frozen.then(|| self.retention.get(group).map(Retention::frozen_refusal))?
     }
 
-    /// Judges a device against the newest state (05 §6.2).
+    /// Judges a device against the newest state.
     pub(crate) fn admits(&self, device: &PublicKey, wall_ms: u64) -> (Admission, EntryHash) {
         let entry = EntryHash::of(device, &self.salt);
         (self.admits_entry(&entry, wall_ms), entry)

@@ -1,4 +1,4 @@
-//! Which realms are in memory: reading them, serving who waits for it, and giving one up whose state is uncertain.
+//! Loads realms, serves the requests that waited for them, and drops a realm whose stored state is uncertain.
 
 use super::{Mail, Pending, Posted, RealmState, Records, Verdict, Waiter, Weald, control, control::wake};
 use crate::core::effects::{CloseReason, Effects};
@@ -217,7 +217,7 @@ impl Weald {
             }
             Waiter::ForgetHandle(_) => {} // the next wake finds out again
             Waiter::Wake(category) if is_there => self.wake_absent(slot, category),
-            Waiter::Wake(_) => {} // a failed read wakes nobody (12 §5)
+            Waiter::Wake(_) => {} // a failed read wakes nobody
             Waiter::SetQuota(quota) => self.enqueue(slot, quota, fx),
             Waiter::Sweep => self.sweep_realm(slot, is_there, fx),
             Waiter::Remote { origin, request } => self.send_answer(origin, control::unread(&request), fx),
@@ -233,8 +233,7 @@ impl Weald {
         Code::Backpressure.into()
     }
 
-    /// The store's answer about this realm is unknown: forget it, end its connections, load it again on next use
-    /// (decisions.md 47).
+    /// The store's answer about this realm is unknown: forget it, end its connections, load it again on next use.
     pub(super) fn drop_realm(&mut self, slot: u32, fx: &mut dyn Effects) {
         if !matches!(self.realms[slot].state, RealmState::Ready(_)) {
             return;

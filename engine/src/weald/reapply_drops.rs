@@ -1,5 +1,5 @@
-//! Doing again what DROPs did, in a store that was saved from a damaged one: a commit that deleted may be among what was
-//! lost, and what was deleted once stays deleted (09 §4). The anchors and checkpoints say what that was.
+//! Reapplies DROPs after a repair, from their anchors and checkpoints (docs/protocol/retention.md). The commit that
+//! deleted an envelope may have been lost, and it must stay deleted.
 
 use super::drops::{Doomed, anchors_of, anchors_partition};
 use crate::core::effects::Stores;

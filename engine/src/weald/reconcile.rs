@@ -208,7 +208,7 @@ impl Weald {
     }
 
     /// Pushes what fits now (room may have gone since the envelopes were asked for), then answers; spans with ids
-    /// still owed are reopened (03 §7).
+    /// still owed are reopened.
     fn finish_recon(&mut self, conn: ConnId, mut round: Recon, records: &[Record], fx: &mut dyn Effects) {
         let slot = round.group;
         fx.reserve(conn, 0);

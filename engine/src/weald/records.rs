@@ -27,13 +27,13 @@ pub(crate) const ATTEMPT: &[u8] = b"attempt/";
 pub(crate) const SHELF: &[u8] = b"shelf/";
 pub(crate) const PROBATION: &[u8] = b"probation/";
 pub(crate) const ROTATION: &[u8] = b"rotation/";
-/// Wake registrations (12 §4) by entry hash.
+/// Wake registrations by entry hash.
 pub(crate) const WAKE: &[u8] = b"wake/";
 /// Where a group's retention chain stands ([`crate::weald::retention::state`]).
 pub(crate) const RETENTION: &[u8] = b"retention/";
 /// A destruction, by its group and name.
 pub(crate) const DESTRUCTION: &[u8] = b"destruction/";
-/// The transparency log (05 §13) by its sequence number.
+/// The transparency log by its sequence number.
 pub(crate) const TRANSPARENCY: &[u8] = b"transparency/";
 
 /// A key of these parts.
@@ -113,7 +113,7 @@ pub(crate) fn get<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> Result<T, StoreErro
     minicbor::decode(bytes).map_err(|_| StoreError::Damaged)
 }
 
-/// Why a grant is dead (05 §11).
+/// Why a grant is dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub(crate) enum VoidReason {
@@ -123,7 +123,7 @@ pub(crate) enum VoidReason {
     Superseded,
 }
 
-/// A provisional grant (05 §11).
+/// A provisional grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Grant {
     #[n(0)]
@@ -142,7 +142,7 @@ impl Grant {
     }
 }
 
-/// An invite's state (06 §11).
+/// An invite's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub(crate) enum InviteState {
@@ -154,7 +154,7 @@ pub(crate) enum InviteState {
     Spent,
 }
 
-/// A stored invite (06 §16).
+/// A stored invite.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Invite {
     /// The signed record as received, if it is small; a larger one lies in the partition of large values.
@@ -190,7 +190,7 @@ pub(crate) struct Invite {
     pub(crate) issued_epochs: Vec<u64>,
 }
 
-/// A refreshed bundle (06 §7).
+/// A refreshed bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Refreshed {
     #[n(0)]
@@ -214,7 +214,7 @@ impl Invite {
     }
 }
 
-/// A seat taken (06 §16, reservation).
+/// A seat taken (reservation).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Seat {
     #[n(0)]
@@ -226,7 +226,7 @@ pub(crate) struct Seat {
     pub(crate) consumed: bool,
     #[n(3)]
     pub(crate) released: bool,
-    /// Parked once (06 §10).
+    /// Parked once.
     #[n(4)]
     pub(crate) extended: bool,
 }
@@ -243,7 +243,7 @@ impl Seat {
     }
 }
 
-/// Wrong codes of one source on one token (06 §6).
+/// Wrong codes of one source on one token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Attempt {
     #[n(0)]
@@ -261,7 +261,7 @@ impl Attempt {
     }
 }
 
-/// The relay-made key that signed the bootstrap invite; its private half is dropped after signing (06 §13).
+/// The relay-made key that signed the bootstrap invite; its private half is dropped after signing.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Genesis {
     #[n(0)]
@@ -274,7 +274,7 @@ pub(crate) struct Genesis {
     pub(crate) redeemed_ms: Option<u64>,
 }
 
-/// The bootstrap invite's link and code, sealed to a key of the operator's (06 §14). Made with the invite, in the same
+/// The bootstrap invite's link and code, sealed to a key of the operator's. Made with the invite, in the same
 /// commit, and never again.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Handoff {
@@ -296,7 +296,7 @@ pub struct Handoff {
     pub recipient: [u8; 32],
 }
 
-/// A superseded wrap (07 B2).
+/// A superseded wrap.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct PriorWrap {
     #[n(0)]
@@ -308,7 +308,7 @@ pub(crate) struct PriorWrap {
     pub(crate) expires_ms: u64,
 }
 
-/// A recovery slot (07 B3), under its tag.
+/// A recovery slot, under its tag.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct WrapSlot {
     #[n(0)]
@@ -353,7 +353,7 @@ pub(crate) struct ShelfEntry {
     pub(crate) expires_ms: u64,
 }
 
-/// A device's shelf of key packages (07 A4), oldest first.
+/// A device's shelf of key packages, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Shelf {
     #[n(0)]
@@ -369,7 +369,7 @@ impl Shelf {
     }
 }
 
-/// A device's wake registration (12 §4).
+/// A device's wake registration.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct WakeRow {
     #[n(0)]
@@ -391,14 +391,14 @@ impl WakeRow {
     }
 }
 
-// By hand, because a handle is never rendered anywhere (12 §9).
+// By hand, because a handle is never rendered anywhere.
 impl std::fmt::Debug for WakeRow {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("WakeRow")
     }
 }
 
-/// A probation (05 §8).
+/// A probation.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Probation {
     #[n(0)]
@@ -411,7 +411,7 @@ pub(crate) struct Probation {
     pub(crate) cleared_version: Option<u64>,
 }
 
-/// One entry of the transparency log (05 §13).
+/// One entry of the transparency log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Transparency {
     #[n(0)]

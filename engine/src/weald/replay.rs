@@ -1,5 +1,5 @@
 //! SUB: the head, every handshake from zero, a bounded backfill, then what was committed meanwhile, then live
-//! (02 §8). Live frames of the group are held back by position until the replay ends (02 decision 4).
+//! (docs/protocol/session.md). Live frames of the group are held back by position until the replay ends.
 
 use super::{Pending, Weald};
 use crate::core::Request;
@@ -28,7 +28,7 @@ const PAGE_RECORDS: usize = 256;
 /// Bytes of handshakes read at once, so that a replay to a slow reader holds little.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// What a batch of PUSHes may take of an outbox: frames and bytes (02 §8).
+/// What a batch of PUSHes may take of an outbox: frames and bytes.
 pub(super) fn batch_room(room: Room) -> (usize, usize) {
     let queued = COST_MAX - room.cost;
     let frames = room.messages.saturating_sub(1).min(BACKFILL_FRAMES);
@@ -167,7 +167,7 @@ impl Weald {
                 let Some(session) = self.session(conn) else { return };
                 if !fits {
                     fx.watch_room(conn);
-                    // Each frame has its own ten seconds (02 §2).
+                    // Each frame has its own ten seconds.
                     if session.stalled_ms.is_none() {
                         session.stalled_ms = Some(now_ms);
                         self.arm(conn, now_ms + STALL_MS);
@@ -289,7 +289,7 @@ impl Weald {
         fx.reserve(conn, 0);
         let (slot, phase) = (replay.group, replay.phase);
         let Ok(records) = result else {
-            // The subscription stays live; the client reconciles or asks again (02 §8).
+            // The subscription stays live; the client reconciles or asks again.
             self.refuse(conn, Code::Backpressure, fx);
             return self.end_replay(conn, slot, false, fx);
         };
@@ -368,7 +368,7 @@ impl Weald {
         self.advance_replay(conn, fx);
     }
 
-    /// Envelopes reached a subscriber: they are no backlog of their writers any more (decisions.md 31).
+    /// Envelopes reached a subscriber: they are no backlog of their writers any more.
     pub(super) fn was_sent(&mut self, conn: ConnId, slot: u32, from: u64, to: u64) {
         if self.config.group_backlog_bytes.is_some() {
             let reader = self.session(conn).map(|s| s.device_slot);

@@ -114,7 +114,7 @@ impl Rules for Weald {
     }
 
     /// A ping, which `pong` answers. It leaves at once if there is room, ahead of what waits for a commit. Else it waits
-    /// like any answer: a peer that doesn't read is read no more, and has ten seconds for each step it makes (02 §2).
+    /// like any answer: a peer that doesn't read is read no more, and has ten seconds for each step it makes.
     fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
         self.now = now;
         let out = Outbound {

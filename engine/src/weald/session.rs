@@ -1,4 +1,4 @@
-//! One connection's protocol state (02 §3): what it may send now, what it is owed, what it waits for.
+//! One connection's state, and the tables of which frames it may send (docs/protocol/session.md).
 
 use crate::core::Replies;
 use crate::core::budget::Window;
@@ -17,7 +17,7 @@ use drover_wire::weald::map::{ListAnswering, Span};
 use drover_wire::weald::recon::{self, Answering, Item, item_seq};
 use std::collections::VecDeque;
 
-/// The states of 02 §3.
+/// The states of docs/protocol/session.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     /// Upgraded, nothing said.
@@ -34,7 +34,7 @@ pub(crate) enum State {
     Closed,
 }
 
-/// What the state × frame table says (02 §3.1).
+/// What the state × frame table says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Allowed {
     /// Go on.
@@ -43,7 +43,7 @@ pub(crate) enum Allowed {
     No,
 }
 
-/// The table of 02 §3.1, all 25 frames.
+/// The table of docs/protocol/session.md, all 25 frames.
 pub(crate) fn allowed(state: State, frame: &Frame<'_>) -> Allowed {
     use State::{Bootstrapping, Challenged, Fresh, Ready};
     let yes = match frame {
@@ -208,7 +208,7 @@ impl Making {
     }
 }
 
-/// A SUB's replay (02 §8): handshakes from zero, a bounded backfill, then whatever was committed meanwhile.
+/// A SUB's replay: handshakes from zero, a bounded backfill, then whatever was committed meanwhile.
 #[derive(Debug)]
 pub(crate) struct Replay {
     pub(crate) group: u32,
@@ -274,7 +274,7 @@ pub(crate) struct Budgets {
     pub(crate) drop: Window,
 }
 
-/// An AUTH under way: the candidates left to ask, the first one's verdict kept (05 §6.2 b).
+/// An AUTH under way: the candidates left to ask, the first one's verdict kept.
 #[derive(Debug)]
 pub(crate) struct Judging {
     pub(crate) device: PublicKey,
@@ -296,7 +296,7 @@ pub(crate) struct Session {
     pub(crate) state: State,
     /// Negotiated protocol version; 0 before CONNECT.
     pub(crate) version: u16,
-    /// CONNECT was a map: frames that have a map form leave in it (01 §8).
+    /// CONNECT was a map: frames that have a map form leave in it.
     pub(crate) map: bool,
     /// An oversized message gets an ERROR. A WebSocket is dropped without one.
     pub(crate) answers_oversize: bool,
@@ -308,7 +308,7 @@ pub(crate) struct Session {
     pub(crate) device: Option<PublicKey>,
     /// The entry it was admitted with.
     pub(crate) entry: Option<EntryHash>,
-    /// Admitted by a grant, which may lapse (05 D11).
+    /// Admitted by a grant, which may lapse.
     pub(crate) provisional: bool,
     /// Slot of the realm it is bound to, on this shard.
     pub(crate) realm: Option<u32>,

@@ -1,4 +1,4 @@
-//! What the store is asked for, and who gets its answers.
+//! Routes the store's answers to the flows that asked.
 
 use super::{Reply, Weald, control};
 use crate::core::effects::Effects;

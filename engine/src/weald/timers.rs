@@ -1,4 +1,4 @@
-//! What time does to a connection and to memory: deadlines, idle probes (02 §2), indexes that nobody uses.
+//! Connection deadlines, idle probes and periodic eviction (docs/protocol/session.md).
 
 use super::{SWEEP_MS, Session, Weald};
 use crate::core::effects::{CloseHow, CloseReason, Effects};
@@ -32,7 +32,7 @@ impl Weald {
         }
     }
 
-    /// One of a connection's timers is due: acts on whichever has run out and arms the next (02 §2).
+    /// One of a connection's timers is due: acts on whichever has run out and arms the next.
     pub(super) fn deadline(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let now = self.now.mono_ms;
         let (handshake_ms, idle_ms) = (self.config.handshake_timeout_ms, self.config.idle_timeout_ms);
@@ -95,7 +95,7 @@ impl Weald {
         }
     }
 
-    /// Whether the grant that admitted this session is dead by now and no set has taken its place (05 D11).
+    /// Whether the grant that admitted this session is dead by now and no set has taken its place.
     pub(super) fn has_lapsed(&mut self, conn: ConnId) -> bool {
         let wall_ms = self.now.wall_ms;
         let Some(session) = self.session(conn).filter(|s| s.provisional) else {

@@ -1,5 +1,5 @@
-//! Wakes (12): the handle a device left with us, what it wants to be woken for, and whom an event wakes. Pure; the
-//! frames are in `shard::wake`, and what becomes of a [`Wake`] is the transport's business.
+//! A workspace's push registrations (docs/protocol/wake.md). The frames are handled in `control::wake`, and the
+//! transport delivers each [`Wake`].
 
 use crate::core::event::Now;
 use crate::weald::records::WakeRow;
@@ -71,7 +71,7 @@ impl Registrations {
         self.quiet_until_ms = [0; 2];
     }
 
-    /// Something happened: the devices it wakes, in order of their entries (12 §5). `is_absent` says whether a device
+    /// Something happened: the devices it wakes, in order of their entries. `is_absent` says whether a device
     /// is in the newest set and not connected; `window_ms` is how long the queue keeps what is no call.
     pub(crate) fn wake(
         &mut self,

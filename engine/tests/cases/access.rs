@@ -1,4 +1,4 @@
-//! ACCESS: the query, the chain of sets, probation, grants, and what a removal does to sockets (05).
+//! ACCESS: the query, the chain of sets, probation, grants, and what a removal does to sockets (docs/protocol/access.md).
 
 use crate::world::*;
 use bytes::Bytes;
@@ -121,7 +121,7 @@ fn genesis_rules() {
 }
 
 /// W05.24: while the genesis key is unspent, only the device that holds the seat founds, alone and in time; a refusal
-/// leaves key and seat as they were. (05 D4)
+/// leaves key and seat as they were.
 #[test]
 fn only_the_seats_device_founds() {
     let mut w = World::new();
@@ -143,7 +143,7 @@ fn only_the_seats_device_founds() {
     w.advance(299_000);
     w.ask(c, access(&[]));
     w.advance(2_000);
-    // The seat has lapsed: the founder is told so, and its socket ends within the minute (05 D11).
+    // The seat has lapsed: the founder is told so, and its socket ends within the minute.
     assert_eq!(w.publish(c, &good), refused(DENIED));
     w.advance(60_000);
     assert_eq!(w.closed(c), Some((CloseHow::Evict, CloseReason::Evicted)));
@@ -161,7 +161,7 @@ fn only_the_seats_device_founds() {
 }
 
 /// A genesis judged in time and committed after the seat's end consumes the seat all the same: nobody else gets in by
-/// the spent invite (06 §13).
+/// the spent invite.
 #[test]
 fn slow_genesis_commit_still_spends_the_invite() {
     let mut w = World::new();
@@ -214,7 +214,7 @@ fn successor_continues_the_chain() {
     assert_eq!(w.publish(admin, &ws.next().by(&stranger)), denied_at(&ws));
     let next = ws.next().by(&ws.founder);
     w.accept(admin, &mut ws, next);
-    // An authorizer that is no entry is judged before the chain's position (05 §7.1).
+    // An authorizer that is no entry is judged before the chain's position.
     let set = ws
         .next()
         .with(|s| s.authorizers.push(stranger.public()))
@@ -337,7 +337,7 @@ fn nobody_strands_a_workspace() {
 }
 
 /// W05.11: a rotation of the right shape is accepted; each of the nine rules broken in turn is not; a second one within
-/// 24 h is not, by the successor either (05 D15). W05.25
+/// 24 h is not, by the successor either. W05.25
 #[test]
 fn rotation_rules() {
     let (mut w, mut ws, _) = founded_with(&[&Device::new(5)]);
@@ -379,9 +379,9 @@ fn rotation_rules() {
         // 9: something pinned that is no entry, or an authorizer's.
         rotation(&ws, &successor, &device, &[&extra]),
         rotation(&ws, &successor, &device, &[&ws.founder]),
-        // D6: one key as both.
+        // One key as both.
         rotation(&ws, &successor, &successor, &[]),
-        // D7: the quorum is nobody's to change in a rotation.
+        // The quorum is nobody's to change in a rotation.
         shape().with(|s| {
             s.quorum = Some(Quorum {
                 threshold: 1,
@@ -454,7 +454,7 @@ fn probation_is_a_leash() {
         })
         .by(&device);
     assert_eq!(w.publish(c, &quorum), denied_at(&ws), "D7");
-    // Plain members may be added (D8), and what is pinned may go.
+    // Plain members may be added, and what is pinned may go.
     let set = ws.adding(&[&Device::new(7)]).by(&device);
     w.accept(c, &mut ws, set);
     let set = ws.removing(&[&lost]).by(&device);
@@ -485,7 +485,7 @@ fn probation_is_a_leash() {
 }
 
 /// W05.12: enough distinct quorum signatures over this set and this device clear a probation, the signer's own
-/// included (05 D5); copies of one key and signatures over another set or device don't.
+/// included; copies of one key and signatures over another set or device don't.
 #[test]
 fn quorum_confirms_the_signer_itself() {
     let (mut w, mut ws, admin) = founded_with(&[&Device::new(5), &Device::new(6)]);
@@ -535,7 +535,7 @@ fn quorum_confirms_the_signer_itself() {
     w.accept(c, &mut ws, set);
     let set = ws.removing(&[&second]).by(&device);
     w.accept(c, &mut ws, set);
-    // D7: a quorum key that is an authorizer or an entry.
+    // A quorum key that is an authorizer or an entry.
     for key in [&device, &first] {
         let bad = ws
             .next()
@@ -633,7 +633,7 @@ fn a_hundred_evictions_take_one_turn() {
     assert!(w.is_open(bystander));
 }
 
-/// W05.18: a publisher that removes its own entry gets the digest, then its sockets close (decisions.md 14).
+/// W05.18: a publisher that removes its own entry gets the digest, then its sockets close.
 #[test]
 fn self_removal_is_answered_first() {
     let (mut w, mut ws, _) = founded_with(&[]);
@@ -691,7 +691,7 @@ fn grants_die_as_the_specification_says() {
     assert!(!w.admits(&carried, &[group(1)]), "a void is terminal");
 }
 
-/// W05.16: a device granted while it was in the set, then removed, is refused (05 D9).
+/// W05.16: a device granted while it was in the set, then removed, is refused.
 #[test]
 fn grant_given_inside_the_set_dies_with_removal() {
     let member = Device::new(5);
@@ -704,7 +704,7 @@ fn grant_given_inside_the_set_dies_with_removal() {
 }
 
 /// W05.26: a provisional socket whose grant lapsed closes silently within a minute, and its next durable write has no
-/// effect; one that a set carries by then lives on (05 D11).
+/// effect; one that a set carries by then lives on.
 #[test]
 fn lapsed_grant_ends_its_socket() {
     let (mut w, mut ws, _) = founded_with(&[]);
@@ -775,7 +775,7 @@ fn failed_publication_changes_nothing() {
 }
 
 /// A publication with an unknown outcome: the realm is loaded again, its connections are sent away with
-/// `retry/failover`, and the truth is what the store says (decisions.md 47). W05.23
+/// `retry/failover`, and the truth is what the store says. W05.23
 #[test]
 fn unknown_publication_is_read_back() {
     for (fault, kept) in [(Fault::UnknownKept, true), (Fault::UnknownLost, false)] {
@@ -827,7 +827,7 @@ fn refused_check_loads_the_realm_again() {
     assert!(w.admits(&Device::new(5), &[group(1)]));
 }
 
-/// The transparency log: entry 0 is the genesis, and every later kind is chained to it (05 §13, decisions.md 38).
+/// The transparency log: entry 0 is the genesis, and every later kind is chained to it.
 /// W06.20, W09.13, W09.14: entry 0 is there once, and a refused publication appends nothing.
 #[test]
 fn transparency_log_is_chained() {

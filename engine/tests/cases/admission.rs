@@ -1,4 +1,4 @@
-//! CONNECT and AUTH: who comes in, through which workspace, and who doesn't (02 §4, §5; 05 §6, §10).
+//! CONNECT and AUTH: which devices are admitted, and to which workspace (docs/protocol/session.md).
 
 use crate::cases::states::without_grants;
 use crate::world::*;
@@ -58,7 +58,7 @@ fn auth_signs_the_bare_challenge() {
     }
 }
 
-/// AUTH_ACK tells what the relay enforces (02 §5); the source's share is given back with it.
+/// AUTH_ACK tells what the relay enforces; the source's share is given back with it.
 #[test]
 fn auth_ack_reports_the_settings() {
     let mut w = World::with(config(|c| c.min_enc_mls = true));
@@ -98,7 +98,7 @@ fn stranger_is_refused_and_closed() {
     let s = w.open();
     let got = w.auth(s, &stranger, &[group(7)]);
     assert!(refused_and_closed(&mut w, s, got));
-    // The founder is not locked out by the half-done attempt (05 D17).
+    // The founder is not locked out by the half-done attempt.
     assert_eq!(w.publish(c, &set), Got::Access(set.digest().0.to_vec()));
     let s = w.open();
     let got = w.auth(s, &stranger, &[group(7)]);
@@ -331,7 +331,7 @@ fn connection_moves_to_its_realm_once() {
 }
 
 /// A device that holds a seat but no live grant comes in as founder only: ACCESS works, nothing else, and the session
-/// does not become Ready with the first set (02 §3).
+/// does not become Ready with the first set.
 #[test]
 fn founder_without_grant_is_bootstrapping() {
     let mut w = World::new();
@@ -427,7 +427,7 @@ fn auth_without_a_store_is_told_to_retry() {
     );
 }
 
-/// Of two candidates one refuses and the other can't be read: the device is not told that it has no place (02 §5.1).
+/// Of two candidates one refuses and the other can't be read: the device is not told that it has no place.
 #[test]
 fn unreadable_candidate_is_no_refusal() {
     let mut w = World::new();

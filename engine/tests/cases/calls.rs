@@ -1,4 +1,4 @@
-//! CALL and MEDIA (10): who is told, who is in, what is forwarded, and what a slow recipient loses.
+//! CALL and MEDIA: signalling, membership, forwarding and slow recipients (docs/protocol/calls.md).
 
 use crate::world::*;
 use bytes::Bytes;
@@ -517,7 +517,7 @@ fn a_wedged_recipient_loses_audio_and_nothing_else() {
     assert!(w.is_open(c[2]));
 }
 
-/// Architecture §9, 4: audio is behind at most the message whose writing broke off, not behind a durable backlog.
+/// Audio is behind at most the message whose writing broke off, not behind a durable backlog.
 #[test]
 fn audio_overtakes_a_backlog() {
     let (mut w, _, c) = in_call(2);
@@ -731,7 +731,7 @@ fn an_offer_wakes() {
 }
 
 /// CALL keeps its place among durable frames, is shed for a full queue, and comes after an owed notice; a device that is
-/// replaying hears it too. (10 §4, decisions.md 34)
+/// replaying hears it too.
 #[test]
 fn calls_wait_in_line_and_are_shed() {
     let (mut w, _, c) = members(2);

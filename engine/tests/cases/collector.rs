@@ -1,4 +1,4 @@
-//! The collector: what has expired goes, in passes (09 §8, 13 §c.5), and what is merely old is counted (09 §9).
+//! The collector deletes expired records and only counts old envelopes (docs/protocol/retention.md).
 
 use crate::world::*;
 use bytes::Bytes;
@@ -237,7 +237,7 @@ fn a_pass_does_not_hold_up_the_end() {
 
 // ---- what goes
 
-/// W09.11, 12 §4: registrations past their expiry go, with their place in the directory, also while push is off.
+/// W09.11: registrations past their expiry go, with their place in the directory, also while push is off.
 #[test]
 fn expired_registrations_go() {
     let member = Device::new(5);
@@ -337,7 +337,7 @@ fn lapsed_reservations_give_their_seats_back() {
     );
 }
 
-/// 06 §10: the founder's seat comes back as well, and another device may found.
+/// The founder's seat comes back as well, and another device may found.
 #[test]
 fn a_founders_lapsed_seat_comes_back() {
     let mut w = World::with(quiet());
@@ -357,7 +357,7 @@ fn a_founders_lapsed_seat_comes_back() {
     assert!(w.try_mint("ws:one", true).is_none());
 }
 
-/// 06 §10: the sealed bootstrap invite goes with its day.
+/// The sealed bootstrap invite goes with its day.
 #[test]
 fn an_expired_handoff_goes() {
     let mut w = World::with(quiet());
@@ -451,7 +451,7 @@ fn expired_invites_end() {
     assert_eq!(w.metrics[0].collected_invites.get(), 1);
 }
 
-/// 06 D10: an ended invite goes once it is past its end and none of its devices has a live grant; until then its
+/// An ended invite goes once it is past its end and none of its devices has a live grant; until then its
 /// revocation still means something. Afterwards nothing is left of it, and its token is free.
 #[test]
 fn tombstones_go_when_they_decide_nothing() {
@@ -520,7 +520,7 @@ fn tombstones_go_when_they_decide_nothing() {
     ));
 }
 
-/// 06 §6: wrong codes are remembered as long as they count, and no longer.
+/// Wrong codes are remembered as long as they count, and no longer.
 #[test]
 fn idle_attempts_go() {
     let (mut w, ws, c) = founded(&[]);

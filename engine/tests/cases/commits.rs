@@ -1,4 +1,4 @@
-//! Commits that are slow or fail, and what is pipelined behind them (architecture.md §3, decisions.md 47).
+//! Commits that are slow or fail, and what is pipelined behind them (docs/architecture.md).
 
 use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason};
@@ -47,7 +47,7 @@ fn pipelined_answers_keep_request_order() {
     }
 }
 
-/// Nothing is acknowledged or fanned out before it is durable (architecture.md §9, 1).
+/// Nothing is acknowledged or fanned out before it is durable.
 #[test]
 fn nothing_is_told_before_it_is_durable() {
     let (mut w, ws, c) = founded();
@@ -101,7 +101,7 @@ fn reads_behind_pipelined_sends_see_them() {
 }
 
 /// A commit that did not happen: every waiter is told to come again, sockets stay, and numbers and log bytes are as if
-/// nothing had been sent (decisions.md 47). The open batch, which may hold duplicates of it, goes with it. W07.30
+/// nothing had been sent. The open batch, which may hold duplicates of it, goes with it. W07.30
 #[test]
 fn known_failure_is_taken_back() {
     let (mut w, ws, a) = founded();
@@ -169,7 +169,7 @@ fn failure_does_not_reach_back() {
 }
 
 /// A commit with an unknown outcome: the realm is given up, its connections are told `retry/failover` and closed; what
-/// the store turns out to hold is what counts (decisions.md 47).
+/// the store turns out to hold is what counts.
 #[test]
 fn unknown_outcome_gives_the_realm_up() {
     for (fault, kept) in [(Fault::UnknownKept, true), (Fault::UnknownLost, false)] {

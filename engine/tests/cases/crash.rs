@@ -1,6 +1,5 @@
-//! A crash between any two commits: every control flow is run again and again, each time with the store failing at the
-//! next of its writes, the outcome known or not, the process living on or dying there. Whatever happened, what is in
-//! the store holds together, and the same flow succeeds afterwards.
+//! Runs every control flow with a failure at each of its writes: with known or unknown outcome, with or without a
+//! crash. The store must stay consistent, and a retry must succeed.
 
 use crate::world::*;
 use drover_storage::RealmId;
@@ -666,7 +665,7 @@ fn key_packages() {
             tell(case, &Device::new(5), vec![keys_publish(&slices)]);
         },
         done: |case| {
-            // An unknown outcome may have been a publication; the client's second one doubles it (07 D11).
+            // An unknown outcome may have been a publication; the client's second one doubles it.
             let f = facts(&case.w, &case.realm);
             let shelf = Hash::of(&[&Device::new(5).public().0]);
             matches!(f.shelves.get(&shelf.0).map(Vec::len), Some(6 | 12))

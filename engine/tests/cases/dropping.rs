@@ -1,4 +1,4 @@
-//! DROP (09 §2 to §4): verdicts, what goes and what stays, the log budget, and what runs meanwhile.
+//! DROP: refusals, anchors, the log quota and concurrent traffic (docs/protocol/retention.md).
 
 use crate::world::*;
 use drover_engine::core::{Answer as StoreAnswer, Request as StoreRequest};
@@ -185,7 +185,7 @@ fn what_lies_below_a_checkpoint_goes() {
     }
 }
 
-/// 09 §4: numbers are not used again, neither at once nor after a restart, not even if all but the checkpoint went; a
+/// Numbers are not used again, neither at once nor after a restart, not even if all but the checkpoint went; a
 /// dropped envelope sent again is a new one; a kept one is a duplicate.
 #[test]
 fn numbers_are_never_used_again() {
@@ -194,7 +194,7 @@ fn numbers_are_never_used_again() {
         for n in 0..5_u8 {
             s.w.stored(s.c, group(1), &[n]);
         }
-        s.w.stored(s.c, group(1), b"checkpoint"); // 6
+        s.w.stored(s.c, group(1), b"checkpoint");
         let request = s.chain.drop(hash_of(group(1), b"checkpoint"), &[]);
         assert_eq!(s.drop(&request), ran(5, 5, 0));
         if restart {
@@ -231,13 +231,13 @@ fn anchors_are_permanent() {
     assert_eq!(s.drop(&second), ran(0, 0, 2));
     assert_eq!(s.drop(&s.below_checkpoint()), ran(0, 0, 1));
     // A snapshot above the barrier is an anchor too.
-    s.w.stored(s.c, group(1), b"third"); // 16
-    s.w.stored(s.c, group(1), b"above"); // 17
+    s.w.stored(s.c, group(1), b"third");
+    s.w.stored(s.c, group(1), b"above");
     let third = s
         .chain
         .drop(hash_of(group(1), b"third"), &[hash_of(group(1), b"above")]);
     assert_eq!(s.drop(&third), ran(0, 0, 3));
-    s.w.stored(s.c, group(1), b"fourth"); // 18
+    s.w.stored(s.c, group(1), b"fourth");
     let fourth = s.chain.drop(hash_of(group(1), b"fourth"), &[]);
     assert_eq!(s.drop(&fourth), ran(0, 0, 5));
     assert_eq!(s.seqs(), [6, 12, 15, 16, 17, 18]);
@@ -438,7 +438,7 @@ fn a_drop_before_ready_closes() {
     }
 }
 
-/// 09 decision 8: refused in read_only, whatever it says; and without a workspace.
+/// Refused in read_only, whatever it says; and without a workspace.
 #[test]
 fn read_only_deletes_nothing() {
     let mut s = Scene::new();
@@ -811,7 +811,7 @@ fn a_drop_races_a_replay() {
         } else {
             assert_eq!(s.drop(&s.below_checkpoint()), ran(10, 145, 1));
         }
-        s.w.stored(s.c, group(1), b"live"); // 15
+        s.w.stored(s.c, group(1), b"live");
         s.w.release(Kind::Read);
         let got = s.w.got(reader);
         assert_eq!(got[0], Got::SubAck(group(1), 14));

@@ -1,4 +1,4 @@
-//! INVITE and the scoped invite's life: creation, seats, commits, parking, refresh, revocation, expiry (06 §7 to §11).
+//! INVITE and the scoped invite's life: creation, seats, commits, parking, refresh, revocation, expiry (docs/protocol/invites.md).
 
 use crate::world::*;
 use bytes::Bytes;
@@ -72,7 +72,7 @@ fn one_seat_from_reserve_to_receipt() {
 }
 
 /// A lost answer may make a joiner reserve again after it committed: the seat is answered as it stands, without another
-/// one (06 §5 step 7).
+/// one.
 #[test]
 fn a_used_seat_is_answered_again() {
     let (mut w, _, admin, m) = issued(2);
@@ -113,7 +113,7 @@ fn two_scopes_take_two_commits() {
     }
 }
 
-/// A seat used up doesn't spend the invite while another one is held (06 §9, CONSUME).
+/// A seat used up doesn't spend the invite while another one is held (CONSUME).
 #[test]
 fn a_held_seat_keeps_the_invite_alive() {
     let (mut w, _, admin, m) = issued(2);
@@ -307,7 +307,7 @@ fn refresh_keeps_three_and_the_issued_one() {
     assert_eq!(got.len(), 4);
     w.restart();
     assert_eq!(w.bundles(&m.token, group(1)), got);
-    // A device that only a grant admits seals nothing (06 D4); a revoked invite takes nothing.
+    // A device that only a grant admits seals nothing; a revoked invite takes nothing.
     let c = w.login(&stranger, &[group(1)]);
     assert_eq!(w.ask1(c, refresh(&m.token, group(1), 40, b"x")), refused(DENIED));
     let admin = w.login(&ws.founder, &[group(1)]);
@@ -318,7 +318,7 @@ fn refresh_keeps_three_and_the_issued_one() {
     assert_eq!(w.beside(&ws, "invites").len(), 0);
 }
 
-/// Parking (06 §10, D4): once, to the invite's end, the grant with it; a second time says the same; a stranger's, a
+/// Parking: once, to the invite's end, the grant with it; a second time says the same; a stranger's, a
 /// lapsed, a used and a released seat are not parked.
 #[test]
 fn a_parked_seat_lasts_as_long_as_its_invite() {
@@ -342,7 +342,7 @@ fn a_parked_seat_lasts_as_long_as_its_invite() {
     let _ = admin;
 }
 
-/// A parked founder founds after its first ten minutes too, group or no group (05 §6.2 d, 06 §10).
+/// A parked founder founds after its first ten minutes too, group or no group.
 #[test]
 fn a_parked_founder_is_still_founding() {
     let mut w = World::new();
@@ -410,7 +410,7 @@ fn only_authorizers_administer_invites() {
     assert_eq!(w.records(&m.realm), before);
 }
 
-/// W06.17, W06.18: every rule of a record with its code (06 §11, D3), in the table's order, on a socket that stays up.
+/// W06.17, W06.18: every rule of a record with its code, in the table's order, on a socket that stays up.
 #[test]
 fn record_rules() {
     let (mut w, ws, admin) = founded(&[]);
@@ -587,8 +587,7 @@ fn invite_budget_is_thirty() {
 }
 
 /// W06.25: the identical record again gets its token again and no second invite; another record under that token, or
-/// one under another workspace's, is malformed (06 D6). The list: live, unexpired, not the relay's own, oldest first
-/// (D2).
+/// one under another workspace's, is malformed. The list: live, unexpired, not the relay's own, oldest first.
 #[test]
 fn a_token_is_used_once_and_lists_are_of_the_living() {
     let (mut w, ws, admin) = founded(&[]);
@@ -642,7 +641,7 @@ fn a_token_is_used_once_and_lists_are_of_the_living() {
     assert_eq!(w.invites(admin), [], "nor a revoked one");
 }
 
-/// Two workspaces that create an invite under one token in the same moment: one gets it (06 D6, decisions.md 48).
+/// Two workspaces that create an invite under one token in the same moment: one gets it.
 #[test]
 fn racing_creations_of_one_token_have_one_winner() {
     let (mut w, ws, admin) = founded(&[]);
@@ -820,7 +819,7 @@ fn an_outage_spends_nothing() {
     assert!(!w.admits(&joiner, &[group(1)]));
 }
 
-/// W06.26: bundles that can't be read are asked for again; a record that can't be read is the empty one (06 D11).
+/// W06.26: bundles that can't be read are asked for again; a record that can't be read is the empty one.
 #[test]
 fn unreadable_large_values() {
     let (mut w, ws, admin) = founded(&[]);
@@ -839,7 +838,7 @@ fn unreadable_large_values() {
     assert_eq!(w.record_of(&large.token), large.encode());
 }
 
-/// A seat's grant never shortens one that another live invite gave (06 D15).
+/// A seat's grant never shortens one that another live invite gave.
 #[test]
 fn a_grant_is_never_shortened() {
     let (mut w, ws, admin, m) = issued(1);

@@ -1,4 +1,4 @@
-//! JOIN and the bootstrap invite: seats, codes, budgets, genesis (06 §4 to §13).
+//! JOIN and the bootstrap invite: seats, codes, budgets, genesis (docs/protocol/invites.md).
 
 use crate::world::*;
 use drover_engine::bootstrap::Handoff;
@@ -320,7 +320,7 @@ fn failed_seat_commit_leaves_nothing() {
 }
 
 /// W06.23: with the store away every durable step is told to come again; with the hashing pool full as well, and the
-/// charge is given back (06 D18).
+/// charge is given back.
 #[test]
 fn join_without_a_store_or_a_hasher_comes_again() {
     let (mut w, m) = minted();
@@ -341,7 +341,7 @@ fn join_without_a_store_or_a_hasher_comes_again() {
     ));
 }
 
-/// W06.26: a record that can't be looked up is the empty one, nothing else (06 D11).
+/// W06.26: a record that can't be looked up is the empty one, nothing else.
 #[test]
 fn record_without_a_store_is_empty() {
     let (mut w, m) = minted();
@@ -536,7 +536,7 @@ fn sealed_handoff_lives_from_mint_to_genesis() {
     assert_eq!(handoff(&w), None);
 }
 
-/// 09 §10: the operator reads the log with its chain verified, of a founded workspace and of one that nobody founded;
+/// The operator reads the log with its chain verified, of a founded workspace and of one that nobody founded;
 /// a store that does not answer is no empty log.
 #[test]
 fn transparency_log_is_read_on_demand() {
@@ -572,7 +572,7 @@ fn join_budget_is_twenty() {
     assert!(matches!(w.ask1(other, record), Got::Join(_)));
 }
 
-/// W06.25: bundles of an unknown token are the empty list, as of a dead one (06 D5).
+/// W06.25: bundles of an unknown token are the empty list, as of a dead one.
 #[test]
 fn unknown_token_has_no_bundles() {
     let mut w = World::new();
@@ -628,8 +628,8 @@ fn read_only_join_writes_nothing() {
     }
 }
 
-/// A JOIN on a connection that is bound to another workspace's shard is served by a message, not by moving it
-/// (architecture.md §2); the mail's order does not matter.
+/// A JOIN on a connection that is bound to another workspace's shard is served by a message, not by moving it;
+/// the mail's order does not matter.
 #[test]
 fn join_reaches_a_realm_on_another_shard() {
     use crate::cases::admission::name_on;

@@ -1,4 +1,4 @@
-//! KEYS: shelves of one-time packages, and that none is served twice (07 A).
+//! KEYS: shelves of one-time packages, and that none is served twice (docs/protocol/keys.md).
 
 use crate::world::*;
 use drover_engine::effects::CloseReason;
@@ -371,7 +371,7 @@ fn keys_budget_and_direction() {
     assert!(!w.is_open(c));
 }
 
-/// Read-only: a publication is refused before it is charged, a fetch is served (07 D13).
+/// Read-only: a publication is refused before it is charged, a fetch is served.
 #[test]
 fn read_only_serves_fetches() {
     let (mut w, _, owner, o, _) = pair();
@@ -384,7 +384,7 @@ fn read_only_serves_fetches() {
     assert_eq!(w.ask1(c, keys_fetch(owner.public(), 8)), bundles(&[b"a"]));
 }
 
-/// A grant that lapsed publishes nothing more: the socket ends without a frame (05 D11). W05.26
+/// A grant that lapsed publishes nothing more: the socket ends without a frame. W05.26
 #[test]
 fn a_lapsed_device_publishes_nothing() {
     let (mut w, ws, _, _, _) = pair();

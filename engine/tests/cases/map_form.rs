@@ -1,4 +1,4 @@
-//! Sessions in the map form (01 §8, docs/map-form.md): the same flows as in the array form, frame by frame.
+//! Sessions in the map form (docs/map-form.md): the same flows as in the array form, frame by frame.
 
 use crate::world::*;
 use bytes::Bytes;
@@ -667,7 +667,7 @@ fn a_founder_in_the_map_form() {
     );
 }
 
-/// W01.16: the rows of SEND's table answer alike in both forms, for whatever both can say (02 §6).
+/// W01.16: the rows of SEND's table answer alike in both forms, for whatever both can say.
 #[test]
 fn send_rows_in_both_forms() {
     for form in BOTH {
@@ -713,7 +713,7 @@ fn send_rows_in_both_forms() {
 }
 
 /// A subscriber in either form that stops reading is told to reconcile once it reads again, by SUB_ACK with head 0 as an
-/// array, and gets what comes (02 §7, docs/map-form.md).
+/// array, and gets what comes (docs/map-form.md).
 #[test]
 fn a_slow_reader_in_both_forms() {
     for form in BOTH {
@@ -763,7 +763,7 @@ fn calls_are_arrays_in_a_map_session() {
     assert_eq!(got_of(&refusal).code(), Some(Code::EnvelopeTooLarge));
 }
 
-/// A CONNECT in the map form that is refused is answered in that form (01 decision 1).
+/// A CONNECT in the map form that is refused is answered in that form.
 #[test]
 fn a_refused_connect_is_answered_in_its_form() {
     let many: Vec<GroupId> = (0..257).map(group).collect();

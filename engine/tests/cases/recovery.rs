@@ -1,5 +1,5 @@
 //! Founding, recovery and grants from end to end: what a set, a rotation and a revocation do to devices that came by
-//! real invites (05 §6 to §11).
+//! real invites (docs/protocol/access.md).
 
 use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason};
@@ -43,7 +43,7 @@ fn a_founder_of_unknown_groups() {
 }
 
 /// W05.24: a founder whose groups took so long to claim that its seat has lapsed founds nothing: the set, the seat, the
-/// invite and the key go together or not at all (06 §13).
+/// invite and the key go together or not at all.
 #[test]
 fn slow_claim_of_a_founder() {
     let mut w = World::new();
@@ -104,7 +104,7 @@ fn a_dropped_joiner_does_not_come_back() {
     );
 }
 
-/// W05.16: a member that takes a seat while the set lists it, and is removed then, is refused (05 D9); so is one that
+/// W05.16: a member that takes a seat while the set lists it, and is removed then, is refused; so is one that
 /// was carried before it took the seat again.
 #[test]
 fn a_member_s_own_seat_is_no_way_back() {
@@ -197,7 +197,7 @@ fn a_second_rotation_reopens_a_probation() {
     let _ = salt;
 }
 
-/// 05 D15: a device on probation can't escape its limits with a recovery key of its own: that rests for a day, as the
+/// A device on probation can't escape its limits with a recovery key of its own: that rests for a day, as the
 /// successor of the one that brought it in does.
 #[test]
 fn a_recovery_key_brought_in_on_probation_rests() {

@@ -1,4 +1,4 @@
-//! The retention chain (08 §11, §12) and the freeze (09 §6).
+//! The retention chain (docs/protocol/retention.md) and the freeze.
 
 use crate::cases::access::give_grant;
 use crate::world::*;
@@ -369,7 +369,7 @@ fn a_position_follows_every_step() {
     assert_eq!(w.position(other, group(1)), expected);
 }
 
-/// W08.14, W08.21: the exact latest manifest sent again is acknowledged (08 decision 13), an older one is not; naming a
+/// W08.14, W08.21: the exact latest manifest sent again is acknowledged, an older one is not; naming a
 /// hash again is free.
 #[test]
 fn the_latest_manifest_is_acknowledged_again() {
@@ -409,7 +409,7 @@ fn a_manifest_that_fails_leaves_nothing() {
     }
 }
 
-/// Refused manifests are evidence: each is held once, the newest ones only (08 decision 14).
+/// Refused manifests are evidence: each is held once, the newest ones only.
 #[test]
 fn evidence_of_manifests_is_bounded() {
     let (mut w, ws, c) = founded();
@@ -480,7 +480,7 @@ fn thresholds_of_policies_and_destructions() {
     assert_eq!(w.ask1(c, destruction(&at_once)), acked(at_once.digest()));
 }
 
-/// W08.15: a session without a workspace's set has no authorizers to ask (05 D12 keeps it from here); a group without a
+/// W08.15: a session without a workspace's set has no authorizers to ask (docs/protocol/access.md keeps it from here); a group without a
 /// policy begins with version 1. Version skips, shortening and 29 days are malformed before any signature is looked at;
 /// the active policy again is acknowledged without one.
 #[test]
@@ -656,7 +656,7 @@ fn read_only_takes_no_records() {
     }
 }
 
-/// 08 §1: what does not decode is `reject/malformed_header`, socket open.
+/// What does not decode is `reject/malformed_header`, socket open.
 #[test]
 fn payloads_that_do_not_decode_are_malformed() {
     let (mut w, _, c) = founded();
@@ -674,7 +674,7 @@ fn payloads_that_do_not_decode_are_malformed() {
     assert!(w.is_open(c));
 }
 
-/// 08 decision 14: 300 records of the chain a minute and device, over all its sockets; the refusal waits 60 s and names
+/// 300 records of the chain a minute and device, over all its sockets; the refusal waits 60 s and names
 /// no limit; another device, SEND, and what is refused with the group are untouched; the next minute is free.
 #[test]
 fn chain_records_have_a_budget_of_their_own() {
@@ -742,7 +742,7 @@ fn a_store_that_is_away_changes_nothing() {
     assert!(takes(&mut w, c, b"y"), "the resolution was kept");
 }
 
-/// Answers leave in request order, whatever each of them had to wait for (08 §1).
+/// Answers leave in request order, whatever each of them had to wait for.
 #[test]
 fn answers_keep_request_order() {
     let (mut w, _, c) = founded();
@@ -769,7 +769,7 @@ fn answers_keep_request_order() {
     assert_eq!(got[3], refused(Code::GroupUnknown));
 }
 
-/// Without access sets a session has no workspace, and no group of it (05 D12).
+/// Without access sets a session has no workspace, and no group of it.
 #[test]
 fn a_session_without_a_workspace_has_no_chain() {
     let mut w = World::with(config(|c| c.access_set = false));

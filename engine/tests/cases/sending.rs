@@ -1,4 +1,4 @@
-//! SEND: its checks in order, duplicates, budgets, and what subscribers see (02 §6, §7; 04 §3).
+//! SEND: its checks in order, duplicates, budgets, and what subscribers see (docs/protocol/session.md).
 
 use crate::world::*;
 use bytes::Bytes;
@@ -104,14 +104,14 @@ fn send_rows_are_checked_in_order() {
     }
 }
 
-/// An empty `ct` is accepted where the operator says so (decisions.md 3).
+/// An empty `ct` is accepted where the operator says so.
 #[test]
 fn empty_ct_is_the_operators_choice() {
     let (mut w, _, c) = founded(config(|c| c.allow_empty_ct = true));
     assert_eq!(w.stored(c, group(1), b""), 1);
 }
 
-/// Inbound seq and ts are ignored; what is stored has the relay's (02 §6).
+/// Inbound seq and ts are ignored; what is stored has the relay's.
 #[test]
 fn relay_assigns_seq_and_time() {
     let (mut w, _, c) = founded(Config::default());
@@ -124,7 +124,7 @@ fn relay_assigns_seq_and_time() {
     assert_eq!((push.seq, push.ts_ms, push.hash), (1, EPOCH_MS + 5, hash));
 }
 
-/// W02.9: a duplicate is answered with the first number, whoever sends it, also when the log is full (04 §6 row 10);
+/// W02.9: a duplicate is answered with the first number, whoever sends it, also when the log is full;
 /// it is not fanned out again. The same bytes in another group are another envelope.
 #[test]
 fn duplicate_is_answered_with_the_first_number() {
@@ -321,7 +321,7 @@ fn subscribers_see_one_rising_order() {
 #[test]
 fn device_frame_budget_outlives_connections() {
     let (mut w, ws, c) = founded(config(|c| c.send_frames_per_minute = 5));
-    // An undecodable SEND costs a frame (decisions.md 30).
+    // An undecodable SEND costs a frame.
     assert_eq!(w.ask1(c, send_envelope(b"\xff")), refused(Code::NoncanonicalCbor));
     for n in 0..4 {
         w.stored(c, group(1), &distinct(n));
@@ -368,7 +368,7 @@ fn device_byte_budget_counts_ciphertext() {
     );
 }
 
-/// The figures of 04 §3 that an operator can change. W04.3
+/// The figures of docs/protocol/errors.md that an operator can change. W04.3
 #[test]
 fn default_budgets_are_the_specifications() {
     let c = Config::default();
@@ -411,7 +411,7 @@ fn sixty_four_largest_envelopes_fit_a_minute() {
 }
 
 /// W04.7: exactly 8 MiB go to one group in a minute, the next byte doesn't, nothing is stored and no number taken; a
-/// duplicate is charged like any other (04 decision 3); another device and another group have their own.
+/// duplicate is charged like any other; another device and another group have their own.
 #[test]
 fn group_ingress_is_eight_mebibytes() {
     let (mut w, _, c) = founded(Config::default());
@@ -578,7 +578,7 @@ fn retry_intervals_are_spread() {
     assert!(seen.len() > 2, "{seen:?}");
 }
 
-/// Who closes right behind a SEND or HANDSHAKE is told that they are stored (02 §2, §3), and of a failed commit too.
+/// Who closes right behind a SEND or HANDSHAKE is told that they are stored, and of a failed commit too.
 #[test]
 fn what_was_sent_before_a_close_is_answered() {
     let (mut w, ws, _) = founded(Config::default());

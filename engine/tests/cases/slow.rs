@@ -1,4 +1,4 @@
-//! Readers that are slow or stop, LIVE, and clients that pipeline (02 §9; 11).
+//! Readers that are slow or stop, LIVE, and clients that pipeline (docs/protocol/session.md).
 
 use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason};
@@ -458,7 +458,7 @@ fn beat_is_authorized_like_a_send() {
         w.ask1(c, live(group(9), b"x")),
         refused(Code::WriterNotInAccessSet)
     );
-    // The binding is in memory: an outage does not touch beats (11 decision 6).
+    // The binding is in memory: an outage does not touch beats.
     w.store
         .down(&[Kind::Append, Kind::Index, Kind::Load], Fault::NotCommitted);
     assert_eq!(w.ask(c, live(group(1), b"x")), []);

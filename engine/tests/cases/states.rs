@@ -1,4 +1,4 @@
-//! Which frame is taken in which state, and how a session lives and dies (02 §2 to §4).
+//! Which frame is taken in which state, and how a session lives and dies (docs/protocol/session.md).
 
 use crate::world::*;
 use bytes::Bytes;
@@ -251,7 +251,7 @@ fn state_table_decides_every_frame() {
     }
 }
 
-/// BYE is answered in kind with an empty reason, after every answer that was due, and ends the socket (02 §13).
+/// BYE is answered in kind with an empty reason, after every answer that was due, and ends the socket.
 #[test]
 fn bye_is_answered_and_closes() {
     let mut w = World::new();
@@ -269,7 +269,7 @@ fn bye_is_answered_and_closes() {
 }
 
 /// A frame that does not decode is refused and leaves the socket usable; a text message and a frame over the ceiling
-/// end it (01 §7, 02 §1, §14). W02.1
+/// end it. W02.1
 #[test]
 fn codec_failures_close_only_where_the_table_says() {
     let mut w = World::new();
@@ -368,7 +368,7 @@ fn deadlines_end_silent_sockets() {
     assert_eq!(w.closed(c), Some((CloseHow::Flush, CloseReason::IdleDeadline)));
 }
 
-/// Outbound traffic is no activity; any inbound message is (02 §2). W02.19
+/// Outbound traffic is no activity; any inbound message is. W02.19
 #[test]
 fn only_inbound_traffic_keeps_a_session() {
     let mut w = World::new();

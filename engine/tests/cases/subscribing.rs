@@ -1,4 +1,4 @@
-//! SUB and its replay, RECON, HANDSHAKE (02 §8, §10; 03; 07 C).
+//! SUB and its replay, RECON, HANDSHAKE (docs/protocol/session.md).
 
 use crate::world::*;
 use drover_engine::effects::{CloseHow, CloseReason};
@@ -215,8 +215,8 @@ fn replay_and_live_make_one_sequence() {
     assert!(shakes(&seen[..first_push]).len() >= 3);
 }
 
-/// A replay that can't be read is answered `retry/backpressure`; the subscription lives, and a second SUB replays (02
-/// §8). W02.22
+/// A replay that can't be read is answered `retry/backpressure`; the subscription lives, and a second SUB replays.
+/// W02.22
 #[test]
 fn unreadable_replay_leaves_the_subscription() {
     let (mut w, _, writer) = founded();
@@ -337,7 +337,7 @@ fn what_is_damaged_is_refused_and_the_rest_is_sent() {
     }
 }
 
-/// W03.11: an unknown group, another workspace's and a store that is away: the codes of 02 §5.2; the group is judged
+/// W03.11: an unknown group, another workspace's and a store that is away: the codes of docs/protocol/session.md; the group is judged
 /// before the payload; the socket stays.
 #[test]
 fn recon_authorizes_first() {
@@ -363,7 +363,7 @@ fn recon_authorizes_first() {
     ));
 }
 
-/// Payloads that decode as CBOR and are no message are `reject/malformed_header` (03 §2); later RECONs work. W03.5
+/// Payloads that decode as CBOR and are no message are `reject/malformed_header`; later RECONs work. W03.5
 #[test]
 fn recon_structure_is_checked() {
     let (mut w, _, c) = founded();
@@ -405,7 +405,7 @@ fn recon_budget_is_six_hundred() {
     assert!(matches!(w.ask1(c, message), Got::Recon(..)));
 }
 
-/// W03.14: in a group of more than 100 000 envelopes a client that lacks only the oldest one gets it (03 decision 3).
+/// W03.14: in a group of more than 100 000 envelopes a client that lacks only the oldest one gets it.
 #[test]
 fn the_oldest_of_a_hundred_thousand_is_found() {
     let mut w = World::with(config(|c| c.send_frames_per_minute = u64::MAX));
@@ -566,7 +566,7 @@ fn a_replay_ends_with_room_for_what_comes_live() {
 }
 
 /// The same while the queue is full of another group's replay, or of an answer to RECON: what is committed meanwhile waits
-/// with the answers, in order with what follows it, and a reading client is not cut off (03 decision 7).
+/// with the answers, in order with what follows it, and a reading client is not cut off.
 #[test]
 fn a_client_that_catches_up_is_not_cut_off_by_a_commit_elsewhere() {
     for reconciles in [false, true] {

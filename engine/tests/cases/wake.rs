@@ -1,4 +1,4 @@
-//! WAKE: registrations, and whom an event wakes (12).
+//! WAKE: registrations, and whom an event wakes (docs/protocol/wake.md).
 
 use crate::world::*;
 use bytes::Bytes;
@@ -148,7 +148,7 @@ fn a_handle_is_held_once_in_the_whole_relay() {
     }
 }
 
-/// W12.3: what is over, or further ahead than 30 days and 5 minutes, is refused and nothing stored; decisions.md 10.
+/// W12.3: what is over, or further ahead than 30 days and 5 minutes, is refused and nothing stored.
 #[test]
 fn expiry_lies_ahead_but_not_too_far() {
     let (mut w, ws, c) = founded(&[]);
@@ -298,7 +298,7 @@ fn an_unknown_outcome_is_read_back() {
 }
 
 /// W12.7: what becomes durable after its workspace was given up is acknowledged, and wakes; not if the workspace can't be
-/// read again (12 §5).
+/// read again.
 #[test]
 fn what_is_stored_wakes_though_its_workspace_was_given_up() {
     for (is_read, want) in [(true, &[(1, Category::Message)][..]), (false, &[])] {
@@ -471,7 +471,7 @@ fn a_removed_device_registers_nothing() {
     assert!(stored(&w, &ws.minted.realm).is_empty());
 }
 
-/// W12.7: a device admitted by a grant may register, and is woken once a set contains it (12 §4).
+/// W12.7: a device admitted by a grant may register, and is woken once a set contains it.
 #[test]
 fn a_provisional_device_is_woken_once_it_is_in_the_set() {
     let guest = Device::new(7);
@@ -585,7 +585,7 @@ fn a_handle_the_ringer_does_not_know_goes() {
     assert_eq!(stored(&w, &realm), [3], "a failure leaves it for the next time");
 }
 
-/// decisions.md 27: registering is served in maintenance.
+/// Registering is served in maintenance.
 #[test]
 fn read_only_still_registers() {
     let (mut w, ws, _) = founded(&[]);

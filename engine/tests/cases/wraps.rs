@@ -1,4 +1,4 @@
-//! WRAP: one slot per tag, the superseded value one deep (07 B).
+//! WRAP: one slot per tag, the superseded value one deep (docs/protocol/keys.md).
 
 use crate::world::*;
 use drover_engine::effects::CloseReason;
@@ -53,8 +53,7 @@ fn not_newer(stored: u64) -> Got {
 }
 
 /// W07.11: the first is stored and answered with its tag; a greater epoch replaces it; an equal and a lower one are
-/// refused with the stored epoch, identical bytes too, and leave the slot as it was. The whole range of epochs counts
-/// (07 D7).
+/// refused with the stored epoch, identical bytes too, and leave the slot as it was. The whole range of epochs counts.
 #[test]
 fn an_epoch_only_advances() {
     let (mut w, ws, c) = founded();
@@ -95,7 +94,7 @@ fn the_prior_value_is_one_deep() {
 }
 
 /// W07.13: a tag that another group holds is malformed, in this workspace or another, whatever the epoch; a different
-/// tag is taken there (07 D4).
+/// tag is taken there.
 #[test]
 fn a_tag_belongs_to_one_group() {
     let (mut w, ws, c) = founded();
@@ -194,7 +193,7 @@ fn wrap_group() {
 }
 
 /// W07.16: two racing advances to one epoch have one winner, and the prior value is the original; a greater epoch that
-/// comes behind a lower one succeeds (07 D8).
+/// comes behind a lower one succeeds.
 #[test]
 fn racing_advances_have_one_winner() {
     let (mut w, ws, a) = founded();
@@ -264,7 +263,7 @@ fn wrap_budget_is_thirty() {
     }
 }
 
-/// A grant that lapsed wraps nothing more: the socket ends without a frame (05 D11). W05.26
+/// A grant that lapsed wraps nothing more: the socket ends without a frame. W05.26
 #[test]
 fn a_lapsed_device_wraps_nothing() {
     let (mut w, ws, admin) = founded();

@@ -1,12 +1,12 @@
-//! What tests of access sets begin with.
+//! Fixtures for tests of access sets.
 
 use super::{C, Device, Draft, Got, Workspace, World, group, refused_with};
 use drover_wire::weald::error::Code;
 
-/// What an access set that may not be is told (05 §14).
+/// What an access set that may not be is told.
 pub const DENIED: Code = Code::WriterNotInAccessSet;
 
-/// The refusal of 05 §14 that carries the head's digest.
+/// The refusal of docs/protocol/access.md that carries the head's digest.
 pub fn denied_at(ws: &Workspace) -> Got {
     refused_with(DENIED, 0, &ws.head.digest().0)
 }

@@ -11,7 +11,7 @@ use drover_wire::weald::join;
 use drover_wire::weald::wrap::Wrap;
 use std::sync::OnceLock;
 
-/// The one answer to every JOIN that means no, byte for byte (06 §1).
+/// The one answer to every JOIN that means no, byte for byte.
 pub const GENERIC: &[u8] = b"\x82\x0f\x84\x45quota\x4fseats_exhausted\x00\x40";
 
 /// The one-time code of every invite a test issues.
@@ -67,7 +67,7 @@ pub fn park(m: &Minted, nonce: [u8; 16], device: &Device) -> Bytes {
     })
 }
 
-/// What a commit of this group is answered with (06 §9).
+/// What a commit of this group is answered with.
 pub fn receipt(m: &Minted, nonce: [u8; 16], group: GroupId) -> Got {
     let receipt = Hash::of(&[b"weald invite scope-commit v1", &m.token.0, &nonce, &group.0]);
     Got::Join(join::Response::Committed { receipt }.encode())
@@ -242,7 +242,7 @@ impl World {
         }
     }
 
-    /// Lets time pass until every realm in memory has been swept (06 §1: 15 minutes and a tenth).
+    /// Lets time pass until every realm in memory has been swept (15 minutes and a tenth).
     pub fn sweep(&mut self) {
         self.advance(990_000);
     }

@@ -208,7 +208,7 @@ impl Got {
     }
 }
 
-/// An ERROR of class retry, whose interval is 1 to 5 s (04 decision 6).
+/// An ERROR of class retry, whose interval is 1 to 5 s.
 #[track_caller]
 pub fn assert_retry(got: &Got, code: Code) {
     let Got::Refused(refused) = got else {

@@ -86,7 +86,7 @@ struct Outside {
     refuse_offload: bool,
 }
 
-/// See the module.
+/// Shards, connections and a store under a test's control.
 pub struct World {
     pub config: Arc<Config>,
     pub now: Now,

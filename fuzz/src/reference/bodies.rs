@@ -1,4 +1,4 @@
-//! What travels inside byte strings of frames (01 §5): ACCESS, RECON, JOIN, INVITE, WRAP, BLOB, DROP.
+//! What travels inside byte strings of frames (docs/protocol/frames.md): ACCESS, RECON, JOIN, INVITE, WRAP, BLOB, DROP.
 
 use ciborium::Value;
 
@@ -20,7 +20,7 @@ fn sigs() -> Shape {
     list_up_to(LIST_MAX, Shape::Array(vec![fixed(32), fixed(64)]))
 }
 
-// ---- ACCESS (01 §5.1)
+// ---- ACCESS
 
 /// A publication.
 pub fn access_set() -> Shape {
@@ -45,7 +45,7 @@ pub fn access_state() -> Shape {
     Shape::Array(vec![fixed(32), or_null(Shape::Array(vec![U64, fixed(32)]))])
 }
 
-// ---- RECON (03 §2)
+// ---- RECON
 
 /// A payload, judged row by row.
 pub fn recon() -> Shape {
@@ -101,7 +101,7 @@ fn judge_recon(value: &Value) -> Result<(), Fault> {
     require(above == Some(u64::MAX), MALFORMED)
 }
 
-// ---- JOIN (01 §5.3, 06 D4)
+// ---- JOIN
 
 /// A request: its code is UTF-8.
 pub fn join_request() -> Shape {
@@ -133,7 +133,7 @@ pub fn join_response(step: u8) -> Shape {
     Shape::Form(vec![(number, body)], Box::new(U64), Fault::Range)
 }
 
-// ---- INVITE (01 §5.4, 06 D4)
+// ---- INVITE
 
 /// A request.
 pub fn invite_request() -> Shape {
@@ -196,7 +196,7 @@ pub fn invite_record() -> Shape {
     ])
 }
 
-// ---- WRAP (01 §5.2)
+// ---- WRAP
 
 /// A wrap.
 pub fn wrap() -> Shape {
@@ -211,7 +211,7 @@ pub fn wrap() -> Shape {
     })
 }
 
-// ---- BLOB (01 §5.5)
+// ---- BLOB
 
 fn version() -> Shape {
     or_null(fixed(8))
@@ -311,7 +311,7 @@ pub fn blob_response() -> Shape {
     Shape::Form(forms, Box::new(U64), MALFORMED)
 }
 
-// ---- DROP (01 §5.6)
+// ---- DROP
 
 /// A request.
 pub fn drop_request() -> Shape {

@@ -1,4 +1,4 @@
-//! The frames of the array form (01 §2, §3) and the envelope (01 §4).
+//! The frames of the array form (docs/protocol/frames.md) and the envelope.
 
 use ciborium::Value;
 use drover_wire::weald::error::Code;
@@ -10,12 +10,12 @@ use super::{
 };
 use crate::random::Rng;
 
-/// The largest frame (01 §7).
+/// The largest frame.
 pub const FRAME_BYTES_MAX: usize = 1_052_672;
-/// The largest WAKE frame (01 §7).
+/// The largest WAKE frame.
 pub const WAKE_BYTES_MAX: usize = 1024;
 
-/// The registry of 04 §2: classes and their codes.
+/// The registry of docs/protocol/errors.md: classes and their codes.
 pub const REGISTRY: [(&str, &[&str]); 6] = [
     (
         "retry",
@@ -173,7 +173,7 @@ fn wake() -> Shape {
         },
         |rng| number(1 + rng.next() % 7),
     );
-    // What an address may look like is the relay's own rule where 12 §2 is silent; the target `text` holds it to the
+    // What an address may look like is the relay's own rule where docs/protocol/wake.md is silent; the target `text` holds it to the
     // rest.
     let url = Shape::Made(
         Box::new(Shape::Text),
@@ -216,7 +216,7 @@ pub fn wake_code(fault: Fault) -> (Code, bool) {
     }
 }
 
-/// The array form's code of a fault (01 §7).
+/// The array form's code of a fault.
 pub fn code(fault: Fault) -> (Code, bool) {
     match fault {
         Fault::Code(code, closes) => (code, closes),
@@ -224,7 +224,7 @@ pub fn code(fault: Fault) -> (Code, bool) {
     }
 }
 
-/// An envelope (01 §4).
+/// An envelope.
 pub fn envelope() -> Shape {
     let enc = rule(U8, |enc| {
         require(uint(enc).is_some_and(|enc| enc <= 1), MALFORMED)

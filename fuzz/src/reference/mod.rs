@@ -1,5 +1,5 @@
 //! A second opinion on every document of the wire: ciborium reads it, an explicit check says whether it is canonical
-//! (01 §1), and tables written from the specification say what belongs where. Nothing here is shared with the decoders
+//! (docs/protocol/frames.md), and tables written from the specification say what belongs where. Nothing here is shared with the decoders
 //! it judges; the only thing taken from them is the type of a code.
 //!
 //! | Module | Story |

@@ -1,4 +1,4 @@
-//! What is inside an envelope once it is opened: section 3 of the wire grammar. A client says only whether it is one.
+//! The reference decoder for decrypted payloads. It only decides whether one is valid.
 
 use super::generate::uint as number;
 use super::{Fault, Shape, U64, any_bytes, array, fixed, key, key_if, list, require, rule, uint};

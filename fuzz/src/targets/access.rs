@@ -1,4 +1,4 @@
-//! Access sets and the answer to a query (05 §3, §5).
+//! Access sets and the answer to a query (docs/protocol/access.md).
 
 use drover_wire::weald::access::{AccessSet, AccessState};
 use drover_wire::weald::error::Code;
@@ -27,7 +27,7 @@ pub fn run(input: &[u8]) {
     if set.check(input)
         && let Ok(set) = AccessSet::decode(input)
     {
-        // What is signed is the set without its confirmations and its signature (05 §4).
+        // What is signed is the set without its confirmations and its signature.
         let _ = (set.check_shape(), set.digest());
         assert!(set.signing_input().len() < input.len());
     }

@@ -1,4 +1,4 @@
-//! BLOB payloads (08 §1 to §3), the records of a retention chain alone (08 §11, §12), and WRAP (07 B).
+//! BLOB payloads (docs/protocol/retention.md), the records of a retention chain alone, and WRAP (docs/protocol/keys.md).
 
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::error::Code;

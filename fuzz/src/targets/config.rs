@@ -15,7 +15,7 @@ fn heap_bytes(input_bytes: usize) -> usize {
 
 /// What secrets are made of here.
 const SECRET: &str = "s3cr3t";
-/// Settings whose values are never printed (13 §a.5).
+/// Settings whose values are never printed.
 const SECRETS: [&str; 7] = [
     "WEALD_RELAY_DATABASE_URL",
     "WEALD_RELAY_REDIS_URL",

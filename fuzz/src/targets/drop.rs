@@ -1,4 +1,4 @@
-//! DROP payloads (09 §2).
+//! DROP payloads (docs/protocol/retention.md).
 
 use drover_wire::weald::drop::{Answer, Request};
 use drover_wire::weald::error::Code;

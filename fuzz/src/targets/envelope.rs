@@ -1,4 +1,4 @@
-//! Envelopes (01 §4): the relay's decoder, the client's, and the content address.
+//! Envelopes (docs/protocol/frames.md): the relay's decoder, the client's, and the content address.
 
 use bytes::Bytes;
 use drover_client::SealedEnvelope;
@@ -39,7 +39,7 @@ pub fn run(input: &[u8]) {
         assert!(sealed.is_err());
         return;
     }
-    // The address is of the items alone, as another encoder writes them (01 §4.1).
+    // The address is of the items alone, as another encoder writes them.
     let Read::Canonical(value, _) = read(input) else {
         unreachable!("accepted by the reference")
     };

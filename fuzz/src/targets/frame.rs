@@ -1,4 +1,4 @@
-//! Frames of the array form (01 §2, §3).
+//! Frames of the array form (docs/protocol/frames.md).
 
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
@@ -51,7 +51,7 @@ pub fn run(input: &[u8]) {
         },
     };
     codec.check_as(input, verdict);
-    // A tag that is none is told from a broken frame, whatever follows (01 §2).
+    // A tag that is none is told from a broken frame, whatever follows.
     if let [0x82, 0x18, tag @ 26..=255, ..] | [0x82, tag @ 0, _, ..] = input
         && input.len() <= FRAME_BYTES_MAX
     {

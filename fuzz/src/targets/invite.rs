@@ -1,4 +1,4 @@
-//! INVITE bodies (06 §11) and invite records (06 §2).
+//! INVITE bodies (docs/protocol/invites.md) and invite records.
 
 use drover_wire::weald::error::Code;
 use drover_wire::weald::invite::Record;

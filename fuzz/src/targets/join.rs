@@ -1,4 +1,4 @@
-//! JOIN bodies (06 §4), one-time codes, and links.
+//! JOIN bodies (docs/protocol/invites.md), one-time codes, and links.
 
 use drover_wire::weald::invite::{CODE_SYMBOLS, canonical_code};
 use drover_wire::weald::join::{Request, Response};

@@ -1,4 +1,4 @@
-//! RECON payloads (03 §2), and both roles on whatever a peer says.
+//! RECON payloads (docs/protocol/recon.md), and both roles on whatever a peer says.
 
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::FRAME_BYTES_MAX;
@@ -75,7 +75,7 @@ fn answered(items: &[Item], incoming: &[Range]) {
     assert!(answer.owed.iter().all(|owed| items.contains(owed)));
     assert!(answer.owed.is_sorted_by_key(item_id), "pushes ascend by id");
 
-    // Whatever is cut off is asked for again: no span that owes something is skipped (03 §7).
+    // Whatever is cut off is asked for again: no span that owes something is skipped.
     let sent = answer.owed.len() / 2;
     answer.reopen(sent);
     check_message(&answer.ranges, incoming);

@@ -22,7 +22,7 @@ pub fn run(input: &[u8]) {
     register_url(&text);
 }
 
-/// The twelve symbols, whatever is between them, whatever their case (06 §3).
+/// The twelve symbols, whatever is between them, whatever their case.
 fn code(text: &str) {
     let symbols: String = text.chars().filter(|c| !matches!(c, '-' | ' ')).collect();
     let symbols = symbols.to_ascii_uppercase().replace(['I', 'L'], "1").replace('O', "0");
@@ -35,7 +35,7 @@ fn code(text: &str) {
     }
 }
 
-/// At most 512 bytes; empty, https, or http to this machine (12 §2), by an independent reading of the address.
+/// At most 512 bytes; empty, https, or http to this machine, by an independent reading of the address.
 fn register_url(text: &str) {
     if !is_register_url(text) || text.is_empty() {
         return;

@@ -1,5 +1,5 @@
-//! Rules its workspace: takes devices in and out, promotes and demotes, issues invites and ends them. Whoever is no
-//! authorizer does nothing here; so a member becomes an admin by being promoted.
+//! Administers a workspace while it is an authorizer: adds, removes, promotes and demotes devices, and issues and
+//! revokes invites.
 
 use super::founder::{dated, state_of};
 use super::{Ask, Kind, Notice, Session};
@@ -16,7 +16,7 @@ use ed25519_dalek::SigningKey;
 /// An invite's life, ms.
 const INVITE_MS: u64 = 7 * 86_400_000;
 
-/// See the module.
+/// Publishes access sets and manages invites.
 #[derive(Default)]
 pub struct Admin {
     /// It waits for an answer.

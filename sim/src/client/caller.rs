@@ -1,7 +1,6 @@
-//! Calls: offers and answers, declines and byes, and talks meanwhile, in calls it is in and in others. What becomes of
-//! each frame the model knows. When nothing goes wrong any more it joins the call of its group once more, so that there
-//! are calls in the end; later it leaves with a bye, or without a word, or stays; at last it says a word in every call
-//! that there may be, so that each is found as the model has it, and each that has ended is found to have.
+//! Sends CALL of every kind, and MEDIA to calls it is and is not in. After the faults end it rejoins its group's call,
+//! then leaves with a bye, disconnects or stays. Finally it sends to every possible call, so the model can check each
+//! one's membership.
 
 use super::{Kind, Session};
 use crate::model::stream;
@@ -12,7 +11,7 @@ use drover_wire::weald::frame::Frame;
 /// Calls that anybody may think of.
 const IDS: u8 = 4;
 
-/// See the module.
+/// Joins, leaves and talks in calls.
 #[derive(Default)]
 pub struct Caller {
     said: u64,

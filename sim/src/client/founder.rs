@@ -11,7 +11,7 @@ use drover_wire::weald::frame::Frame;
 use drover_wire::weald::join;
 use ed25519_dalek::SigningKey;
 
-/// See the module.
+/// Redeems the bootstrap invite.
 pub struct Founder {
     members: Vec<PublicKey>,
     recovery: PublicKey,
@@ -107,7 +107,7 @@ impl Kind for Founder {
                 me.retry_at_us = out.now_us();
             }
             Notice::Refused(Ask::Reserve(_), _) => {
-                // Too many answers were lost, or the seat is another attempt's: it comes back in time (06 §6).
+                // Too many answers were lost, or the seat is another attempt's: it comes back in time.
                 self.asked = false;
                 self.tries += 1;
                 self.nonce[0] = self.nonce[0].wrapping_add(1);

@@ -3,7 +3,7 @@
 use super::{Kind, Session};
 use crate::world::Outside;
 
-/// See the module.
+/// Publishes handshake messages.
 #[derive(Default)]
 pub struct Handshaker {
     published: u64,

@@ -1,4 +1,4 @@
-//! Comes by invite: tries codes until it has a seat, then connects on the strength of it, and commits its scopes.
+//! Joins by invite: tries codes until it has a seat, connects with the grant, and commits its scopes.
 
 use super::{Ask, Kind, Notice, Session, State};
 use crate::codes;
@@ -7,7 +7,7 @@ use drover_wire::id::Token;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::join;
 
-/// See the module.
+/// Redeems an invite.
 pub struct Joiner {
     nonce: [u8; 16],
     seat: Option<Token>,

@@ -1,5 +1,4 @@
-//! Keeps the retention chain of its workspace's groups, and lets go of what lies behind a checkpoint: a control, a
-//! policy that the authorizers sign together, then DROP after DROP.
+//! Publishes retention controls and a policy, then repeatedly DROPs below a checkpoint.
 
 use super::{Ask, Kind, Notice, Session};
 use crate::world::Outside;
@@ -22,7 +21,7 @@ struct Chain {
     asked: Option<Request>,
 }
 
-/// See the module.
+/// Publishes retention records and sends DROP.
 #[derive(Default)]
 pub struct Keeper {
     chains: BTreeMap<GroupId, Chain>,
@@ -42,7 +41,7 @@ impl Keeper {
         me.ask(&Frame::Blob { payload: &payload }, Ask::Begin(group), out);
     }
 
-    /// A policy that is due at once needs more than one authorizer (08 §4); `false` if there is none to be had.
+    /// A policy that is due at once needs more than one authorizer; `false` if there is none to be had.
     fn policy(me: &mut Session, group: GroupId, out: &mut Outside) -> bool {
         let head = out.model.access[me.workspace].head();
         let authorizers = head.map(|set| set.authorizers.clone()).unwrap_or_default();

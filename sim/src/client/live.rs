@@ -3,7 +3,7 @@
 use super::{Kind, Session};
 use crate::world::Outside;
 
-/// See the module.
+/// Sends LIVE frames.
 #[derive(Default)]
 pub struct Beating {
     sent: u64,

@@ -3,7 +3,7 @@
 use super::{Kind, Session};
 use crate::world::Outside;
 
-/// See the module.
+/// Starts reconciliations.
 #[derive(Default)]
 pub struct Reconciling;
 

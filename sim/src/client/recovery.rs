@@ -8,7 +8,7 @@ use drover_client::Workspace;
 use drover_wire::id::PublicKey;
 use drover_wire::weald::frame::Frame;
 
-/// See the module.
+/// Uses the recovery key once.
 pub struct Recovery {
     replacement: PublicKey,
     successor: PublicKey,

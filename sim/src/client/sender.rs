@@ -4,7 +4,7 @@ use super::{Kind, Session};
 use crate::plan::Fault;
 use crate::world::Outside;
 
-/// See the module.
+/// Sends new and duplicate envelopes.
 #[derive(Default)]
 pub struct Sender {
     sent: u64,

@@ -1,5 +1,5 @@
-//! A client's connection and what it keeps beyond it: the frames it is owed answers for, the envelopes it holds, what
-//! it has sent and not seen acknowledged. What it reads is told to the model; what it does is for its [kinds](super).
+//! A client's connection and lasting state: pending requests, received envelopes and unacknowledged sends. It reports
+//! what it reads to the model; its [behaviours](super) decide what it sends.
 
 mod held;
 mod reading;
@@ -73,7 +73,7 @@ struct Unacked {
     not_before_us: u64,
 }
 
-/// See the module.
+/// A simulated client's protocol state.
 pub struct Session {
     /// The client.
     pub client: usize,

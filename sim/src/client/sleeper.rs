@@ -1,11 +1,11 @@
-//! Registers to be woken, changes its mind, and sleeps: without a connection, until it is woken or has slept enough.
+//! Registers and clears push notifications, and stays offline until it is woken or a timer ends.
 
 use super::{Ask, Kind, Notice, Session};
 use crate::world::Outside;
 use drover_wire::id::Hash;
 use drover_wire::weald::frame::{Frame, Wake};
 
-/// See the module.
+/// Goes offline and waits for a wake.
 #[derive(Default)]
 pub struct Sleeper {
     registered: u8,

@@ -7,7 +7,7 @@ use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 /// Fetches at most, to see at the end that nothing is lost.
 const LAST_FETCHES: u32 = 25;
 
-/// See the module.
+/// Publishes and fetches key packages.
 #[derive(Default)]
 pub struct Stocker {
     made: u64,

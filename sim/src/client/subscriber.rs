@@ -3,7 +3,7 @@
 use super::{Kind, Session};
 use crate::world::Outside;
 
-/// See the module.
+/// Subscribes from varying cursors.
 #[derive(Default)]
 pub struct Subscriber;
 

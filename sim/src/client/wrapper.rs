@@ -10,7 +10,7 @@ use drover_wire::weald::wrap::Wrap;
 /// Tags of a group.
 const TAGS: u8 = 2;
 
-/// See the module.
+/// Stores recovery wraps.
 #[derive(Default)]
 pub struct Wrapper {
     waits: bool,

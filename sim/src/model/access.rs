@@ -1,11 +1,11 @@
-//! Who may do what in one workspace, as far as anybody was told.
+//! The model of a workspace's access rights, from the answers that clients received.
 
 use crate::world::Line;
 use drover_client::wire::access::AccessSet;
 use drover_wire::id::{EntryHash, Hash, PublicKey, Salt};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// See the module.
+/// The known access rights in one workspace.
 #[derive(Default)]
 pub struct Access {
     /// Known since the founder asked.
@@ -17,7 +17,7 @@ pub struct Access {
     /// Devices that an accepted set dropped, and no later publication takes back.
     cut: BTreeSet<PublicKey>,
     /// Devices that handed in an invite's right code and have no answer yet: a seat may be theirs at any moment, and
-    /// with it they come in again (05 §10).
+    /// with it they come in again.
     seating: BTreeSet<PublicKey>,
     /// By connection: the head's version when the relay was handed each ACCESS that is not answered. Refusals are not
     /// told apart, so one may stay.

@@ -1,9 +1,8 @@
-//! Calls (10): who is in which, and so who hears whom. Kept by what the relay is handed, with budgets and windows of
-//! its own; what the relay makes of each CALL and MEDIA is held against it at once.
+//! The model of call membership and rate limits (docs/protocol/calls.md). Each CALL and MEDIA is checked against it as
+//! it is handled.
 //!
-//! A connection may end a moment before anybody outside can see it: its last answers wait for a full queue. While the
-//! relay counts fewer sessions than are known of ([`Calls::is_sure`]), whoever is missing may be missing; at all other
-//! times, and that is nearly always, everything must be as it is here, to the frame.
+//! A session can end unobserved while its last answers wait in a full queue. Missing recipients are tolerated only
+//! while the relay counts fewer sessions than the model ([`Calls::is_sure`]).
 
 mod budget;
 mod lane;
@@ -19,9 +18,9 @@ use lane::Lane;
 use ring::Ring;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first version that is sent CALL and MEDIA (10 §2).
+/// The first version that is sent CALL and MEDIA.
 const VERSION: u16 = 3;
-/// The longest audio of a MEDIA (10 §1).
+/// The longest audio of a MEDIA.
 const CT_MAX: usize = 1500;
 
 /// What the relay counts of calls: what became of a frame is read off before and after it.
@@ -79,7 +78,7 @@ struct Handling {
     reached: Vec<Line>,
 }
 
-/// See the module.
+/// The expected calls and their participants.
 #[derive(Default)]
 pub struct Calls {
     /// Calls there may be.
@@ -161,7 +160,7 @@ impl Calls {
         self.present.len() as u64 == self.counted
     }
 
-    /// A connection has ended: it is in no call any more (10 §3).
+    /// A connection has ended: it is in no call any more.
     pub(crate) fn gone(&mut self, line: Line) {
         self.present.remove(&line);
         self.leave_all(line);
@@ -286,7 +285,7 @@ impl Calls {
             .calls
             .get(&call_id)
             .is_some_and(|c| c.members.contains(&h.line));
-        // 10 §5, row by row.
+        // docs/protocol/calls.md, row by row.
         let (mut expected, mut is_denied) = (None, false);
         if ct_bytes > CT_MAX {
             expected = Some(Code::EnvelopeTooLarge);

@@ -1,5 +1,5 @@
-//! Key packages (07 A): each is handed out once at most, whatever dies in between, the oldest first; what was
-//! acknowledged lies on its shelf until somebody may have had it, and is counted at AUTH.
+//! The model of key packages: each is served at most once, oldest first, across crashes (docs/protocol/keys.md). An
+//! acknowledged one stays, and is counted at AUTH, until it may have been fetched.
 
 use super::Violation;
 use crate::world::Line;
@@ -23,7 +23,7 @@ enum Asked {
     Fetch(Shelf, u64, Vec<Vec<u8>>),
 }
 
-/// See the module.
+/// The expected key packages of each device.
 #[derive(Default)]
 pub struct Shelves {
     packages: BTreeMap<Vec<u8>, Package>,
@@ -72,7 +72,7 @@ impl Shelves {
         others.sum::<u64>() + self.lost.get(shelf).copied().unwrap_or_default()
     }
 
-    /// The device of a shelf is told at AUTH how many lie there (02 §5).
+    /// The device of a shelf is told at AUTH how many lie there.
     pub fn counted(&self, shelf: Shelf, told: u32) -> Result<(), Violation> {
         let there = self.packages.values().filter(|p| p.shelf == shelf && !p.handed);
         let most = there.clone().count() as u64;
@@ -107,7 +107,7 @@ impl Shelves {
                 package.acknowledged = Some(self.acknowledged);
             }
         }
-        // Undelivered ones go back even onto a full shelf (07 A3).
+        // Undelivered ones go back even onto a full shelf.
         if remaining > 100 + 8 * self.asked.len() as u32 + 8 {
             return broken("a shelf holds a hundred key packages", &remaining.to_string());
         }

@@ -1,5 +1,5 @@
 //! One subscription as its client sees it: what has to come, in what order, and when it may be left out (invariants 2
-//! and 6; 02 §8, §9, §10).
+//! and 6).
 
 use super::{Model, envelopes, handshakes};
 use drover_wire::id::{GroupId, Hash};

@@ -1,5 +1,5 @@
-//! Wakes (12): whoever registered, is away, and is meant, is woken by a call in the same turn, and by what was stored in
-//! the turn that learns of it, unless that happened within the window; nobody else ever is.
+//! The model of push notifications: exactly the registered, absent devices are woken, in the turn of the call or
+//! commit, unless the wake is coalesced (docs/protocol/wake.md).
 
 use super::{Access, Violation};
 use crate::world::Line;
@@ -39,7 +39,7 @@ struct Asked {
     is_gone: bool,
 }
 
-/// See the module.
+/// The known registrations and the wakes that are due.
 #[derive(Default)]
 pub struct Wakes {
     sleepers: BTreeMap<(usize, PublicKey), Sleeper>,
@@ -103,7 +103,7 @@ impl Wakes {
         self.unread.entry(workspace).or_default();
     }
 
-    /// It could not be read: nobody is woken by what was stored before (12 §5).
+    /// It could not be read: nobody is woken by what was stored before.
     pub fn is_not_read(&mut self, workspace: usize) {
         if let Some(waiting) = self.unread.get_mut(&workspace) {
             waiting.clear();

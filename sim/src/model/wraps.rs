@@ -1,4 +1,4 @@
-//! Recovery wraps (07 B): a slot's epoch only rises, an acknowledged one is never lost, and a tag is one group's.
+//! Recovery wraps (docs/protocol/keys.md): a slot's epoch only rises, an acknowledged one is never lost, and a tag is one group's.
 
 use super::Violation;
 use crate::world::Line;
@@ -22,7 +22,7 @@ struct Asked {
     before: Option<(u64, GroupId)>,
 }
 
-/// See the module.
+/// The acknowledged wraps.
 #[derive(Default)]
 pub struct Wraps {
     slots: BTreeMap<WrapTag, Slot>,

@@ -1,4 +1,4 @@
-//! Who sends again what is stored is told another number.
+//! Acknowledges a duplicate with a different number.
 
 use super::{Saboteur, run_of};
 use crate::dice::Dice;

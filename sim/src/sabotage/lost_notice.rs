@@ -1,4 +1,4 @@
-//! Nobody is told that something was left out: SUB_ACK with head 0 stays behind.
+//! Drops the downgrade notice.
 
 use super::Saboteur;
 use crate::dice::Dice;

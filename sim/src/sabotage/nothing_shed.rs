@@ -1,4 +1,4 @@
-//! Nothing of a stream is ever too old.
+//! Never sheds stale media.
 
 use super::Saboteur;
 

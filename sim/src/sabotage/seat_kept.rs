@@ -1,4 +1,4 @@
-//! Whoever was in a call and is gone without a word stays in it: the engine is not told that the connection ended.
+//! Hides a closed connection from the engine, so it stays in its calls.
 
 use super::Saboteur;
 use crate::world::{Line, tag_of};

@@ -1,4 +1,4 @@
-//! Key packages that somebody was given are given to the next one as well.
+//! Serves key packages twice.
 
 use super::Saboteur;
 use crate::dice::Dice;

@@ -1,4 +1,4 @@
-//! Nobody is woken by what is of one category.
+//! Drops the wakes of one category.
 
 use super::Saboteur;
 use drover_engine::wake::{Category, Wake};

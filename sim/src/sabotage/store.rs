@@ -1,4 +1,4 @@
-//! Stores that lie: about what is durable, about all of a batch, about what they still have.
+//! Stores that break durability, atomicity or deletion.
 
 use super::Saboteur;
 use crate::dice::Dice;

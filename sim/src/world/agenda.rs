@@ -1,4 +1,4 @@
-//! What will happen, and when. Things of one moment happen in the order they were put down.
+//! The event queue. Simultaneous events run in the order they were added.
 
 use super::net::Line;
 use drover_engine::event::Ticket;
@@ -62,7 +62,7 @@ pub enum Happening {
     Starts,
 }
 
-/// See the module.
+/// Future events by time.
 #[derive(Default)]
 pub(crate) struct Agenda {
     now_us: u64,

@@ -7,7 +7,7 @@ use drover_engine::Now;
 /// The wall clock when a world begins, Unix milliseconds.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// See the module.
+/// Simulated time, and the relay's faulty view of it.
 pub(crate) struct Clock {
     /// The world's time.
     pub(crate) now_us: u64,

@@ -1,4 +1,4 @@
-//! What becomes of connections: clients dial, write and hang up, sockets die, peers stop reading, the relay's queues empty.
+//! Connection events: connects, writes, disconnects, stalled readers and drained queues.
 
 use super::agenda::Happening;
 use super::mail::Letter;

@@ -1,4 +1,4 @@
-//! The store's pace: when writes and reads end, and how.
+//! The latency and outcome of store requests.
 
 use super::agenda::Happening;
 use super::mail::Letter;

@@ -1,4 +1,4 @@
-//! When shards have their turns, and the mail they find then.
+//! Schedules shard turns and delivers their mail.
 
 use super::agenda::Happening;
 use super::net::{Line, Phase};

@@ -1,5 +1,4 @@
-//! Everything outside the shards: what there is of it, its time and its misfortunes, the process that begins and ends,
-//! and the operator who mints workspaces. What happens to it has files of its own.
+//! The state outside the shards: time, faults, process restarts and the operator.
 
 use super::agenda::{Agenda, Happening};
 use super::clock::Clock;
@@ -25,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// See the module.
+/// The network, store, clock and model of a run.
 pub struct Outside {
     /// What was drawn.
     pub plan: Plan,

@@ -1,4 +1,4 @@
-//! Who is there: drawn from the seed, a workspace after the other.
+//! Draws each workspace's clients from the seed.
 
 use super::Outside;
 use crate::client::{Client, Kind, Session};

@@ -1,4 +1,4 @@
-//! The stages of a run: wild at first; then everything heals, and one thing after the other is settled and compared.
+//! The stages of a run: faults first, then recovery, then the final comparisons.
 
 use super::{Line, World};
 use crate::client::Client;
@@ -20,7 +20,7 @@ pub(super) enum Stage {
     /// Nothing goes wrong any more; everybody finishes what they began.
     Healed,
     /// Everybody sends one more envelope in each group, so that whoever is owed a notice gets it: it comes before the
-    /// next frame of the group (02 §9).
+    /// next frame of the group.
     Nudged,
     /// Everybody reconciles.
     Reconciling,

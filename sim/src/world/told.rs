@@ -1,4 +1,4 @@
-//! What the model is told: what shards are handed, what leaves them, what the store answered.
+//! Reports shard inputs, shard outputs and store answers to the model.
 
 use super::net::Line;
 use super::outside::Outside;

@@ -1,4 +1,4 @@
-//! What one shard sees of the world: the effects, each with what the saboteur makes of it and what the model is told.
+//! A shard's effects in the simulation. Each passes the saboteur and is reported to the model.
 
 use super::mail::Letter;
 use super::net::{Phase, messages};
@@ -19,7 +19,7 @@ use drover_wire::weald::frame::Frame;
 /// How long what is queued for a closed connection may take to leave (transport: 5 s).
 const FLUSH_US: u64 = 5_000_000;
 
-/// See the module.
+/// The `Effects` of one simulated shard.
 pub(super) struct View<'a> {
     me: usize,
     out: &'a mut Outside,

@@ -1,4 +1,4 @@
-//! What a frame is, in a few words for traces, and by its tag.
+//! Short descriptions of frames for traces.
 
 use drover_wire::id::Hash;
 use drover_wire::weald::envelope::Envelope;

@@ -1,4 +1,4 @@
-//! The folder around the database: who may use it, which format it has, and how a new one comes to be.
+//! The store's folder: its lock, its format marker and its creation.
 //!
 //! | Name | What |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! A second name for every file of the database while it opens.
+//! Hard-links every database file while it opens, so that a failed open can be undone.
 //!
 //! fjall deletes what it finds no reference to: tables no manifest names, keyspaces that are not in its list of names.
 //! That is right after a crash, and destroys everything if the list or a manifest is the damaged part. So each file gets

@@ -1,4 +1,4 @@
-//! From the first format, in which everything lay in one fjall database, to the second.
+//! Migrates format 1, a single fjall database, to format 2.
 //!
 //! The old database is only read. Everything goes into the new folders beside it, a segment at a time, and each segment
 //! that is complete is kept when the migration is interrupted: the next start goes on from there. Once all is there the

@@ -1,4 +1,4 @@
-//! Two threads that read, so that nobody who must not block ever does.
+//! Two reader threads, so that callers never block.
 //!
 //! Ranges are read from a snapshot: without one, fjall shows a batch item by item while it is being applied.
 

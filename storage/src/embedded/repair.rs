@@ -1,4 +1,4 @@
-//! Making a new store of what is intact in one that is damaged.
+//! Builds a new store from the intact parts of a damaged one.
 
 use super::fjall_control::{self, FjallControl};
 use super::{

@@ -1,8 +1,7 @@
 //! A copy of the whole store as it was at one moment, made while it is in use.
 //!
-//! Both parts are looked at while no commit of the log can become visible, so the copy holds exactly what a crash at that
-//! moment would have left: nothing that was acknowledged before it is missing, and whatever of the control store depends
-//! on the log, or the other way round, finds it. Blobs are not in it. The copy has the store's id.
+//! Both parts are captured while no log commit can become visible, so the copy equals the state after a crash at that
+//! moment. It has the store's id and holds no blobs.
 
 use super::fjall_control::{FjallControl, open_tables};
 use super::format::{self, Format};

@@ -1,8 +1,8 @@
 //! The thread that writes, one for each writer: everything that arrived while the last sync ran becomes one commit, with
 //! one write and one sync.
 //!
-//! What is asked for does not become visible before it is durable, and nothing of a commit is begun before the one
-//! before it is durable: so at most the last commit of a segment can be torn.
+//! A commit becomes visible only once it is durable, and starts only after the previous one is. So only a segment's
+//! last commit can be torn.
 
 use super::disk::DiskFile;
 use super::format::{COMMIT_OVERHEAD, Encoder, SEGMENT_HEAD, batch_bytes};

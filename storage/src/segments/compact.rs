@@ -1,9 +1,7 @@
-//! Getting room back: segments whose records are mostly deleted, and those that hold little, are rewritten as fewer ones,
-//! live records clustered by key and in order.
+//! Compaction: rewrites small or mostly deleted segments into fewer, with live records sorted by stream and number.
 //!
-//! Nobody waits for this, and nobody is held up by it: it reads and writes files nobody else knows, in small steps with
-//! pauses between them. The switch from the old segments to the new is one control commit; until then the old ones are
-//! the truth, afterwards the new ones are. Readers that are at it keep the old files until they are done.
+//! It works on private files, in small steps with pauses, and blocks nobody. One control commit switches to the new
+//! segments. Reads in progress keep the old files open.
 
 use super::index::Row;
 use super::maintenance;

@@ -1,5 +1,4 @@
-//! The border to the file system: everything the segment log does to its disk goes through here, so that tests can put
-//! one behind it that fails, fills up, and loses what was not synced.
+//! The log's file system interface. Tests substitute a disk that fails, fills up and loses unsynced writes.
 //!
 //! Plain `write` and `fdatasync`, through the C library: a batch is one write and one sync.
 

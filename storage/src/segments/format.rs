@@ -353,7 +353,7 @@ fn stream(out: &mut Vec<u8>, stream: Stream, count: usize) {
     out.extend_from_slice(&stream.key);
 }
 
-/// Where an id lies in its record. An envelope holds its own (01 §4); storing it twice would be a tenth of a small one.
+/// Where an id lies in its record. An envelope holds its own; storing it twice would be a tenth of a small one.
 fn find_id(bytes: &[u8], id: &Hash, guess: usize) -> Option<usize> {
     let id = id.as_bytes();
     if bytes.get(guess..guess + Hash::LEN) == Some(id) {

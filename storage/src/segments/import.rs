@@ -1,4 +1,4 @@
-//! Filling an empty log from another store, in parts that are kept when it is interrupted.
+//! Fills an empty log from another store, resumably.
 
 use super::disk::Disk;
 use super::manifest::{self, Change, State};

@@ -1,5 +1,4 @@
-//! The thread that does what nobody waits for: it makes the next segment before it is needed, gives full ones their
-//! index, and has mostly dead ones rewritten.
+//! The background thread that preallocates the next segment, indexes full ones and starts compactions.
 
 use super::committer::Open;
 use super::compact;

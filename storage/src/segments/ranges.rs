@@ -1,4 +1,4 @@
-//! Sets of sequence numbers as ranges: what a DROP took is mostly one piece.
+//! Sets of sequence numbers as ranges, since deletions are mostly contiguous.
 
 /// Ascending, disjoint, not touching; both ends included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,5 +1,4 @@
-//! Opening: first everything is looked at ([`super::look`]), then what is found is made whole. And what both, and
-//! `drover verify`, need for reading segments.
+//! Recovery at open, after [`super::scan`], and the segment reader that it shares with `drover verify`.
 
 use super::disk::DiskFile;
 use super::format::{Commit, Contents, SEGMENT_HEAD, SegmentHead};

@@ -1,5 +1,5 @@
-//! Writing segments that hold what others hold already: a migration, a compaction. They count once the manifest
-//! names them, so until then nothing of them needs to be durable, and what a crash leaves of them is removed.
+//! Writes segments for a migration or compaction. They count only once the manifest lists them; leftovers of a crash
+//! are removed.
 
 use super::disk::{DiskFile, write_paced};
 use super::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind};

@@ -1,4 +1,4 @@
-//! Saving what is intact of a damaged log. It only reads.
+//! Reads the intact records of a damaged log.
 
 use super::disk::Disk;
 use super::format::{Commit, Entry, SEGMENT_HEAD, SegmentHead, SegmentKind};

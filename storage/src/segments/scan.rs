@@ -1,5 +1,5 @@
-//! Looking at a log before it is opened: what it holds, whether anything that was acknowledged is gone, and what has to be
-//! done before it can be gone on with. Nothing is changed here.
+//! Inspects a log before it is opened: its content, any loss of acknowledged data, and the recovery it needs.
+//! Read-only.
 //!
 //! Sealed segments are not read: their indexes are enough. The few others are read from end to end. What does not parse
 //! there is a torn tail exactly if no whole commit follows it and its writer's last commit before it is the last one that

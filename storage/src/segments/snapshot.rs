@@ -1,11 +1,9 @@
-//! The log as it was at one moment, copied while everything goes on.
+//! Point-in-time copies of a log in use.
 //!
-//! Sealed segments never change, and of the others nothing below their length does: so a snapshot is the sealed segments
-//! and a prefix of each open one. To take one is a look at the view. The copying holds up nobody: it is done in small
-//! steps with pauses, and files a compaction replaces meanwhile stay until the snapshot is gone.
+//! Written bytes never change, so a snapshot is the sealed segments and a prefix of each open one. Copying proceeds in
+//! small steps with pauses. Files that a compaction replaces stay until the snapshot is dropped.
 //!
-//! The store goes on, and so may the copy: whoever starts it after the store is lost has clients that were given higher
-//! numbers than are in it. So the copy gives none of those again.
+//! Clients may have seen higher numbers from the original than the copy holds, so the copy skips past them.
 
 use super::SegmentLog;
 use super::disk::{Disk, DiskFile};

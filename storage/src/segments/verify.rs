@@ -1,4 +1,4 @@
-//! Looking at all of a log, byte by byte. It only reads.
+//! Verifies every byte of a log. Read-only.
 
 use super::disk::Disk;
 use super::format::{Commit, SEGMENT_HEAD, SegmentHead, SegmentKind};

@@ -1,5 +1,4 @@
-//! What is visible: the segments that are read, and what is known of each without opening it. A change of it is seen
-//! whole or not at all, and only what is durable is ever put in.
+//! The segments that readers see. The view changes atomically and holds only durable data.
 
 use super::disk::{Disk, DiskFile};
 use super::format::Contents;

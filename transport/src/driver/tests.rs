@@ -1,5 +1,4 @@
-//! What every driver owes the loop, over real sockets, for each of them; for `uring` a second time with queues of a few
-//! entries, so that they overflow all the time.
+//! The driver contract, tested on each driver over real sockets, and on `uring` also with tiny queues that overflow.
 
 use super::{Driver, Ready, Waker};
 use crate::epoll::Epoll;

@@ -78,7 +78,7 @@ struct Due {
     lost: bool,
 }
 
-/// See the module.
+/// One QUIC connection.
 pub(crate) struct Link {
     pub(super) quic: Connection,
     pub(super) config: Arc<QuicListener>,

@@ -152,7 +152,7 @@ impl Group {
     }
 }
 
-/// See the module. `outbox` is always the connection's own, which feeds the control stream.
+/// The outbound queues of a QUIC connection. `outbox` is always the connection's own, which feeds the control stream.
 #[derive(Default)]
 pub(crate) struct Output {
     pub(super) features: Features,

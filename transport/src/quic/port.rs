@@ -56,7 +56,7 @@ impl ConnectionIdGenerator for ShardIds {
     }
 }
 
-/// See the module.
+/// A shard's endpoint on one UDP port.
 pub(crate) struct Port {
     pub(crate) profile: Arc<Profile>,
     shard: usize,

@@ -30,7 +30,7 @@ pub(crate) struct Packet {
     pub(super) more: bool,
 }
 
-/// See the module.
+/// A UDP socket with batched I/O.
 pub(super) struct Udp {
     pub(super) socket: UdpSocket,
     state: UdpSocketState,

@@ -1,5 +1,5 @@
-//! Where connections wait whose shares of a turn cost the others too much: they are served in the order they came, for
-//! a bounded time of a turn together, and after that nobody in the queue is served until the shard has rested from them.
+//! A FIFO queue for connections that used too much of a turn. Together they get a bounded time per turn, followed by a
+//! pause.
 
 use drover_engine::ConnId;
 use std::collections::VecDeque;

@@ -31,7 +31,7 @@ pub(crate) enum Step {
 #[derive(Debug)]
 pub(crate) struct Sealed;
 
-/// See the module.
+/// The TLS state of one connection.
 pub(crate) struct TlsSession {
     rustls: UnbufferedServerConnection,
     /// Ciphertext in that is incomplete, or that a paused connection has not looked at.

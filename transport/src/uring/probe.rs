@@ -1,6 +1,5 @@
-//! Whether the kernel, the container and the limits around this process allow everything the driver does. Tried out
-//! on a connection of its own: a version says little, since distributions bring features back and containers forbid
-//! them.
+//! Tests whether the kernel, container and limits allow everything the driver needs, on a real connection. Version
+//! numbers are unreliable: distributions backport features and containers block them.
 
 use super::Uring;
 use super::ring::{Ring, Sizes};

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use drover_engine::Inbound;
 use drover_wire::ws;
 
-/// Largest message, and largest fragment of one (02 §1): beyond it the connection is dropped.
+/// Largest message, and largest fragment of one: beyond it the connection is dropped.
 pub const MESSAGE_BYTES_MAX: usize = 1_056_768;
 /// Longest frame head: two bytes, eight of length, four of key.
 const HEAD_BYTES_MAX: usize = 14;

@@ -1,4 +1,4 @@
-//! Successors of the newest access set: made, signed, confirmed, published (05 §4, §7).
+//! Successors of the newest access set: made, signed, confirmed, published (docs/protocol/access.md).
 
 use super::{Interpreter, frame};
 use crate::cbor::Item;
@@ -9,7 +9,7 @@ use crate::values::{Bad, bad};
 use serde_json::{Map, Value as Json, json};
 
 impl Interpreter<'_> {
-    /// Publishes a successor of the newest set (05 §7).
+    /// Publishes a successor of the newest set.
     pub(super) async fn publish(
         &mut self,
         who: &str,
@@ -92,7 +92,7 @@ impl Interpreter<'_> {
         Ok(set)
     }
 
-    /// Quorum signatures over the set and a replacement device (05 §4), put where they are not signed over.
+    /// Quorum signatures over the set and a replacement device, put where they are not signed over.
     fn confirm(&self, set: &mut Fields, confirm: &Json) -> Result<(), Bad> {
         let replacement = self.scope.bytes(confirm["device"].as_str().unwrap_or_default())?;
         let message = blake3(&[b"weald recovery-confirm v1", &digest(set)?, &replacement]);

@@ -1,4 +1,4 @@
-//! access-chain.json: digests, signatures and links; the verdicts are the engine's matter (engine/src/chain.rs).
+//! access-chain.json: digests, signatures and links. The engine's tests check the verdicts.
 
 use crate::{bytes, item_bytes, items, section, verifies};
 use drover_vectors::cbor::Item;

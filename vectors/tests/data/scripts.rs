@@ -1,4 +1,4 @@
-//! The scripts as data: all can be meant, and together they show every row of 04 §2 that can be shown from outside.
+//! The scripts are valid, and together cover every error that can be provoked from outside (docs/protocol/errors.md).
 
 use crate::section;
 use drover_vectors::script;

@@ -1,4 +1,4 @@
-//! Access sets: who may connect (05 §3, §4).
+//! Access sets: who may connect (docs/protocol/access.md).
 
 use ed25519_dalek::{Signer, SigningKey, Verifier, VerifyingKey};
 
@@ -9,7 +9,7 @@ use crate::weald::error::Code;
 /// The longest list in a set.
 pub const LIST_MAX: usize = 4096;
 
-/// External keys that can confirm one recovery (05 §8).
+/// External keys that can confirm one recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quorum {
     /// Signatures needed, 1 to the number of keys.
@@ -22,7 +22,7 @@ pub struct Quorum {
 
 /// One version of who may connect. Lists are in wire order; [`AccessSet::decode`] does not judge sorting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // 05 §3, by name.
+#[allow(missing_docs)] // docs/protocol/access.md, by name.
 pub struct AccessSet {
     pub workspace: [u8; 32],
     pub version: u64,
@@ -44,7 +44,7 @@ impl AccessSet {
     /// Decodes a whole set; a list of more than [`LIST_MAX`] is a decode failure.
     ///
     /// # Errors
-    /// Always `reject/malformed_header` (05 §5 step 4).
+    /// Always `reject/malformed_header`.
     pub fn decode(bytes: &[u8]) -> Result<Self, Code> {
         Self::read(Reader::new(bytes)).map_err(|_| Code::MalformedHeader)
     }
@@ -77,7 +77,7 @@ impl AccessSet {
         out
     }
 
-    /// What the signer signs: the first ten fields, quorum signatures emptied (05 §4).
+    /// What the signer signs: the first ten fields, quorum signatures emptied.
     pub fn signing_input(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.write(Writer::new(&mut out).array(FIELDS - 1), false);
@@ -111,7 +111,7 @@ impl AccessSet {
         Hash::of(&[&self.signing_input()])
     }
 
-    /// The shape rules of 05 §7.1 rows 1 and 2: non-empty, sorted, threshold in range.
+    /// The shape rules of docs/protocol/access.md: non-empty, sorted, threshold in range.
     ///
     /// # Errors
     /// `reject/malformed_header`.
@@ -180,12 +180,12 @@ fn is_list<T: Ord>(items: &[T], least: usize) -> bool {
     (least..=LIST_MAX).contains(&items.len()) && items.is_sorted_by(|a, b| a < b)
 }
 
-/// What a quorum key signs to confirm `replacement` under the set with this digest (05 §4).
+/// What a quorum key signs to confirm `replacement` under the set with this digest.
 pub fn quorum_message(digest: &Hash, replacement: &EntryHash) -> Hash {
     Hash::of(&[b"weald recovery-confirm v1", &digest.0, &replacement.0])
 }
 
-/// The answer to a state query: `[salt, head]` (05 §5).
+/// The answer to a state query: `[salt, head]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessState {
     /// The workspace's salt.
@@ -227,7 +227,7 @@ impl AccessState {
     }
 }
 
-/// Ordinary Ed25519 verification as deployed (05 §1): cofactorless, canonical `s`. Small-order keys are not refused
+/// Ordinary Ed25519 verification as deployed: cofactorless, canonical `s`. Small-order keys are not refused
 /// as such, hence `verify` and not `verify_strict`: what deployed peers accept has to be accepted here.
 pub fn verify(key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
     VerifyingKey::from_bytes(&key.0).is_ok_and(|key| {

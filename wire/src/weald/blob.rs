@@ -1,7 +1,7 @@
-//! BLOB payloads (08 §1 to §3): `[form, body]`, thirteen forms each way.
+//! BLOB payloads (docs/protocol/retention.md): `[form, body]`, thirteen forms each way.
 //!
 //! Whatever is wrong with a payload has one code, `reject/malformed_header`, because a form that is not known is
-//! refused with it too and clients then fall back (08 §1).
+//! refused with it too and clients then fall back.
 
 mod response;
 
@@ -19,10 +19,10 @@ pub type Part<'a> = (u32, &'a [u8]);
 /// Bytes of the smallest [`Part`].
 const PART_BYTES_MIN: usize = 3;
 
-/// A decoded request. `workspace` is carried and ignored, the group decides (08 §2); widths of sessions are as
+/// A decoded request. `workspace` is carried and ignored, the group decides; widths of sessions are as
 /// received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // 08 §2, by name.
+#[allow(missing_docs)] // docs/protocol/retention.md, by name.
 pub enum Request<'a> {
     Put {
         workspace: &'a [u8],

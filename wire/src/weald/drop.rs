@@ -1,4 +1,4 @@
-//! The DROP bodies (09 §2): an instruction to delete what lies behind a checkpoint, and its two answers.
+//! The DROP bodies (docs/protocol/retention.md): an instruction to delete what lies behind a checkpoint, and its two answers.
 
 use std::fmt;
 
@@ -101,7 +101,7 @@ impl Request {
     }
 }
 
-/// Why nothing was deleted, in the order of 09 §3. The text is the wire's; clients parse it.
+/// Why nothing was deleted, in the order of docs/protocol/retention.md. The text is the wire's; clients parse it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// A retention conflict froze the group.

@@ -1,4 +1,4 @@
-//! The durable unit: `[v, enc, group, epoch, seq, ts, hash, ct]` and its content address (01 §4).
+//! The envelope, `[v, enc, group, epoch, seq, ts, hash, ct]`, and its content address (docs/protocol/frames.md).
 
 use minicbor::encode::Write;
 
@@ -7,9 +7,9 @@ use crate::id::{GroupId, Hash};
 use crate::weald::error::Code;
 use crate::weald::frame::DecodeError;
 
-/// The largest ciphertext: 1 MiB (01 §7).
+/// The largest ciphertext: 1 MiB.
 pub const CT_BYTES_MAX: usize = 1_048_576;
-/// The only envelope version there is, whatever protocol version a session speaks (01 §4).
+/// The only envelope version there is, whatever protocol version a session speaks.
 pub const ENVELOPE_VERSION: u8 = 1;
 
 /// Number of fields.
@@ -63,7 +63,7 @@ impl<'a> Envelope<'a> {
         Ok(envelope)
     }
 
-    /// The content address of these fields (01 §4.1); `seq`, `ts_ms` and `hash` are not covered.
+    /// The content address of these fields; `seq`, `ts_ms` and `hash` are not covered.
     pub fn content_hash(&self) -> Hash {
         let mut heads = HeadBuf::new();
         Writer::new(&mut heads)

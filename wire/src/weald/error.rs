@@ -1,6 +1,6 @@
-//! The closed registry of refusals: 25 codes in 6 classes (04 §2). No code is ever invented or moved.
+//! The closed registry of refusals: 25 codes in 6 classes (docs/protocol/errors.md). No code is ever invented or moved.
 
-/// What a client does about a refusal (04 §1).
+/// What a client does about a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Class {
     /// The relay could not answer; repeat the same bytes later.
@@ -24,7 +24,7 @@ macro_rules! codes {
         pub enum Code { $($(#[$doc])* $name),+ }
 
         impl Code {
-            /// Every code, in the order of 04 §2.
+            /// Every code, in the order of docs/protocol/errors.md.
             pub const ALL: &'static [Code] = &[$(Code::$name),+];
 
             /// The class the code belongs to.
@@ -108,7 +108,7 @@ impl Class {
 }
 
 impl Code {
-    /// The registry entry for this pair of words; `None` makes an ERROR frame undecodable (04 §1).
+    /// The registry entry for this pair of words; `None` makes an ERROR frame undecodable.
     pub fn lookup(class: &[u8], code: &[u8]) -> Option<Code> {
         Self::ALL
             .iter()
@@ -117,14 +117,14 @@ impl Code {
     }
 }
 
-/// What bytes outside the subset are refused with, unless the place they were found in says otherwise (01 §7).
+/// What bytes outside the subset are refused with, unless the place they were found in says otherwise.
 impl From<crate::cbor::Error> for Code {
     fn from(_: crate::cbor::Error) -> Self {
         Code::NoncanonicalCbor
     }
 }
 
-/// The detail of an ERROR frame, by kind (04 §1).
+/// The detail of an ERROR frame, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Detail {
     /// Absent: the empty byte string.

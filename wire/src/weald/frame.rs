@@ -1,4 +1,4 @@
-//! The 25 frames of the array dialect (01 §2, §3): decoding borrows from the message, encoding appends to a
+//! The 25 frames of the array dialect (docs/protocol/frames.md): decoding borrows from the message, encoding appends to a
 //! buffer of the caller.
 
 mod decode;
@@ -16,16 +16,16 @@ use crate::cbor;
 use crate::id::{CallId, GroupId, Hash, PublicKey, Signature};
 use crate::weald::error::{Code, Refusal};
 
-/// The largest frame, either way: 1 MiB + 4096 (01 §7).
+/// The largest frame, either way: 1 MiB + 4096.
 pub const FRAME_BYTES_MAX: usize = 1_052_672;
-/// The largest WAKE frame (01 §7).
+/// The largest WAKE frame.
 pub const WAKE_BYTES_MAX: usize = 1024;
-/// The longest register URL in a WAKE capability, in bytes (01 §3).
+/// The longest register URL in a WAKE capability, in bytes.
 pub const REGISTER_URL_BYTES_MAX: usize = 512;
 /// The newest protocol version this relay speaks.
 pub const PROTOCOL_VERSION: u16 = 4;
 
-/// Why a message could not be decoded, and whether the socket ends with it (01 §7).
+/// Why a message could not be decoded, and whether the socket ends with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecodeError {
     /// What the peer is told.
@@ -60,7 +60,7 @@ impl From<cbor::Error> for DecodeError {
 
 /// One frame; slices borrow from the message it was decoded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // The fields are those of 01 §3, by name.
+#[allow(missing_docs)] // The fields are those of docs/protocol/frames.md, by name.
 pub enum Frame<'a> {
     Connect {
         version: u16,
@@ -161,7 +161,7 @@ pub enum Frame<'a> {
     Wake(Wake<'a>),
 }
 
-/// The forms of KEYS (01 §3).
+/// The forms of KEYS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Keys<'a> {
@@ -172,7 +172,7 @@ pub enum Keys<'a> {
     None,
 }
 
-/// The forms of WAKE (01 §3, 12).
+/// The forms of WAKE.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Wake<'a> {
@@ -194,11 +194,11 @@ pub enum Wake<'a> {
 }
 
 impl Wake<'_> {
-    /// Every category bit: 1 message, 2 call, 4 handshake (12 §1).
+    /// Every category bit: 1 message, 2 call, 4 handshake.
     pub const CATEGORIES_ALL: u8 = 0x07;
 }
 
-// By hand, because a handle is never rendered anywhere (12 §9).
+// By hand, because a handle is never rendered anywhere.
 impl fmt::Debug for Wake<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -218,7 +218,7 @@ impl Frame<'_> {
         self.id().0
     }
 
-    /// The frame's name as in 01 §3, for metrics.
+    /// The frame's name as in docs/protocol/frames.md, for metrics.
     pub const fn name(&self) -> &'static str {
         self.id().1
     }

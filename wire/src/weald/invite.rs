@@ -1,4 +1,4 @@
-//! Invite records and one-time codes (06 §2, §3).
+//! Invite records and one-time codes (docs/protocol/invites.md).
 
 mod judge;
 
@@ -13,13 +13,13 @@ use crate::weald::error::Code;
 
 /// Symbols in a code.
 pub const CODE_SYMBOLS: usize = 12;
-/// Scopes of one invite at most; one bundle belongs to each (06 §1).
+/// Scopes of one invite at most; one bundle belongs to each.
 pub const SCOPES_MAX: usize = 256;
-/// Capabilities of one invite at most (06 §1).
+/// Capabilities of one invite at most.
 pub const CAPS_MAX: usize = 64;
-/// Seats of one invite at most (06 §1); at least one.
+/// Seats of one invite at most; at least one.
 pub const USES_MAX: u8 = 64;
-/// The largest sealed bundle (06 §1).
+/// The largest sealed bundle.
 pub const BUNDLE_BYTES_MAX: usize = 262_144;
 
 /// Fields of a record; the issuer signs all but the last.
@@ -29,7 +29,7 @@ const SYMBOL_BITS: usize = 5;
 /// Crockford Base32, in value order.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 
-/// A signed invite (06 §2).
+/// A signed invite.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Record {
@@ -48,7 +48,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Decodes a whole record. Sorting, pairing and everything else about its shape is judged later (06 §11).
+    /// Decodes a whole record. Sorting, pairing and everything else about its shape is judged later.
     ///
     /// # Errors
     /// `reject/noncanonical_cbor`; `reject/malformed_header` when a list or bundle is over its bound.
@@ -136,7 +136,7 @@ fn bounded(size: usize, max: usize) -> Result<usize, Code> {
     }
 }
 
-/// The twelve canonical symbols of a code in any accepted spelling; `None` if it is none (06 §3).
+/// The twelve canonical symbols of a code in any accepted spelling; `None` if it is none.
 pub fn canonical_code(text: &str) -> Option<[u8; CODE_SYMBOLS]> {
     let mut symbols = text
         .bytes()

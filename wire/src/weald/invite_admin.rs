@@ -1,4 +1,4 @@
-//! INVITE bodies (06 §11): what authorizers ask about invites, and the answers.
+//! INVITE bodies (docs/protocol/invites.md): what authorizers ask about invites, and the answers.
 
 use crate::cbor::{Reader, Writer};
 use crate::id::Token;
@@ -7,7 +7,7 @@ use crate::weald::error::Code;
 /// A decoded request. Widths of tokens and groups are as received, since a wrong one only fails to match: a revocation
 /// is answered alike for any token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // 06 §11, by name.
+#[allow(missing_docs)] // docs/protocol/invites.md, by name.
 pub enum Request<'a> {
     /// Whether this device may administer invites.
     Authority,
@@ -17,7 +17,7 @@ pub enum Request<'a> {
     List,
     /// End this invite.
     Revoke { token: &'a [u8] },
-    /// A newer sealed bundle for one scope of a live invite (06 §7, D4).
+    /// A newer sealed bundle for one scope of a live invite.
     Refresh {
         token: &'a [u8],
         group: &'a [u8],

@@ -1,9 +1,9 @@
-//! JOIN bodies (06 §4). Nothing here says why a body is refused, because the peer must not learn it.
+//! JOIN bodies (docs/protocol/invites.md). Nothing here says why a body is refused, because the peer must not learn it.
 
 use crate::cbor::{Reader, Writer};
 use crate::id::{GroupId, Hash};
 
-/// A decoded request; widths are as received, since a wrong one only fails to match (06 §4.1).
+/// A decoded request; widths are as received, since a wrong one only fails to match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Request<'a> {
@@ -34,7 +34,7 @@ pub enum Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Decodes a whole request; any failure is the one generic refusal (06 §4).
+    /// Decodes a whole request; any failure is the one generic refusal.
     pub fn decode(body: &'a [u8]) -> Option<Self> {
         let mut r = Reader::new(body);
         let count = r.array().ok()?;
@@ -108,7 +108,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// A sealed bundle (06 §4.2).
+/// A sealed bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Bundle<'a> {

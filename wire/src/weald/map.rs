@@ -1,5 +1,4 @@
-//! The map form (01 §8): a second codec for the frames of the seed grammar, chosen message by message by the first
-//! byte. docs/map-form.md says what this relay does where the grammar says nothing.
+//! The map form: a second codec, chosen per message by its first byte (docs/map-form.md).
 //!
 //! A map is read twice: once through, which finds whatever is not canonical and every key that is out of order, and
 //! then key by key. Hence a fault of the encoding wins over a key that does not belong, and that over a wrong value,
@@ -7,7 +6,7 @@
 //!
 //! | What | Code |
 //! | --- | --- |
-//! | any fault of 01 §1.3 but a wrong length; keys that do not ascend | `reject/noncanonical_cbor` |
+//! | any fault of docs/protocol/frames.md but a wrong length; keys that do not ascend | `reject/noncanonical_cbor` |
 //! | a key of an envelope that is unknown or missing | `reject/unknown_required_field` |
 //! | a tag without a map form, a key of anything else that is unknown or missing, a wrong length, a wrong word | `reject/malformed_header` |
 
@@ -255,7 +254,7 @@ impl<'a> MapFrame<'a> {
         }
     }
 
-    /// The frame's name as in 01 §8.2, for metrics.
+    /// The frame's name as in docs/map-form.md, for metrics.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Connect { .. } => "CONNECT",
@@ -309,7 +308,7 @@ impl<'a> MapFrame<'a> {
         }
     }
 
-    /// Seconds become milliseconds; a detail that is no state hash has no place here (01 decision 8).
+    /// Seconds become milliseconds; a detail that is no state hash has no place here.
     fn error(code: Code, retry_after_s: u32, detail: &[u8]) -> Self {
         Self::Error {
             code,

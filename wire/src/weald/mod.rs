@@ -2,19 +2,19 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | [`error`] | the closed registry of refusals (spec/weald/04-errors-and-limits.md) |
-//! | [`frame`] | the 25 frames (01 §3) |
-//! | [`map`] | the same frames as maps (01 §8) |
-//! | [`envelope`] | the durable unit and its content address (01 §4) |
-//! | [`access`] | access sets, their signing input and digest (05 §3, §4) |
-//! | [`recon`] | range reconciliation: payload and both roles (03) |
-//! | [`join`] | JOIN bodies (06 §4) |
-//! | [`invite`] | invite records, how they are judged, and one-time codes (06 §2, §3) |
-//! | [`invite_admin`] | INVITE bodies (06 §11) |
-//! | [`wrap`] | the WRAP body (07 B1) |
-//! | [`blob`] | BLOB payloads (08 §1 to §3) |
-//! | [`retention`] | the records of the retention chain, what is signed, and who has to sign (08 §11, §12) |
-//! | [`mod@drop`] | DROP payloads (09 §2) |
+//! | [`error`] | the closed registry of refusals (docs/protocol/errors.md) |
+//! | [`frame`] | the 25 frames (docs/protocol/frames.md) |
+//! | [`map`] | the same frames as maps (docs/map-form.md) |
+//! | [`envelope`] | the durable unit and its content address |
+//! | [`access`] | access sets, their signing input and digest (docs/protocol/access.md) |
+//! | [`recon`] | range reconciliation: payload and both roles (docs/protocol/recon.md) |
+//! | [`join`] | JOIN bodies (docs/protocol/invites.md) |
+//! | [`invite`] | invite records, how they are judged, and one-time codes |
+//! | [`invite_admin`] | INVITE bodies |
+//! | [`wrap`] | the WRAP body (docs/protocol/keys.md) |
+//! | [`blob`] | BLOB payloads (docs/protocol/retention.md) |
+//! | [`retention`] | the records of the retention chain, what is signed, and who has to sign |
+//! | [`mod@drop`] | DROP payloads |
 
 pub mod access;
 pub mod blob;

@@ -1,4 +1,4 @@
-//! Range reconciliation (03): the payload, the fingerprint, the split, and both roles.
+//! Range reconciliation (docs/protocol/recon.md): the payload, the fingerprint, the split, and both roles.
 //!
 //! Items are kept as 40 bytes, `u64be(seq) ‖ id`, in ascending order: exactly what the fingerprint hashes, so that a
 //! range is hashed with one call over contiguous memory.
@@ -35,9 +35,9 @@ pub const IDS_MAX: usize = 4096;
 /// later round.
 const LONG_LIST_IDS_MAX: usize = 3 * IDS_MAX;
 
-/// The payload's own version (03 §1).
+/// The payload's own version.
 const PAYLOAD_VERSION: u64 = 1;
-/// What a fingerprint's preimage begins with (03 §3).
+/// What a fingerprint's preimage begins with.
 const FINGERPRINT_LABEL: &[u8; 31] = b"weald negentropy fingerprint v1";
 
 /// An item from its parts.
@@ -60,7 +60,7 @@ pub fn item_id(item: &Item) -> Hash {
     Hash(id)
 }
 
-/// What a range says about itself (03 §2).
+/// What a range says about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Nothing to do here.
@@ -80,7 +80,7 @@ pub struct Range {
     pub mode: Mode,
 }
 
-/// Decodes a payload in the order of checks of 03 §2. Allocates no more than the payload can fill.
+/// Decodes a payload in the order of checks of docs/protocol/recon.md. Allocates no more than the payload can fill.
 ///
 /// # Errors
 /// `reject/noncanonical_cbor` or `reject/malformed_header`, row by row.
@@ -157,7 +157,7 @@ pub fn encode(ranges: &[Range], out: &mut Vec<u8>) {
     }
 }
 
-/// The fingerprint of these items (03 §3).
+/// The fingerprint of these items.
 pub fn fingerprint(items: &[Item]) -> Hash {
     let mut hasher = Hasher::new();
     begin_fingerprint(&mut hasher, items.len());
@@ -176,7 +176,7 @@ pub(crate) fn end_fingerprint(hasher: &Hasher) -> Hash {
     Hash(*hasher.finalize().as_bytes())
 }
 
-/// The client's first message for the items it holds (03 §4).
+/// The client's first message for the items it holds.
 ///
 /// An item of seq 2^64 - 1 lies outside every range and takes no part, here as everywhere.
 pub fn opening(items: &[Item]) -> Vec<Range> {
@@ -186,7 +186,7 @@ pub fn opening(items: &[Item]) -> Vec<Range> {
     reply.ranges
 }
 
-/// The client's step (03 §5).
+/// The client's step.
 #[derive(Debug, Default)]
 pub struct Step {
     /// Ids the client lacks, ascending.
@@ -273,7 +273,7 @@ impl Reply {
         self.ranges.push(Range { upper, mode });
     }
 
-    /// Skips a settled range; of any other one says what is held in it (03 §4). `to_come`: ranges that still follow; each
+    /// Skips a settled range; of any other one says what is held in it. `to_come`: ranges that still follow; each
     /// of them needs at least one of the message.
     fn tell(&mut self, mine: &[Item], upper: u64, to_come: usize, is_settled: bool) {
         let mut rest = mine;

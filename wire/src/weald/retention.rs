@@ -1,5 +1,5 @@
-//! The records of the retention chain (08 §11, §12): who may say what a group still needs, what it needs, and when the
-//! rest may go. Encodings, what is signed, digests, and the rules that need no store.
+//! Retention records: encodings, signing inputs, digests, and the rules that need no store
+//! (docs/protocol/retention.md).
 //!
 //! | Record | Signed by | Digest over |
 //! | --- | --- | --- |
@@ -20,10 +20,10 @@ use crate::id::{GroupId, Hash, PublicKey, Signature};
 use crate::weald::access::{list, sign, verify};
 use crate::weald::error::Code;
 
-/// The sequence of a group's first manifest (08 §4).
+/// The sequence of a group's first manifest.
 pub const FIRST_SEQUENCE: u64 = 1;
 
-/// Whose key speaks for a group in this epoch (08 §11, form 6).
+/// Whose key speaks for a group in this epoch (form 6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Control {
     /// The group.
@@ -38,7 +38,7 @@ pub struct Control {
     pub sig: Signature,
 }
 
-/// Everything a group still needs (08 §11, form 7). What it does not name may go.
+/// Everything a group still needs (form 7). What it does not name may go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The group.
@@ -55,7 +55,7 @@ pub struct Manifest {
     pub sig: Signature,
 }
 
-/// Names the genuine one of two controls that collided, which ends a freeze (08 §11, form 11).
+/// Names the genuine one of two controls that collided, which ends a freeze (form 11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resolution {
     /// The group.
@@ -161,7 +161,7 @@ impl Control {
     }
 }
 
-/// Why a manifest is not the group's next one, in judging order (08 §11). Each is `reject/malformed_header` to the
+/// Why a manifest is not the group's next one, in judging order. Each is `reject/malformed_header` to the
 /// client, and its text is what the evidence row says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestFault {
@@ -227,7 +227,7 @@ impl Manifest {
 
 impl Resolution {
     /// Whether the key it names made the signature. Whether that key is one of the colliding controls' is for the
-    /// caller to find out after (08 §11).
+    /// caller to find out after.
     pub fn verifies(&self) -> bool {
         self.is_signed_by(&self.verifier)
     }

@@ -1,10 +1,10 @@
-//! The WRAP body (07 B): a group secret sealed for recovery, which the relay keeps and never reads back.
+//! The WRAP body (docs/protocol/keys.md): a group secret sealed for recovery, which the relay keeps and never reads back.
 
 use crate::cbor::{self, Reader, Writer};
 use crate::id::{GroupId, WrapTag};
 use crate::weald::error::{Code, Refusal};
 
-/// The largest ciphertext of a wrap (07 B1).
+/// The largest ciphertext of a wrap.
 pub const CT_BYTES_MAX: usize = 262_144;
 
 /// Number of fields.
@@ -15,7 +15,7 @@ const FIELDS: usize = 4;
 pub struct Wrap<'a> {
     /// The group whose secret it is.
     pub group: GroupId,
-    /// MLS epoch, full range (07 D7).
+    /// MLS epoch, full range.
     pub epoch: u64,
     /// The slot it is kept in.
     pub tag: WrapTag,
@@ -24,11 +24,11 @@ pub struct Wrap<'a> {
 }
 
 impl<'a> Wrap<'a> {
-    /// Decodes a whole body: checks 2 to 4 of 07 B2, in this order.
+    /// Decodes a whole body: checks 2 to 4 of docs/protocol/keys.md, in this order.
     ///
     /// # Errors
     /// `reject/malformed_header`, whatever is wrong with the encoding, a width, or an empty `ct`;
-    /// `reject/envelope_too_large` with the ceiling as detail (07 D5).
+    /// `reject/envelope_too_large` with the ceiling as detail.
     pub fn decode(body: &'a [u8]) -> Result<Self, Refusal> {
         let wrap = Self::read(Reader::new(body)).map_err(|_| Code::MalformedHeader)?;
         match wrap.ct.len() {

@@ -1,4 +1,4 @@
-//! Access sets: 05 §3, §4, §16.
+//! Access sets: docs/protocol/access.md.
 
 use drover_wire::id::{EntryHash, Hash, PublicKey, Salt, Signature};
 use drover_wire::weald::access::{AccessSet, AccessState, LIST_MAX, Quorum, quorum_message, sign, verify};
@@ -133,7 +133,7 @@ fn confirmations_are_not_signed() {
     assert_eq!(AccessSet::decode(&set.encode()), Ok(set));
 }
 
-/// 05 §5 step 4: also what a frame would be refused as non-canonical for.
+/// Also what a frame would be refused as non-canonical for.
 #[test]
 fn every_decode_fault_of_a_set_is_malformed() {
     let wire = genesis().encode();
@@ -188,7 +188,7 @@ fn lists_hold_at_most_4096() {
     }
 }
 
-/// 05 §7.1, rows 1 and 2.
+/// docs/protocol/access.md and 2.
 #[test]
 fn lists_are_sorted_and_the_threshold_can_be_met() {
     let sound = AccessSet {
@@ -243,7 +243,7 @@ fn lists_are_sorted_and_the_threshold_can_be_met() {
     assert_eq!(without.check_shape(), Ok(()));
 }
 
-/// 05 §1, the verifier: what deployed peers accept and refuse.
+/// docs/protocol/access.md, the verifier: what deployed peers accept and refuse.
 #[test]
 fn verification_is_cofactorless_and_wants_a_canonical_s() {
     let key = SigningKey::from_bytes(&[1; 32]);

@@ -1,4 +1,4 @@
-//! BLOB payloads: 08 §1 to §3, §15.
+//! BLOB payloads: docs/protocol/retention.md.
 
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::blob::{Position, Request, Response};
@@ -66,7 +66,7 @@ fn requests_are_those_of_the_specification() {
     }
 }
 
-/// 08 §3, §15: every form of response.
+/// Every form of response.
 #[test]
 fn responses_are_those_of_the_specification() {
     let [_, successor] = controls();
@@ -127,7 +127,7 @@ fn responses_are_those_of_the_specification() {
     }
 }
 
-/// 08 §15: whole frames.
+/// Whole frames.
 #[test]
 fn blob_frames_are_those_of_the_specification() {
     let (workspace, group, hash) = (WORKSPACE, GROUP, HASH);
@@ -216,7 +216,7 @@ fn shared_media_vectors_decode_to_their_fields_and_encode_again() {
     assert!(cases.is_empty() || (lengths.contains(&0) && lengths.contains(&u64::MAX)));
 }
 
-/// 08 §1: one code for everything that is wrong with a payload. W01.7: a trailing byte included.
+/// One code for everything that is wrong with a payload. W01.7: a trailing byte included.
 #[test]
 fn every_fault_of_a_payload_is_malformed() {
     for section in ["blob_requests", "blob_responses"] {
@@ -272,7 +272,7 @@ fn every_fault_of_a_payload_is_malformed() {
     }
 }
 
-/// 08 §1 and 01 §5.5: a list holds 4096; what a head promises beyond is not believed.
+/// A list holds 4096; what a head promises beyond is not believed.
 #[test]
 fn lists_hold_4096() {
     let hashes = |n: usize| format!("{} {}", head(n), "5820 77*32 ".repeat(n));

@@ -1,4 +1,4 @@
-//! The subset of 01 §1 and the order of its checks.
+//! The subset of docs/protocol/frames.md and the order of its checks.
 
 use drover_wire::cbor::{Error, HeadBuf, Reader, Writer, head_len};
 

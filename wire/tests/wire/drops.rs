@@ -1,4 +1,4 @@
-//! The DROP payloads: 09 §2, §12.
+//! The DROP payloads: docs/protocol/retention.md.
 
 use drover_wire::cbor::Writer;
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature};
@@ -12,7 +12,7 @@ fn key() -> SigningKey {
     SigningKey::from_bytes(&[1; 32])
 }
 
-/// The two of 09 §12.
+/// The two of docs/protocol/retention.md.
 fn requests() -> [Request; 2] {
     let by_policy = Request {
         group: GroupId([0x9a; 32]),
@@ -40,7 +40,7 @@ fn payload(frame: &[u8]) -> &[u8] {
     }
 }
 
-/// 09 §12: frames, sizes, what is signed.
+/// Frames, sizes, what is signed.
 #[test]
 fn drop_requests_are_those_of_the_specification() {
     let expected = rows(ours("drop_requests"));
@@ -66,7 +66,7 @@ fn drop_requests_are_those_of_the_specification() {
     assert_eq!(requests()[0].signing_input().len(), 115);
 }
 
-/// 09 §12, and the reasons of 09 §3, word for word.
+/// docs/protocol/retention.md, and the reasons of docs/protocol/retention.md, word for word.
 #[test]
 fn drop_answers_are_those_of_the_specification() {
     let answers = [

@@ -1,4 +1,4 @@
-//! The envelope and its content address: 01 §4.
+//! The envelope and its content address: docs/protocol/frames.md.
 
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};

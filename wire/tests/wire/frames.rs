@@ -1,4 +1,4 @@
-//! The 25 frames and what their decoding is refused with: 01 §2, §3, §6, §7.
+//! The 25 frames and what their decoding is refused with: docs/protocol/frames.md.
 
 use drover_wire::id::{CallId, GroupId, Hash, PublicKey};
 use drover_wire::weald::access::AccessSet;

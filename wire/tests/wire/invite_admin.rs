@@ -1,4 +1,4 @@
-//! INVITE bodies and the judging of records: 06 §2, §11, §15.
+//! INVITE bodies and the judging of records: docs/protocol/invites.md.
 
 use drover_wire::id::{GroupId, PublicKey, Signature, Token};
 use drover_wire::weald::error::Code;
@@ -16,7 +16,7 @@ fn key() -> SigningKey {
     SigningKey::from_bytes(&[1; 32])
 }
 
-/// The record of 06 §15, which is fit to be stored.
+/// The record of docs/protocol/invites.md, which is fit to be stored.
 fn example() -> Record {
     let record = Record::decode(&ours("invite_record").spelt("bytes")).unwrap();
     assert_eq!(record.judge(false, ISSUED_MS), Ok(()));
@@ -30,7 +30,7 @@ fn changed(change: impl FnOnce(&mut Record)) -> Record {
     record.signed(&key())
 }
 
-/// 06 §15; kind 4 as D4 and decisions.md 37 give it.
+/// docs/protocol/invites.md; kind 4 as D4 and decisions.md 37 give it.
 #[test]
 fn invite_bodies_are_those_of_the_specification() {
     let (record, token) = (example().encode(), &TOKEN[..]);
@@ -93,7 +93,7 @@ fn invite_bodies_are_those_of_the_specification() {
     }
 }
 
-/// W06.18, the codec's part, and 06 §11: CBOR faults and unknown numbers are told apart.
+/// W06.18, the codec's part, and docs/protocol/invites.md: CBOR faults and unknown numbers are told apart.
 #[test]
 fn faults_of_an_invite_body_have_two_codes() {
     let malformed = [
@@ -167,7 +167,7 @@ fn no_broken_invite_answer_is_a_response() {
     }
 }
 
-/// 06 §2: each rule of shape, and that the first broken one is told.
+/// Each rule of shape, and that the first broken one is told.
 #[test]
 fn each_rule_of_shape_is_judged_by_itself() {
     let group = |n: u8| GroupId([n; 32]);
@@ -239,7 +239,7 @@ fn each_rule_of_shape_is_judged_by_itself() {
     assert_eq!(widest.judge(false, ISSUED_MS), Ok(()));
 }
 
-/// 06 §2, the vocabulary.
+/// docs/protocol/invites.md, the vocabulary.
 #[test]
 fn capabilities_are_a_closed_vocabulary() {
     let with = |cap: &[u8]| changed(|r| r.caps = vec![cap.to_vec()]).check_shape();
@@ -277,7 +277,7 @@ fn capabilities_are_a_closed_vocabulary() {
     assert_eq!(with(b"ticket.transition:a->\xff"), Err(Fault::UnknownCap));
 }
 
-/// 06 §2 and §11 D3: signature, root rule, expiry come in this order and have codes of their own. W06.17 in part: a
+/// Signature, root rule, expiry come in this order and have codes of their own. W06.17 in part: a
 /// record signed by another key, a missing root scope.
 #[test]
 fn signature_root_rule_and_expiry_follow_in_this_order() {
@@ -314,7 +314,7 @@ fn signature_root_rule_and_expiry_follow_in_this_order() {
     }
 }
 
-/// 06 §2: only the relay's own invite has no scope, and then it admits an admin and nothing else. W06.20 in part.
+/// Only the relay's own invite has no scope, and then it admits an admin and nothing else. W06.20 in part.
 #[test]
 fn only_the_bootstrap_invite_is_scopeless() {
     let scopeless = |caps: &[&str]| {

@@ -1,4 +1,4 @@
-//! Invite records, one-time codes and JOIN bodies: 06 §2 to §4, §15.
+//! Invite records, one-time codes and JOIN bodies: docs/protocol/invites.md.
 
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature, Token};
 use drover_wire::weald::access::verify;
@@ -33,7 +33,7 @@ fn example() -> Record {
     unsigned.signed(&SigningKey::from_bytes(&[1; 32]))
 }
 
-/// 06 §15: digest, signature, size.
+/// Digest, signature, size.
 #[test]
 fn the_record_example_is_reproduced() {
     let (row, record) = (ours("invite_record"), example());
@@ -48,7 +48,7 @@ fn the_record_example_is_reproduced() {
     assert!(verify(&record.issuer, &record.signing_input(), &record.sig));
 }
 
-/// 06 §11, first create check.
+/// docs/protocol/invites.md, first create check.
 #[test]
 fn lists_and_bundles_over_their_bounds_are_malformed_and_other_faults_noncanonical() {
     let full = Record {
@@ -130,7 +130,7 @@ fn codes_of_sixty_bits_survive_their_display() {
     }
 }
 
-/// 06 §15, and D4 for the step that parks.
+/// docs/protocol/invites.md for the step that parks.
 #[test]
 fn join_bodies_are_those_of_the_specification() {
     let (token, nonce, group): (Vec<u8>, _, _) = (bytes(TOKEN), [1; 16], [0x77; 32]);
@@ -205,7 +205,7 @@ fn join_bodies_are_those_of_the_specification() {
     );
 }
 
-/// 06 §4.1: whatever is wrong with a body, it is not said.
+/// Whatever is wrong with a body, it is not said.
 #[test]
 fn no_broken_join_body_is_a_request() {
     for row in rows(ours("join")) {

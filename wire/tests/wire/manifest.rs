@@ -1,4 +1,4 @@
-//! The cases of the shared manifest that bytes alone decide, read as 04 ("Reading vectors/manifest.json") says.
+//! The cases of the published conformance manifest that depend on bytes alone.
 
 use drover_wire::id::{CallId, GroupId, PublicKey};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};

@@ -65,7 +65,7 @@ fn rounds(relay: &[Item], client: &mut BTreeSet<Item>, cut: usize) -> usize {
     panic!("no end");
 }
 
-/// 01 decision 3: what agrees is left out, what differs comes back, and small ranges are owed whole.
+/// What agrees is left out, what differs comes back, and small ranges are owed whole.
 #[test]
 fn a_list_is_answered_with_what_differs() {
     let relay = items([1, 2, 3]);

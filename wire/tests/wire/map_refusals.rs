@@ -1,4 +1,4 @@
-//! What is refused in the map form, and with which code: 01 §8, decisions 5 to 7, decisions.md 39.
+//! Errors of the map form (docs/map-form.md).
 
 use drover_wire::id::Hash;
 use drover_wire::weald::error::Code;
@@ -128,7 +128,7 @@ fn envelopes_of_the_manifest_in_map_form() {
     );
 }
 
-/// decisions.md 39, W01.17: tags and the keys of frames. W01.6 for maps: before the body is read.
+/// W01.17: tags and the keys of frames. W01.6 for maps: before the body is read.
 #[test]
 fn unknown_tags_and_keys_of_frames_are_malformed() {
     for wire in [
@@ -177,7 +177,7 @@ fn unknown_tags_and_keys_of_frames_are_malformed() {
     }
 }
 
-/// 01 §2 step 1.
+/// docs/protocol/frames.md.
 #[test]
 fn a_message_over_the_ceiling_closes() {
     let mut wire = bytes("a3 0001 0101 0280");
@@ -188,7 +188,7 @@ fn a_message_over_the_ceiling_closes() {
     assert_eq!((error.refusal.code, error.closes), (Code::EnvelopeTooLarge, true));
 }
 
-/// 01 decision 2: which optional belongs to which role.
+/// Which optional belongs to which role.
 #[test]
 fn auth_is_a_proof_or_a_state() {
     let state = "a4 0100 0200 03 64 66756c6c 0400";
@@ -225,7 +225,7 @@ fn auth_is_a_proof_or_a_state() {
     }
 }
 
-/// 01 §8.2: SUB names at least one group.
+/// SUB names at least one group.
 #[test]
 fn sub_names_groups_of_32_bytes() {
     assert_eq!(refused("a2 0003 01 80"), S);
@@ -235,7 +235,7 @@ fn sub_names_groups_of_32_bytes() {
     assert_eq!(refused("a3 0003 01 81 5820 ab*32 02f6"), G);
 }
 
-/// 01 decision 3: a list of ranges is ascending, disjoint, and bounded.
+/// A list of ranges is ascending, disjoint, and bounded.
 #[test]
 fn ranges_of_a_list_ascend() {
     let span = |lower: &str, upper: &str| format!("a3 01{lower} 02{upper} 03 5820 11*32");

@@ -1,4 +1,4 @@
-//! The map form: 01 §8, decisions.md 39, docs/map-form.md.
+//! The map form (docs/map-form.md).
 
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
@@ -14,7 +14,7 @@ use crate::support::{AB, G, Row, S, array, bytes, encoded, ours, rows};
 pub(crate) const SMALL_HEAD: &str = "0101 0201 03 5820 ab*32 0407 0500 0600";
 pub(crate) const SMALL_HASH: &str = "5820 38c9c7f63cd3cefb97dd1df78b1d3567da100ee22c8cc068df69c4d114bcc809";
 
-/// "mls, small" of 01 §4.1.
+/// "mls, small" of docs/protocol/frames.md.
 fn small() -> Envelope<'static> {
     Envelope {
         v: 1,
@@ -153,7 +153,7 @@ fn map_frames_are_those_of_the_specification() {
     }
 }
 
-/// 01 §8.1, W01.16: the envelope's bytes, and one content address in both forms.
+/// docs/map-form.md, W01.16: the envelope's bytes, and one content address in both forms.
 #[test]
 fn an_envelope_has_one_hash_in_both_forms() {
     let wire = bytes(&format!(
@@ -186,7 +186,7 @@ fn an_envelope_has_one_hash_in_both_forms() {
     assert_eq!(by_head, wire);
 }
 
-/// 01 §8.3, W01.14: the first byte tells, and no frame of one form is one of the other.
+/// docs/map-form.md, W01.14: the first byte tells, and no frame of one form is one of the other.
 #[test]
 fn the_first_byte_tells_the_forms_apart() {
     for first in 0..=u8::MAX {
@@ -211,7 +211,7 @@ fn the_first_byte_tells_the_forms_apart() {
     }
 }
 
-/// decisions.md 39: CONNECT offers versions as in the array form. W01.10 for maps.
+/// CONNECT offers versions as in the array form. W01.10 for maps.
 #[test]
 fn connect_offers_any_version_but_zero() {
     let connect = |version: &str| {
@@ -246,7 +246,7 @@ fn connect_offers_any_version_but_zero() {
     }
 }
 
-/// 01 decision 8, §8.2: text, milliseconds, a state hash and nothing else.
+/// Text, milliseconds, a state hash and nothing else.
 #[test]
 fn refusals_turn_into_map_errors() {
     let encoded = |refusal: &Refusal| {

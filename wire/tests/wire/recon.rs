@@ -57,7 +57,7 @@ struct Exchange {
     sent: Vec<Item>,
 }
 
-/// Runs a whole exchange as in 03 §6, with at most `queue` pushes in a round, until the client is done.
+/// Runs a whole exchange as in docs/protocol/recon.md, with at most `queue` pushes in a round, until the client is done.
 fn exchange(
     client: &mut BTreeSet<Item>,
     relay: &mut BTreeSet<Item>,
@@ -189,7 +189,7 @@ fn the_fingerprint_covers_seq_and_count() {
     assert_eq!(fingerprint(&plain_items([1])), Hash(array(one)));
 }
 
-/// The trace of 03 §9.4, round by round.
+/// The trace of docs/protocol/recon.md, round by round.
 #[test]
 fn the_larger_trace_takes_two_rounds() {
     let (client, relay) = (plain_items(1..=20), plain_items(1..=40));
@@ -205,7 +205,7 @@ fn the_larger_trace_takes_two_rounds() {
     assert_eq!(converges(&client, &relay, ALL).rounds, 2);
 }
 
-/// The steps of 03 §9.3.
+/// The steps of docs/protocol/recon.md.
 #[test]
 fn a_disjoint_tail_takes_two_rounds() {
     let (client, relay) = (plain_items(1..=4), plain_items(3..=6));
@@ -336,7 +336,7 @@ fn a_message_of_1024_differing_ranges_gets_an_answer_in_bounds() {
     }
 }
 
-/// The table of 03 §5, both roles, at the threshold between listing and splitting.
+/// The table of docs/protocol/recon.md, both roles, at the threshold between listing and splitting.
 #[test]
 fn each_incoming_range_is_answered_as_its_role_demands() {
     let ids = |seqs: std::ops::RangeInclusive<u64>| -> Vec<Hash> { seqs.map(plain_id).collect() };
@@ -412,7 +412,7 @@ fn a_split_leaves_a_range_for_every_span_to_come() {
     assert_eq!(reply.ranges[4].upper, 1500);
 }
 
-/// W03.5, codec side: each row of 03 §2.
+/// W03.5, codec side: each row of docs/protocol/recon.md.
 #[test]
 fn each_decode_row_has_its_code() {
     const END: &str = "1b ff*8";

@@ -1,4 +1,4 @@
-//! The records of the retention chain: 08 §11, §12.
+//! The records of the retention chain: docs/protocol/retention.md.
 
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature};
 use drover_wire::weald::error::{Code, Detail, Refusal};
@@ -113,7 +113,7 @@ pub(crate) fn resolution() -> Resolution {
     .signed(&key(2))
 }
 
-/// 08 §11, §12, §15: what is signed, what is hashed, and that records survive a store.
+/// What is signed, what is hashed, and that records survive a store.
 #[test]
 fn signing_inputs_digests_and_signatures_are_those_of_the_specification() {
     let [genesis, successor] = controls();
@@ -187,7 +187,7 @@ fn controls_follow_each_other_by_digest_and_key() {
     assert!(!successor.succeeds(&resigned), "another chain");
 }
 
-/// W08.14, the part that bytes decide, in the order of 08 §11.
+/// W08.14, the part that bytes decide, in the order of docs/protocol/retention.md.
 #[test]
 fn manifests_are_judged_in_order() {
     let [genesis, successor] = controls();
@@ -388,7 +388,7 @@ fn policies_go_up_by_one_and_never_get_shorter() {
     }
 }
 
-/// 08 §2, notes: a policy's version is named in eight bytes or not at all.
+/// docs/protocol/retention.md, notes: a policy's version is named in eight bytes or not at all.
 #[test]
 fn a_named_version_has_eight_bytes() {
     let record = |version: &str| {

@@ -1,4 +1,4 @@
-//! Where the vectors are and how they are spelt.
+//! Loads the test vectors.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 pub(crate) const AB: GroupId = GroupId([0xab; 32]);
 pub(crate) const ZERO: Hash = Hash([0; 32]);
-/// `reject/noncanonical_cbor` and `reject/malformed_header`, as 03 §2 abbreviates them.
+/// `reject/noncanonical_cbor` and `reject/malformed_header`, as docs/protocol/recon.md abbreviates them.
 pub(crate) const G: Code = Code::NoncanonicalCbor;
 pub(crate) const S: Code = Code::MalformedHeader;
 

@@ -1,4 +1,4 @@
-//! WAKE, whose decode failures have codes of their own: 01 §7, 12 §2.
+//! WAKE, whose decode failures have codes of their own: docs/protocol/frames.md.
 
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake, is_register_url};
@@ -66,7 +66,7 @@ fn wake_rows_decode_rebuild_and_encode_or_are_refused_with_their_code() {
         );
     }
     for row in shared_rows("push-frames.json", "vectors") {
-        // 12 §10: an expiry long past is the session's to refuse; the codec has no clock.
+        // An expiry long past is the session's to refuse; the codec has no clock.
         let by_session = row["fields"]["expires_at"] == 1_000_000_000_000u64;
         let expect = match row["expect"].as_str() {
             Some("accept") => "accept",
@@ -77,7 +77,7 @@ fn wake_rows_decode_rebuild_and_encode_or_are_refused_with_their_code() {
     }
 }
 
-/// The rows of 12 §2 that no vector holds.
+/// The rows of docs/protocol/wake.md that no vector holds.
 #[test]
 fn failures_of_a_wake_body_are_told_apart() {
     let form = |body: &str| refused(&bytes(&format!("821819 {body}")));

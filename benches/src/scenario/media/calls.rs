@@ -1,4 +1,4 @@
-//! The participants of this process: who sends when, who answers what, and what arrives.
+//! The call participants of this process: their send schedule, echoes and received frames.
 
 use super::plan::{KIND_AT, Kind, MEDIA_HEAD, Plan, SEQ_AT, SEQ_BASE, Template};
 use super::replay::Replay;

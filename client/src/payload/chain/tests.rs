@@ -1,4 +1,4 @@
-//! What each kind of link is judged to be.
+//! How each kind of link is classified.
 
 use super::*;
 

@@ -1,6 +1,5 @@
-//! The collector (09 §8, 13 §c.5): what has expired goes. Shard 0 keeps the schedule and adds up; each shard sweeps its
-//! own realms, one after another and one per turn, so that no pass holds anybody up or keeps everything in memory.
-//! Nothing here is ever an envelope.
+//! The collector deletes expired records, never envelopes (docs/protocol/retention.md). Shard 0 schedules passes and
+//! sums the results. Each shard sweeps one realm per turn, which bounds both pauses and memory.
 //!
 //! | Module | Story |
 //! | --- | --- |

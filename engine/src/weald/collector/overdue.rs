@@ -1,8 +1,7 @@
-//! The retention notice (09 §9): how many envelopes are older than the operator's window. Only counted.
+//! The retention notice (docs/protocol/retention.md): how many envelopes are older than the operator's window. Only counted.
 //!
-//! Receipt times rise with the numbers, unless the clock was set back meanwhile. So a group whose oldest envelope is
-//! young enough costs one read of one record, and in any other the boundary is found by halving: no payload but a few
-//! single ones is read, however many are overdue.
+//! Receipt times ascend unless the clock was set back. So one read settles a group whose oldest envelope is recent, and
+//! a binary search settles the others.
 
 use crate::core::Answer;
 use crate::core::Request;

@@ -1,5 +1,4 @@
-//! One realm being swept: its steps wait in the realm's line as any other operation does, each with a commit of its own,
-//! so that one that fails takes no other with it.
+//! Sweeps one realm. Each step is a control operation with its own commit, so steps fail independently.
 
 use super::steps::{self, Change, Found};
 use crate::core::Answer;
@@ -13,7 +12,7 @@ use drover_storage::Partition;
 use drover_storage::StoreError;
 use std::collections::VecDeque;
 
-/// The steps, in their order (09 §8).
+/// The steps, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sweep {
     /// Media objects and multipart uploads.
@@ -32,7 +31,7 @@ pub(crate) enum Sweep {
     Seats,
     /// Invites past their end.
     Invites,
-    /// Ended invites that decide nothing any more (06 D10).
+    /// Ended invites that decide nothing any more.
     Tombstones,
     /// Wrong codes whose window is over.
     Attempts,

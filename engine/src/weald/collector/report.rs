@@ -1,8 +1,8 @@
-//! What the collector reports (13 §c.5): counts, never names.
+//! What the collector reports (docs/monitoring.md): counts, never names.
 
 use std::ops::AddAssign;
 
-/// Envelopes older than the operator's window (09 §9).
+/// Envelopes older than the operator's window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Overdue {
     /// How many.

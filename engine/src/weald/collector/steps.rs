@@ -1,5 +1,4 @@
-//! What each step of a sweep finds to do: a look at the realm's memory, or at a partition that was read whole, and what
-//! is to be written for it. Nothing is changed here.
+//! Computes the writes of each sweep step, from the realm's memory or a loaded partition. Changes nothing.
 
 use super::realm::Sweep;
 use crate::weald::collector::report::Collected;
@@ -108,7 +107,7 @@ fn wakes(realm: &Realm, wall_ms: u64) -> Option<Found> {
     Some(found)
 }
 
-/// The sealed bootstrap invite is not served any more (06 §10).
+/// The sealed bootstrap invite is not served any more.
 fn handoff(realm: &Realm, wall_ms: u64) -> Option<Found> {
     realm.handoff.as_ref().filter(|h| h.expires_ms <= wall_ms)?;
     let counts = Collected {
@@ -149,7 +148,7 @@ fn packages(realm: &Realm, wall_ms: u64) -> Option<Found> {
     Some(Found::new(writes, Change::Shelves { shelves, packages }, counts))
 }
 
-/// Lapsed reservations give their seats back, never above what the invite has (06 §10).
+/// Lapsed reservations give their seats back, never above what the invite has.
 fn seats(realm: &Realm, wall_ms: u64) -> Option<Found> {
     let lapsed = realm
         .seats
@@ -224,8 +223,8 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<Found> {
     Some(Found::new(writes.collect(), Change::Invites(spent), counts))
 }
 
-/// Revoked and spent invites past their end, none of whose devices has a live grant: nothing is decided by them any more
-/// (06 D10), and their tokens are free. The relay's own first invite stays with its genesis record.
+/// Revoked and spent invites past their end, none of whose devices has a live grant: nothing is decided by them any more,
+/// and their tokens are free. The relay's own first invite stays with its genesis record.
 fn tombstones(realm: &Realm, wall_ms: u64) -> Option<Found> {
     let mut needed: HashSet<Token> = HashSet::new();
     for ((token, _), seat) in &realm.seats {

@@ -1,4 +1,4 @@
-//! An invite's larger values: its record and its sealed bundles, in a partition beside the realm's (06 §7, §8).
+//! An invite's larger values: its record and its sealed bundles, in a partition beside the realm's (docs/protocol/invites.md).
 
 use super::{Answered, Origin, Weald};
 use crate::core::effects::Effects;
@@ -149,7 +149,7 @@ impl Weald {
         }
     }
 
-    /// A lookup that fails answers like a record that is not served (06 D11).
+    /// A lookup that fails answers like a record that is not served.
     pub(in crate::weald) fn record_read(
         &mut self,
         origin: Origin,

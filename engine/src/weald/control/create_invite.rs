@@ -23,7 +23,7 @@ pub(crate) struct Creation {
     invite: Invite,
 }
 
-/// A creation under a token this workspace already has: is it the same record? (D6)
+/// A creation under a token this workspace already has: is it the same record?
 #[derive(Debug)]
 pub(crate) struct Recreated {
     origin: Origin,
@@ -87,7 +87,7 @@ impl Operation for Creation {
 }
 
 impl Weald {
-    /// The checks of a creation, in the order of 06 §11's table, but for the token.
+    /// The checks of a creation, in the order of docs/protocol/invites.md's table, but for the token.
     pub(super) fn creation(
         &mut self,
         origin: Origin,
@@ -174,7 +174,7 @@ impl Weald {
         );
     }
 
-    /// The same record again gets its token again; anything else under that token is refused (D6).
+    /// The same record again gets its token again; anything else under that token is refused.
     pub(in crate::weald) fn recreated_read(
         &mut self,
         recreated: Recreated,

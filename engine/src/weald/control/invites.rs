@@ -1,4 +1,4 @@
-//! INVITE: administering invites (06 §11). Authority is read anew for every request.
+//! INVITE: administering invites (docs/protocol/invites.md). Authority is read anew for every request.
 
 use super::refresh_bundle::Refresh;
 use super::revoke_invite::Revocation;
@@ -40,7 +40,7 @@ impl Weald {
         let member = head.is_some_and(|h| h.entries.contains(&EntryHash::of(&device, &realm.salt)));
         let entitled = match request {
             Request::Authority => true,
-            Request::Refresh { .. } => member, // D4: any admitted member may seal newer bundles
+            Request::Refresh { .. } => member, // Any admitted member may seal newer bundles
             _ => authority,
         };
         if !entitled {
@@ -81,7 +81,7 @@ impl Weald {
                         };
                         self.begin_operation(conn, slot, refresh, fx);
                     }
-                    None => self.invite_answer(conn, &Response::Refreshed, fx), // silent (06 §7)
+                    None => self.invite_answer(conn, &Response::Refreshed, fx), // silent
                 }
             }
         }
@@ -94,7 +94,7 @@ impl Weald {
     }
 }
 
-/// Live, unexpired invites, oldest first (D2); the relay's own is not listed.
+/// Live, unexpired invites, oldest first; the relay's own is not listed.
 fn list(realm: &crate::weald::realm::Realm, wall_ms: u64) -> Vec<Summary> {
     let mut live: Vec<(&Token, &Invite)> = realm
         .invites

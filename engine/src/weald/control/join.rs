@@ -1,4 +1,4 @@
-//! JOIN: redeeming an invite before authentication (06 §4 to §9). Attempts are charged before the hash; every "no" is
+//! JOIN: redeeming an invite before authentication (docs/protocol/invites.md). Attempts are charged before the hash; every "no" is
 //! the same answer.
 
 use super::seats::{CommitScope, Park, seat_request};
@@ -83,7 +83,7 @@ impl Weald {
         };
         let realm = Token::from_slice(token).and_then(|t| self.directory.token(&t));
         let Some(realm) = realm else {
-            // An unknown token answers as a dead one (06 §8, D5).
+            // An unknown token answers as a dead one.
             let body = match request {
                 join::Request::Bundles { .. } => Response::Bundles(Vec::new()).encode(),
                 join::Request::Record { .. } => Response::Record { record: &[] }.encode(),
@@ -182,7 +182,7 @@ impl Weald {
         });
         if !fx.offload(ticket, check) {
             self.pending.redeem(ticket);
-            self.enqueue(slot, Refund(reserve), fx); // saturated: nothing was tried (06 D18)
+            self.enqueue(slot, Refund(reserve), fx); // saturated: nothing was tried
         }
     }
 
@@ -295,10 +295,10 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
     };
     let existing = realm.grants.get(&reserve.device_hash);
     if existing.is_some_and(|g| g.voided.is_some()) {
-        return refused(reserve); // 6
+        return refused(reserve);
     }
     if let Some(seat) = realm.seats.get(&(reserve.token, reserve.nonce)) {
-        // 7: idempotent per nonce; a nonce of another device, or one whose seat is gone, is no answer (D8).
+        // 7: idempotent per nonce; a nonce of another device, or one whose seat is gone, is no answer.
         let again = seat.is_reserved(wall_ms) && seat.device_hash == reserve.device_hash.0;
         let expires = seat.expires_ms;
         let mut seated = refused(reserve);
@@ -311,7 +311,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
         return refused(reserve);
     };
     let mut invite = invite.clone();
-    // D7: lapsed seats of this token are free again.
+    // Lapsed seats of this token are free again.
     let mut seats: Vec<(Nonce, Seat)> = realm
         .seats
         .iter()
@@ -344,7 +344,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
             extended: false,
         },
     ));
-    // D15: never shorten a grant that another invite gave.
+    // Never shorten a grant that another invite gave.
     let longest = existing
         .filter(|g| g.is_live(wall_ms))
         .map_or(expires_ms, |g| g.expires_ms.max(expires_ms));
@@ -368,7 +368,7 @@ impl Operation for Reserve {
         self.origin.into()
     }
 
-    /// Steps 1 to 3 of 06 §5.
+    /// Steps 1 to 3 of docs/protocol/invites.md.
     fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
         let reserve = *self;
         let wall_ms = weald.now.wall_ms;
@@ -461,7 +461,7 @@ impl Operation for TakeSeat {
         self.0.origin.into()
     }
 
-    /// Steps 5 to 8 of 06 §5: the refund, and in the same commit the seat and its grant.
+    /// Steps 5 to 8 of docs/protocol/invites.md: the refund, and in the same commit the seat and its grant.
     fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
         let reserve = self.0;
         let wall_ms = weald.now.wall_ms;

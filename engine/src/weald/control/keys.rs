@@ -1,6 +1,6 @@
-//! KEYS: each device's shelf of one-time key packages (07 A). The shelf's record lives with the realm; the packages
-//! themselves lie in a partition of their own, so that loading a realm reads none of them. The swap of the shelf
-//! record decides: an id that a swap took belongs to that fetch alone.
+//! KEYS: each device's shelf of one-time key packages (docs/protocol/keys.md). The shelf is a list in the realm; the
+//! packages are in another partition, so loading a realm reads none. The commit that removes an id from the shelf gives
+//! it to exactly one fetch.
 
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
@@ -208,7 +208,7 @@ impl Weald {
         packages
     }
 
-    /// The frame could not be queued: exactly these packages go back on their shelf (07 A3).
+    /// The frame could not be queued: exactly these packages go back on their shelf.
     pub(in crate::weald) fn put_back(&mut self, taken: Arc<Taken>, fx: &mut dyn Effects) {
         let slot = taken.realm;
         self.enqueue(slot, Restore(taken), fx);

@@ -57,7 +57,7 @@ pub(crate) enum Answered {
 
 pub(crate) type Answer = Result<Answered, Refusal>;
 
-/// The answer of a realm whose state can't be read: come again; an invite's record is simply not served (06 D11).
+/// The answer of a realm whose state can't be read: come again; an invite's record is simply not served.
 pub(super) fn unread(request: &Request) -> Answer {
     match request {
         Request::Join { body, .. }

@@ -1,5 +1,5 @@
-//! What an operator may ask of a workspace: to be minted, and what can be counted of it. Never content, never a
-//! second bootstrap invite.
+//! Operator requests: create a workspace, or report its counts. They never reveal content or reissue a bootstrap
+//! invite.
 
 use super::Weald;
 use crate::core::Answer;

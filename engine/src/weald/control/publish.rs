@@ -1,4 +1,4 @@
-//! ACCESS: the state query and the publication of a set (05 §5, §7, §9).
+//! ACCESS: the state query and the publication of a set (docs/protocol/access.md).
 
 use super::{Answered, Origin, Request, Weald};
 use crate::core::effects::Effects;
@@ -47,7 +47,7 @@ pub(crate) struct Committing {
     wall_ms: u64,
 }
 
-/// The answer to a state query: salt and head, nothing else (05 §5.1).
+/// The answer to a state query: salt and head, nothing else.
 pub(super) fn state(realm: &Realm) -> Vec<u8> {
     let head = realm.chain.head.as_ref().map(|h| (h.set.version, h.digest));
     AccessState {
@@ -103,7 +103,7 @@ impl Weald {
             .is_some_and(|realm| realm.chain.head.is_some())
     }
 
-    /// The workspace a query or publication is about (05 §5.1, §6.3).
+    /// The workspace a query or publication is about.
     fn access_target(&mut self, conn: ConnId, set: Option<&AccessSet>) -> Option<RealmId> {
         let wall_ms = self.now.wall_ms;
         let session = self.session(conn)?;
@@ -200,7 +200,7 @@ impl Weald {
         });
     }
 
-    /// The set is durable: memory follows, the publisher is answered, then the removed are cut off (decisions.md 14).
+    /// The set is durable: memory follows, the publisher is answered, then the removed are cut off.
     pub(super) fn published(&mut self, slot: u32, committing: Committing, fx: &mut dyn Effects) {
         let Some(realm) = self.realm_mut(slot) else { return };
         let Committing {
@@ -249,7 +249,7 @@ impl Weald {
     }
 }
 
-/// The effects of 05 §9 on everything but the chain.
+/// The effects of docs/protocol/access.md on everything but the chain.
 fn changes(realm: &Realm, judged: &Judged, wall_ms: u64) -> Changes {
     let (set, acceptance) = (&judged.publication.set, &judged.acceptance);
     let mut grants = Vec::new();
@@ -270,7 +270,7 @@ fn changes(realm: &Realm, judged: &Judged, wall_ms: u64) -> Changes {
                     voided: Some(VoidReason::Superseded),
                     ..*grant
                 },
-            )); // D9
+            ));
         }
     }
     let mut probations = Vec::new();
@@ -318,8 +318,8 @@ fn changes(realm: &Realm, judged: &Judged, wall_ms: u64) -> Changes {
     }
 }
 
-/// What the transparency log gains: the genesis, a rotation, the end of probations, removals (05 §13, D13,
-/// decisions.md 38). A rotation says itself whose entry it removes.
+/// What the transparency log gains: the genesis, a rotation, the end of probations, removals.
+/// A rotation says itself whose entry it removes.
 fn transparency(
     realm: &Realm,
     judged: &Judged,
@@ -439,7 +439,7 @@ fn batch(realm: &Realm, committing: &Committing) -> ControlBatch {
     }
 }
 
-/// Genesis consumption (06 §13): the seat is used, the invite spent, the key redeemed, the sealed handoff deleted.
+/// Genesis consumption: the seat is used, the invite spent, the key redeemed, the sealed handoff deleted.
 fn consume(realm: &Realm, token: &Token, nonce: &Nonce, wall_ms: u64) -> Vec<Write> {
     let mut writes = Vec::new();
     if let Some(seat) = realm.seats.get(&(*token, *nonce)) {
@@ -502,7 +502,7 @@ impl Operation for Publication {
             return weald.commit_publication(slot, judged, fx);
         }
         // A founder's groups exist before the set that opens them: a crash between the two leaves claims of a
-        // workspace nobody has founded, which the next attempt finds its own (05 D17).
+        // workspace nobody has founded, which the next attempt finds its own.
 
         let keys = judged.claiming.iter().map(group_key).collect();
         weald.claim(

@@ -1,4 +1,4 @@
-//! JOIN commit and park: what a seat's holder does after reserving it (06 §9, §10).
+//! JOIN commit and park: what a seat's holder does after reserving it (docs/protocol/invites.md).
 
 use super::join::GENERIC;
 use super::{Answered, Origin, Weald};
@@ -75,7 +75,7 @@ fn receipt(commit: &CommitScope) -> Hash {
     ])
 }
 
-/// The seat a request may act on, and its invite: rows 1 to 6 of 06 §9.
+/// The seat a request may act on, and its invite: the checks of docs/protocol/invites.md.
 fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'a Seat, &'a Invite)> {
     let seat = realm.seats.get(&(request.token, request.nonce))?;
     let invite = realm.invites.get(&request.token)?;
@@ -92,7 +92,7 @@ fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'
     holds.then_some((seat, invite))
 }
 
-/// The grant of a device, extended to an invite's end; a voided one stays void (06 §9).
+/// The grant of a device, extended to an invite's end; a voided one stays void.
 fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u64) -> Option<Grant> {
     let existing = realm.grants.get(device);
     if existing.is_some_and(|g| g.voided.is_some()) {
@@ -237,7 +237,7 @@ impl Operation for Park {
         self.0.origin.into()
     }
 
-    /// Park (06 §10, D4): once per reservation, while the invite is live and the seat is running.
+    /// Park: once per reservation, while the invite is live and the seat is running.
     fn decide(self: Box<Self>, weald: &mut Weald, slot: u32, fx: &mut dyn Effects) {
         let request = &self.0;
         let wall_ms = weald.now.wall_ms;

@@ -1,5 +1,5 @@
-//! WAKE (12): a device's registration with the ringer, and whom an event wakes. Registrations live with the realm;
-//! that a handle is held once in the whole relay is the directory's doing.
+//! WAKE: push registrations, and which devices an event wakes (docs/protocol/wake.md). The realm holds the
+//! registrations; the directory keeps handles unique.
 
 use crate::core::budget::Sliding;
 use crate::core::effects::Effects;
@@ -57,7 +57,7 @@ impl Mail {
 }
 
 impl Weald {
-    /// The checks of 12 §3 that need no look at other registrations, in their order.
+    /// The checks of docs/protocol/wake.md that need no look at other registrations, in their order.
     pub(in crate::weald) fn wake(
         &mut self,
         conn: ConnId,
@@ -80,14 +80,14 @@ impl Weald {
         if let frame::Wake::Register { expires_at_ms, .. } = wake
             && !(wall_ms + 1..=wall_ms + WAKE_EXPIRY_AHEAD_MS).contains(expires_at_ms)
         {
-            return Err(Code::PushHandleMalformed.into()); // 2
+            return Err(Code::PushHandleMalformed.into());
         }
         if self.config.push.is_none() {
-            return Err(Code::PushNotConfigured.into()); // 4
+            return Err(Code::PushNotConfigured.into());
         }
         let session = self.session(conn);
         let bound = session.and_then(|s| s.realm.zip(s.entry));
-        let (slot, entry) = bound.ok_or(Code::WriterNotInAccessSet)?; // 6
+        let (slot, entry) = bound.ok_or(Code::WriterNotInAccessSet)?;
         if !self.passes(conn, &[Gate::Granted], message, fx) {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl Weald {
                 if !self.registered.entry(entry).or_default().charge(mono_ms) {
                     let limit = WAKE_REGISTRATIONS as u64;
                     let retry_after_s = (WAKE_WINDOW_MS / 1000) as u32;
-                    return Err(Refusal::number(Code::PushRegistrationRate, limit).after(retry_after_s)); // 8
+                    return Err(Refusal::number(Code::PushRegistrationRate, limit).after(retry_after_s));
                 }
                 let row = WakeRow {
                     handle,
@@ -153,7 +153,7 @@ impl Weald {
         self.when_loaded(realm, Waiter::ForgetHandle(handle), fx);
     }
 
-    /// Something was accepted in this realm: absent devices that registered for it are woken (12 §5). The event is
+    /// Something was accepted in this realm: absent devices that registered for it are woken. The event is
     /// durable, or needs not be.
     pub(in crate::weald) fn wake_absent(&mut self, slot: u32, category: Category) {
         let now = self.now;
@@ -185,7 +185,7 @@ impl Weald {
     }
 }
 
-/// Stores a registration in the place of the device's earlier one (12 §4).
+/// Stores a registration in the place of the device's earlier one.
 fn register(realm: &Realm, entry: &EntryHash, row: &WakeRow, wall_ms: u64) -> Result<ControlBatch, Code> {
     // A set that was published meanwhile may have removed it.
     if realm.admits_entry(entry, wall_ms) == Admission::Refused {
@@ -239,7 +239,7 @@ impl Operation for WakeOp {
                 Ok(batch) => batch,
                 Err(code) => return weald.answered_refusal(origin.conn, code.into(), fx),
             },
-            // A registration that isn't there is cleared too: the answer, and how long it takes, is the same (12 §9).
+            // A registration that isn't there is cleared too: the answer, and how long it takes, is the same.
             WakeOp::Clear { entry, .. } => removal(realm, entry),
             WakeOp::Forget(handle) => match realm.wakes.holder(handle) {
                 Some(entry) => removal(realm, &entry),

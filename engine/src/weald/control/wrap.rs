@@ -1,4 +1,4 @@
-//! WRAP: a group's secret sealed for recovery, one slot per tag, the superseded value kept one deep (07 B).
+//! WRAP: a group's secret sealed for recovery, one slot per tag, the superseded value kept one deep (docs/protocol/keys.md).
 
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
@@ -86,7 +86,7 @@ impl Weald {
         let judged = match stored {
             Err(_) => Err(Code::Backpressure.into()),
             Ok(None) => Ok(()),
-            // D4: a tag belongs to one group.
+            // A tag belongs to one group.
             Ok(Some(held)) if held.group != wrapping.group.0 => Err(Code::MalformedHeader.into()),
             Ok(Some(held)) if held.epoch >= wrapping.slot.epoch => {
                 Err(Refusal::number(Code::WrapNotNewer, held.epoch))

@@ -1,5 +1,5 @@
-//! The shard's commits: the open batch goes to the store with the deletions of a turn, and comes back durable or not at
-//! all (architecture.md §3).
+//! Submits the open batch with the turn's deletions, and applies or rolls back each realm's part
+//! (docs/architecture.md).
 
 use super::{Batch, charge};
 use crate::core::Request;
@@ -200,7 +200,7 @@ impl Weald {
         }
     }
 
-    /// What was accepted wakes absent devices, once for each realm and category (12 §5). A realm given up meanwhile is
+    /// What was accepted wakes absent devices, once for each realm and category. A realm given up meanwhile is
     /// read again for it.
     fn wake_after(&mut self, batch: &Batch, fx: &mut dyn Effects) {
         if self.config.push.is_none() {

@@ -1,8 +1,7 @@
-//! BLOB's records of the retention chain (08 §11, §12): judged in the realm's line, stored, acknowledged once durable.
+//! Retention records: validated as control operations, and acknowledged once durable (docs/protocol/retention.md).
 //!
-//! What decides lies in the realm's own partition, one record a group. Whole controls and the latest manifest are large
-//! or rarely asked for and lie in a partition beside it. There, a record is written before the one that decides: until
-//! that says so, it has no meaning, and whatever comes in its place overwrites it.
+//! The realm's main partition has one state record per group. Whole controls and the latest manifest are in a second
+//! partition. They are written first, and take effect only when the state record refers to them.
 
 mod control;
 mod manifest;
@@ -102,7 +101,7 @@ pub(super) fn manifest_key(group: &GroupId, sequence: u64) -> Vec<u8> {
 }
 
 impl Weald {
-    /// BLOB (08 §1).
+    /// BLOB.
     pub(in crate::weald) fn blob(
         &mut self,
         conn: ConnId,
@@ -125,7 +124,7 @@ impl Weald {
             other => return self.object_request(conn, other, fx),
         };
         let slot = self.authorize(conn, &group).map_err(|refusal| match ask {
-            // Those two don't tell which it is (08 §5).
+            // Those two don't tell which it is.
             Ask::Control(_) | Ask::Resolution(_) => Code::WriterNotInAccessSet.into(),
             _ => refusal,
         })?;
@@ -151,7 +150,7 @@ impl Weald {
         Ok(())
     }
 
-    /// Charges the budget of chain records (08 decision 14). Its refusal names no limit (08 §6).
+    /// Charges the budget of chain records. Its refusal names no limit.
     pub(super) fn charge_chain(&mut self, conn: ConnId) -> Result<(), Refusal> {
         let wall_ms = self.now.wall_ms;
         let bound = self.session(conn).and_then(|s| Some((s.realm?, s.device_slot)));

@@ -1,9 +1,7 @@
-//! One group's retention chain as far as decisions need it (08 §11, §12): the newest control, where the manifests
-//! stand, the policy, and what is held against a freeze. Pure: judged against one state, applied by the realm once the
-//! commit is durable.
+//! A group's retention state: the newest control, the manifest position, the policy, and the evidence for a freeze
+//! (docs/protocol/retention.md). Pure: the realm applies changes once they are durable.
 //!
-//! It lives in memory for every group that has one, so it holds digests where digests do. Whole controls and the latest
-//! manifest lie in a partition of their own and are read when somebody asks (`shard::chain`).
+//! It stays in memory, so it holds digests where it can. Whole records are read on demand.
 
 use crate::weald::limits::{REFUSED_MANIFESTS_KEPT, RIVAL_CONTROLS_MAX};
 use crate::weald::records;
@@ -14,7 +12,7 @@ use drover_wire::weald::error::{Code, Detail, Refusal};
 use drover_wire::weald::retention::{Control, Manifest, ManifestFault, Policy};
 use minicbor::{Decode, Encode};
 
-/// Why a group takes no new envelopes (09 §6). The first reason wins; the wire never carries it.
+/// Why a group takes no new envelopes. The first reason wins; the wire never carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Freeze {
     /// The epoch a second control claimed.
@@ -57,13 +55,13 @@ pub(crate) struct RefusedManifest {
     at_ms: u64,
 }
 
-/// A destruction (08 §12): one thing of a group that has to go. Held under [`destruction_name`].
+/// A destruction: one thing of a group that has to go. Held under [`destruction_name`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Destruction {
     /// Unix seconds before which it stays.
     #[n(0)]
     pub(crate) not_before_s: u64,
-    /// When the relay took it: a blob stays 7 days from here (decisions.md 11).
+    /// When the relay took it: a blob stays 7 days from here.
     #[n(1)]
     pub(crate) recorded_ms: u64,
     /// Of what was signed: the same record again needs no signatures.
@@ -112,7 +110,7 @@ struct Stored {
     refused: Vec<RefusedManifest>,
 }
 
-/// See the module.
+/// One group's retention state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Retention {
     /// The newest.
@@ -189,8 +187,7 @@ impl Retention {
         self.control.as_ref().map(Control::digest)
     }
 
-    /// What a frozen group is refused with: the newest control's digest tells the client what to look at (09 decision
-    /// 3).
+    /// What a frozen group is refused with: the newest control's digest tells the client what to look at.
     pub(crate) fn frozen_refusal(&self) -> Refusal {
         let refusal = Refusal::plain(Code::GroupFrozen);
         match self.digest() {
@@ -251,7 +248,7 @@ impl Retention {
             .any(|r| r.epoch == epoch && r.verifier == verifier.0)
     }
 
-    /// Whether this is the latest manifest once more (08 decision 13).
+    /// Whether this is the latest manifest once more.
     pub(crate) fn is_latest(&self, digest: &Hash) -> bool {
         self.manifest.is_some_and(|(_, latest)| latest == *digest)
     }

@@ -44,7 +44,7 @@ impl Weald {
     }
 
     /// The first record for a target stays in force. The same record again is acknowledged as it is: a sole
-    /// authorizer's signature, good when it was given, need not be good for now (08 §12).
+    /// authorizer's signature, good when it was given, need not be good for now.
     pub(super) fn start_destruction(
         &mut self,
         slot: u32,

@@ -328,7 +328,7 @@ impl Session {
         if let Some(Due::Said) = self.due.front() {
             return; // the model knows what it is for
         }
-        // A replay that could not be read: its subscription lives on (02 §8).
+        // A replay that could not be read: its subscription lives on.
         if let Some(Due::Replayed(group)) = self.due.front() {
             if self.map {
                 // Or there never was a subscription: it begins anew.

@@ -1,5 +1,4 @@
-//! What one connection may say in calls (10 §4, §5): fixed windows on the wall clock, each from its first frame; one
-//! that would begin later than now is over.
+//! The model of a connection's CALL and MEDIA rate limits (docs/protocol/calls.md).
 
 use drover_wire::id::CallId;
 use std::collections::BTreeMap;

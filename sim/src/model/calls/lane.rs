@@ -1,4 +1,4 @@
-//! Audio that waits for one connection (10 §6, decisions.md 9; invariant 4 of the architecture): at most 64 frames, none
+//! Audio that waits for one connection (invariant 4 of the architecture): at most 64 frames, none
 //! sent that is older than 200 ms, the oldest the first to go, and nothing durable before it but the rest of a message.
 
 use std::collections::VecDeque;
@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 const FRAMES_MAX: usize = 64;
 const AGE_MS_MAX: u64 = 200;
 
-/// See the module.
+/// The expected media queue of one connection.
 #[derive(Default)]
 pub(super) struct Lane {
     /// By when they were queued.

@@ -1,21 +1,21 @@
-//! One CALL: whether it is taken (10 §3, §4), who is in the call from then on, and who is told.
+//! The model of one CALL: its result, the new membership, and its recipients (docs/protocol/calls.md).
 
 use super::{Call, Calls, Counts, Handling, VERSION, refused_as};
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 use std::collections::BTreeMap;
 
-/// Seats of a call (10 §3).
+/// Seats of a call.
 const SEATS: usize = 5;
-/// A call in which nothing happens for so long goes when somebody wants another (10 §3).
+/// A call in which nothing happens for so long goes when somebody wants another.
 const IDLE_MS: u64 = 120_000;
-/// The longest body of a CALL (10 §1).
+/// The longest body of a CALL.
 const BODY_MAX: usize = 4096;
-/// What a CALL is refused with that is one too many, or finds no seat (10 §3, §4).
+/// What a CALL is refused with that is one too many, or finds no seat.
 const LIMITED: &[Code] = &[Code::RateLimited];
-/// What a CALL is refused with whose call is another group's (10 §3).
+/// What a CALL is refused with whose call is another group's.
 const STRANGER: &[Code] = &[Code::WriterNotInAccessSet];
-/// CALLs of one connection in a minute (10 §4).
+/// CALLs of one connection in a minute.
 const CALLS_PER_MINUTE: u32 = 120;
 
 /// A CALL, as far as it matters here.
@@ -67,7 +67,7 @@ impl Calls {
         self.rings(h, after, frame.group);
     }
 
-    /// 10 §4 and §3, in their order: the codes it may be refused with.
+    /// docs/protocol/calls.md, in their order: the codes it may be refused with.
     fn judge(
         &mut self,
         h: &Handling,
@@ -140,7 +140,7 @@ impl Calls {
         }
     }
 
-    /// Everybody else who listens to the group is told (10 §4 row 7), or a full queue has shed it.
+    /// Everybody else who listens to the group is told, or a full queue has shed it.
     fn rings(&mut self, h: &Handling, after: &Counts, group: GroupId) {
         let mut missing = 0;
         for (line, talker) in &self.talkers {

@@ -1,5 +1,5 @@
-//! Crashes: of whatever runs, sealing, compaction, migration and starting included, nothing that was acknowledged is lost,
-//! and nothing is there in part.
+//! Crashes during writes, sealing, compaction, migration and startup lose nothing acknowledged and leave nothing
+//! partial.
 
 use super::sim::{Random, Sim, Work};
 use super::world::{

@@ -1,5 +1,4 @@
-//! Saboteurs: layers under the log, each of which takes one of its guarantees away. A check that does not find them is
-//! worth nothing.
+//! Layers below the log that each break one guarantee, to prove that the checks detect it.
 
 use super::STORE;
 use super::sim::Sim;

@@ -1,4 +1,4 @@
-//! Lives of a log on the simulated disk, and what it should hold after each.
+//! Runs a log through restarts on the simulated disk, with a model of its content.
 
 use super::sabotage::Sabotage;
 use super::sim::{Random, Sim, Work};

@@ -1,6 +1,5 @@
-//! The slots that bytes are received into, shared with the kernel. Each is the free end of a buffer: what was received is
-//! split off and handed on as it lies, the rest goes to the kernel again. When the rest is small, the slot gets its memory
-//! back if nobody holds a piece of it any more, and new memory otherwise: so it never runs short for what others hold.
+//! Receive slots shared with the kernel. Received bytes are split off without a copy, and the rest of the slot is
+//! provided again. A nearly full slot reuses its buffer if no slice of it is alive, and otherwise gets a new one.
 //!
 //! A slot is always in one place: provided (the kernel may write to its free space and we don't look at it), in the hand
 //! of [`Pool::take`], or spent. The kernel takes slots from the front of the entries (its head, which we never see) and
@@ -22,7 +21,7 @@ pub(super) const SLOTS_MIN: usize = 64;
 /// The most the kernel takes.
 const SLOTS_MAX: usize = 32_768;
 
-/// See the module.
+/// A provided buffer ring and its slots.
 pub(super) struct Pool {
     entries: NonNull<BufRingEntry>,
     layout: Layout,

@@ -1,4 +1,4 @@
-//! What the relay answers BLOB requests with (08 §3).
+//! What the relay answers BLOB requests with (docs/protocol/retention.md).
 
 use crate::cbor::{self, Reader, Writer};
 use crate::id::Hash;
@@ -9,7 +9,7 @@ use crate::weald::retention::write_nullable;
 /// Bytes of the smallest entry of a listing.
 const ENTRY_BYTES_MIN: usize = 3;
 
-/// Where a group's retention chain stands (08 §11, form 12).
+/// Where a group's retention chain stands (form 12).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The newest control's; 0 if there is none.
@@ -26,7 +26,7 @@ pub struct Position {
 
 /// A response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // 08 §3, by name.
+#[allow(missing_docs)] // docs/protocol/retention.md, by name.
 pub enum Response<'a> {
     Upload {
         url: &'a str,

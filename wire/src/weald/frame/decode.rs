@@ -1,4 +1,4 @@
-//! Bytes to frames, in the order of work of 01 §2.
+//! Decodes frames (docs/protocol/frames.md). The order of the checks decides the error code.
 
 use super::{BytesList, FRAME_BYTES_MAX, REGISTER_URL_BYTES_MAX, WAKE_BYTES_MAX};
 use super::{DecodeError, Frame, Keys, List32, PROTOCOL_VERSION, Wake};
@@ -7,10 +7,10 @@ use crate::id::{CallId, GroupId, Hash, PublicKey, Signature};
 use crate::weald::error::{Code, Detail, Refusal};
 
 impl<'a> Frame<'a> {
-    /// Decodes one whole message, in the order of checks of 01 §1.3 and §2. Nothing is copied but fixed-width fields.
+    /// Decodes one whole message, in the order of checks of docs/protocol/frames.md. Nothing is copied but fixed-width fields.
     ///
     /// # Errors
-    /// The refusal of 01 §7 and whether the socket ends.
+    /// The refusal of docs/protocol/frames.md and whether the socket ends.
     pub fn decode(message: &'a [u8]) -> Result<Self, DecodeError> {
         if message.len() > FRAME_BYTES_MAX {
             return Err(DecodeError::closing(Refusal::plain(Code::EnvelopeTooLarge)));
@@ -171,7 +171,7 @@ fn connect<'a>(r: &mut Reader<'a>) -> Result<Frame<'a>, DecodeError> {
 /// The version a client offers, in either form of CONNECT.
 pub(crate) fn offer(r: &mut Reader<'_>) -> Result<u16, DecodeError> {
     match r.u16()? {
-        // 01 decision 11: says what this relay could have offered.
+        // Says what this relay could have offered.
         0 => Err(DecodeError::closing(
             Refusal::plain(Code::ProtocolUnsupported).with(Detail::Version(PROTOCOL_VERSION)),
         )),
@@ -232,7 +232,7 @@ fn keys<'a>(r: &mut Reader<'a>) -> Result<Keys<'a>, DecodeError> {
     })
 }
 
-/// A refusal of a WAKE body, where CBOR failures have codes of their own (01 §7).
+/// A refusal of a WAKE body, where CBOR failures have codes of their own.
 struct WakeRefused(Code);
 
 impl From<Code> for WakeRefused {
@@ -250,7 +250,7 @@ impl From<Error> for WakeRefused {
     }
 }
 
-/// Fields are judged left to right: a bad handle wins over a broken field behind it (12 §2).
+/// Fields are judged left to right: a bad handle wins over a broken field behind it.
 fn wake<'a>(r: &mut Reader<'a>) -> Result<Wake<'a>, WakeRefused> {
     r.array_of(2)?;
     let form = r.uint()?;
@@ -304,7 +304,7 @@ fn wake<'a>(r: &mut Reader<'a>) -> Result<Wake<'a>, WakeRefused> {
     })
 }
 
-/// Whether a client accepts this as the address of a ringer (12 §2): at most 512 bytes, and empty, `https` to any
+/// Whether a client accepts this as the address of a ringer: at most 512 bytes, and empty, `https` to any
 /// host, or `http` to this machine.
 pub fn is_register_url(url: &str) -> bool {
     if url.is_empty() {

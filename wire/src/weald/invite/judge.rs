@@ -1,14 +1,13 @@
-//! Whether an invite may be stored (06 §2, §11): which rule a record breaks, and the refusal that states it.
+//! Whether an invite may be stored (docs/protocol/invites.md): which rule a record breaks, and the refusal that states it.
 //!
-//! Nothing here knows a session or a store: who may create an invite, whose groups it names and whether its token is
-//! free is for the caller to find out, in the order of 06 §11.
+//! The caller checks the issuer's authority, the groups' owner and the token's uniqueness.
 
 use super::{BUNDLE_BYTES_MAX, CAPS_MAX, Record, SCOPES_MAX, USES_MAX};
 use crate::id::GroupId;
 use crate::weald::access::verify;
 use crate::weald::error::Code;
 
-/// Capabilities without a parameter, in no order (06 §2).
+/// Capabilities without a parameter, in no order.
 const CAPABILITIES: [&[u8]; 10] = [
     b"chat.read",
     b"chat.write",
@@ -26,7 +25,7 @@ const TRANSITION: &str = "ticket.transition:";
 /// The only capabilities the relay's own invite has.
 const BOOTSTRAP_CAP: &[u8] = b"admin";
 
-/// The first rule a record breaks, in judging order (06 §2).
+/// The first rule a record breaks, in judging order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// Over [`SCOPES_MAX`] scopes.
@@ -74,7 +73,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// What a creation is refused with (06 §11, D3).
+    /// What a creation is refused with.
     pub const fn code(self) -> Code {
         match self {
             Fault::ScopeCount
@@ -95,7 +94,7 @@ impl Fault {
 }
 
 impl Record {
-    /// Every rule of 06 §2 in its order. That an invite is the relay's own, `bootstrap`, is the relay's knowledge and
+    /// Every rule of docs/protocol/invites.md in its order. That an invite is the relay's own, `bootstrap`, is the relay's knowledge and
     /// never read from a record; `now_ms` is the relay's clock.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! The relay's answer to a list of fingerprints, made a piece at a time as that to a payload is (`recon/answer.rs`).
+//! Builds the relay's answer to a list of fingerprints, in bounded steps.
 
 use super::Span;
 use crate::weald::recon::{

@@ -1,4 +1,4 @@
-//! AUTH: one shape for the challenge, the proof and the acknowledgement (01 §8.2).
+//! AUTH: one shape for the challenge, the proof and the acknowledgement (docs/map-form.md).
 
 use crate::cbor::{Reader, Writer};
 use crate::id::{PublicKey, Signature};

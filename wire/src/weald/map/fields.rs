@@ -4,7 +4,7 @@ use crate::cbor::{self, Reader};
 use crate::weald::error::Code;
 use crate::weald::frame::DecodeError;
 
-/// A refusal in the map form, where a wrong length has another code than in the array form (01 decision 6).
+/// A refusal in the map form, where a wrong length has another code than in the array form.
 pub(super) struct Refused(pub(super) DecodeError);
 
 impl From<DecodeError> for Refused {

@@ -1,4 +1,4 @@
-//! RECON as a list of fingerprints (01 §8, decision 3): each range states its own bounds, and nothing can be listed by
+//! RECON as a list of fingerprints (docs/map-form.md): each range states its own bounds, and nothing can be listed by
 //! id. Ranges that agree are left out of an answer; what lies in no range is not spoken of.
 
 use crate::cbor::{Reader, Writer};
@@ -18,7 +18,7 @@ pub struct Span {
     pub lower: u64,
     /// Exclusive upper bound, above the lower; [`OPEN_END`](crate::weald::recon::OPEN_END) for no bound.
     pub upper: u64,
-    /// As in the array form (03 §3).
+    /// As in the array form.
     pub fingerprint: Hash,
 }
 

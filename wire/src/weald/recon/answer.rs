@@ -1,5 +1,5 @@
-//! The relay's answer to one message (03 §5), made a piece at a time: a message may name every item of a long log, and
-//! others are not to wait for all of that.
+//! Builds the relay's answer in bounded steps, since one message may cover every item of a long log
+//! (docs/protocol/recon.md).
 
 use super::{Item, Mode, Range, Reply, item_id, item_seq};
 use super::{Items, ScanBudget};
@@ -29,7 +29,7 @@ struct Open {
 }
 
 impl Answer {
-    /// Only the first `sent` of what is owed leave: the spans of all others are reopened (03 §7). Each gets the relay's
+    /// Only the first `sent` of what is owed leave: the spans of all others are reopened. Each gets the relay's
     /// fingerprint for its last range, so that the client comes back.
     pub fn reopen(&mut self, sent: usize) {
         for item in self.owed.get(sent..).unwrap_or_default() {

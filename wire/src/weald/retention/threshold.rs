@@ -1,4 +1,4 @@
-//! Records that authorizers of the access set sign together (08 §12): the policy of a group, and the destruction of
+//! Records that authorizers of the access set sign together (docs/protocol/retention.md): the policy of a group, and the destruction of
 //! one thing.
 
 use ed25519_dalek::SigningKey;
@@ -9,7 +9,7 @@ use crate::id::{GroupId, Hash, PublicKey, Signature};
 use crate::weald::access::{list, sign, signatures, verify, write_signatures};
 use crate::weald::error::{Code, Detail, Refusal};
 
-/// What a record that a sole authorizer signed has to wait at least, in seconds: 7 days (08 §4).
+/// What a record that a sole authorizer signed has to wait at least, in seconds: 7 days.
 pub const SOLE_AUTHORIZER_DELAY_S: u64 = 604_800;
 
 /// Fields of either record; all but the last are signed.
@@ -24,7 +24,7 @@ pub struct Policy {
     pub version: u64,
     /// Days from its claim to the end of a blob.
     pub media_after_days: u32,
-    /// For clients; the relay never evaluates it (09 §3).
+    /// For clients; the relay never evaluates it.
     pub text_after_days: u32,
     /// Unix seconds before which nothing goes by this policy.
     pub not_before_s: u64,
@@ -90,7 +90,7 @@ impl From<Refused> for Refusal {
 /// that a list of thousands of bad signatures costs no more than the set has authorizers.
 ///
 /// # Errors
-/// The rule of 08 §12 that is broken.
+/// The rule of docs/protocol/retention.md that is broken.
 pub fn authorize(
     signing_input: &[u8],
     sigs: &[(PublicKey, Signature)],
@@ -161,7 +161,7 @@ macro_rules! threshold_record {
             /// Whether these authorizers stand behind it; see [`authorize`].
             ///
             /// # Errors
-            /// The rule of 08 §12 that is broken.
+            /// The rule of docs/protocol/retention.md that is broken.
             pub fn authorize(&self, authorizers: &[PublicKey], now_s: u64) -> Result<(), Refused> {
                 let signing_input = self.signing_input();
                 authorize(
@@ -201,7 +201,7 @@ impl Policy {
     /// Days that media are kept at least.
     pub const MEDIA_DAYS_MIN: u32 = 30;
 
-    /// Whether this states what `active` does: a repetition, acknowledged without a look at its signatures (08 §12).
+    /// Whether this states what `active` does: a repetition, acknowledged without a look at its signatures.
     pub fn repeats(&self, active: &Policy) -> bool {
         let terms = |policy: &Self| {
             (
@@ -215,7 +215,7 @@ impl Policy {
         terms(self) == terms(active)
     }
 
-    /// The rules of 08 §12 before any signature is looked at, for a policy that is no repetition: the next version,
+    /// The rules of docs/protocol/retention.md before any signature is looked at, for a policy that is no repetition: the next version,
     /// media kept for [`MEDIA_DAYS_MIN`](Self::MEDIA_DAYS_MIN) days and no shorter than before.
     ///
     /// # Errors
@@ -257,7 +257,7 @@ impl Policy {
 impl Destruction {
     /// The kind whose target is a blob's ciphertext hash.
     pub const BLOB: &[u8] = b"blob";
-    /// The kind that lets a DROP go ahead (09 §3).
+    /// The kind that lets a DROP go ahead.
     pub const DROP_BEFORE: &[u8] = b"drop_before";
 
     fn read_fields(r: &mut Reader<'_>) -> Result<Self, cbor::Error> {
