@@ -278,7 +278,7 @@ mod tests {
         }
     }
 
-    /// docs/protocol/invites.md.
+    /// See docs/protocol/invites.md.
     #[test]
     fn the_genesis_fingerprint_is_the_worked_example() {
         let hex: String = genesis_fingerprint(&Identity::from_seed(&[9; 32]).public())

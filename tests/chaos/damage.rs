@@ -189,7 +189,7 @@ async fn what_was_deleted_does_not_come_back_with_a_repair() {
     let mut damaged = 0;
     for (path, mut bytes) in files(&store.join("log")) {
         for at in (0..bytes.len().saturating_sub(48)).step_by(8) {
-            // docs/storage-format.md: a commit's number of deletions, and its metadata.
+            // A commit's number of deletions, and its metadata.
             if bytes[at..].starts_with(b"CMT1") && bytes[at + 20] > 0 {
                 bytes[at + 60] ^= 1;
                 damaged += 1;

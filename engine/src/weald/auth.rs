@@ -94,7 +94,7 @@ impl Weald {
         }
     }
 
-    /// docs/protocol/session.md; the selected version is covered as well, which only the relay can tell.
+    /// The selected version is covered as well, which only the relay can tell.
     fn challenge(&self, version: u16, groups: &[GroupId]) -> [u8; 32] {
         let (secret, nonce) = self.challenges.next();
         let mut hasher = blake3::Hasher::new();

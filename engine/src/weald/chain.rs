@@ -210,7 +210,7 @@ impl Chain {
         Ok(acceptance)
     }
 
-    /// docs/protocol/access.md.
+    /// See docs/protocol/access.md.
     fn judge_ordinary(&self, prior: &AccessSet, set: &AccessSet, removed: &[EntryHash]) -> Judged<()> {
         rule(
             prior
@@ -233,7 +233,7 @@ impl Chain {
         Ok(())
     }
 
-    /// docs/protocol/access.md.
+    /// See docs/protocol/access.md.
     fn judge_rotation(
         &self,
         head: &Head,

@@ -4,7 +4,6 @@ use super::{Access, Object, ObjectName, UploadId};
 
 /// A request.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Job {
     /// The length of each object; `None` for one that is known to be absent.
     Lengths(Vec<ObjectName>),
@@ -26,7 +25,6 @@ pub enum Job {
 
 /// The result of a [`Job`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Output {
     /// Of [`Job::Lengths`].
     Lengths(Vec<Option<u64>>),

@@ -30,7 +30,7 @@ fn changed(change: impl FnOnce(&mut Record)) -> Record {
     record.signed(&key())
 }
 
-/// docs/protocol/invites.md; kind 4 as D4 and decisions.md 37 give it.
+/// Kind 4 as D4 and decisions.md 37 give it.
 #[test]
 fn invite_bodies_are_those_of_the_specification() {
     let (record, token) = (example().encode(), &TOKEN[..]);

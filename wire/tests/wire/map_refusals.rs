@@ -177,7 +177,7 @@ fn unknown_tags_and_keys_of_frames_are_malformed() {
     }
 }
 
-/// docs/protocol/frames.md.
+/// See docs/protocol/frames.md.
 #[test]
 fn a_message_over_the_ceiling_closes() {
     let mut wire = bytes("a3 0001 0101 0280");
