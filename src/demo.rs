@@ -4,6 +4,7 @@
 
 mod browser;
 mod relay;
+mod running;
 mod skald;
 mod trueseal;
 
@@ -14,12 +15,12 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use drover_client::wire::error::Code;
 use drover_client::wire::id::GroupId;
 use drover_client::{
-    Client, Connection, Cursor, Event, Founding, Hello, Identity, InviteLink, Reservation, SealedEnvelope,
-    Subscription, Workspace, invites, joining,
+    Client, Connection, Cursor, Endpoint, Event, Founding, Hello, Identity, InviteLink, RelayUrl,
+    Reservation, SealedEnvelope, Subscription, Workspace, invites, joining,
 };
 use relay::Relay;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Longer than any machine should take.
@@ -41,6 +42,18 @@ pub(crate) struct DemoArgs {
     /// Serve a page that joins a call over WebTransport and WebSocket and plots the jitter of both
     #[arg(long, conflicts_with = "quic")]
     browser: bool,
+
+    /// Use this running relay: found a workspace there, invite a second device and send it a message
+    #[arg(long, value_name = "URL", requires = "bootstrap_from_log", conflicts_with_all = ["protocol", "quic", "browser"])]
+    relay: Option<RelayUrl>,
+
+    /// Take the invite from what that relay or `drover workspace new` printed; the demo uses it up
+    #[arg(long, value_name = "FILE", requires = "relay")]
+    bootstrap_from_log: Option<PathBuf>,
+
+    /// Trust this certificate authority, or this self-signed certificate
+    #[arg(long, value_name = "FILE", requires = "relay")]
+    ca: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -62,6 +75,9 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
     let runtime =
         runtime.map_err(|error| Failure::unavailable(format!("cannot start the runtime: {error}")))?;
     let shown = runtime.block_on(async {
+        if let Some((url, log)) = args.relay.as_ref().zip(args.bootstrap_from_log.as_ref()) {
+            return tokio::time::timeout(PATIENCE, running::show(url, args.ca.as_deref(), log, out)).await;
+        }
         match args.protocol {
             Some(Protocol::Skald) => tokio::time::timeout(PATIENCE, skald::show(out)).await,
             Some(Protocol::Trueseal) => tokio::time::timeout(PATIENCE, trueseal::show(out)).await,
@@ -169,7 +185,7 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
     )?;
 
     let guest = Identity::generate();
-    let seen = invite(&relay, &mut desk, &laptop, &guest, team).await?;
+    let seen = invite(&relay.endpoint, &mut desk, &laptop, &guest, team).await?;
     writeln!(
         out,
         "6. The laptop issued an invite; a new device redeemed link and code, got the sealed bundle of the"
@@ -241,7 +257,7 @@ async fn refused(relay: &Relay, device: &Identity, group: GroupId) -> anyhow::Re
 
 /// Issues an invite and redeems it as another device; answers the size of the bundle it got.
 async fn invite(
-    relay: &Relay,
+    relay: &Endpoint,
     desk: &mut Client,
     issuer: &Identity,
     guest: &Identity,
@@ -263,13 +279,13 @@ async fn invite(
     let issued = invites::create_invite(desk, issuer, &draft)
         .await
         .context("creating an invite")?;
-    let mut door = Connection::open(&relay.endpoint).await?;
+    let mut door = Connection::open(relay).await?;
     let seat = Reservation::reserve(&mut door, issued.token, &issued.code, guest)
         .await
         .context("reserving")?;
     let bundles = seat.bundles(&mut door, group).await?;
     seat.commit(&mut door, group).await.context("committing")?;
-    Connection::connect(&relay.endpoint, guest, &Hello::groups([group]))
+    Connection::connect(relay, guest, &Hello::groups([group]))
         .await?
         .close()
         .await;

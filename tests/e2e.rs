@@ -11,6 +11,8 @@ mod conform;
 mod crash;
 #[path = "e2e/database.rs"]
 mod database;
+#[path = "e2e/docs.rs"]
+mod docs;
 #[path = "e2e/limits.rs"]
 mod limits;
 #[path = "e2e/output.rs"]

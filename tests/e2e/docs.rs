@@ -1,0 +1,196 @@
+//! The manual agrees with the repository and with the program.
+
+use crate::relay::{PROGRAM, Relay, free_address};
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    std::fs::read_to_string(root().join(path)).unwrap()
+}
+
+/// The files below `folder` with one of these extensions. Skips hidden folders and build caches.
+fn files(folder: &Path, extensions: &[&str]) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in folder.read_dir().unwrap().map(Result::unwrap) {
+        let (name, path) = (entry.file_name(), entry.path());
+        if path.is_dir() && name != "target" && !name.to_string_lossy().starts_with('.') {
+            found.extend(files(&path, extensions));
+        } else if extensions
+            .iter()
+            .any(|wanted| path.extension() == Some(wanted.as_ref()))
+        {
+            found.push(path);
+        }
+    }
+    found
+}
+
+/// Each text that stands between `open` and the next `close`.
+fn between<'a>(text: &'a str, open: &'a str, close: &'a str) -> impl Iterator<Item = &'a str> {
+    text.split(open)
+        .skip(1)
+        .filter_map(move |rest| Some(rest.split_once(close)?.0))
+}
+
+fn has_heading(page: &Path, anchor: &str) -> bool {
+    read(page)
+        .lines()
+        .filter(|line| line.starts_with('#'))
+        .any(|heading| {
+            let words = heading.replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "");
+            words.trim().to_lowercase().replace(' ', "-") == anchor
+        })
+}
+
+#[test]
+fn links_and_paths_in_pages_resolve() {
+    let mut broken = Vec::new();
+    for page in files(root(), &["md"]) {
+        let (text, folder) = (read(&page), page.parent().unwrap());
+        for link in between(&text, "](", ")").filter(|link| !link.contains("://")) {
+            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if path.is_empty() {
+                page.clone()
+            } else {
+                folder.join(path)
+            };
+            if !target.exists() || !(anchor.is_empty() || has_heading(&target, anchor)) {
+                broken.push(format!("{}: {link}", page.display()));
+            }
+        }
+        let is_source =
+            |word: &&str| word.ends_with(".rs") && word.contains('/') && !word.contains([' ', '*']);
+        for path in text.split('`').filter(is_source) {
+            if !root().join(path).exists() && !folder.join(path).exists() {
+                broken.push(format!("{}: {path}", page.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn sources_cite_only_pages_of_this_repository_and_rfcs() {
+    let mut broken = Vec::new();
+    for file in files(root(), &["rs", "json", "toml", "md"]) {
+        let exists = |page: &str| {
+            [root(), file.parent().unwrap()]
+                .iter()
+                .any(|base| base.join(page).exists())
+        };
+        let text = read(&file);
+        for line in text.lines() {
+            let words = line.split(|c: char| !c.is_alphanumeric() && !"/.-_".contains(c));
+            let mut pages = words
+                .map(|word| word.trim_end_matches('.'))
+                .filter(|word| word.len() > 3 && word.ends_with(".md"));
+            let cites_section = line.contains('\u{a7}') && !line.contains("RFC");
+            let is_prose = line.contains("//") || line.contains("\"spec\"");
+            if cites_section || (is_prose && !pages.all(exists)) {
+                broken.push(format!("{}: {line}", file.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn the_readme_is_short_and_lists_every_page() {
+    let readme = read("README.md");
+    assert!(readme.split_whitespace().count() <= 800);
+    for page in files(&root().join("docs"), &["md"]) {
+        let path = page.strip_prefix(root()).unwrap().to_str().unwrap();
+        assert!(
+            readme.contains(path) || path.starts_with("docs/protocol/"),
+            "{path}"
+        );
+    }
+}
+
+#[test]
+fn the_page_of_routes_lists_exactly_the_private_ones() {
+    let code = [
+        "src/private.rs",
+        "src/blob/routes.rs",
+        "src/blob/orphans.rs",
+        "src/federation/hub.rs",
+    ]
+    .map(read)
+    .concat();
+    let code: String = code.split_whitespace().collect();
+    let routes: BTreeSet<_> = between(&code, ".route(\"/", "\"")
+        .chain(between(&code, "PATH:&str=\"/", "\""))
+        .collect();
+    assert_eq!(
+        routes,
+        between(&read("docs/monitoring.md"), "\n| `/", "`").collect()
+    );
+}
+
+#[test]
+fn the_page_of_metrics_is_what_a_relay_serves() {
+    const HEAD: &str = "| Metric | Type | Meaning |\n| --- | --- | --- |\n";
+    if std::env::var_os("DROVER_TEST_CQL").is_some() {
+        return eprintln!("skipped: the page lists the metrics of a relay on the embedded store");
+    }
+    let relay = Relay::start(&[("WEALD_RELAY_TLS", "dev"), ("DROVER_QUIC_LISTEN", "127.0.0.1:0")]);
+    let (mut socket, mut metrics) = (
+        std::net::TcpStream::connect(relay.private_address()).unwrap(),
+        String::new(),
+    );
+    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    socket.read_to_string(&mut metrics).unwrap();
+    let families = between(&metrics, "# HELP ", "\n").zip(between(&metrics, "# TYPE ", "\n"));
+    let rows: BTreeSet<String> = families
+        .map(|(help, kind)| {
+            let (name, help) = help.split_once(' ').unwrap();
+            format!("| `{name}` |{} | {help} |\n", kind.strip_prefix(name).unwrap())
+        })
+        .collect();
+    let page = read("docs/monitoring.md");
+    let expected = [page.split_once(HEAD).unwrap().0, HEAD, &String::from_iter(rows)].concat();
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return std::fs::write(root().join("docs/monitoring.md"), expected).unwrap();
+    }
+    assert_eq!(page, expected, "UPDATE_DOCS=1 rewrites the page");
+}
+
+/// Runs the page's `sh` blocks as written, on free ports, and expects its `text` block.
+#[test]
+fn the_quick_start_works() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        return eprintln!("skipped: openssl is not installed");
+    }
+    let (page, public, folder) = (
+        read("docs/quickstart.md"),
+        free_address(),
+        tempfile::tempdir().unwrap(),
+    );
+    let script = between(&page, "```sh\n", "```")
+        .collect::<String>()
+        .replace("8443", public.rsplit(':').next().unwrap());
+    let path = format!(
+        "{}:{}",
+        Path::new(PROGRAM).parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
+    let output = Command::new("sh")
+        .args(["-ec", &format!("trap 'kill $! 2>/dev/null || :' EXIT\n{script}")])
+        .current_dir(folder.path())
+        .env_clear()
+        .env("PATH", path)
+        .env("WEALD_RELAY_OBSERVABILITY_LISTEN", free_address())
+        .output()
+        .unwrap();
+    let expected = between(&page, "```text\n", "```").next().unwrap();
+    assert!(
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
+        "{output:?}"
+    );
+}
