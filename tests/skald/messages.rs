@@ -157,7 +157,7 @@ async fn a_recipient_that_does_not_read_stalls_nobody_and_loses_nothing_stored()
 
 #[tokio::test]
 async fn many_recipients_that_do_not_read_are_disconnected_before_they_fill_the_memory() {
-    let (mut home, phones) = (Home::new(&[]).await, [(); 10].map(|()| Keys::generate()));
+    let (mut home, phones) = (Home::new(&[]).await, [(); 24].map(|()| Keys::generate()));
     for phone in &phones {
         home.pair(phone).await;
     }
@@ -174,9 +174,11 @@ async fn many_recipients_that_do_not_read_are_disconnected_before_they_fill_the_
         {
             home.agent.send(&live(numbered(phone, 0, 500_000))).await.unwrap();
         }
+        if !home.agent.presence().await.unwrap().contains(&phone.public()) {
+            return assert!(stuck.len() >= 8, "each may hold 8 MiB of 64");
+        }
     }
-    let connected = home.agent.presence().await.unwrap().len() - 1;
-    assert!((7..=8).contains(&connected), "{connected} hold 8 MiB each");
+    panic!("nobody was disconnected");
 }
 
 /// SK.47

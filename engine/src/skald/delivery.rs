@@ -17,7 +17,7 @@ use drover_wire::skald::{Code, Device, Frame, Sealed, Status, proto};
 
 /// Senders pause while the open batch holds this much.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// While this much waits for the full sockets of a shard, a recipient is disconnected beyond its allowance.
+/// While this much waits for the sockets of a shard, a recipient is disconnected beyond its allowance.
 const BACKED_UP_BYTES_MAX: usize = 64 << 20;
 const BACKED_UP_BYTES_ALLOWED: usize = 1 << 20;
 /// Deletions wait this long for a batch with messages, to share its sync.
@@ -98,10 +98,10 @@ impl Namespace {
         let has_room = self.advance(at, cx);
         let member = &mut self.members[at];
         member.dirty = false;
-        let bytes = member.writing.map_or(0, |_| member.queue.buffered_bytes());
+        let bytes = member.conn.map_or(0, |_| member.queue.buffered_bytes());
         cx.shard.backed_up_bytes =
             cx.shard.backed_up_bytes + bytes - std::mem::replace(&mut member.backed_up_bytes, bytes);
-        if let Some(conn) = member.conn
+        if let (Some(conn), Some(_)) = (member.conn, member.writing)
             && bytes > BACKED_UP_BYTES_ALLOWED
             && cx.shard.backed_up_bytes > BACKED_UP_BYTES_MAX
         {

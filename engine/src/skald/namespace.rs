@@ -52,7 +52,7 @@ pub(super) struct Member {
     pub(super) announce_after: Option<u64>,
     /// How many runs the awaited `written` event covers, and since when it is awaited.
     pub(super) writing: Option<(usize, u64)>,
-    /// What waits in memory because its socket is full.
+    /// What waits in memory for its socket.
     pub(super) backed_up_bytes: usize,
     pub(super) reading: bool,
     pub(super) dirty: bool,
