@@ -270,6 +270,10 @@ impl Server {
             // Joins threads.
             let _ = tokio::task::spawn_blocking(move || relay.drain(drain.unwrap_or(DRAIN))).await;
         }
+        let drained = std::time::Instant::now();
+        while self.running.services().any(Service::is_busy) && drained.elapsed() < LAST_REQUESTS {
+            tokio::time::sleep(LAST_REQUESTS / 100).await;
+        }
         drop(self.end_surface);
         // With its last request the store is let go of.
         if !self.surface.is_finished() {

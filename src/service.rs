@@ -45,6 +45,11 @@ pub(crate) trait Service: Send + Sync {
     fn stopping(&self) -> Option<Duration> {
         None
     }
+
+    /// Whether it has outgoing requests left. Shutdown waits briefly for them after the shards have drained.
+    fn is_busy(&self) -> bool {
+        false
+    }
 }
 
 /// What a protocol is attached to.

@@ -89,6 +89,10 @@ impl Service for SkaldService {
         });
     }
 
+    fn is_busy(&self) -> bool {
+        self.pusher.is_busy()
+    }
+
     fn metrics(&self, page: &mut metrics::Page) {
         let sum =
             |field: fn(&Metrics) -> &Counter| self.shards.iter().map(|shard| field(shard).get() as f64).sum();

@@ -185,6 +185,11 @@ impl Pusher {
         })
     }
 
+    /// Whether a notification is waiting or in flight: each one's permit holds the queue.
+    pub(super) fn is_busy(&self) -> bool {
+        Arc::strong_count(&self.queue) > 1
+    }
+
     /// Name, help text and value of each counter.
     pub(super) fn counters(&self) -> [(&'static str, &'static str, f64); 4] {
         let counts = &self.counts;
