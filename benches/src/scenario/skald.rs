@@ -98,19 +98,23 @@ pub(super) fn weald(args: &Options) -> Result<Vec<Row>, Error> {
 pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
     let count = args.connections.unwrap_or(IDLE_CONNECTIONS).div_ceil(2).max(1);
     let measure = |_| {
-        let site = Site::enter(args)?;
-        let server = site
-            .server
-            .as_ref()
-            .ok_or_else(|| Error::Usage("skald-idle needs --pid or --spawn".into()))?;
+        let mut site = Site::enter(args)?;
+        let (warm, pairs) = (site.pair(count.div_ceil(2))?, site.pair(count)?);
+        // After a restart no namespace is in memory, and the store's cost of the pairing is in the baseline.
+        let relay = site
+            .relay
+            .as_mut()
+            .ok_or_else(|| Error::Usage("skald-idle needs --spawn".into()))?;
+        relay.restart()?;
+        let server = &Process::new(relay.pid())?;
         let settled = || {
             std::thread::sleep(Duration::from_secs(1));
             server.resident_bytes()
         };
         // These pay for what the relay allocates only once.
-        let _warm = site.connect(&site.pair(count.div_ceil(4))?)?;
+        let _warm = site.connect(&warm)?;
         let before = settled()?;
-        let idle = site.connect(&site.pair(count)?)?;
+        let idle = site.connect(&pairs)?;
         let window = Window::open(Some(server))?;
         let each = settled()?.saturating_sub(before) as f64 / idle.len() as f64;
         let mut run = window.close(0, latencies())?;
@@ -147,7 +151,7 @@ struct Pair {
 
 /// The relay under load.
 struct Site {
-    _relay: Option<Relay>,
+    relay: Option<Relay>,
     target: Target,
     server: Option<Process>,
 }
@@ -179,7 +183,7 @@ impl Site {
                 .or(args.pid)
                 .map(Process::new)
                 .transpose()?,
-            _relay: relay,
+            relay,
         })
     }
 
