@@ -22,5 +22,7 @@ mod kill;
 mod ledger;
 #[path = "e2e/relay.rs"]
 mod relay;
+#[path = "chaos/skald.rs"]
+mod skald;
 #[path = "chaos/sync.rs"]
 mod sync;
