@@ -6,45 +6,50 @@ use super::outside::Outside;
 use crate::codes;
 use crate::plan::Fault;
 use crate::store::Verdict;
-use drover_engine::effects::StoreRequest;
+use drover_engine::core::Request;
 use drover_engine::event::Ticket;
 use drover_engine::wake::Category;
-use drover_storage::log::StreamKind;
+use drover_storage::stream::Kind;
 use drover_storage::{RealmId, StoreError};
+use drover_wire::id::GroupId;
 use std::fmt::Write;
 use std::sync::PoisonError;
 
 impl Outside {
-    pub(super) fn ask_store(&mut self, shard: usize, ticket: Ticket, request: StoreRequest) {
+    pub(super) fn ask_store(&mut self, shard: usize, ticket: Ticket, request: Request) {
         let name = format!("{request:?}");
         let name = name.split(['(', ' ']).next().unwrap_or_default().to_owned();
         self.note(&[&[b'w', shard as u8], name.as_bytes()].concat(), |line| {
             let _ = write!(line, "shard {shard} asks the store: {name} {}", ticket.0);
         });
-        if let StoreRequest::Append(batch) = &request {
-            let streams = batch.appends.iter().map(|append| append.stream);
+        if let Request::Append(parts) = &request {
+            let streams = parts
+                .iter()
+                .flat_map(|part| &part.appends)
+                .map(|append| append.stream);
             let of = streams.filter_map(|stream| {
                 let category = match stream.kind {
-                    StreamKind::Envelopes => Category::Message,
-                    StreamKind::Handshakes => Category::Handshake,
+                    Kind::ENVELOPES => Category::Message,
+                    _ => Category::Handshake,
                 };
-                Some((*self.groups.get(&stream.group)?, category))
+                Some((*self.groups.get(&GroupId(stream.key))?, category))
             });
             let of = of.collect();
             self.appends.insert((shard, ticket.0), of);
         }
-        let realms: Vec<&RealmId> = match &request {
-            StoreRequest::Append(batch) => batch.usage.iter().map(|(realm, _)| realm).collect(),
-            StoreRequest::Commit(realm, _)
-            | StoreRequest::Claim(realm, _)
-            | StoreRequest::Load(realm)
-            | StoreRequest::Usage(realm) => vec![realm],
+        let realms: Vec<RealmId> = match &request {
+            Request::Append(parts) => parts.iter().map(|part| part.realm.clone()).collect(),
+            Request::Commit(partition, ..)
+            | Request::Claim(partition, _)
+            | Request::Load(partition)
+            | Request::Scan { partition, .. } => vec![partition.name()],
+            Request::Usage(realm) => vec![realm.clone()],
             _ => Vec::new(),
         };
-        let concerned = realms.into_iter().filter_map(codes::workspace_of).collect();
+        let concerned = realms.iter().filter_map(codes::workspace_of).collect();
         self.concerned.insert((shard, ticket.0), concerned);
         let mailbox = self.mail[shard].clone();
-        self.stores[shard].submit(request, move |answer| {
+        request.submit(&self.stores[shard].joined(), move |answer| {
             mailbox
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)

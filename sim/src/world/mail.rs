@@ -4,7 +4,8 @@ use super::agenda::Happening;
 use super::net::{Line, Phase};
 use super::outside::Outside;
 use crate::plan::Fault;
-use drover_engine::event::{StoreAnswer, Ticket};
+use drover_engine::core::Answer;
+use drover_engine::event::Ticket;
 use drover_engine::shard::{Session, ShardMessage};
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -12,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Mail for a shard.
 pub(super) enum Letter {
-    Stored(Ticket, StoreAnswer),
+    Stored(Ticket, Answer),
     Offloaded(Ticket, bool),
     Posted(ShardMessage),
     /// A connection was accepted.

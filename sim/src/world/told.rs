@@ -7,7 +7,8 @@ use crate::model::{Counts, Row, envelopes, handshakes};
 use crate::plan::Feature;
 use drover_client::Identity;
 use drover_engine::Now;
-use drover_engine::event::{StoreAnswer, Ticket};
+use drover_engine::core::Answer;
+use drover_engine::event::Ticket;
 use drover_storage::StoreError;
 use drover_storage::control::Outcome;
 use drover_wire::id::{GroupId, Hash, PublicKey};
@@ -120,29 +121,27 @@ impl Outside {
     }
 
     /// A shard is about to be handed an answer of the store.
-    pub(super) fn answered(&mut self, shard: usize, ticket: Ticket, answer: &StoreAnswer) {
+    pub(super) fn answered(&mut self, shard: usize, ticket: Ticket, answer: &Answer) {
         let appended = self.appends.remove(&(shard, ticket.0)).unwrap_or_default();
         let concerned = self.concerned.remove(&(shard, ticket.0)).unwrap_or_default();
         let wakes = &mut self.model.wakes;
         let is_uncertain = match answer {
-            StoreAnswer::Append(result) => result.is_err_and(|error| error != StoreError::NotCommitted),
-            StoreAnswer::Claim(result) => result
+            Answer::Append(outcomes) => outcomes.contains(&Err(StoreError::Unknown)),
+            Answer::Claim(result) => result
                 .as_ref()
                 .is_err_and(|error| *error != StoreError::NotCommitted),
             // A refused check means that memory and store differ.
-            StoreAnswer::Commit(result) => {
-                !matches!(result, Ok(Outcome::Applied) | Err(StoreError::NotCommitted))
-            }
+            Answer::Commit(result) => !matches!(result, Ok(Outcome::Applied) | Err(StoreError::NotCommitted)),
             _ => false,
         };
         for workspace in concerned {
             match answer {
-                StoreAnswer::Load(Err(_)) | StoreAnswer::Usage(Err(_)) => wakes.is_not_read(workspace),
+                Answer::Load(Err(_)) | Answer::Usage(Err(_)) => wakes.is_not_read(workspace),
                 _ if is_uncertain => wakes.is_uncertain(workspace),
                 _ => {}
             }
         }
-        if !matches!(answer, StoreAnswer::Append(Ok(()))) {
+        if !matches!(answer, Answer::Append(outcomes) if outcomes.iter().all(Result::is_ok)) {
             return;
         }
         self.model.dooms();

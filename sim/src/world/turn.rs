@@ -15,7 +15,9 @@ impl World {
             match letter {
                 Letter::Stored(ticket, answer) => {
                     self.out.answered(shard, ticket, &answer);
-                    self.handle(shard, Event::Stored { ticket, answer });
+                    let now = self.out.now();
+                    self.shards[shard].stored(now, ticket, answer, &mut View::new(shard, &mut self.out));
+                    self.settle(shard);
                 }
                 Letter::Offloaded(ticket, matches) => {
                     self.handle(shard, Event::Offloaded { ticket, matches });

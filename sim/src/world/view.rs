@@ -258,7 +258,11 @@ impl Effects for View<'_> {
         self.out.post(shard, Letter::Posted(message));
     }
 
-    fn store(&mut self, ticket: Ticket, request: StoreRequest) {
+    fn store(&mut self, _: Ticket, _: StoreRequest) {
+        unreachable!("every request goes through `request`");
+    }
+
+    fn request(&mut self, ticket: Ticket, request: drover_engine::core::Request) {
         self.out.ask_store(self.me, ticket, request);
     }
 
