@@ -1,0 +1,33 @@
+# A relay on one ScyllaDB node, to try it out. Production needs three nodes: see docs/scylladb.md.
+#
+#   docker compose -f deploy/compose.scylla.yaml up
+#
+# The relay prints its first invite to the log.
+name: drover
+services:
+  scylla:
+    image: scylladb/scylla:2025.4
+    # A single node must sync its commit log before it acknowledges a write.
+    command: --smp 1 --memory 1G --overprovisioned 1 --commitlog-sync batch --commitlog-sync-batch-window-in-ms 2
+    volumes: [scylla:/var/lib/scylla]
+    healthcheck:
+      test: [CMD, cqlsh, scylla, -e, SELECT key FROM system.local]
+      interval: 5s
+      retries: 30
+    restart: unless-stopped
+  relay:
+    build:
+      context: ..
+      dockerfile: deploy/Containerfile
+    environment:
+      WEALD_RELAY_HOSTNAME: localhost
+      WEALD_RELAY_DATABASE_URL: scylla://scylla/drover
+    ports: ["127.0.0.1:8443:8443"]
+    volumes: [relay:/data]
+    depends_on:
+      scylla:
+        condition: service_healthy
+    restart: unless-stopped
+volumes:
+  scylla:
+  relay:
