@@ -3,6 +3,7 @@
 //! `cargo bench -p drover-storage --bench embedded [-- FOLDER]`; on the disk that counts, with the machine idle. With
 //! `-- FOLDER start` it measures instead how long a start takes after a kill with 8 GiB of log in 100 000 groups, with
 //! `-- FOLDER shards` appends as shards make them, with one committer for all shards and with one for each.
+//! `-- FOLDER pages` measures the head and index pages of a stream of 3 million records after a restart.
 
 use bytes::Bytes;
 use drover_storage::contract::{realm, wait};
@@ -412,12 +413,46 @@ fn shards(folder: &Path, apart: bool, threads: u64, under_way: usize, batch_reco
     rustix::fs::sync();
 }
 
+fn pages(folder: &Path) {
+    use drover_storage::Store;
+    use drover_storage::contract::{outcomes, part, queue, sample};
+    const RECORDS: u64 = 3_000_000;
+    let folder = tempfile::tempdir_in(folder).expect("a folder");
+    let (store, first) = (
+        Embedded::open(folder.path()).expect("opens"),
+        sample(queue(1), 0, 64),
+    );
+    for from in (0..RECORDS).step_by(10_000) {
+        let records =
+            (from..from + 10_000).map(|seq| drover_storage::stream::Append { seq, ..first.clone() });
+        assert_eq!(
+            outcomes(&store, vec![part("a", records.collect(), vec![])]),
+            [Ok(())]
+        );
+    }
+    drop(store);
+    let store = Embedded::open(folder.path()).expect("opens");
+    let began = cpu();
+    assert_eq!(wait(|done| store.head(queue(1), done)), Ok(Some(RECORDS - 1)));
+    println!("head: {:?} CPU", cpu() - began);
+    for from in [0, RECORDS / 2, RECORDS - 4096] {
+        let began = cpu();
+        let page = wait(|done| Store::index(&store, queue(1), from, 4096, done)).expect("reads");
+        println!(
+            "{} index entries from {from}: {:?} CPU",
+            page.len(),
+            cpu() - began
+        );
+    }
+}
+
 fn main() {
     let mut arguments = std::env::args().skip(1).filter(|a| !a.starts_with("--"));
     let folder = arguments.next().unwrap_or_else(|| ".".into());
     let folder = Path::new(&folder);
     match arguments.next().as_deref() {
         Some("fill") => return fill_until_killed(folder),
+        Some("pages") => return pages(folder),
         Some("start") => return start(folder),
         Some("shards") => {
             let second = Duration::from_secs(1);

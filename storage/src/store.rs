@@ -91,7 +91,7 @@ pub trait Store: Send + Sync {
     ///
     /// Each part has its own outcome. After [`StoreError::NotCommitted`] nothing of it was written. After
     /// [`StoreError::Unknown`] or a crash, each stream holds a prefix of the part's records, and what the next read
-    /// finds is final.
+    /// finds of them is final. Deletions and the usage may or may not have been applied.
     fn append(&self, parts: Vec<Part>, done: Appended);
 
     /// The highest number the stream has used, even if that record was deleted.

@@ -72,3 +72,36 @@ async fn a_start_that_can_not_sync_is_refused_and_says_why() {
     ledger.check(&relay).await;
     ledger.send_until_acknowledged(&relay).await;
 }
+
+/// A failed write to the control store is undone and passes. After a failed sync the commit may be only in the page
+/// cache, so the next start must write it again.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_control_store_tells_a_failed_write_from_a_failed_sync() {
+    let faults = Faults::new();
+    let mut relay = faults.start(&[]);
+    let creates = |name| {
+        relay
+            .prepare(&["workspace", "new", name])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    faults.begin("write ENOSPC half in .jnl");
+    assert!(!creates("refused.example"));
+    faults.end();
+    until("readiness", || {
+        relay.private("/readyz").starts_with("HTTP/1.1 200")
+    })
+    .await;
+    assert!(creates("kept.example"));
+
+    faults.begin("sync EIO in .jnl");
+    assert!(!creates("unknown.example"));
+    assert_eq!(relay.child.wait().unwrap().code(), Some(69));
+    faults.begin("write EIO in .jnl");
+    assert_eq!(relay.kill_and_fail_to_start().0, Some(69));
+    faults.end();
+    relay.restart();
+    assert!(relay.command(&["workspace", "list"]).contains("kept.example"));
+}

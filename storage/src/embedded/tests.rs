@@ -230,7 +230,13 @@ fn damage_in_tables_is_noticed_at_opening_or_reading() {
             bytes[at] ^= 1 << (at % 8);
             fs::write(path, &bytes).expect("writable");
             match Embedded::open(folder.path()) {
-                Err(OpenError::Unusable { .. }) => at_open += 1,
+                Err(OpenError::Unusable { .. }) => {
+                    assert!(
+                        before.keys().all(|file| file.exists()),
+                        "{path:?} byte {at}: files were deleted"
+                    );
+                    at_open += 1;
+                }
                 Err(other) => panic!("{path:?} byte {at}: {other}"),
                 Ok(store) => match everything(&store) {
                     Ok(found) => {
