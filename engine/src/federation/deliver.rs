@@ -86,7 +86,7 @@ impl Hub {
         if owed > 0 {
             self.awaiting_commit.insert(conn);
         }
-        if session.paused && owed as u64 <= self.config.limits.submit_window {
+        if session.paused && !session.must_pause(self.config.limits.submit_window, &self.edges) {
             session.paused = false;
             fx.resume(conn);
         }

@@ -28,6 +28,8 @@ pub(super) struct Edge {
     pub(super) seen: SeenSet,
     pub(super) agents: BTreeMap<String, Agent>,
     pub(super) bucket: Bucket,
+    /// Rate-limited submits since the last sweep, each counted as at least 1 KiB.
+    pub(super) excess_bytes: usize,
     pub(super) conn: Option<ConnId>,
     /// The batch that holds its latest accepted envelope.
     pub(super) accepted_in: u64,
@@ -43,6 +45,11 @@ pub(super) struct Edge {
 }
 
 impl Edge {
+    /// Whether it ignores the rate limit so much that it is not read until the next sweep. Even a refusal costs CPU.
+    pub(super) fn is_flooding(&self) -> bool {
+        self.excess_bytes > 2 << 20
+    }
+
     /// Sets or removes an agent, and returns the previous entry.
     pub(super) fn set_agent(&mut self, name: &str, agent: Option<Agent>) -> Option<Agent> {
         match agent {

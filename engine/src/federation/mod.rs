@@ -153,8 +153,10 @@ impl Hub {
             self.edges[id].seen.expire(since_ms);
             self.expire(now, id);
             self.report_health(now, id);
-            let edge = &self.edges[id];
-            self.writable.extend(edge.conn.filter(|_| edge.outbox.bytes > 0));
+            let edge = &mut self.edges[id];
+            self.writable
+                .extend(edge.conn.filter(|_| edge.outbox.bytes > 0 || edge.is_flooding()));
+            edge.excess_bytes = 0;
         }
         // The seen-set is rebuilt from the routing log, so a row stays as long as either needs it.
         let log_since_ms = now.wall_ms.saturating_sub(self.config.routing_log_retention_ms);

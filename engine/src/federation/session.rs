@@ -1,6 +1,6 @@
 //! One connection: the handshake, frame dispatch, keep-alive and closing.
 
-use super::edge::EdgeId;
+use super::edge::{EdgeId, Edges};
 use super::{Hub, Phase};
 use crate::core::budget::Window;
 use crate::core::{CloseHow, CloseReason, ConnId, Effects, Flow, Now, Replies};
@@ -50,6 +50,11 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// An edge that exceeds its window, leaves its replies unread or floods the hub is not read.
+    pub(super) fn must_pause(&self, window: u64, edges: &Edges) -> bool {
+        self.replies.len() as u64 > window || matches!(self.state, State::Open(id) if edges[id].is_flooding())
+    }
+
     fn is_closing(&self) -> bool {
         matches!(self.state, State::Closing(_))
     }
@@ -133,9 +138,8 @@ impl Hub {
             }
             _ => self.fail(now, conn, Code::AuthFailed),
         }
-        // An edge that exceeds its window, or does not read its replies, is not read either.
         match self.sessions.get_mut(conn) {
-            Some(session) if session.replies.len() as u64 > self.config.limits.submit_window => {
+            Some(session) if session.must_pause(self.config.limits.submit_window, &self.edges) => {
                 session.paused = true;
                 Flow::Pause
             }

@@ -43,6 +43,9 @@ impl Hub {
         let verdict = token
             .map_err(|_| Code::RateLimited)
             .and_then(|()| self.accept(now, origin, after, text));
+        if token.is_err() {
+            self.edges[origin].excess_bytes += text.len().max(1024);
+        }
         let edge = &self.edges[origin];
         match verdict {
             Ok((event_id, duplicate)) => {
