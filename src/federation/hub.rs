@@ -101,7 +101,11 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
 impl Shared {
     fn status(&self) -> Value {
         let (trust, mut edges) = (self.trust.load(), self.metrics.edges());
-        for id in trust.peers.keys() {
+        for id in trust
+            .peers
+            .keys()
+            .filter(|id| *id != self.config.identity.edge_id())
+        {
             edges.entry(id.as_str().into()).or_default();
         }
         let edges = edges.iter().map(|(id, metrics)| {

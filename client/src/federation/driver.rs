@@ -9,7 +9,7 @@ use crate::{clock, random};
 use bytes::Bytes;
 use drover_wire::federation::{Identity, Trust, close};
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -146,25 +146,29 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) async fn spawn(
+    /// Opens the journal and spawns the task. Blocks.
+    pub(super) fn spawn(
         identity: Identity,
         trust: Trust,
-        dir: PathBuf,
+        dir: &Path,
         options: Options,
     ) -> Result<Edge, Error> {
-        let open = move || {
-            Journal::open(&dir).map_err(|error| Error::Storage(format!("{}: {error}", dir.display())))
-        };
-        let (journal, state) = spawn_blocking(open).await.map_err(|_| Error::Stopped)??;
-        let mut driver = Self {
+        let failed = |error| Error::Storage(format!("{}: {error}", dir.display()));
+        let (mut journal, state) = Journal::open(dir).map_err(failed)?;
+        let mut machine = Machine::new(identity, trust, options.clone(), state);
+        for name in &options.agents {
+            let added = machine.set_agent(name, Some(Visibility::Federated));
+            added.map_err(|_| {
+                Error::Config("an agent name must be 1 to 64 characters of A-Z a-z 0-9 _ . -".into())
+            })?;
+        }
+        journal.append(&machine.poll().changes).map_err(failed)?;
+        let driver = Self {
             journal,
-            machine: Machine::new(identity, trust, options.clone(), state),
+            machine,
             status: watch::Sender::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
         };
-        for name in &options.agents {
-            driver.machine.set_agent(name, Some(Visibility::Federated))?;
-        }
         driver.publish(Vec::new());
         let (commands, queue) = mpsc::channel(BATCH_MAX);
         let edge = Edge {
@@ -252,11 +256,10 @@ impl Driver {
             self.machine.close(close::SHUTDOWN, "shutdown");
         }
         let mut output = self.machine.poll();
-        let stored = if output.changes.is_empty() {
-            Ok(())
-        } else {
-            self.journal.append(&output.changes)
-        };
+        output
+            .events
+            .retain(|event| !(stopping && matches!(event, Event::Disconnected(_))));
+        let stored = self.journal.append(&output.changes);
         let stored = stored.map_err(|error| Error::Storage(error.to_string()));
         if let Err(error) = &stored {
             self.machine.reset(self.journal.recover()?, &error.to_string());

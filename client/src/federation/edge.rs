@@ -58,7 +58,9 @@ impl Edge {
         options: Options,
     ) -> Result<Self, Error> {
         check_hub(&trust, options.allow_insecure)?;
-        Driver::spawn(identity, trust, dir.into(), options).await
+        let dir = dir.to_owned();
+        let started = tokio::task::spawn_blocking(move || Driver::spawn(identity, trust, &dir, options));
+        started.await.map_err(|_| Error::Stopped)?
     }
 
     async fn call<T: Send + 'static>(

@@ -82,6 +82,9 @@ impl Journal {
 
     /// Makes one transaction durable. After an error, call [`Journal::recover`].
     pub(super) fn append(&mut self, changes: &[Change]) -> io::Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
         let line = line(changes);
         self.file.write_all(line.as_bytes())?;
         self.file.sync_data()?;

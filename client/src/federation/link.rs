@@ -7,7 +7,7 @@ use bytes::Bytes;
 use drover_wire::federation::{ALPN, FRAME_BYTES_MAX, PATH, SUBPROTOCOL};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
-use quinn::{ConnectionError, ReadError, ReadExactError};
+use quinn::ConnectionError;
 use std::net::IpAddr;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
@@ -40,7 +40,7 @@ impl Address {
 
 pub(super) enum Reader {
     WebSocket(SplitStream<WebSocket>),
-    Quic(quinn::RecvStream),
+    Quic(quinn::RecvStream, quinn::Connection),
 }
 
 pub(super) enum Writer {
@@ -103,7 +103,7 @@ impl Link {
         let connection = crate::quic::connect(endpoint, ALPN).await?;
         let (writer, reader) = connection.open_bi().await.map_err(std::io::Error::from)?;
         let mut link = Self {
-            reader: Reader::Quic(reader),
+            reader: Reader::Quic(reader, connection.clone()),
             writer: Writer::Quic(writer, connection),
         };
         // A server learns of a stream only when something is written to it.
@@ -162,24 +162,25 @@ impl Reader {
                     _ => {}
                 }
             },
-            Self::Quic(stream) => {
-                let ended = |error| match error {
-                    ReadExactError::ReadError(ReadError::ConnectionLost(
-                        ConnectionError::ApplicationClosed(close),
-                    )) => Error::Closed {
+            Self::Quic(stream, connection) => {
+                let mut length = [0; 4];
+                if stream.read_exact(&mut length).await.is_ok() {
+                    let length = u32::from_be_bytes(length) as usize;
+                    if length > RECEIVE_BYTES_MAX {
+                        return Err(Error::Protocol("oversized frame"));
+                    }
+                    let mut frame = vec![0; length];
+                    if stream.read_exact(&mut frame).await.is_ok() {
+                        return Ok(frame.into());
+                    }
+                }
+                // The close code follows the end of the stream.
+                Err(match connection.closed().await {
+                    ConnectionError::ApplicationClosed(close) => Error::Closed {
                         code: close.error_code.into_inner().try_into().ok(),
                     },
-                    error => std::io::Error::other(error).into(),
-                };
-                let mut length = [0; 4];
-                stream.read_exact(&mut length).await.map_err(ended)?;
-                let length = u32::from_be_bytes(length) as usize;
-                if length > RECEIVE_BYTES_MAX {
-                    return Err(Error::Protocol("oversized frame"));
-                }
-                let mut frame = vec![0; length];
-                stream.read_exact(&mut frame).await.map_err(ended)?;
-                Ok(frame.into())
+                    error => std::io::Error::from(error).into(),
+                })
             }
         }
     }
