@@ -41,6 +41,7 @@ targets! {
     drop 8_000,
     payload 8_000,
     chain 4_000,
+    federation 8_000,
     text 8_000,
     websocket 4_000,
     http 4_000,
