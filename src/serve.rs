@@ -148,7 +148,7 @@ impl Server {
         alone: Option<Key>,
         out: &mut dyn Write,
     ) -> Result<Self, Failure> {
-        let store = database::open(&config)?;
+        let store = preflight::open_store(&config)?;
         open_blobs(&config)?;
         let stores = database::stores(&store);
         let directory = Directory::open(&*stores.control).map(Arc::new);

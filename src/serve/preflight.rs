@@ -2,11 +2,13 @@
 
 use crate::config::{Config, Key};
 use crate::failure::Failure;
+use drover_storage::Store;
 use drover_storage::embedded::Embedded;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Everything a start would refuse or warn about, as far as that is known without opening the store or a port.
 pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
@@ -27,11 +29,18 @@ pub(super) fn before_start(config: &Config, serves_weald: bool) -> Result<(), Fa
     for warning in config.warnings(serves_weald) {
         tracing::warn!("{warning}");
     }
-    if config.is_embedded() && !Embedded::is_in(&config.store_dir()) {
-        tracing::warn!(folder = %config.store_dir().display(),
-            "no store found: creating a new, empty one. If this relay has run before, stop it and check DROVER_DATA_DIR and its mount");
-    }
     Ok(())
+}
+
+/// Opens the store, and warns if that created it.
+pub(super) fn open_store(config: &Config) -> Result<Arc<dyn Store>, Failure> {
+    let is_new = config.is_embedded() && !Embedded::is_in(&config.store_dir());
+    let store = crate::database::open(config)?;
+    if is_new {
+        tracing::warn!(folder = %config.store_dir().display(),
+            "no store found: created a new, empty one. If this relay has run before, stop it and check DROVER_DATA_DIR and its mount");
+    }
+    Ok(store)
 }
 
 /// Finds files left by a command that ran as another user, usually root.

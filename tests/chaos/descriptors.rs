@@ -12,6 +12,7 @@ use std::time::Instant;
 async fn a_flood_of_sockets_takes_no_file_from_the_store() {
     let mut settings = OPEN_BUDGETS.to_vec();
     settings.push(("WEALD_RELAY_MAX_CONNECTIONS", "100000"));
+    settings.push(("DROVER_SHARDS", "2"));
     let mut relay = Relay::start(&settings);
     let mut ledger = Ledger::open(&relay).await;
     relay.kill_and_restart_in("ulimit -n 256");
@@ -43,7 +44,7 @@ async fn a_flood_of_sockets_takes_no_file_from_the_store() {
 /// Refused clearly where there are so few that the store could not live.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_with_hardly_any_files_is_refused_and_says_why() {
-    let mut relay = Relay::start(&[]);
+    let mut relay = Relay::start(&[("DROVER_SHARDS", "2")]);
     for limit in [12, 20, 28, 40, 64, 127] {
         let (code, said) = relay.kill_and_fail_to_start_in(&format!("ulimit -n {limit}"));
         assert_eq!(code, Some(69), "ulimit -n {limit}: {said}");

@@ -167,3 +167,11 @@ async fn a_removed_workspace_is_gone_and_its_neighbour_is_not() {
             .contains("invite code")
     );
 }
+
+#[test]
+fn the_check_of_open_files_counts_the_shards() {
+    let mut relay = Relay::start(&[]);
+    relay.set("DROVER_SHARDS", "64");
+    let (code, said) = relay.kill_and_fail_to_start_in("ulimit -n 256");
+    assert!(code == Some(69) && said.contains("64 shards"), "{said}");
+}

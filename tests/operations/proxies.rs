@@ -50,7 +50,7 @@ fn conform_through(command: &str, config: &str, trust: (&str, &str), relay_has_t
         .current_dir(here)
         .env_clear()
         .env("HOME", here)
-        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+        .envs(std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "LD_LIBRARY_PATH"))
         .stdout(Stdio::null())
         .stderr(fs::File::create(here.join("log")).unwrap())
         .spawn();

@@ -123,6 +123,11 @@ pub(crate) trait Driver: Sized {
     /// behind megabytes of a replay that the peer has yet to take.
     fn keep_unsent_short(&mut self, socket: Self::Socket);
 
+    /// Bytes that the kernel has taken and could not send yet; `None` if that is not known.
+    fn unsent(&mut self, _socket: Self::Socket) -> Option<usize> {
+        None
+    }
+
     /// Tells the peer that nothing more comes; receiving goes on.
     fn end_write(&mut self, socket: Self::Socket);
 

@@ -342,6 +342,11 @@ impl Driver for Epoll {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn unsent(&mut self, key: u32) -> Option<usize> {
+        crate::uring::unsent_bytes(&self.entry(key)?.stream)
+    }
+
     fn end_write(&mut self, key: u32) {
         if let Some(entry) = self.entry(key) {
             // An error means the peer is gone, which the next read says too.

@@ -5,6 +5,7 @@ use crate::connection_limit::ConnectionLimit;
 use crate::driver::Driver;
 use crate::mailbox::ShardEvent;
 use crate::shard_io::{ShardIo, Shared};
+use crate::sockets::Socket;
 use crate::timers::Deadline;
 use drover_engine::ConnId;
 use drover_engine::effects::{CloseHow, CloseReason, Effects as _};
@@ -19,6 +20,8 @@ const PROBE_AGAIN_MS: u64 = 10_000;
 /// How often a full socket is written to anyway. The kernel reports it writable only once a third of its buffer is
 /// free, which takes a slow reader longer than the protocols' timeouts.
 const RETRY_WRITE_MS: u64 = 500;
+/// Fewer bytes than this delay a ping too little to ask the kernel about them.
+const BACKLOG_BYTES_MIN: usize = 16 << 10;
 
 /// When a connection last showed life.
 #[derive(Default)]
@@ -26,6 +29,10 @@ pub(crate) struct Liveness {
     heard_ms: u64,
     written_ms: u64,
     probe_from_ms: u64,
+    /// What the kernel held unsent at the last sample, plus what was written since.
+    unsent: usize,
+    /// A [`Deadline::Backlog`] is pending.
+    sampling: bool,
     /// A probe is unanswered.
     probed: bool,
     /// The last write filled the socket.
@@ -37,6 +44,10 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
+    pub(crate) fn wrote(&mut self, bytes: usize) {
+        self.unsent = self.unsent.saturating_add(bytes);
+    }
+
     pub(crate) fn heard(&mut self, now_ms: u64) {
         (self.heard_ms, self.probed) = (now_ms, false);
     }
@@ -83,6 +94,35 @@ impl<D: Driver> ShardIo<D> {
         conn.liveness.retrying = false;
         if std::mem::take(&mut conn.blocked) {
             self.mark_dirty(id);
+        }
+    }
+
+    /// A ping is about to be sent. A slow reader cannot answer it while megabytes wait ahead of it in the kernel, so their
+    /// draining counts as activity.
+    pub(crate) fn watch_backlog(&mut self, id: ConnId) {
+        if self
+            .conns
+            .get(id)
+            .is_some_and(|conn| !conn.liveness.sampling && conn.liveness.unsent >= BACKLOG_BYTES_MIN)
+        {
+            self.sample_backlog(id);
+        }
+    }
+
+    pub(crate) fn sample_backlog(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+        let Socket::Tcp(socket) = conn.socket else { return };
+        let (life, unsent) = (&mut conn.liveness, self.sockets.tcp.unsent(socket).unwrap_or(0));
+        if life.sampling && unsent < life.unsent {
+            life.heard(self.now.mono_ms);
+            self.active.push_back(id);
+        }
+        (life.unsent, life.sampling) = (unsent, unsent > 0);
+        if life.sampling {
+            self.timers
+                .start(Deadline::Backlog, self.now.mono_ms + RETRY_WRITE_MS / 2, id);
         }
     }
 

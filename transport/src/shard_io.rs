@@ -258,6 +258,7 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.conns.get_mut(flush.id) else {
             return true;
         };
+        conn.liveness.wrote(*flush.taken.as_ref().unwrap_or(&0));
         if !conn.blocked && conn.can_write() {
             return false;
         }
@@ -515,6 +516,7 @@ impl<D: Driver> Effects for ShardIo<D> {
     }
 
     fn ping(&mut self, id: ConnId) {
+        self.watch_backlog(id);
         if let Some(link) = self.link(id) {
             self.sockets.quic.with(link, |link| link.ping());
         }

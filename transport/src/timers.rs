@@ -22,6 +22,8 @@ pub(crate) enum Deadline {
     Probe,
     /// The socket was full.
     RetryWrite,
+    /// A ping waits in the kernel behind other bytes.
+    Backlog,
 }
 
 /// See the module.

@@ -313,6 +313,10 @@ impl Driver for TokioUring {
         Ok(taken)
     }
 
+    fn unsent(&mut self, key: u32) -> Option<usize> {
+        crate::uring::unsent_bytes(&*self.socket(key)?.settled()?)
+    }
+
     fn end_write(&mut self, key: u32) {
         let Some(socket) = self.socket(key) else { return };
         if let Some(stream) = socket.loose() {

@@ -5,6 +5,8 @@
 pub(crate) mod probe;
 mod ring;
 
+pub(crate) use ring::unsent_bytes;
+
 use crate::driver::{Buffers, Driver, Ready, Write};
 use crate::listen;
 use bytes::BytesMut;
@@ -471,6 +473,10 @@ impl Driver for Uring {
             let taken = std::mem::replace(outcome, Ok(0));
             *outcome = self.note_taken(write.socket, offered, taken);
         }
+    }
+
+    fn unsent(&mut self, key: u32) -> Option<usize> {
+        unsent_bytes(&self.ring.install(self.entries[key as usize].file).ok()?)
     }
 
     fn end_write(&mut self, key: u32) {

@@ -82,6 +82,30 @@ fn a_backlog_that_drains_is_activity_and_survives_the_outbound_limit() {
     assert!(activity(&mut client) > 0);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_backlog_in_the_kernel_that_drains_is_activity() {
+    let served = served(1, |policy| policy.ping_interval_ms = 50);
+    let mut client = member(&served);
+    say(&mut client, "flood 100");
+    let written = served.until(|m| m.messages_out > 100).turns;
+    // Meanwhile a ping has joined the backlog. It is never answered.
+    served.until(|m| m.turns > written + 8);
+    let mut raw = tcp(&client).try_clone().unwrap();
+    raw.read_exact(&mut vec![0; 900_000]).unwrap();
+    let mut bytes = std::io::BufReader::new(tcp(&client)).bytes().map(Result::unwrap);
+    let end = Instant::now() + Duration::from_secs(10);
+    loop {
+        raw.write_all(b"\x82\x88\0\0\0\0activity").unwrap();
+        // The only byte 1 is the length of the answer.
+        bytes.find(|byte| *byte == 1);
+        if bytes.next() > Some(0) {
+            break;
+        }
+        assert!(Instant::now() < end);
+    }
+}
+
 #[test]
 fn the_proxy_protocol_names_the_source_and_is_taken_from_listed_addresses_only() {
     let through = |served: &Served, client: &str| {

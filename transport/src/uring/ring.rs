@@ -483,3 +483,11 @@ impl Drop for Ring {
         }
     }
 }
+
+/// Bytes in a TCP socket's queue that were not sent yet. All drivers use it; it is here with the crate's other unsafe code.
+pub(crate) fn unsent_bytes(socket: &impl AsRawFd) -> Option<usize> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: this request writes one int through the pointer.
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCOUTQNSD as _, &raw mut bytes) };
+    usize::try_from(bytes).ok().filter(|_| result == 0)
+}
