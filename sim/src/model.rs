@@ -12,8 +12,6 @@
 //! | a key package is handed out once (docs/protocol/keys.md) | [`Shelves`] |
 //! | a recovery wrap never goes back | [`Wraps`] |
 //! | who sleeps is woken, and nobody else (docs/protocol/wake.md) | [`Wakes`] |
-//!
-//! 8 needs several nodes, which do not exist yet.
 
 mod access;
 mod calls;

@@ -38,6 +38,7 @@ pub(super) async fn show(
     let mut sender = Client::builder(relay.clone(), laptop.clone())
         .groups([group])
         .start()?;
+    sender.online().await?;
     invite(&relay, &mut sender, &laptop, &phone, group).await?;
     publish(&mut workspace, &mut sender, &laptop, |set| {
         _ = set.add(&phone.public())

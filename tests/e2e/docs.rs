@@ -80,7 +80,7 @@ fn sources_cite_only_pages_of_this_repository_and_rfcs() {
     let mut broken = Vec::new();
     for file in files(root(), &["rs", "json", "toml", "md"]) {
         let exists = |page: &str| {
-            [root(), file.parent().unwrap()]
+            [root(), &root().join("docs"), file.parent().unwrap()]
                 .iter()
                 .any(|base| base.join(page).exists())
         };

@@ -331,8 +331,7 @@ mod tests {
 
     fn report(verdicts: Vec<(&str, Option<&str>, Verdict)>) -> Report {
         let line = |(index, (rule, level, verdict)): (usize, (&str, Option<&str>, Verdict))| {
-            let mut json =
-                json!({"rule": rule, "text": "is done", "spec": "02 §6", "steps": [["a", "opens"]]});
+            let mut json = json!({"rule": rule, "text": "is done", "spec": "docs/protocol/session.md", "steps": [["a", "opens"]]});
             if let Some(level) = level {
                 json["level"] = level.into();
             }

@@ -76,7 +76,7 @@ macro_rules! bytes_id {
 }
 
 bytes_id!(
-    /// One MLS group: an opaque read scope (00-overview.md, glossary).
+    /// One MLS group: an opaque read scope.
     GroupId, 32
 );
 bytes_id!(

@@ -453,7 +453,7 @@ fn probation_is_a_leash() {
             })
         })
         .by(&device);
-    assert_eq!(w.publish(c, &quorum), denied_at(&ws), "D7");
+    assert_eq!(w.publish(c, &quorum), denied_at(&ws));
     // Plain members may be added, and what is pinned may go.
     let set = ws.adding(&[&Device::new(7)]).by(&device);
     w.accept(c, &mut ws, set);

@@ -259,10 +259,10 @@ fn a_quorum_is_the_prior_set_s() {
     );
     let mut own = ws.next().with(|s| s.quorum = quorum(&[&q2])).by(&device);
     confirm(&mut own, &q2);
-    assert_eq!(w.publish(c, &own), denied_at(&ws), "D7");
+    assert_eq!(w.publish(c, &own), denied_at(&ws));
     let mut dropped = ws.next().with(|s| s.quorum = None).by(&device);
     dropped.quorum = None;
-    assert_eq!(w.publish(c, &dropped), denied_at(&ws), "D7: nor dropped");
+    assert_eq!(w.publish(c, &dropped), denied_at(&ws), "nor dropped");
     // Confirmed by the right key, the signer is free, in its next set.
     let mut set = ws.removing(&[&member]).by(&device);
     confirm(&mut set, &q1);

@@ -392,7 +392,7 @@ fn absent_members_are_woken_once_for_a_burst() {
     assert_eq!(woken(&mut w), want.map(handshake));
     w.advance(WINDOW_MS);
     w.shaken(c, group(1), b"commit");
-    assert_eq!(woken(&mut w), [], "a duplicate is no event (07 D1)");
+    assert_eq!(woken(&mut w), [], "a duplicate is no event");
 
     // Who goes away after an event is woken by the next one at once; who comes is not woken.
     w.stored(c, group(1), b"a");

@@ -237,7 +237,7 @@ fn a_failed_wrap_changes_nothing() {
     assert_eq!(only(w.got(b)), wrapped(6));
 }
 
-/// The 31st WRAP of a minute is refused with 30; read-only refuses before it charges (07 §). W04.4
+/// The 31st WRAP of a minute is refused with 30; read-only refuses before it charges. W04.4
 #[test]
 fn wrap_budget_is_thirty() {
     let (mut w, ws, c) = founded();

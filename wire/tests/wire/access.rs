@@ -144,7 +144,7 @@ fn every_decode_fault_of_a_set_is_malformed() {
     assert_eq!(longer_head[35], 0, "the version");
     longer_head.splice(35..36, [0x18, 0x00]);
     assert_eq!(AccessSet::decode(&longer_head), Err(S));
-    assert_eq!(AccessSet::decode(&bytes("a10100")), Err(S), "D1: a map");
+    assert_eq!(AccessSet::decode(&bytes("a10100")), Err(S), "a map");
 }
 
 fn ascending<T: From<[u8; 32]>>(count: usize) -> Vec<T> {

@@ -30,7 +30,7 @@ fn changed(change: impl FnOnce(&mut Record)) -> Record {
     record.signed(&key())
 }
 
-/// Kind 4 as D4 and decisions.md 37 give it.
+/// The bodies of every INVITE kind.
 #[test]
 fn invite_bodies_are_those_of_the_specification() {
     let (record, token) = (example().encode(), &TOKEN[..]);
