@@ -554,3 +554,15 @@ fn verify_changes_nothing_and_names_the_original_file() {
         matches!(Embedded::verify(folder.path()), Err(OpenError::Unusable { file, .. }) if file == journal)
     );
 }
+
+#[test]
+fn an_opening_that_fails_deletes_nothing() {
+    let (folder, ..) = in_journal();
+    // With a valid but empty list of names, fjall takes the data for a leftover.
+    let [names, data] = ["0", "1"].map(|n| folder.path().join("control/db/keyspaces").join(n));
+    fs::remove_dir_all(&names).expect("removable");
+    format::copy_folder(&data, &names).expect("copies");
+    let before = files(folder.path());
+    assert!(refused(folder.path()).is_some());
+    assert!(files(folder.path()) == before);
+}
