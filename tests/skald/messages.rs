@@ -191,6 +191,16 @@ async fn the_61st_message_in_a_minute_closes_the_connection() {
     }
     assert_eq!(socket.outcome().await, "Error rate_limited, closed");
     assert_eq!(collect(&home).await.len(), 60);
+
+    let mut socket = home.socket(&home.a).await;
+    for _ in 0..61 {
+        socket.send(sized(&home.a, 100, false)).await;
+    }
+    assert_eq!(
+        socket.outcome().await,
+        "Message, ".repeat(60) + "Error rate_limited, closed"
+    );
+    assert!(collect(&home).await.is_empty(), "the close repeats nothing");
 }
 
 /// SK.49

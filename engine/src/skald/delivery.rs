@@ -212,8 +212,9 @@ impl Namespace {
     /// The socket has taken the runs that [`Self::flush`] watched.
     pub(super) fn written(&mut self, at: usize, cx: &mut Context) {
         let member = &mut self.members[at];
-        if let Some((runs, _)) = member.writing.take() {
+        if let (Some((runs, _)), Some(conn)) = (member.writing.take(), member.conn) {
             cx.shard.metrics.delivered.add(member.queue.written(runs) as u64);
+            self.release(conn, cx);
             self.deliver(at, cx);
         }
     }

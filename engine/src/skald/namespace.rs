@@ -15,6 +15,8 @@ use std::collections::VecDeque;
 pub(super) const CACHE_MS: u64 = 90_000;
 /// How often an unused namespace checks whether its last batch has ended.
 const RECHECK_MS: u64 = 100;
+/// How long a fatal error waits for the socket to take the messages before it.
+const LAST_WRITE_MS: u64 = 5000;
 
 pub(super) struct Namespace {
     pub(super) id: NamespaceId,
@@ -203,8 +205,16 @@ impl Namespace {
 
     /// Continues a connection that waited for a commit or for room.
     pub(super) fn release(&mut self, conn: ConnId, cx: &mut Context) {
-        if let Some(end) = cx.release(conn) {
-            self.close(conn, end, cx);
+        let Some(end) = cx.release(conn) else { return };
+        let member = self.owner(conn, cx).map(|at| &self.members[at]);
+        // Closing before this turn's messages are confirmed as written would repeat them at the next login.
+        let just_sent = member.is_some_and(|member| member.queue.sent() > 0 && member.writing.is_none());
+        match (end, cx.shard.sessions.get_mut(conn)) {
+            (End::Error(_), Some(session)) if just_sent => {
+                session.deadline_ms = session.deadline_ms.min(cx.now.mono_ms + LAST_WRITE_MS);
+                cx.arm(conn);
+            }
+            _ => self.close(conn, end, cx),
         }
     }
 
