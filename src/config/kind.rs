@@ -25,7 +25,6 @@ pub(crate) enum Off {
 
 /// What a value may look like.
 #[derive(Clone, Copy, Debug)]
-#[allow(dead_code)]
 pub(crate) enum Kind {
     /// A file or folder. Read it with `Config::text`.
     Path,

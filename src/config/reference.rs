@@ -52,7 +52,7 @@ const TOPICS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Access", &["ACCESS", "MIN_ENC", "HANDOFF", "OPERATOR", "PROFILE"]),
-    ("Limits", &["MAX_CON", "TIMEOUT", "PER_MINUTE", "BYTES"]),
+    ("Limits", &["MAX_CON", "TIMEOUT", "PER_MINUTE", "BACKLOG"]),
     ("Push notifications", &["PUSH"]),
     ("Logging", &["LOG_"]),
     ("Performance", &["DROVER_"]),
@@ -135,7 +135,7 @@ fn allowed(row: &Row) -> String {
 
 #[test]
 fn the_page_of_settings_is_true() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
+    let path = "docs/configuration.md";
     let page = render();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, &page).expect("docs/configuration.md can be written");

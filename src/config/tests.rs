@@ -158,6 +158,7 @@ fn every_name_has_its_default_and_refuses_what_it_must() {
         ("DROVER_IO", "auto", "epoll", &["io_uring", "Uring"]),
         ("DROVER_COPY_BELOW", "2048", "0", &["65537", "x"]),
         ("DROVER_SHARDS", "", "4", &["0", "1025", "x"]),
+        ("DROVER_INDEX_BYTES", "268435456", "1", &["0", "x"]),
         (
             "DROVER_PUBLIC_URL",
             "unset",
@@ -319,12 +320,7 @@ fn several_processes_need_a_store_they_can_share() {
         "it is ignored there"
     );
     refused(&[scylla, redis, ("LIVE_FANOUT", "shared")], "LIVE_FANOUT");
-    assert!(
-        rules::servable(&config)
-            .unwrap_err()
-            .to_string()
-            .starts_with("WEALD_RELAY_DATABASE_URL")
-    );
+    rules::servable(&config).unwrap();
 }
 
 /// W13.54 rule 4.

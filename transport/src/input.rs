@@ -2,6 +2,7 @@
 
 use crate::conn::Phase;
 use crate::driver::Driver;
+use crate::framing::Framer;
 use crate::schedule::Class;
 use crate::tls::Step;
 use crate::turn::Turn;
@@ -258,8 +259,14 @@ impl<D: Driver> Turn<D> {
         if self.io.link(id).is_some() {
             // QUIC always closes in order, so replies that are still due may leave first.
             self.left(id);
-        } else if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
-            self.io.end(id);
+        } else if let Some(conn) = self.io.conns.get(id).filter(|conn| conn.is_open()) {
+            let code = match (&conn.framer, failure) {
+                (Framer::Other(_), _) => return self.io.end(id),
+                (_, Failure::Oversize) => 1009,
+                (Framer::WebSocket(codec), _) if codec.saw_invalid_utf8 => 1007,
+                _ => 1002,
+            };
+            self.io.leave(id, conn.framer.close_frame(Some(code)));
         }
     }
 
