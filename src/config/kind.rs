@@ -35,7 +35,10 @@ pub(crate) enum Kind {
     /// As [`Kind::HostPort`], and `:port` means every IPv4 address.
     Bind,
     /// Text that the function accepts, with a description for the docs. Its error must not quote the text.
-    Checked(&'static str, fn(&str) -> Result<(), String>),
+    Checked(
+        #[cfg_attr(not(test), allow(dead_code))] &'static str,
+        fn(&str) -> Result<(), String>,
+    ),
     /// Anything that is not blank.
     Text,
     /// What stands between `https://` and the path of a link.
