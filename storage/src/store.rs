@@ -84,7 +84,8 @@ pub type Records = Vec<(Vec<u8>, Bytes)>;
 
 /// Streams, control records and the directory. A method that takes `done` never blocks.
 ///
-/// A read sees every write that was answered before it was issued. Listings come in a stable order of the store's
+/// A read sees every write that was answered before it was issued, and may see writes that are not answered yet.
+/// Listings come in a stable order of the store's
 /// choice: pass the last item as `after` to continue; a page with fewer than `max` items is the last.
 pub trait Store: Send + Sync {
     /// Makes the parts durable. A realm's parts are applied and answered in the order they were handed over.

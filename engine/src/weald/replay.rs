@@ -288,11 +288,16 @@ impl Weald {
         let (page_bytes, allowance) = (replay.page_bytes, replay.allowance);
         fx.reserve(conn, 0);
         let (slot, phase) = (replay.group, replay.phase);
-        let Ok(records) = result else {
+        let Ok(mut records) = result else {
             // The subscription stays live; the client reconciles or asks again.
             self.refuse(conn, Code::Backpressure, fx);
             return self.end_replay(conn, slot, false, fx);
         };
+        // A read can see records whose commit is not answered yet. They are delivered when it is.
+        match kind {
+            Some(Kind::HANDSHAKES) => records.retain(|record| record.seq < self.handshake_count(slot)),
+            _ => records.retain(|record| record.seq <= self.head(slot)),
+        }
         let above = match phase {
             _ if kind == Some(Kind::HANDSHAKES) => {
                 if records.is_empty() {
