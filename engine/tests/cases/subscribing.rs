@@ -700,3 +700,17 @@ fn failed_handshake_leaves_no_gap() {
     assert_eq!(w.shaken(c, group(1), b"three"), 1);
     assert_eq!(w.shaken(c, group(1), b"two"), 2);
 }
+
+/// W02.24: a record that the store shows before it answers the append is delivered once.
+#[test]
+fn a_replay_that_overtakes_a_commit_repeats_nothing() {
+    let (mut w, _, writer) = founded();
+    w.fill(writer, group(1), 3);
+    let c = w.login(&Device::new(5), &[group(1)]);
+    w.hold(Kind::Append);
+    w.say(writer, send(group(1), b"stored, not answered"));
+    w.answer_append_after(|w| {
+        w.say(c, sub(group(1), 0));
+    });
+    assert_eq!(seqs(&w.got(c)), [1, 2, 3, 4]);
+}

@@ -386,6 +386,20 @@ impl World {
         self.pump();
     }
 
+    /// Applies the oldest waiting append, and answers it only after `meanwhile`.
+    pub fn answer_append_after(&mut self, meanwhile: impl FnOnce(&mut Self)) {
+        let at = self
+            .out
+            .jobs
+            .iter()
+            .position(|job| job.work.kind() == Kind::Append);
+        let job = at
+            .and_then(|at| self.out.jobs.remove(at))
+            .expect("an append waits");
+        self.run_around(job, meanwhile);
+        self.pump();
+    }
+
     pub fn waiting(&self, kind: Kind) -> usize {
         self.out.jobs.iter().filter(|job| job.work.kind() == kind).count()
     }
@@ -533,6 +547,10 @@ impl World {
     }
 
     fn run(&mut self, job: Job) {
+        self.run_around(job, |_| {});
+    }
+
+    fn run_around(&mut self, job: Job, before_answer: impl FnOnce(&mut Self)) {
         let Job { shard, ticket, work } = job;
         match work {
             Work::Code(check) => {
@@ -544,6 +562,7 @@ impl World {
             }
             Work::Store(request) => {
                 let answer = self.store.run(request);
+                before_answer(self);
                 let mut view = View {
                     me: shard,
                     out: &mut self.out,
