@@ -155,6 +155,8 @@ fn filter(level: LevelFilter) -> Targets {
         .with_target("drover", level)
         // Peers can provoke its warnings, and they may hold addresses.
         .with_target("quinn_proto", LevelFilter::OFF)
+        // It repeats the database's warnings, which can quote keys. The store logs failures itself.
+        .with_target("scylla", LevelFilter::OFF)
 }
 
 fn subscriber<W>(level: LevelFilter, json: bool, writer: W) -> Box<dyn tracing::Subscriber + Send + Sync>

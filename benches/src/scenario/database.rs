@@ -56,6 +56,7 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
     let connections = ingest::connections(args);
     on_new_keyspace(connections, &|bench| {
         let mut relay = ingest::run_on(args, &bench)?;
+        relay.name = "ingest-cql";
         let page = bench.metrics().unwrap_or_default();
         let metric = |name: &str| {
             let value = page.lines().find_map(|line| {
@@ -92,7 +93,8 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
         ])
     })?;
     on_new_keyspace(LOADERS, &|bench| {
-        let relay = replay::run_on(args, &bench)?;
+        let mut relay = replay::run_on(args, &bench)?;
+        relay.name = "replay-cql";
         let bare = runtime.block_on(read(args, &session))?;
         Ok([
             relay,

@@ -264,9 +264,9 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
     .beside(
         nothing,
         &[
-            ("ingest", "raw-cql-write"),
-            ("ingest", "ingest-embedded"),
-            ("replay", "raw-cql-read"),
+            ("ingest-cql", "raw-cql-write"),
+            ("ingest-cql", "ingest-embedded"),
+            ("replay-cql", "raw-cql-read"),
         ],
     ),
     Scenario::new(
