@@ -9,6 +9,7 @@ use crate::process::Process;
 use crate::spawn::{self, Relay};
 use crate::workspace::random;
 use drover_client::federation::{self as client, Link, Machine, State};
+use drover_wire::federation::text::unhex;
 use drover_wire::federation::{Draft, Envelope, Frame, Identity, Limits, Trust, Uuid, body};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
@@ -179,7 +180,7 @@ fn sign(origin: &Identity, target_edge: &str, size: usize, count: usize) -> Vec<
     (0..count).map(|_| envelope(&content)).collect()
 }
 
-/// The CPU time of the hub's own verification function alone, with the key and the signed bytes ready.
+/// The CPU time of ed25519-dalek's `verify_strict` alone, with the key and the signed bytes ready.
 fn verify(origin: &Identity, envelopes: &[String]) -> Result<u64, Error> {
     let prepared = envelopes
         .iter()
@@ -188,10 +189,12 @@ fn verify(origin: &Identity, envelopes: &[String]) -> Result<u64, Error> {
         prepared.collect::<Result<Vec<_>, _>>().map_err(unexpected)?,
         origin.public_key(),
     );
+    let key = unhex(key.to_string().as_bytes()).unwrap_or_default();
+    let key = ed25519_dalek::VerifyingKey::from_bytes(&key).map_err(unexpected)?;
     let before = clock_gettime(ClockId::ThreadCPUTime);
     if !prepared
         .iter()
-        .all(|(message, signature)| key.verifies(message, signature))
+        .all(|(message, signature)| key.verify_strict(message, &signature.into()).is_ok())
     {
         return Err(unexpected("a signature did not verify"));
     }

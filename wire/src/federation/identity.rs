@@ -3,7 +3,7 @@
 use super::CONTROL_PLANE;
 use super::json::{self, Value};
 use super::text::{hex, unhex};
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use ed25519_dalek::{Signature, Signer, SigningKey, Verifier, VerifyingKey};
 use std::fmt;
 
 /// What is wrong with a key file or a trust file. It never quotes a secret.
@@ -54,10 +54,34 @@ impl PublicKey {
 
     /// Strict verification: an unreduced `S` and a non-canonical or small-order `R` are refused.
     pub fn verifies(&self, message: &[u8], signature: &[u8; 64]) -> bool {
-        self.0
-            .verify_strict(message, &Signature::from_bytes(signature))
-            .is_ok()
+        // Equivalent to `verify_strict`, without decompressing `R`: `verify` compares it with a canonical encoding, and the
+        // key was checked when it was read.
+        let signature = Signature::from_bytes(signature);
+        !has_small_order(signature.r_bytes()) && self.0.verify(message, &signature).is_ok()
     }
+}
+
+/// The y coordinates of the eight points of small order, as low and high halves.
+const SMALL_ORDER: [[u128; 2]; 5] = [
+    [0x0, 0x0],
+    [0x1, 0x0],
+    [
+        0xf098eff289f4c345b027b2c28f95e826,
+        0x5fc536d880238b13933c6d305acdfd5,
+    ],
+    [
+        0xf67100d760b3cba4fd84d3d706a17c7,
+        0x7a03ac9277fdc74ec6cc392cfa53202a,
+    ],
+    [
+        0xffffffffffffffffffffffffffffffec,
+        0x7fffffffffffffffffffffffffffffff,
+    ],
+];
+
+fn has_small_order(point: &[u8; 32]) -> bool {
+    let [low, high] = [0, 1].map(|half| u128::from_le_bytes(point.as_chunks().0[half]));
+    SMALL_ORDER.contains(&[low, high & (u128::MAX >> 1)])
 }
 
 impl fmt::Display for PublicKey {
@@ -165,5 +189,23 @@ impl Handshake<'_> {
             self.hub_edge, self.edge_id
         );
         [names.as_bytes(), &self.hub_nonce, &self.edge_nonce].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_eight_points_of_small_order_are_recognised() {
+        let bytes = SMALL_ORDER[2].map(u128::to_le_bytes);
+        let generator = VerifyingKey::try_from(bytes.as_flattened())
+            .expect("a point")
+            .to_edwards();
+        let multiples = std::iter::successors(Some(generator), |point| Some(point + generator));
+        let points: std::collections::BTreeSet<_> =
+            multiples.take(16).map(|point| point.compress().0).collect();
+        assert_eq!(points.len(), 8);
+        assert!(points.iter().all(has_small_order));
     }
 }
