@@ -211,13 +211,27 @@ impl Config {
             warnings.push("WEALD_RELAY_HOSTNAME is not set: invitations point to localhost (systemd ignores the first line of an \
                  environment file that starts with a byte order mark)".to_owned());
         }
+        let after_address = self.hostname().rsplit(']').next().unwrap_or_default();
+        if let Some((_, port)) = after_address.split_once(':')
+            && !matches!(port.parse::<u16>(), Ok(1..))
+        {
+            warnings.push(
+                "WEALD_RELAY_HOSTNAME has no valid port (1 to 65535) after its colon: links will not work"
+                    .to_owned(),
+            );
+        }
         warnings
     }
 
     /// The hostname and the configured paths, which log lines may show.
     pub(crate) fn public_names(&self) -> Vec<String> {
         let keys = table::keys().filter(|key| matches!(key.kind, kind::Kind::Path | kind::Kind::Host));
-        let folders = [self.data_dir(), self.store_dir()].map(|folder| folder.display().to_string());
+        let folders = [
+            self.data_dir(),
+            self.store_dir(),
+            self.store_dir().components().as_path().into(),
+        ]
+        .map(|folder| folder.display().to_string());
         keys.filter_map(|key| self.text(key).map(str::to_owned))
             .chain(folders)
             .collect()

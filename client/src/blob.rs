@@ -113,6 +113,7 @@ impl Transfer {
 
     /// How many consecutive failures without progress are retried.
     #[must_use]
+    /// An address that refuses connections before the first byte is retried at most 3 times.
     pub fn retries(mut self, retries: u32) -> Self {
         self.retries = retries;
         self
@@ -214,6 +215,10 @@ impl<'a> Attempts<'a> {
         let is_transient = match error {
             // An expired URL, or an offset that another request has changed.
             Error::Http(status) => status >= 500 || matches!(status, 403 | 408 | 409 | 429),
+            // An address that refuses before the first byte is more likely wrong than restarting.
+            Error::Io(ref cause) if reached == 0 && cause.kind() == std::io::ErrorKind::ConnectionRefused => {
+                self.failures <= 3
+            }
             _ => error.is_transient() && error.code() != Some(Code::StorageExhausted),
         };
         if !is_transient || self.failures > self.transfer.retries {

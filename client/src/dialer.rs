@@ -156,7 +156,7 @@ impl Dialer {
                 .replace(char::is_control, " ");
             self.memory().server_text = Some(text).filter(|text| !text.is_empty());
         }
-        Err(error.into())
+        Err(transport::upgrade_error(&self.endpoint, error))
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {

@@ -114,7 +114,9 @@ fn failure(error: ConnectionError) -> Error {
             full
         }
         // TLS alerts are the transport errors 0x100 to 0x1ff.
-        ConnectionError::TransportError(error) if u64::from(error.code) >> 8 == 1 => Error::Tls(error.reason),
+        ConnectionError::TransportError(error) if u64::from(error.code) >> 8 == 1 => {
+            crate::transport::tls_error(error.reason)
+        }
         error => io::Error::from(error).into(),
     }
 }

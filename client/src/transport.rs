@@ -63,7 +63,8 @@ pub(crate) async fn open(endpoint: &Endpoint) -> Result<WebSocket, Error> {
         let (url, stream) = (endpoint.url.websocket(), connect(endpoint).await?);
         Ok(
             tokio_tungstenite::client_async_with_config(url, stream, Some(limits()))
-                .await?
+                .await
+                .map_err(|error| upgrade_error(endpoint, error))?
                 .0,
         )
     };
@@ -93,13 +94,39 @@ pub(crate) fn limits() -> WebSocketConfig {
         .max_write_buffer_size(WRITE_BUFFER_BYTES_MAX)
 }
 
+/// Explains an untrusted certificate. Takes text, because QUIC reports nothing else.
+pub(crate) fn tls_error(reason: String) -> Error {
+    let cause = if reason.contains("CaUsedAsEndEntity") {
+        "self-signed"
+    } else if reason.contains("UnknownIssuer") {
+        "UnknownIssuer"
+    } else {
+        return Error::Tls(reason);
+    };
+    Error::Tls(format!(
+        "the server's certificate is not trusted ({cause}): name it or its authority with --ca FILE"
+    ))
+}
+
+/// Explains a plaintext upgrade that got no HTTP response, which is how a TLS listener reacts.
+pub(crate) fn upgrade_error(endpoint: &Endpoint, error: tungstenite::Error) -> Error {
+    use tungstenite::error::ProtocolError::{HandshakeIncomplete, HttparseError};
+    match error {
+        tungstenite::Error::Protocol(HandshakeIncomplete | HttparseError(_)) if !endpoint.url.is_tls() => {
+            let hint = std::io::Error::other("no HTTP response; if the server uses TLS, connect with wss://");
+            Error::WebSocket(Arc::new(hint.into()))
+        }
+        other => other.into(),
+    }
+}
+
 /// Separates TLS failures from network failures.
 fn tls_or_io(error: std::io::Error) -> Error {
     match error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>())
     {
-        Some(inner) => Error::Tls(inner.to_string()),
+        Some(inner) => tls_error(inner.to_string()),
         None => error.into(),
     }
 }

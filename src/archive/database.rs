@@ -1,6 +1,6 @@
 //! How a command gets at the configured store, whether or not a relay is serving from it.
 
-use crate::cli::remote::{ask_patiently_as_operator, unexpected};
+use crate::cli::remote::{ask_patiently_as_operator, refuse_a_stray_store, unexpected};
 use crate::config::Config;
 use crate::database::{cluster, open_keyspace, read_keyspace};
 use crate::failure::Failure;
@@ -32,6 +32,7 @@ pub(crate) fn read(config: &Config) -> Result<Reading, Failure> {
     if let Some(options) = cluster(config)? {
         return read_keyspace(options).map(Reading::Live);
     }
+    refuse_a_stray_store(config)?;
     if !Embedded::is_in(&config.store_dir()) {
         return Err(Failure::unavailable(format!(
             "there is no store in {}",

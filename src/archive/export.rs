@@ -131,17 +131,19 @@ impl Export<'_> {
 
     /// The outer error is one of opening the stores.
     fn members(&self, destination: &mut dyn Write) -> Result<io::Result<()>, Failure> {
-        let objects = (!self.database_only)
-            .then(|| blob::open(self.config))
-            .transpose()?;
         let mut archive = Writer::new(BufWriter::with_capacity(256 << 10, destination));
         let mut chunks = 0_u64;
-        let dumped = database::read_consistently(self.config, |store, source| {
-            dump(store, source, &mut |chunk| {
+        let (objects, dumped) = database::read_consistently(self.config, |store, source| {
+            // Only once the store is found, because this creates the default blob folder.
+            let objects = (!self.database_only)
+                .then(|| blob::open(self.config))
+                .transpose()?;
+            let dumped = dump(store, source, &mut |chunk| {
                 chunks += 1;
                 archive.add(&format!("database/{chunks:08}.cbor"), chunk.len() as u64, chunk)
-            })
-        })?;
+            });
+            Ok::<_, Failure>((objects, dumped))
+        })??;
         Ok(dumped.and_then(|()| {
             objects
                 .iter()

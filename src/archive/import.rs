@@ -3,6 +3,7 @@
 use super::reader::{self, Member};
 use super::{Location, database};
 use crate::blob;
+use crate::cli::remote::refuse_a_stray_default_store;
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -48,6 +49,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         let _ = out.print(&format!("{from} is intact ({counts})\n"));
         return Ok(());
     }
+    refuse_a_stray_default_store(config)?;
     if let Some(Location::File(path)) = &args.receipt
         && !path.exists()
     {

@@ -27,8 +27,11 @@ pub(crate) struct DeviceArgs {
     #[arg(long, value_name = "FILE", default_value = "drover-device.json")]
     device: PathBuf,
     /// Found a workspace with this bootstrap invite, and create the device file
-    #[arg(long, num_args = 2, value_names = ["LINK", "CODE"], requires = "url")]
+    #[arg(long, num_args = 1..=2, value_names = ["LINK", "CODE"], requires = "url")]
     invite: Vec<String>,
+    /// The invite's code, if it does not follow the link
+    #[arg(long, requires = "invite")]
+    code: Option<String>,
     /// The relay, such as wss://relay.example; overrides the device file
     #[arg(long)]
     url: Option<RelayUrl>,
@@ -90,6 +93,12 @@ impl DeviceArgs {
     }
 
     async fn connect(&self, label: &'static str) -> Result<(Device, Client, Transfer), Failure> {
+        let invite = [&self.invite[..], self.code.as_slice()].concat();
+        if !matches!(invite.len(), 0 | 2) {
+            return Err(Failure::usage(
+                "an invite needs one link and one code: --invite LINK --code CODE",
+            ));
+        }
         let tls = match &self.ca {
             Some(path) => {
                 Some(Tls::ca_pem(&fs::read(path).map_err(|error| unusable(path, error))?).map_err(failure)?)
@@ -111,7 +120,7 @@ impl DeviceArgs {
             )
         };
         let device = self.load(tls.clone()).map_err(hint)?;
-        let client = device.connect(&self.invite).await.map_err(failure)?;
+        let client = device.connect(&invite).await.map_err(failure)?;
         let bar = Progress::new(label);
         let transfer = Transfer::new(device.group)
             .tls(tls)

@@ -3,6 +3,7 @@
 use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::{operator_key, private_client};
+use drover_storage::embedded::{Embedded, OpenError};
 use std::time::Duration;
 
 /// Somebody who forgot to name the relay's folder would get an invite into a store that no relay has.
@@ -20,6 +21,27 @@ pub(crate) fn refuse_beside_a_relay(config: &Config) -> Result<(), Failure> {
             Key::DataDir.name(),
             Key::DatabaseUrl.name(),
         ))),
+    }
+}
+
+/// Refuses an embedded store that the running relay does not hold. Creates nothing.
+pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
+    if !config.is_embedded() {
+        return Ok(());
+    }
+    refuse_beside_a_relay(config).or_else(|refusal| {
+        let folder = config.store_dir();
+        let is_held =
+            Embedded::is_in(&folder) && matches!(Embedded::open(&folder), Err(OpenError::Locked(_)));
+        is_held.then_some(()).ok_or(refusal)
+    })
+}
+
+/// As [`refuse_a_stray_store`], for a command that may prepare a second store if the settings name it.
+pub(crate) fn refuse_a_stray_default_store(config: &Config) -> Result<(), Failure> {
+    match config.is_stated(Key::DataDir) || config.is_stated(Key::DatabaseUrl) {
+        true => Ok(()),
+        false => refuse_a_stray_store(config),
     }
 }
 

@@ -1,7 +1,9 @@
 //! Commands on the store: `migrate`, `verify`, `snapshot` and `repair`.
 
 use super::Context;
-use super::remote::{ask_patiently_as_operator, no_store, refuse_beside_a_relay, unexpected};
+use super::remote::{
+    ask_patiently_as_operator, no_store, refuse_a_stray_default_store, refuse_beside_a_relay, unexpected,
+};
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -93,6 +95,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
 }
 
 fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
+    refuse_a_stray_default_store(config)?;
     match database::cluster(config)? {
         Some(options) => Scylla::migrate(options)?,
         None => drop(database::open(config)?),

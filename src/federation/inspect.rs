@@ -113,6 +113,7 @@ fn open(config: &Config) -> Result<Option<std::sync::Arc<dyn Store>>, Failure> {
     if let Some(cluster) = database::cluster(config)? {
         return database::read_keyspace(cluster).map(Some);
     }
+    remote::refuse_a_stray_store(config)?;
     Ok(match database::try_open(config)? {
         Opened::Store(store) => Some(store),
         Opened::InUse(_) => None,

@@ -1,6 +1,6 @@
 //! Checks before the store is opened, shared by the start and `--check-config`.
 
-use crate::config::{Config, Key};
+use crate::config::{Config, Key, Storage};
 use crate::failure::Failure;
 use drover_storage::Store;
 use drover_storage::embedded::Embedded;
@@ -20,6 +20,16 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     }
     // Only a warning: the service may run as another user than this check.
     warnings.extend(check_owners(config).err().map(|failure| failure.message));
+    if let Storage::Folder(folder) = config.storage()
+        && config.is_stated(Key::StorageUrl)
+        && let Err(error) = access(folder.join("."), Access::WRITE_OK)
+    {
+        warnings.push(format!(
+            "{}: the relay will not start until {} is a writable folder: {error}",
+            Key::StorageUrl.name(),
+            folder.display()
+        ));
+    }
     Ok(warnings)
 }
 

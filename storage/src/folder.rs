@@ -35,7 +35,8 @@ impl Anchor {
     /// Costs one `stat`. Logs each change.
     pub(crate) fn is_in_place(&self) -> bool {
         let is_away = !fs::metadata(&self.path).is_ok_and(|now| (now.dev(), now.ino()) == self.identity);
-        let folder = self.path.display();
+        // Anchors are on subfolders. The log may show only configured paths, such as the store's.
+        let folder = self.path.parent().unwrap_or(&self.path).display();
         match (self.is_away.swap(is_away, Ordering::Relaxed), is_away) {
             (false, true) => {
                 tracing::error!(%folder, "the store's folder was moved or replaced: writes are refused until it is back")

@@ -175,3 +175,115 @@ fn the_check_of_open_files_counts_the_shards() {
     let (code, said) = relay.kill_and_fail_to_start_in("ulimit -n 256");
     assert!(code == Some(69) && said.contains("64 shards"), "{said}");
 }
+
+#[test]
+fn mistaken_default_store_is_neither_created_nor_used() {
+    let (mut relay, here) = (Relay::start(&[]), tempfile::tempdir().unwrap());
+    let run = |relay: &Relay, line: &str, code, mention| {
+        let mut command = relay.prepare(&line.split(' ').collect::<Vec<_>>());
+        command
+            .env_remove("DROVER_DATA_DIR")
+            .env_remove("WEALD_RELAY_DATABASE_URL");
+        assert_ends(command.current_dir(&here), code, mention);
+    };
+    relay.kill();
+    run(&relay, "export a.tar", 69, "no store");
+    assert_eq!(fs::read_dir(&here).unwrap().count(), 0);
+    run(&relay, "migrate", 0, "");
+    run(&relay, "export a.tar", 0, "");
+    relay.restart();
+    for line in [
+        "blob orphans --delete",
+        "export b.tar",
+        "import --replace a.tar",
+        "migrate",
+        "federation log",
+    ] {
+        run(&relay, line, 69, "its store is not the one in");
+    }
+    let mut named = relay.prepare(&["import", "a.tar"]);
+    named
+        .env("DROVER_DATA_DIR", "second")
+        .env_remove("WEALD_RELAY_DATABASE_URL");
+    assert_ends(named.current_dir(&here), 0, "");
+}
+
+#[test]
+fn mistaken_move_of_the_store_is_logged_with_its_folder() {
+    let here = tempfile::tempdir().unwrap();
+    let store = here.path().join("srv1/drover/production/store");
+    let relay = Relay::start(&[(
+        "WEALD_RELAY_DATABASE_URL",
+        &format!("file://{}/", store.display()),
+    )]);
+    fs::rename(&store, here.path().join("moved")).unwrap();
+    crate::until(|| relay.prepare(&["status"]).output().is_ok() && relay.has_said("moved or replaced"));
+    let log = relay.log();
+    let line = log
+        .lines()
+        .find(|line| line.contains("moved or replaced"))
+        .unwrap();
+    assert!(line.contains(store.to_str().unwrap()), "{line}");
+}
+
+#[test]
+fn mistaken_blob_folder_and_port_get_warnings() {
+    let relay = Relay::start(&[]);
+    let missing = format!("file://{}/missing", relay.data.path().display());
+    for (name, value, warning) in [
+        ("WEALD_RELAY_STORAGE_URL", &*missing, "will not start"),
+        ("WEALD_RELAY_HOSTNAME", "a.example:99999", "no valid port"),
+    ] {
+        assert_ends(relay.prepare(&["--check-config"]).env(name, value), 0, warning);
+    }
+}
+
+#[test]
+fn mistaken_scheme_trust_and_public_url_are_explained() {
+    let here = tempfile::tempdir().unwrap();
+    let (files, other) = (crate::certificate(here.path()), here.path().join("other.pem"));
+    let mut authority = rcgen::CertificateParams::default();
+    authority
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "another authority");
+    fs::write(
+        &other,
+        authority
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap()
+            .pem(),
+    )
+    .unwrap();
+    // Bound but not listening, so it refuses connections.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let closed = closed.local_addr().unwrap();
+    let public = format!("http://{closed}");
+    let relay = Relay::start(
+        &[
+            &crate::tls_settings(&files)[..],
+            &[("DROVER_PUBLIC_URL", &public)],
+        ]
+        .concat(),
+    );
+    let put = |scheme: &str| {
+        let url = format!("{scheme}://localhost:{}", relay.url().port());
+        relay.prepare(&[
+            "put",
+            &files[0],
+            "--url",
+            &url,
+            "--invite",
+            &relay.link,
+            "--code",
+            &relay.code,
+        ])
+    };
+    assert_ends(put("wss").env("SSL_CERT_FILE", &other), 69, "--ca FILE");
+    assert_ends(&mut put("ws"), 69, "wss://");
+    let hint = format!(
+        "port {}, where the relay's object URLs lead (check its DROVER_PUBLIC_URL",
+        closed.port()
+    );
+    assert_ends(put("wss").args(["--ca", &files[0]]), 69, &hint);
+}

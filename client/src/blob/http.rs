@@ -121,6 +121,19 @@ impl Target {
         self.send(request, Empty::new(), &Notify::new()).await
     }
 
+    /// Adds the address to a failure to connect, because the relay chose it and the caller has not seen it.
+    fn unreachable(&self, error: Error) -> Error {
+        let (host, port) = (self.endpoint.url.host(), self.endpoint.url.port());
+        let context = format!(
+            "cannot reach {host} port {port}, where the relay's object URLs lead (check its DROVER_PUBLIC_URL or S3 endpoint)"
+        );
+        match error {
+            Error::Io(cause) => io::Error::new(cause.kind(), format!("{context}: {cause}")).into(),
+            Error::Tls(cause) => Error::Tls(format!("{context}: {cause}")),
+            other => other,
+        }
+    }
+
     /// Waits for the response as long as `moved` keeps being notified.
     async fn send<B>(&self, request: Builder, body: B, moved: &Notify) -> Result<Reply, Error>
     where
@@ -132,7 +145,8 @@ impl Target {
             .map_err(|_| BAD_URL)?;
         let stream = timeout(CONNECT_TIMEOUT, transport::connect(&self.endpoint))
             .await
-            .map_err(|_| Error::Timeout)??;
+            .unwrap_or_else(|_| Err(io::Error::from(ErrorKind::TimedOut).into()))
+            .map_err(|error| self.unreachable(error))?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
         let (mut sender, driver) = handshake.await.map_err(io::Error::other)?;
         let mut connection = JoinSet::new();
