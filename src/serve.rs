@@ -1,5 +1,5 @@
-//! Starting and stopping (13 §f). The store is opened before a port is bound, and the one-time code is printed only by a
-//! process that is about to serve. On a signal readiness goes first, then the shards finish what is under way.
+//! Startup and shutdown (docs/operations.md). The store opens before any port is bound, and the one-time code is
+//! printed only when serving is about to begin. On a signal, readiness fails first, then the shards drain.
 
 pub(crate) mod connections;
 mod first_invite;
@@ -60,7 +60,6 @@ pub(crate) fn serve(config: Config, out: &mut dyn Write) -> Result<(), Failure> 
 }
 
 /// As [`serve`], for only the protocol with this switch: Weald gets no listener, no workspace and no banner.
-#[allow(dead_code)]
 pub(crate) fn alone(config: Config, switch: Key) -> Result<(), Failure> {
     run(config, Some(switch), &mut io::sink())
 }
@@ -79,7 +78,7 @@ fn run(config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Fa
             how = signals.next() => how,
             never = invite_once_there_is_room(&running, out), if alone.is_none() => never,
             error = server.failure() => {
-                // The line operators are told to look for, whichever part it was (13 §d).
+                // The line operators are told to look for, whichever part it was.
                 tracing::error!(%error, "wealdrelay listener stopped while serving");
                 let failure = Failure::unavailable(format!("stopped while serving: {error}"));
                 let code = failure.code();
@@ -379,7 +378,7 @@ pub(crate) fn bind_failure(error: BindError) -> Failure {
     }
 }
 
-/// The sealed handoff's page, which exists only with both the key and the operator token (06 §14).
+/// The sealed handoff's page, which exists only with both the key and the operator token.
 fn handoff_page(
     config: &Config,
     store: &Arc<dyn Store>,

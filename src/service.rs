@@ -1,6 +1,5 @@
 //! The protocols besides Weald. Each runs inside `drover serve` when its switch is on, or alone under its own command.
 //! A protocol adds a [`Service`] and one line to [`SERVICES`].
-#![allow(dead_code)]
 
 use crate::cli::{Context, Failure};
 use crate::config::{Config, Key};

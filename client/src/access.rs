@@ -193,7 +193,7 @@ pub(crate) async fn publish(
         Err(error) => return Err(error),
     };
     // A lost race and a broken rule share a code. The head's digest tells them apart: in the refusal, or asked for at a
-    // relay that does not send it (02, decision 7).
+    // relay that does not send it.
     let named = refusal.state();
     if named.is_some() && named == prior {
         return Err(Error::Refused(refusal));

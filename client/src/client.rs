@@ -235,7 +235,7 @@ impl Client {
             .await
     }
 
-    /// LIVE: to whoever is subscribed now, unstored, unacknowledged (11). `Ok` means it was handed to the connection.
+    /// LIVE: to whoever is subscribed now, unstored, unacknowledged. `Ok` means it was handed to the connection.
     ///
     /// # Errors
     /// [`Error::Invalid`] for an empty beat or one over 4096 bytes; [`Error::Lost`] while offline; [`Error::Refused`]

@@ -24,14 +24,14 @@ pub enum Event {
     },
     /// An envelope not held before; it is in the store already. Cursors may have gaps and may come out of order.
     Envelope(SealedEnvelope),
-    /// A live beat: unstored, possibly lost (11).
+    /// A live beat: unstored, possibly lost.
     Live {
         /// The group's epoch.
         epoch: u64,
         /// Ciphertext.
         ct: Bytes,
     },
-    /// A call signal: unstored (10).
+    /// A call signal: unstored.
     Call {
         /// The call.
         call_id: CallId,

@@ -29,7 +29,7 @@ pub enum Next {
     Round(Vec<u8>),
     /// Both sides agree, or nothing further can be learnt.
     Done,
-    /// 64 rounds without an end: read the log with SUB from the start instead (03, decision 5).
+    /// 64 rounds without an end: read the log with SUB from the start instead.
     GiveUp,
 }
 

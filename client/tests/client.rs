@@ -363,7 +363,7 @@ async fn a_connection_reconciles_a_store() {
     assert_eq!(connection.reconcile(G, &store).await.unwrap().rounds, 1);
 }
 
-/// The client-side entries of the corpus are all known here (04, "Reading vectors/manifest.json").
+/// The client-side entries of the corpus are all known here.
 #[test]
 fn the_corpus_has_no_client_side_entry_without_a_test() {
     let Some(dir) = common::vectors() else { return };

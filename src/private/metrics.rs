@@ -383,7 +383,7 @@ fn engine(page: &mut Page, engines: &[std::sync::Arc<EngineMetrics>]) {
     );
 }
 
-/// CALL and MEDIA (10), and what becomes of bytes between two sockets.
+/// CALL and MEDIA, and what becomes of bytes between two sockets.
 fn calls(page: &mut Page, running: &Running, counters: &Counters) {
     let engines = &counters.engines;
     page.gauge(

@@ -1,5 +1,5 @@
-//! What a shard loop needs of the system below it: sockets whose bytes come by themselves, writes to many of them at
-//! once, a wait. Shaped after completions; [`Epoll`](crate::epoll::Epoll) makes them out of readiness.
+//! The I/O interface of a shard loop: receive, batched write and wait. It is completion-based;
+//! [`Epoll`](crate::epoll::Epoll) emulates that with readiness.
 //!
 //! | Driver | Bytes come in | Bytes go out |
 //! | --- | --- | --- |
@@ -7,7 +7,7 @@
 //! | `uring` | a multishot receive for each socket fills slots of one pool, which are handed on as they are | one submission for all sockets |
 //! | `tokio-uring` | a task for each socket, with a buffer of its own | as in `epoll` before a socket is settled, then one task each |
 //!
-//! The store's log is not among it: docs/io_uring.md has the measurement.
+//! The store's log does not use it; docs/io_uring.md says why.
 
 use bytes::BytesMut;
 use drover_storage::handoff::Wake;

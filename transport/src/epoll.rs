@@ -1,4 +1,4 @@
-//! The driver for everywhere: mio, edge-triggered.
+//! The portable driver: mio, edge-triggered.
 
 use crate::chunk::Chunk;
 use crate::driver::{Driver, Ready, UNKNOWN_READ_BYTES, UNSENT_BYTES, Waker};
@@ -34,7 +34,7 @@ struct Entry {
     blocked: bool,
 }
 
-/// See the module.
+/// The readiness-based driver.
 pub(crate) struct Epoll {
     poll: Poll,
     events: Events,

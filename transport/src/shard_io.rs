@@ -80,7 +80,7 @@ impl Shared {
     }
 }
 
-/// See the module.
+/// The engine's `Effects` over real sockets and stores.
 pub(crate) struct ShardIo<D: Driver> {
     pub(crate) sockets: Sockets<D>,
     pub(crate) conns: Slab<Conn<D::Socket>>,
@@ -522,7 +522,7 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
         let Some(conn) = self.open(id) else { return };
         conn.liveness.own_ping = false;
-        // With no slot left it counts as sent: the probe's deadline runs all the same (02 §9).
+        // With no slot left it counts as sent: the probe's deadline runs all the same.
         if conn.outbox.room().messages > 0
             && let Some(ping) = conn.framer.ping_frame()
         {

@@ -26,7 +26,7 @@ pub(crate) enum Deadline {
     Backlog,
 }
 
-/// See the module.
+/// The transport's own deadlines, earliest first.
 #[derive(Default)]
 pub(crate) struct Timers(BinaryHeap<Reverse<(u64, Deadline, ConnId)>>);
 

@@ -31,7 +31,7 @@ const PASSES_MAX: usize = 32;
 /// Entries of the ring.
 const SUBMISSIONS: u32 = 1_024;
 
-/// See the module.
+/// The driver on the tokio-uring runtime.
 pub(crate) struct TokioUring {
     runtime: Runtime,
     listener: Option<Rc<TcpListener>>,

@@ -1,4 +1,4 @@
-//! A shard's loop (architecture.md §5): wait, read what came, hand it to the engine, write what it queued, wait.
+//! A shard's loop (docs/architecture.md): wait, read what came, hand it to the engine, write what it queued, wait.
 //! One turn reads the clocks once, gives the engine's batch to the store once and writes to each connection once.
 
 use crate::Shard;

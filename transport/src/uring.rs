@@ -66,7 +66,7 @@ struct Entry {
     closed: bool,
 }
 
-/// See the module.
+/// The io_uring driver.
 pub(crate) struct Uring {
     ring: Ring,
     listener: Option<TcpListener>,

@@ -181,7 +181,7 @@ impl Driver {
     }
 
     /// Moves messages until the connection is to be left. Reading and writing go on side by side: a relay whose answer
-    /// queue is full stops reading until we read (02, decision 1).
+    /// queue is full stops reading until we read.
     async fn serve(&mut self, socket: Socket) -> Exit {
         let (mut sink, mut stream) = socket.split();
         let mut outgoing: Option<Message> = None;

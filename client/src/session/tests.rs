@@ -509,7 +509,7 @@ fn reconciliation_offers_what_the_relay_lacks() {
     assert_eq!(relay.logs[&G].envelopes.len(), 100);
 }
 
-/// 03, decision 5.
+/// A reconciliation ends after 64 rounds.
 #[test]
 fn a_reconciliation_that_does_not_end_falls_back_to_reading_the_log() {
     let mut relay = Model {

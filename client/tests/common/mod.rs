@@ -106,7 +106,7 @@ impl FakeRelay {
         }
     }
 
-    /// As at shutdown: ERROR `retry/failover`, then close 1012 (02, decision 14).
+    /// As at shutdown: ERROR `retry/failover`, then close 1012.
     pub fn restart(&self, retry_after_s: u32) {
         let mut error = Vec::new();
         encode_refusal(&Refusal::plain(Code::Failover).after(retry_after_s), &mut error);

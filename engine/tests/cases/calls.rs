@@ -659,7 +659,7 @@ fn a_call_is_authorized_like_a_send() {
     assert_eq!(w.directory.calls().open(), 0);
 }
 
-/// W10.17 and decision 5: a call without audio for two minutes goes at the next join, one with audio or in which
+/// W10.17: a call without audio for two minutes goes at the next join, one with audio or in which
 /// somebody offered again does not; whoever was in it is denied.
 #[test]
 fn an_idle_call_goes_at_the_next_join() {

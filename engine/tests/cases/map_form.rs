@@ -736,7 +736,7 @@ fn a_slow_reader_in_both_forms() {
     }
 }
 
-/// Calls (10): CALL and MEDIA are the arrays they always are, in and out, and a refusal is a map.
+/// Calls: CALL and MEDIA are the arrays they always are, in and out, and a refusal is a map.
 #[test]
 fn calls_are_arrays_in_a_map_session() {
     let (mut w, device) = founded(&[group(1)]);

@@ -154,12 +154,12 @@ pub fn key_if(key: u64, shape: Shape) -> Field {
     }
 }
 
-/// `B(n)` of 01.
+/// A byte string of this length.
 pub fn fixed(len: usize) -> Shape {
     Shape::Bytes(len..=len)
 }
 
-/// `B*` of 01.
+/// A byte string of any length.
 pub fn any_bytes() -> Shape {
     Shape::Bytes(0..=usize::MAX)
 }

@@ -1,4 +1,4 @@
-//! Looks at the database before fjall opens it, because fjall repairs by cutting.
+//! Checks the database before fjall opens it, because fjall recovers by truncating.
 //!
 //! What fjall 3.1.13 does by itself:
 //!

@@ -1,4 +1,4 @@
-//! Numbers in fjall's files that say how much follows.
+//! Checks the length fields in fjall's files.
 //!
 //! fjall 3.1.13 makes room for as many entries as such a number declares, and only then reads them or looks at a
 //! checksum. One flipped bit there asks for gigabytes, and a process that is not given them ends without a word. So what

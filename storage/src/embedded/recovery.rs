@@ -1,4 +1,4 @@
-//! What the committer does after a group could not be written.
+//! The committer's recovery after a failed commit group.
 //!
 //! Two kinds of failure look the same to the caller of fjall, and are not:
 //!
@@ -11,7 +11,7 @@
 //!   them. Nothing is acknowledged any more; the next start writes the group again before it believes in it
 //!   ([`super::audit`]).
 //!
-//! Which of the two it was, the journal tells: a sync begins only once the whole group was written.
+//! The journal tells them apart: a sync starts only after the whole group is written.
 
 use super::committer::{Committer, State, Written};
 use super::fjall_control::open_checked;

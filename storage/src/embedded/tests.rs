@@ -1,4 +1,4 @@
-//! Damage, refusals and failures, as far as they need to look inside.
+//! Tests of damage and failure that need the store's internals.
 
 use super::*;
 use crate::contract::{Subject, a_snapshot_is_one_moment, realm, record, stream, wait};

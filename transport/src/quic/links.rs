@@ -65,7 +65,7 @@ struct Entry {
     dirty: bool,
 }
 
-/// See the module.
+/// The QUIC connections of a shard.
 #[derive(Default)]
 pub(crate) struct Links {
     me: usize,

@@ -69,7 +69,7 @@ pub(super) struct Send {
     pub(super) to: usize,
 }
 
-/// See the module.
+/// An io_uring instance and its receive pool.
 pub(super) struct Ring {
     // Dropped before the pool.
     uring: IoUring,

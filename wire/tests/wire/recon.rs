@@ -1,4 +1,4 @@
-//! Reconciliation: 03.
+//! Reconciliation (docs/protocol/recon.md).
 
 use std::collections::BTreeSet;
 

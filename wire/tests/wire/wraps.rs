@@ -18,7 +18,7 @@ fn refused(body: &[u8]) -> Refusal {
     Wrap::decode(body).unwrap_err()
 }
 
-/// 07, examples: WRAP body, frame and acknowledgement.
+/// Examples: WRAP body, frame and acknowledgement.
 #[test]
 fn wrap_bytes_are_those_of_the_specification() {
     let (row, body) = (ours("wrap"), WRAP.encode());
@@ -31,7 +31,7 @@ fn wrap_bytes_are_those_of_the_specification() {
     assert_eq!(encoded(&ack), row.spelt("ack"));
 }
 
-/// 07, examples: HANDSHAKE and its content address, the shelf id of pk(01).
+/// Examples: HANDSHAKE and its content address, the shelf id of pk(01).
 #[test]
 fn handshake_and_shelf_addresses_are_those_of_the_specification() {
     let row = ours("handshake");
