@@ -141,7 +141,9 @@ impl Calls {
         if self.order.is_empty() {
             return net.turn(Some(TICK), self);
         }
-        while self.due_ns() <= net.now_ns() {
+        // At most one frame per participant, so that a generator that cannot keep up still reads and ends its run.
+        let last = self.sent + self.order.len() as u64;
+        while self.sent < last && self.due_ns() <= net.now_ns() {
             let number = self.order[(self.sent % self.order.len() as u64) as usize];
             self.due = Some(number);
             net.nudge(number, self)?;
