@@ -39,7 +39,7 @@ pub(crate) enum Sabotage {
     CrashesAtAnEnd,
 }
 
-/// See the module; it ends with the runtime.
+/// A running faulty proxy. It ends with the runtime.
 pub(crate) struct Proxy(RelayUrl);
 
 impl Proxy {

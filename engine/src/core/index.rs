@@ -77,7 +77,7 @@ impl Index {
     pub(crate) fn load(&mut self, entries: &[IndexEntry]) {
         let before = self.pages.len();
         for entry in entries {
-            self.push(entry.seq, &entry.id);
+            self.add(entry.seq, &entry.id, Ids::stage);
         }
         self.committed(entries.len());
         self.evict(before.saturating_sub(PAGES_KEPT)..self.pages.len().saturating_sub(PAGES_KEPT));
@@ -101,6 +101,10 @@ impl Index {
 
     /// Adds a record that is about to be committed.
     pub(crate) fn push(&mut self, seq: u64, id: &Hash) {
+        self.add(seq, id, Ids::insert);
+    }
+
+    fn add(&mut self, seq: u64, id: &Hash, insert: impl Fn(&mut Ids, &[u8], usize)) {
         debug_assert!(self.seqs.end() <= seq, "numbers ascend");
         match self.pages.last_mut().and_then(|page| page.items.as_mut()) {
             Some(items) if items.len() < self.page_items => items.push(item(seq, id)),
@@ -114,7 +118,7 @@ impl Index {
             }
         }
         self.seqs.push(seq..seq + 1);
-        self.ids.insert(&id.0, self.pages.len() - 1);
+        insert(&mut self.ids, &id.0, self.pages.len() - 1);
         // Jittered, so that streams that grow side by side don't all do it in the same turn.
         let is_due = |pages| pages > PAGES_KEPT || (pages > 1 && id.0[31] == 0 && id.0[30] < 32);
         if !self.ids.is_spread() && is_due(self.pages.len()) {

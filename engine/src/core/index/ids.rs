@@ -18,10 +18,36 @@ impl Entry {
     }
 }
 
+/// While an index loads, a table takes this many entries at once. Singly, each would miss the cache and the TLB.
+const STAGED_MAX: usize = 1024;
+
+#[derive(Clone, Debug, Default)]
+struct Table {
+    entries: HashTable<Entry>,
+    staged: Vec<Entry>,
+}
+
+impl Table {
+    /// The hash table, with nothing left staged.
+    fn flushed(&mut self) -> &mut HashTable<Entry> {
+        if !self.staged.is_empty() {
+            self.entries.reserve(self.staged.len(), Entry::hash);
+            for entry in std::mem::take(&mut self.staged) {
+                self.entries.insert_unique(entry.hash(), entry, Entry::hash);
+            }
+        }
+        &mut self.entries
+    }
+
+    fn bytes(&self) -> usize {
+        self.entries.allocation_size() + self.staged.capacity() * size_of::<Entry>()
+    }
+}
+
 /// A filter without false negatives. A hit is confirmed against the whole id in the page.
 #[derive(Debug)]
 pub(super) struct Ids {
-    tables: Box<[HashTable<Entry>]>,
+    tables: Box<[Table]>,
     /// Keeps clients from choosing which ids collide.
     pub(super) secret: u64,
 }
@@ -29,7 +55,7 @@ pub(super) struct Ids {
 impl Ids {
     pub(super) fn new(tables: usize, secret: u64) -> Self {
         Self {
-            tables: vec![HashTable::new(); tables].into(),
+            tables: vec![Table::default(); tables].into(),
             secret,
         }
     }
@@ -56,12 +82,24 @@ impl Ids {
 
     pub(super) fn insert(&mut self, id: &[u8], page: usize) {
         let (table, entry) = self.locate(id, page);
-        self.tables[table].insert_unique(entry.hash(), entry, Entry::hash);
+        self.tables[table]
+            .flushed()
+            .insert_unique(entry.hash(), entry, Entry::hash);
+    }
+
+    /// [`Self::insert`] for many ids in a row.
+    pub(super) fn stage(&mut self, id: &[u8], page: usize) {
+        let (table, entry) = self.locate(id, page);
+        let table = &mut self.tables[table];
+        table.staged.push(entry);
+        if table.staged.len() == STAGED_MAX {
+            table.flushed();
+        }
     }
 
     pub(super) fn remove(&mut self, id: &[u8], page: usize) {
         let (table, entry) = self.locate(id, page);
-        let table = &mut self.tables[table];
+        let table = self.tables[table].flushed();
         if let Ok(found) = table.find_entry(entry.hash(), |other| *other == entry) {
             found.remove();
         }
@@ -73,12 +111,13 @@ impl Ids {
     /// The pages, of `pages` in all, that may hold this id.
     pub(super) fn candidates(&self, id: &[u8], pages: usize) -> impl Iterator<Item = usize> {
         let (table, entry) = self.locate(id, 0);
-        let hits = self.tables[table].iter_hash(entry.hash());
+        let Table { entries, staged } = &self.tables[table];
+        let hits = entries.iter_hash(entry.hash()).chain(staged);
         hits.filter(move |hit| hit.tag == entry.tag)
             .flat_map(move |hit| (usize::from(hit.page)..pages).step_by(1 << 16))
     }
 
     pub(super) fn bytes(&self) -> usize {
-        size_of_val(&*self.tables) + self.tables.iter().map(HashTable::allocation_size).sum::<usize>()
+        size_of_val(&*self.tables) + self.tables.iter().map(Table::bytes).sum::<usize>()
     }
 }
