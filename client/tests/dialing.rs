@@ -114,7 +114,7 @@ async fn the_client_reports_and_outlasts_failures_that_are_not_the_relays() {
         .map(Proxy::Answers)
         .into_iter()
         .chain([Proxy::SpeaksNoTls]);
-    futures_util::future::join_all(failures.map(|failure| outlasts(failure))).await;
+    futures_util::future::join_all(failures.map(outlasts)).await;
 }
 
 /// Q.21: QUIC is tried first, WebSocket takes over after the head start, and later connections do not wait again.

@@ -15,11 +15,10 @@ struct Gateway(Child, tempfile::TempDir);
 impl Gateway {
     fn start(address: &str) -> Option<Self> {
         let Some(program) = std::env::var_os("VERSITYGW") else {
-            writeln!(
+            let _ = writeln!(
                 std::io::stderr(),
                 "skipped: VERSITYGW does not name the S3 server program"
-            )
-            .unwrap();
+            );
             return None;
         };
         let root = tempfile::tempdir().unwrap();

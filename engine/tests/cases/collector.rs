@@ -7,7 +7,7 @@ use drover_engine::config::Push;
 use drover_engine::shard::ShardMessage;
 use drover_engine::{Config, Directory, code};
 use drover_storage::RealmId;
-use drover_storage::control::{ControlBatch, ControlStore, DirectoryKind, Write};
+use drover_storage::control::{ControlBatch, DirectoryKind, Write};
 use drover_wire::id::{Hash, PublicKey, Signature, Token, WrapTag};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, Wake};

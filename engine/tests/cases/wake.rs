@@ -8,7 +8,7 @@ use drover_engine::shard::ShardMessage;
 use drover_engine::wake::{Category, WakeHandle};
 use drover_engine::{Config, Directory};
 use drover_storage::RealmId;
-use drover_storage::control::{ControlStore, DirectoryKind};
+use drover_storage::control::DirectoryKind;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};

@@ -3,7 +3,7 @@
 use drover_engine::core::{Answer, Request};
 use drover_storage::control::ControlStore;
 use drover_storage::embedded::Embedded;
-use drover_storage::log::LogStore;
+
 use drover_storage::stream::Part;
 use drover_storage::{RealmId, StoreError};
 use std::collections::{HashMap, HashSet, VecDeque};
