@@ -135,6 +135,18 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
     if args.len() > 2 && args[1] == "--" {
         return command(&[&args[..1], &args[2..]].concat(), environment, out);
     }
+    // With `--code`, the word after the link is not the code: it may be the scenario.
+    if args.get(1).is_some_and(|first| first == "bench")
+        && args.iter().any(|arg| arg.to_string_lossy().starts_with("--code"))
+        && let Some(at) = args.windows(2).position(|pair| pair[0] == "--invite")
+    {
+        let joined = [args[at..at + 2].join("=".as_ref())];
+        return command(
+            &[&args[..at], &joined, &args[at + 2..]].concat(),
+            environment,
+            out,
+        );
+    }
     // These ignore what follows, so the parser does not get to see it.
     match args.get(1).and_then(|first| first.to_str()) {
         Some("--version" | "-V" | "version") => return print(VERSION),

@@ -5,15 +5,15 @@
 //! [`Shard::handle`] and [`Shard::end_of_turn`] for what it is told, the two store traits behind it.
 
 pub(crate) mod agenda;
+mod clients;
 pub(crate) mod clock;
 mod dial;
 mod disk;
 mod mail;
 pub(crate) mod net;
+mod observe;
 mod outside;
-mod people;
 mod stages;
-mod told;
 mod turn;
 mod view;
 mod words;
@@ -30,7 +30,7 @@ use crate::coverage::Coverage;
 use crate::model::WINDOW_MS;
 use crate::plan::{Fault, Feature, Plan};
 use crate::sabotage::Saboteur;
-use crate::world::mail::Letter;
+use crate::world::mail::ShardEvent;
 use crate::world::net::{Output, Phase};
 use crate::world::stages::Stage;
 use drover_engine::config::Push;
@@ -79,7 +79,7 @@ impl World {
             ..Config::default()
         });
         let mut out = Outside::new(plan, saboteur, with_text);
-        let clients = people::draw(&mut out);
+        let clients = clients::draw(&mut out);
         Self {
             config,
             shards: Vec::new(),
@@ -220,7 +220,7 @@ impl World {
                 matches,
                 process,
             } if lives(process) => {
-                self.out.post(shard, Letter::Offloaded(ticket, matches));
+                self.out.post(shard, ShardEvent::Offloaded(ticket, matches));
             }
             Happening::Turn { .. }
             | Happening::Writes { .. }

@@ -332,3 +332,22 @@ fn an_interrupted_bench_leaves_nothing_behind() {
     assert_eq!(bench.wait().unwrap().code(), Some(143));
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
 }
+
+#[test]
+fn the_scenario_may_follow_the_invite_link() {
+    let relay = Relay::start(&[]);
+    let output = std::process::Command::new(crate::relay::PROGRAM)
+        .args([
+            "bench",
+            "--url",
+            &relay.url().to_string(),
+            "--code",
+            &relay.code,
+            "--invite",
+            &relay.link,
+        ])
+        .args(["open", "--connections", "1", "--seconds", "0.1", "--runs", "1"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}

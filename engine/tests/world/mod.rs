@@ -57,10 +57,10 @@ struct Job {
     work: Work,
 }
 
-enum Letter {
+enum ShardEvent {
     Posted(ShardMessage),
     /// A connection with its state.
-    Parcel(usize, Box<Session>),
+    Migration(usize, Box<Session>),
 }
 
 /// Everything outside the shards.
@@ -71,7 +71,7 @@ struct Outside {
     free: Vec<Vec<ConnId>>,
     slots: Vec<u32>,
     jobs: VecDeque<Job>,
-    letters: Vec<VecDeque<Letter>>,
+    letters: Vec<VecDeque<ShardEvent>>,
     closed: VecDeque<usize>,
     moving: VecDeque<usize>,
     resumed: VecDeque<usize>,
@@ -432,7 +432,7 @@ impl World {
 
     /// Posts a message from outside (the operator's surface).
     pub fn post(&mut self, shard: usize, message: ShardMessage) {
-        self.out.letters[shard].push_back(Letter::Posted(message));
+        self.out.letters[shard].push_back(ShardEvent::Posted(message));
     }
 
     pub fn letters(&self, shard: usize) -> usize {
@@ -530,10 +530,10 @@ impl World {
         busy | self.settle()
     }
 
-    fn letter(&mut self, shard: usize, letter: Letter) {
+    fn letter(&mut self, shard: usize, letter: ShardEvent) {
         match letter {
-            Letter::Posted(message) => self.handle(shard, Event::Posted(message)),
-            Letter::Parcel(at, session) => {
+            ShardEvent::Posted(message) => self.handle(shard, Event::Posted(message)),
+            ShardEvent::Migration(at, session) => {
                 let id = self.out.next_id(shard);
                 let conn = &mut self.out.conns[at];
                 (conn.shard, conn.id, conn.phase, conn.paused) = (shard, id, Phase::Open, false);
@@ -672,7 +672,7 @@ impl World {
                 let (shard, id) = (conn.shard, conn.id);
                 if let Phase::Moving(to, session) = std::mem::replace(&mut conn.phase, Phase::Gone) {
                     self.out.forget(shard, id);
-                    self.out.letters[to].push_back(Letter::Parcel(at, session));
+                    self.out.letters[to].push_back(ShardEvent::Migration(at, session));
                 }
             } else if let Some(at) = self.out.resumed.pop_front() {
                 self.read(at, self.reads_per_turn);
@@ -851,7 +851,7 @@ impl Effects for View<'_> {
     }
 
     fn post(&mut self, shard: usize, message: ShardMessage) {
-        self.out.letters[shard].push_back(Letter::Posted(message));
+        self.out.letters[shard].push_back(ShardEvent::Posted(message));
     }
 
     fn request(&mut self, ticket: Ticket, request: StoreRequest) {

@@ -1,7 +1,7 @@
 //! Connection events: connects, writes, disconnects, stalled readers and drained queues.
 
 use super::agenda::Happening;
-use super::mail::Letter;
+use super::mail::ShardEvent;
 use super::net::{Input, Line, Phase};
 use super::outside::Outside;
 use super::words::describe;
@@ -19,7 +19,7 @@ impl Outside {
         self.note_line(b'o', line, |text| {
             let _ = write!(text, "opens on shard {shard}");
         });
-        self.post(shard, Letter::Opened(line));
+        self.post(shard, ShardEvent::Opened(line));
         Some(line)
     }
 

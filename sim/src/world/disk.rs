@@ -1,7 +1,7 @@
 //! The latency and outcome of store requests.
 
 use super::agenda::Happening;
-use super::mail::Letter;
+use super::mail::ShardEvent;
 use super::outside::Outside;
 use crate::codes;
 use crate::plan::Fault;
@@ -53,7 +53,7 @@ impl Outside {
             mailbox
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .push_back(Letter::Stored(ticket, answer));
+                .push_back(ShardEvent::Stored(ticket, answer));
         });
         let process = self.process;
         for read in self.store.fresh_reads() {

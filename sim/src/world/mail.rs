@@ -12,18 +12,18 @@ use std::fmt::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Mail for a shard.
-pub(super) enum Letter {
+pub(super) enum ShardEvent {
     Stored(Ticket, Answer),
     Offloaded(Ticket, bool),
     Posted(ShardMessage),
     /// A connection was accepted.
     Opened(Line),
     /// A connection with its state.
-    Parcel(Line, Box<Session>),
+    Migration(Line, Box<Session>),
 }
 
 /// One shard's, written to by the stores' answers as well.
-pub(super) type Mailbox = Arc<Mutex<VecDeque<Letter>>>;
+pub(super) type Mailbox = Arc<Mutex<VecDeque<ShardEvent>>>;
 
 impl Outside {
     /// A shard has its turn soon.
@@ -59,7 +59,7 @@ impl Outside {
         true
     }
 
-    pub(super) fn post(&mut self, shard: usize, letter: Letter) {
+    pub(super) fn post(&mut self, shard: usize, letter: ShardEvent) {
         if let Some(mailbox) = self.mail.get(shard) {
             mailbox
                 .lock()
@@ -70,7 +70,7 @@ impl Outside {
     }
 
     /// The letters of this turn: all there are, or the first few.
-    pub(super) fn letters(&mut self, shard: usize) -> Vec<Letter> {
+    pub(super) fn letters(&mut self, shard: usize) -> Vec<ShardEvent> {
         let mailbox = self.mail[shard].clone();
         let mut mailbox = mailbox.lock().unwrap_or_else(PoisonError::into_inner);
         let waiting = mailbox.len();
@@ -104,7 +104,7 @@ impl Outside {
             self.note_line(b'm', line, |text| {
                 let _ = write!(text, "moves to shard {to}");
             });
-            self.post(to, Letter::Parcel(line, session));
+            self.post(to, ShardEvent::Migration(line, session));
         }
     }
 }

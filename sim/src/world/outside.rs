@@ -2,7 +2,7 @@
 
 use super::agenda::{Agenda, Happening};
 use super::clock::Clock;
-use super::mail::{Letter, Mailbox};
+use super::mail::{Mailbox, ShardEvent};
 use super::net::{Line, Net};
 use crate::codes;
 use crate::coverage::Coverage;
@@ -258,7 +258,7 @@ impl Outside {
                 reply: Box::new(|_| {}),
             };
             let (shard, message) = ShardMessage::operator(codes::realm(workspace), operator, shards);
-            self.post(shard, Letter::Posted(message));
+            self.post(shard, ShardEvent::Posted(message));
         }
     }
 }

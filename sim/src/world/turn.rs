@@ -2,7 +2,7 @@
 //! connection.
 
 use super::World;
-use super::mail::Letter;
+use super::mail::ShardEvent;
 use super::net::{Input, Line};
 use super::view::View;
 use drover_engine::{Event, Flow, Peer};
@@ -13,17 +13,17 @@ impl World {
         self.out.model.wakes.is_late(now.wall_ms);
         for letter in self.out.letters(shard) {
             match letter {
-                Letter::Stored(ticket, answer) => {
+                ShardEvent::Stored(ticket, answer) => {
                     self.out.answered(shard, ticket, &answer);
                     let now = self.out.now();
                     self.shards[shard].stored(now, ticket, answer, &mut View::new(shard, &mut self.out));
                     self.settle(shard);
                 }
-                Letter::Offloaded(ticket, matches) => {
+                ShardEvent::Offloaded(ticket, matches) => {
                     self.handle(shard, Event::Offloaded { ticket, matches });
                 }
-                Letter::Posted(message) => self.handle(shard, Event::Posted(message)),
-                Letter::Opened(line) => {
+                ShardEvent::Posted(message) => self.handle(shard, Event::Posted(message)),
+                ShardEvent::Opened(line) => {
                     let conn = &self.out.net.conns[line];
                     if conn.is_open() {
                         let (conn, source) = (conn.id, self.clients[conn.client].session.source());
@@ -33,7 +33,7 @@ impl World {
                         self.handle(shard, Event::Opened { conn, peer });
                     }
                 }
-                Letter::Parcel(line, session) => {
+                ShardEvent::Migration(line, session) => {
                     let conn = self.out.net.settle_on(line, shard);
                     self.handle(shard, Event::Arrived { conn, session });
                     self.out.net.mark_readable(line);

@@ -1,6 +1,6 @@
 //! A shard's effects in the simulation. Each passes the saboteur and is reported to the model.
 
-use super::mail::Letter;
+use super::mail::ShardEvent;
 use super::net::{Phase, messages};
 use super::outside::Outside;
 use super::words::{describe, tag_of};
@@ -255,7 +255,7 @@ impl Effects for View<'_> {
     }
 
     fn post(&mut self, shard: usize, message: ShardMessage) {
-        self.out.post(shard, Letter::Posted(message));
+        self.out.post(shard, ShardEvent::Posted(message));
     }
 
     fn store(&mut self, _: Ticket, _: StoreRequest) {
@@ -300,7 +300,7 @@ impl Effects for View<'_> {
                 self.out.model.wakes.forgets(&handle);
                 let shards = self.out.plan.shards;
                 let (shard, message) = ShardMessage::forget_handle(wake.realm, wake.handle, shards);
-                self.out.post(shard, Letter::Posted(message));
+                self.out.post(shard, ShardEvent::Posted(message));
             }
         }
     }
