@@ -97,7 +97,7 @@ pub(crate) fn limits() -> WebSocketConfig {
 /// Explains an untrusted certificate. Takes text, because QUIC reports nothing else.
 pub(crate) fn tls_error(reason: String) -> Error {
     let cause = if reason.contains("CaUsedAsEndEntity") {
-        "self-signed"
+        "self-signed, CaUsedAsEndEntity"
     } else if reason.contains("UnknownIssuer") {
         "UnknownIssuer"
     } else {

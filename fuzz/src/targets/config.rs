@@ -54,7 +54,8 @@ pub fn run(input: &[u8]) {
     let most = heap_bytes(input.len());
     match allocation::within("the configuration", most, || check_settings(&pairs, toml)) {
         Ok(report) => {
-            assert_eq!(report.lines().count(), check_settings(&Vec::new(), &[]).map_or(0, |r| r.lines().count()));
+            // An enabled protocol adds its settings.
+            assert!(report.lines().count() >= check_settings(&Vec::new(), &[]).map_or(0, |r| r.lines().count()));
             for line in report.lines() {
                 assert!(!line.chars().any(char::is_control), "{line:?}");
                 let name = line.split(' ').next().unwrap_or_default();

@@ -78,7 +78,7 @@ pub fn run(input: &[u8]) {
             assert!(answer.starts_with(b"HTTP/1.1 ") && !answer.starts_with(b"HTTP/1.1 1"));
             let head = String::from_utf8_lossy(answer);
             let (head, body) = head.split_once("\r\n\r\n").expect("a head has an end");
-            assert!(head.contains("\r\nConnection: close"));
+            assert!(head.lines().any(|line| line.starts_with("Connection: ") && line.ends_with("close")));
             assert!(bytes.starts_with(b"HEAD") || head.contains(&format!("\r\nContent-Length: {}\r\n", body.len())));
             // What tungstenite would accept is refused for its path, its version, or its forwarded chain.
             if accepted.is_some() {

@@ -106,15 +106,33 @@ fn read_map<const N: usize>(mut input: &[u8], keys: [&str; N]) -> Option<[Vec<u8
         let key = input.split_off(..len as usize)?;
         match keys.iter().position(|known| known.as_bytes() == key) {
             Some(at) => values[at] = read_bytes(&mut input)?,
-            None => {
-                let len = decode::MessageLen::with_limits(16, input.len())
-                    .incremental_len(input)
-                    .ok()?;
-                input = input.get(len..)?;
-            }
+            None => skip_value(&mut input)?,
         }
     }
     Some(values)
+}
+
+/// Skips one value of any type, without recursion. rmp's own `MessageLen` panics on extension types.
+fn skip_value(input: &mut &[u8]) -> Option<()> {
+    use Marker::*;
+    let mut pending = 1u64;
+    while pending > 0 {
+        let (bytes, children) = match Marker::from_u8(*input.first()?) {
+            FixPos(_) | FixNeg(_) | Null | True | False => (1, 0),
+            U8 | I8 => (2, 0),
+            U16 | I16 => (3, 0),
+            U32 | I32 | F32 => (5, 0),
+            U64 | I64 | F64 => (9, 0),
+            FixStr(_) | Str8 | Str16 | Str32 => (decode::read_str_len(input).ok()?, 0),
+            Bin8 | Bin16 | Bin32 => (decode::read_bin_len(input).ok()?, 0),
+            FixArray(_) | Array16 | Array32 => (0, u64::from(decode::read_array_len(input).ok()?)),
+            FixMap(_) | Map16 | Map32 => (0, 2 * u64::from(decode::read_map_len(input).ok()?)),
+            _ => (decode::read_ext_meta(input).ok()?.size, 0),
+        };
+        input.split_off(..bytes as usize)?;
+        pending = (pending - 1).checked_add(children)?;
+    }
+    Some(())
 }
 
 fn read_bytes(input: &mut &[u8]) -> Option<Vec<u8>> {
@@ -136,7 +154,8 @@ mod tests {
         let array = [&b"\x81\xa5nonce\xdc\x00\x20"[..], &b"\xcc\xf0".repeat(32)].concat();
         let bin_after_unknown_key = [&b"\x82\xa1v\x92\x01\xa1x\xa5nonce\xc4\x20"[..], &[0xf0; 32]].concat();
         assert_eq!(challenge(&[0xf0; 32]), array);
-        for message in [array, bin_after_unknown_key] {
+        let after_extensions = [&b"\x82\xa1v\x81\xd4\x01\x00\xc7\x02\x01ab"[..], &array[1..]].concat();
+        for message in [array, bin_after_unknown_key, after_extensions] {
             assert_eq!(parse_challenge(&message), Some([0xf0; 32]));
             assert!((0..message.len()).all(|len| parse_challenge(&message[..len]).is_none()));
         }
