@@ -36,6 +36,11 @@ pub(crate) async fn run(
     target: &Target,
     run: &crate::run::Run,
 ) -> Result<(), Stop> {
+    // The budget must not be reset while it is being filled. The relay's clock is known to within a second.
+    let minute_left_ms = 60_000 - run.now_ms() % 60_000;
+    if script.fills_a_minute_budget() && minute_left_ms < 10_000 {
+        tokio::time::sleep(std::time::Duration::from_millis(minute_left_ms + 1000)).await;
+    }
     let scope = Scope::new(run, script.scope_name(form), &script.outsiders);
     let mut interpreter = Interpreter::new(target, &script.rule, scope, form);
     interpreter.steps(&script.steps).await?;

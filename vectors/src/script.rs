@@ -361,6 +361,14 @@ impl Script {
         })
     }
 
+    /// Whether it fills a byte budget that may be reset at each full minute of the relay's clock.
+    pub(crate) fn fills_a_minute_budget(&self) -> bool {
+        any(
+            &self.steps,
+            |what| matches!(what, What::Refused { code, retry_after, .. } if code == "quota/group_ingress_limited" && *retry_after == 60),
+        )
+    }
+
     /// Whether it uses text messages, pings or close statuses, which QUIC does not have.
     pub fn needs_websocket(&self) -> bool {
         any(&self.steps, |what| {
