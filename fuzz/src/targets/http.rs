@@ -1,5 +1,5 @@
-//! The request before the WebSocket: however its bytes are cut it gets the same answer, and an upgrade is accepted as
-//! tungstenite accepts it, and only then.
+//! The request before the WebSocket: however its bytes are cut it gets the same answer, and an upgrade is answered as
+//! tungstenite answers it. The relay accepts more: lists split over several lines, and bytes that tungstenite finds odd.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -70,7 +70,11 @@ pub fn run(input: &[u8]) {
             head_bytes,
             source,
         } => {
-            assert_eq!(accepted.as_deref(), Some(&accept[..]));
+            assert!(accepted.is_none_or(|theirs| theirs == accept[..]));
+            let text = String::from_utf8_lossy(head).to_ascii_lowercase();
+            for name in ["connection", "upgrade", "sec-websocket-version", "sec-websocket-key"] {
+                assert!(text.contains(&format!("\n{name}:")), "{text}");
+            }
             assert!(bytes[..*head_bytes].ends_with(b"\n"));
             assert!(hops > 0 || **source == *"192.0.2.7");
         }
