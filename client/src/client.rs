@@ -159,6 +159,10 @@ pub struct Client {
     bytes: Arc<Semaphore>,
 }
 
+// Part of the public API. The state lives in the connection's task, which a caller's panic cannot leave half changed.
+impl std::panic::UnwindSafe for Client {}
+impl std::panic::RefUnwindSafe for Client {}
+
 impl Client {
     /// A client of this relay for this device.
     pub fn builder(endpoint: impl Into<Endpoint>, identity: Identity) -> ClientBuilder {
