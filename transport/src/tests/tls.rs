@@ -131,7 +131,13 @@ fn everything_works_sealed_too() {
 #[test]
 fn many_handshakes_at_once_wait_in_line() {
     const COUNT: usize = 128;
-    let served = served();
+    let served = Served::with(|config, dir| {
+        config.tls = TlsSource::Dev {
+            dir: dir.path().into(),
+        };
+        // The default handshake timeout: the tests' single second is too short for all of them on a busy machine.
+        config.engine = Default::default();
+    });
     let mut fresh: Vec<_> = (0..COUNT)
         .map(|_| {
             let mut hello = Vec::new();
