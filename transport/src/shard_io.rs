@@ -232,11 +232,12 @@ impl<D: Driver> ShardIo<D> {
     /// Round by round, each of them one write to each connection that still has something to write.
     fn flush_each(&mut self, flushes: &mut Vec<Flush>) {
         while !flushes.is_empty() {
-            for batch in flushes.chunks_mut(write::BATCH_MAX) {
+            let mut rest = &mut flushes[..];
+            while !rest.is_empty() {
                 let copied = write::write(
                     &mut self.sockets.tcp,
                     &mut self.conns,
-                    batch,
+                    &mut rest,
                     &mut self.scratch,
                     self.copy_below,
                 );

@@ -12,13 +12,15 @@ use std::io::{self, IoSlice};
 use std::mem;
 
 /// Connections written to with one call of the driver.
-pub(crate) const BATCH_MAX: usize = 256;
+const BATCH_MAX: usize = 256;
+/// Bytes encrypted for one call of the driver, about. They are still in the cache when the kernel copies them.
+const BATCH_SEALED_BYTES: usize = 128 << 10;
 /// Runs offered to one gathering write.
 const SLICES_MAX: usize = 64;
 /// Plaintext encrypted at a time: four full records. What the socket doesn't take of it is kept as ciphertext, so
 /// this bounds that too.
 const SEAL_BYTES_MAX: usize = 65_536;
-/// The largest of them that is kept for the next write.
+/// The largest buffer that is kept for the next write.
 const KEPT_BYTES_MAX: usize = 16_384;
 
 /// Buffers of a shard that every write uses.
@@ -53,20 +55,20 @@ impl Flush {
 #[derive(Debug)]
 pub(crate) struct Lost;
 
-/// Writes once to each of at most [`BATCH_MAX`] connections that has something to write and whose socket is not known
-/// to be full. Takes what left off their queues, and notes whose socket is full. Returns how many bytes of messages were
-/// copied for it.
+/// Takes a batch off the front of `rest`, and writes once to each of its connections that has something to write and whose
+/// socket is not known to be full. Takes what left off their queues, and notes whose socket is full. Returns how many bytes
+/// of messages were copied for it.
 pub(crate) fn write<D: Driver>(
     driver: &mut D,
     conns: &mut Slab<Conn<D::Socket>>,
-    flushes: &mut [Flush],
+    rest: &mut &mut [Flush],
     scratch: &mut Scratch,
     copy_below: usize,
 ) -> usize {
-    let mut copied = 0;
+    let (mut copied, mut count) = (0, 0);
     let mut buffers = mem::take(&mut scratch.buffers);
-    buffers.resize_with(buffers.len().max(flushes.len()), Vec::new);
-    for (flush, buffer) in flushes.iter_mut().zip(&mut buffers) {
+    buffers.resize_with(buffers.len().max(rest.len().min(BATCH_MAX)), Vec::new);
+    for (flush, buffer) in rest.iter_mut().zip(&mut buffers) {
         let sealed = match conns.get_mut(flush.id) {
             Some(conn) if !conn.blocked => {
                 seal(conn, &mut scratch.plain, buffer).map(|bytes| copied += bytes)
@@ -74,7 +76,12 @@ pub(crate) fn write<D: Driver>(
             _ => Ok(()),
         };
         flush.taken = sealed.map(|()| 0);
+        count += 1;
+        if copied >= BATCH_SEALED_BYTES {
+            break;
+        }
     }
+    let flushes = rest.split_off_mut(..count).unwrap_or_default();
 
     let mut slices = Vec::with_capacity(flushes.len());
     let mut writes = Vec::with_capacity(flushes.len());
@@ -142,13 +149,14 @@ fn seal<S>(conn: &mut Conn<S>, plain: &mut Vec<u8>, cipher: &mut Vec<u8>) -> Res
     if tls.has_unsent() {
         *cipher = tls.take_unsent();
     } else if tls.is_established() && !conn.outbox.is_empty() {
-        gather(&conn.outbox, plain);
+        let plain = gather(&conn.outbox, plain);
         if tls.seal(plain, cipher).is_err() {
             cipher.clear();
             return Err(Lost);
         }
-        conn.outbox.advance(plain.len());
-        return Ok(plain.len());
+        let bytes = plain.len();
+        conn.outbox.advance(bytes);
+        return Ok(bytes);
     }
     Ok(0)
 }
@@ -191,16 +199,20 @@ fn join_small<'a>(
     joined.len()
 }
 
-/// Copies what is queued into one buffer, as much as is encrypted at a time.
-fn gather(outbox: &Outbox, plain: &mut Vec<u8>) {
+/// As much of the queue as is encrypted at a time. It is copied into `plain` unless it lies in one piece.
+fn gather<'a>(outbox: &'a Outbox, plain: &'a mut Vec<u8>) -> &'a [u8] {
     plain.clear();
-    for slice in outbox.pieces().take(SLICES_MAX) {
-        let room = SEAL_BYTES_MAX - plain.len();
-        plain.extend_from_slice(&slice[..slice.len().min(room)]);
-        if plain.len() == SEAL_BYTES_MAX {
-            break;
+    let mut pieces = outbox.pieces().take(SLICES_MAX).peekable();
+    while plain.len() < SEAL_BYTES_MAX
+        && let Some(piece) = pieces.next()
+    {
+        let piece = &piece[..piece.len().min(SEAL_BYTES_MAX - plain.len())];
+        if plain.is_empty() && (piece.len() == SEAL_BYTES_MAX || pieces.peek().is_none()) {
+            return piece;
         }
+        plain.extend_from_slice(piece);
     }
+    plain
 }
 
 #[cfg(test)]

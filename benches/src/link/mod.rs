@@ -2,6 +2,7 @@
 
 mod quic;
 mod tls;
+mod tls_stream;
 pub(crate) mod udp;
 
 use crate::error::{Doing, Error};
@@ -15,6 +16,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub(crate) use tls::unchecked_tls;
+use tls_stream::TlsStream;
 
 /// A request may take this long during set-up.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -171,7 +173,10 @@ impl Target {
             .map_err(|_| Error::Usage(format!("{} is no server name", self.host())))?;
         let session = ClientConnection::new(Arc::clone(&self.tls), name)
             .map_err(|error| Error::Unexpected(format!("TLS: {error}")))?;
-        Ok(Link::Tls(Box::new(StreamOwned::new(session, stream))))
+        Ok(Link::Tls(Box::new(TlsStream {
+            inner: StreamOwned::new(session, stream),
+            is_drained: false,
+        })))
     }
 
     /// The relay's WebSocket listener on the same port.
@@ -193,7 +198,7 @@ pub(crate) enum Link {
     /// TCP.
     Plain(TcpStream),
     /// TLS over TCP.
-    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
+    Tls(Box<TlsStream>),
     /// QUIC, translated to and from WebSocket messages.
     Quic(Box<quic::Quic>),
     /// UDP through a TURN server, translated likewise.
@@ -203,7 +208,11 @@ pub(crate) enum Link {
 impl Link {
     /// Whether a short read means that nothing is left to read.
     pub(crate) fn short_read_is_last(&self) -> bool {
-        matches!(self, Link::Plain(_) | Link::Quic(_))
+        match self {
+            Link::Plain(_) | Link::Quic(_) => true,
+            Link::Tls(stream) => stream.is_drained,
+            Link::Turn(_) => false,
+        }
     }
 
     /// When the link has to be read and flushed even if its socket is not ready.
@@ -242,7 +251,7 @@ impl Link {
     pub(crate) fn set_nonblocking(&mut self) -> Result<(), Error> {
         match self {
             Link::Plain(stream) => stream.set_nonblocking(true),
-            Link::Tls(stream) => stream.sock.set_nonblocking(true),
+            Link::Tls(stream) => stream.inner.sock.set_nonblocking(true),
             Link::Turn(turn) => turn.socket.set_nonblocking(true),
             Link::Quic(quic) => {
                 quic.is_blocking = false;
@@ -257,7 +266,7 @@ impl AsRawFd for Link {
     fn as_raw_fd(&self) -> RawFd {
         match self {
             Link::Plain(stream) => stream.as_raw_fd(),
-            Link::Tls(stream) => stream.sock.as_raw_fd(),
+            Link::Tls(stream) => stream.inner.sock.as_raw_fd(),
             Link::Turn(turn) => turn.socket.as_raw_fd(),
             Link::Quic(quic) => quic.udp.socket.as_raw_fd(),
         }
@@ -279,7 +288,7 @@ impl Write for Link {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Link::Plain(stream) => stream.write(bytes),
-            Link::Tls(stream) => stream.write(bytes),
+            Link::Tls(stream) => stream.inner.write(bytes),
             Link::Quic(quic) => quic.write(bytes),
             Link::Turn(turn) => turn.write(bytes),
         }
@@ -288,7 +297,7 @@ impl Write for Link {
     fn flush(&mut self) -> io::Result<()> {
         match self {
             Link::Plain(_) => Ok(()),
-            Link::Tls(stream) => stream.flush(),
+            Link::Tls(stream) => stream.inner.flush(),
             Link::Quic(quic) => quic.flush(),
             Link::Turn(turn) => turn.flush(),
         }

@@ -1,0 +1,43 @@
+//! TLS over TCP with large reads. rustls's own stream reads 4 KiB per system call, which makes the generator the limit.
+
+use rustls::{ClientConnection, StreamOwned};
+use std::io::{self, ErrorKind, Read};
+use std::net::TcpStream;
+
+/// The largest plaintext of a record.
+const RECORD_BYTES: usize = 16 << 10;
+
+/// One connection.
+pub(crate) struct TlsStream {
+    pub(super) inner: StreamOwned<ClientConnection, TcpStream>,
+    /// The last read emptied the socket.
+    pub(super) is_drained: bool,
+}
+
+impl Read for TlsStream {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.is_drained = false;
+        let StreamOwned { conn, sock } = &mut self.inner;
+        if into.len() < 4 * RECORD_BYTES || conn.is_handshaking() || conn.wants_write() || !conn.wants_read()
+        {
+            return self.inner.read(into);
+        }
+        // The front has room for all that the back decrypts to, and for a record that began in an earlier read.
+        let (plain, cipher) = into.split_at_mut(into.len() / 2 + RECORD_BYTES);
+        let mut filled = 0;
+        while filled == 0
+            && let count @ 1.. = sock.read(cipher)?
+        {
+            self.is_drained = count < cipher.len();
+            let mut cipher = &cipher[..count];
+            while !cipher.is_empty() && conn.read_tls(&mut cipher)? > 0 {
+                conn.process_new_packets().map_err(io::Error::other)?;
+                match conn.reader().read(&mut plain[filled..]) {
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                    read => filled += read?,
+                }
+            }
+        }
+        Ok(filled)
+    }
+}
