@@ -131,7 +131,7 @@ settings! {
     Shards "DROVER_SHARDS": Kind::Number { min: 1, max: 1024, off: Off::Never }, None, Plain,
         "Number of shard threads. Unset: one per core.";
     IndexBytes "DROVER_INDEX_BYTES": Kind::Number { min: 1, max: 1 << 40, off: Off::Never }, Some("268435456"), Plain,
-        "Memory for the indexes of groups, per shard, subscribed groups included. Beyond it, the least recently used parts are evicted and read again when needed. A group written to or reconciled in the last 10 s keeps about 12 bytes per envelope regardless, and a DROP holds its group's whole index.";
+        "Memory for the indexes of groups, per shard, subscribed groups included. Beyond it, the least recently used parts are evicted and read again when needed. Only what a request in progress needs can exceed it: 12 bytes per envelope of its group, or 52 for a DROP. That stays for 10 s after a DROP, and for the group used last.";
     PublicUrl "DROVER_PUBLIC_URL": Kind::HttpUrl, None, Plain,
         "Base URL of blob links. Unset: `https://HOSTNAME` if a hostname is set, otherwise the local listener.";
 }

@@ -73,14 +73,16 @@ impl Index {
         }
     }
 
-    /// Adds the next entries that the store holds.
-    pub(crate) fn load(&mut self, entries: &[IndexEntry]) {
+    /// Adds the next entries that the store holds. Only the newest pages stay cached, unless it `keeps_pages`.
+    pub(crate) fn load(&mut self, entries: &[IndexEntry], keeps_pages: bool) {
         let before = self.pages.len();
         for entry in entries {
             self.add(entry.seq, &entry.id, Ids::stage);
         }
         self.committed(entries.len());
-        self.evict(before.saturating_sub(PAGES_KEPT)..self.pages.len().saturating_sub(PAGES_KEPT));
+        if !keeps_pages {
+            self.evict(before.saturating_sub(PAGES_KEPT)..self.pages.len().saturating_sub(PAGES_KEPT));
+        }
     }
 
     /// The number of the record with this id, and whether it is durable.
@@ -122,16 +124,16 @@ impl Index {
         // Jittered, so that streams that grow side by side don't all do it in the same turn.
         let is_due = |pages| pages > PAGES_KEPT || (pages > 1 && id.0[31] == 0 && id.0[30] < 32);
         if !self.ids.is_spread() && is_due(self.pages.len()) {
-            self.spread_ids();
+            self.spread_ids(insert);
         }
     }
 
     /// Moves from one table of ids to many. That takes the whole ids, so no page is evicted before.
-    fn spread_ids(&mut self) {
+    fn spread_ids(&mut self, insert: impl Fn(&mut Ids, &[u8], usize)) {
         self.ids = Ids::new(TABLES_MAX, self.ids.secret);
         for (number, page) in self.pages.iter().enumerate() {
             for item in page.items.iter().flatten() {
-                self.ids.insert(&item[8..], number);
+                insert(&mut self.ids, &item[8..], number);
             }
         }
     }
@@ -306,7 +308,7 @@ mod tests {
 
     fn loaded(stored: &[IndexEntry], page_items: usize) -> Index {
         let mut index = Index::new(1, page_items, 7);
-        stored.chunks(page_items).for_each(|page| index.load(page));
+        stored.chunks(page_items).for_each(|page| index.load(page, false));
         index
     }
 
@@ -386,7 +388,7 @@ mod tests {
         let stored: Vec<_> = (1..20).map(entry).collect();
         let mut index = loaded(&stored, 4);
         index.cache_digest(0..10, Hash([1; 32]));
-        index.load(&[entry(20)]);
+        index.load(&[entry(20)], false);
         assert_eq!(index.digest(0..10), Some(Hash([1; 32])));
         index.remove(&[entry(5)]);
         assert_eq!((index.digest(0..10), index.digest(0..9)), (None, None));
@@ -396,7 +398,7 @@ mod tests {
     fn numbers_continue_from_the_stores_floor() {
         for (first_seq, next) in [(100, 100), (9, 10)] {
             let mut index = Index::new(first_seq, 4, 7);
-            index.load(&[entry(9)]);
+            index.load(&[entry(9)], false);
             assert_eq!(index.next_seq(), next);
         }
     }

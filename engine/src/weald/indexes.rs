@@ -11,9 +11,10 @@ use crate::core::{Answer, ConnId, Effects, Request, Ticket};
 use bytes::Bytes;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::weald::error::Code;
+use std::collections::BTreeSet;
 
-/// An index that was used within this time loses its pages but not its filter, which would be read again at once.
-pub(super) const IN_USE_MS: u64 = 10_000;
+/// How long the pages that a DROP has asked for, and the filter used last, are exempt from eviction.
+const PINNED_MS: u64 = 10_000;
 /// What a record adds to an index, at most about: its item and its entry in the filter.
 const RECORD_BYTES: usize = 56;
 /// Growth between two evictions, at least, so that a page is used before it goes again.
@@ -36,6 +37,8 @@ pub(crate) struct IndexRead {
     waiters: Vec<ConnId>,
     /// The pages so far of an index that is being loaded.
     partial: Option<Box<Index>>,
+    /// A waiter will read every page, so they stay cached as far as the budget allows.
+    is_for_scan: bool,
 }
 
 /// The memory of a shard's indexes.
@@ -75,20 +78,22 @@ impl Weald {
         !is_cold
     }
 
-    /// The same for its index.
+    /// The same for the envelopes' index, for a frame that will scan it.
     pub(super) fn has_index(
         &mut self,
         conn: ConnId,
         group: u32,
-        kind: Kind,
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> bool {
-        self.with_index(conn, group, kind, message, fx, |_| Ok(()))
-            .is_some()
+        let found = self.with_index(conn, group, Kind::ENVELOPES, message, fx, |_| Ok(()));
+        for read in &mut self.groups[group as usize].reads {
+            read.is_for_scan |= read.kind == Kind::ENVELOPES;
+        }
+        found.is_some()
     }
 
-    /// The same for every page of the envelopes' index. They are exempt from eviction for a while.
+    /// The same for every page of it. They are exempt from eviction for a while.
     pub(super) fn has_all_pages(
         &mut self,
         conn: ConnId,
@@ -96,10 +101,12 @@ impl Weald {
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> bool {
-        self.groups[group as usize].pinned_until_ms = self.now.mono_ms + IN_USE_MS;
+        self.groups[group as usize].pinned_until_ms = self.now.mono_ms + PINNED_MS;
         let whole = |index: &Index| index.first_evicted().map_or(Ok(()), Err);
-        self.with_index(conn, group, Kind::ENVELOPES, message, fx, whole)
-            .is_some()
+        self.has_index(conn, group, message, fx)
+            && self
+                .with_index(conn, group, Kind::ENVELOPES, message, fx, whole)
+                .is_some()
     }
 
     /// Looks something up in a stream's index. `None` if the frame was parked until the index or a page is in memory.
@@ -153,6 +160,7 @@ impl Weald {
                     ticket,
                     waiters: vec![conn],
                     partial: None,
+                    is_for_scan: false,
                 });
             }
         }
@@ -181,6 +189,9 @@ impl Weald {
             return; // the realm was dropped meanwhile
         };
         let mut read = state.reads.swap_remove(at);
+        // A quarter is left for the filter of the rest.
+        let keeps_pages = read.is_for_scan
+            && self.index_memory.counted + self.index_memory.grown < self.config.index_bytes_max / 4 * 3;
         let is_read = match (read.need, answer, state.stream(read.kind)) {
             (Need::Page(page), Answer::Index(Ok(entries)), Loaded::Warm(index)) => index.fill(page, &entries),
             (Need::Head | Need::Index, _, Loaded::Warm(_)) => true,
@@ -201,11 +212,11 @@ impl Weald {
                 if let Some(last) = entries.last().filter(|_| entries.len() == page_items) {
                     // The store reads the next page while this one is added.
                     read.ticket = self.request_index(group, read.kind, Some(last.seq + 1), fx);
-                    index.load(entries);
+                    index.load(entries, keeps_pages);
                     read.partial = Some(index);
                     return self.groups[group as usize].reads.push(read);
                 }
-                index.load(entries);
+                index.load(entries, keeps_pages);
                 *state.stream(read.kind) = Loaded::Warm(index);
                 true
             }
@@ -233,6 +244,9 @@ impl Weald {
     }
 
     /// Evicts pages, then whole indexes, least recently used first. A subscription needs only the head, which stays.
+    ///
+    /// A filter stays while a request uses it. So does the one used last, or a group that alone exceeds the budget would be
+    /// read again for every SEND.
     pub(super) fn evict_indexes(&mut self) {
         let (now_ms, budget) = (self.now.mono_ms, self.config.index_bytes_max);
         let target = budget - budget / 16;
@@ -245,10 +259,21 @@ impl Weald {
             by_age.extend(unpinned.map(|(slot, group)| (group.used_ms, slot)));
             by_age.sort_unstable();
         }
+        let last_used_ms = by_age.last().map_or(0, |(used_ms, _)| *used_ms);
+        let answering = self
+            .answering
+            .iter()
+            .filter_map(|conn| match &self.sessions.get(*conn)?.waiting {
+                Waiting::Answer(answer) => Some(answer.group),
+                _ => None,
+            });
+        let answering: BTreeSet<u32> = answering.collect();
         for whole in [false, true] {
             for &(used_ms, slot) in &by_age {
                 let group = &mut self.groups[slot as usize];
-                let is_idle = used_ms + IN_USE_MS <= now_ms && group.reads.is_empty();
+                let is_idle = (used_ms < last_used_ms || used_ms + PINNED_MS <= now_ms)
+                    && group.reads.is_empty()
+                    && !answering.contains(&slot);
                 for loaded in [&mut group.envelopes, &mut group.handshakes] {
                     let (Loaded::Warm(index), true) = (&mut *loaded, total > target) else {
                         continue;

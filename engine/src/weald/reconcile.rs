@@ -99,7 +99,7 @@ impl Weald {
         fx: &mut dyn Effects,
         begin: impl FnOnce(u64, usize) -> Making,
     ) {
-        if !self.has_index(conn, slot, Kind::ENVELOPES, message, fx) {
+        if !self.has_index(conn, slot, message, fx) {
             return;
         }
         self.metrics.recon_rounds.add(1);

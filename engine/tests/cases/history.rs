@@ -73,3 +73,25 @@ fn recon_reads_evicted_pages_and_a_repeat_reads_none() {
     w.stored(a, group(1), &distinct(0));
     assert_eq!(w.store.index_entries(), read + PAGE, "pages were evicted");
 }
+
+#[test]
+fn a_cold_recon_reads_the_index_once() {
+    let (mut w, a, _) = restarted(usize::MAX);
+    w.reconcile(a, group(1), &mut Vec::new());
+    assert_eq!(w.store.index_entries(), HISTORY);
+}
+
+#[test]
+fn the_budget_evicts_a_subscribed_group_that_is_being_written_to() {
+    let (mut w, a, b) = restarted(1);
+    w.subscribe(b, group(1), HISTORY as u64);
+    for _ in 0..3 {
+        assert_eq!(w.stored(a, group(1), &distinct(0)), 1);
+        w.advance(1);
+        w.stored(a, group(2), b"used last");
+        w.advance(6_000);
+    }
+    assert!(w.store.index_entries() >= 2 * HISTORY);
+    w.stored(a, group(1), b"new");
+    assert_eq!(only(w.got(b)).push_seq(), Some(HISTORY as u64 + 1));
+}
