@@ -6,7 +6,7 @@ use super::process;
 use super::ready::Readiness;
 use crate::running::{Counters, Running};
 use drover_engine::metrics::{Counter, Metrics as EngineMetrics};
-use drover_transport::{CLOSE_REASON_LABELS, Snapshot};
+use drover_transport::{CLOSE_REASON_LABELS, Histogram, Relay, Snapshot};
 use drover_wire::weald::error::Code;
 use std::fmt::Write as _;
 use std::time::UNIX_EPOCH;
@@ -64,6 +64,21 @@ impl Page {
             format!("{{{}}}", labels.join(","))
         };
         let _ = writeln!(self.0, "{name}{labels} {value}");
+    }
+
+    /// The samples of one histogram.
+    pub(crate) fn histogram(&mut self, name: &str, labels: &[(&str, &str)], histogram: &Histogram) {
+        for (bound, count) in &histogram.buckets {
+            let bound = bound.to_string().replace("inf", "+Inf");
+            self.sample(
+                &format!("{name}_bucket"),
+                &[labels, &[("le", &bound)]].concat(),
+                *count as f64,
+            );
+        }
+        let count = histogram.buckets.last().map_or(0, |(_, count)| *count);
+        self.sample(&format!("{name}_sum"), labels, histogram.sum);
+        self.sample(&format!("{name}_count"), labels, count as f64);
     }
 
     /// A gauge without labels.
@@ -156,6 +171,15 @@ pub(super) fn page(running: &Running, ready: &Readiness) -> String {
         engine(&mut page, &counters.engines);
         calls(&mut page, running, &counters);
         collector(&mut page, running, &counters.engines);
+    }
+    if let Some(turns) = running.with_relay(Relay::turn_durations) {
+        let name = "drover_shard_turn_seconds";
+        page.family(
+            name,
+            "histogram",
+            "Duration of the turns of the shard loops, without the wait for events.",
+        );
+        page.histogram(name, &[], &turns);
     }
     wakes(&mut page, running);
     page.counter(

@@ -107,14 +107,7 @@ pub(crate) fn metrics(running: &Running, page: &mut Page) {
         let name = format!("drover_quic_{name}");
         page.family(&name, "histogram", help);
         for profile in &profiles {
-            let (label, histogram) = (("profile", &*profile.name), &profile.histograms[at]);
-            for (bound, count) in &histogram.buckets {
-                let bound = bound.to_string().replace("inf", "+Inf");
-                page.sample(&format!("{name}_bucket"), &[label, ("le", &bound)], *count as f64);
-            }
-            let count = histogram.buckets.last().map_or(0, |(_, count)| *count);
-            page.sample(&format!("{name}_sum"), &[label], histogram.sum);
-            page.sample(&format!("{name}_count"), &[label], count as f64);
+            page.histogram(&name, &[("profile", &profile.name)], &profile.histograms[at]);
         }
     }
 }

@@ -18,7 +18,7 @@
 //! | `pages` | what the binary adds to the pages of `http` |
 //! | `listen`, `half_open_limit`, `connection_limit` | binding and accepting; how many sockets and connections there may be |
 //! | `mailbox`, `offload`, `stop` | how other threads reach a shard, what is computed elsewhere, stopping |
-//! | `clock`, `timers`, `chunk`, `metrics` | time, deadlines, the read buffer, what is counted |
+//! | `clock`, `timers`, `chunk`, `metrics`, `histogram` | time, deadlines, the read buffer, what is counted |
 //! | [`noise`] | Noise over TCP, as a framing |
 //! | [`federation`] | the listeners of the federation hub |
 //!
@@ -39,6 +39,7 @@ pub mod federation;
 mod framing;
 mod front_end;
 mod half_open_limit;
+mod histogram;
 pub mod http;
 mod input;
 mod io;
@@ -90,6 +91,7 @@ pub use connection_limit::ConnectionLimit;
 pub use framing::{Framing, Handshake, NewFraming};
 pub use front_end::{FramedListener, Transport, WebSocketListener};
 pub use half_open_limit::{DESCRIPTORS_RESERVED, descriptors_of_shards};
+pub use histogram::Histogram;
 pub use io::{Io, IoDriver};
 pub use metrics::{CLOSE_REASON_LABELS, Snapshot};
 pub use pages::{Page, PublicPages};

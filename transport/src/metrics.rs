@@ -3,9 +3,18 @@
 
 use crate::connection_limit::Refusal;
 use crate::driver::Buffers;
+use crate::histogram::{Buckets, Scale};
 use crate::schedule::Class;
 use drover_engine::effects::CloseReason;
 use drover_engine::metrics::Counter;
+
+/// Of [`Metrics::turn_us`].
+pub(crate) const TURN_SCALE: Scale = Scale(
+    [
+        250, 500, 1_000, 2_000, 3_000, 5_000, 10_000, 25_000, 100_000, 500_000,
+    ],
+    1e6,
+);
 
 /// What one shard counts.
 #[derive(Debug, Default)]
@@ -36,6 +45,7 @@ pub(crate) struct Metrics {
     pub(crate) transport_failures: Counter,
     pub(crate) oversize: Counter,
     pub(crate) turns: Counter,
+    pub(crate) turn_us: Buckets,
     pub(crate) receive_slots: Counter,
     pub(crate) receive_slots_renewed: Counter,
     pub(crate) receive_starved: Counter,
@@ -201,6 +211,7 @@ impl Snapshot {
             transport_failures,
             oversize,
             turns,
+            turn_us: _,
             receive_slots,
             receive_slots_renewed,
             receive_starved,

@@ -37,5 +37,6 @@ pub(crate) use listener::Profile;
 pub use listener::{Application, QuicListener};
 pub(crate) use port::Port;
 pub use qlog::{Qlog, QlogFilter};
-pub use stats::{COUNTERS, HISTOGRAMS, Histogram, PathReport, ProfileReport};
+
+pub use stats::{COUNTERS, HISTOGRAMS, PathReport, ProfileReport};
 pub use tuning::{Congestion, Tuning};

@@ -195,6 +195,11 @@ impl Relay {
         snapshot
     }
 
+    /// How long the turns of the shard loops took, in seconds.
+    pub fn turn_durations(&self) -> crate::Histogram {
+        crate::metrics::TURN_SCALE.sum(self.metrics.iter().map(|metrics| &metrics.turn_us))
+    }
+
     /// The figures of each QUIC listener.
     pub fn quic_profiles(&self) -> Vec<ProfileReport> {
         self.quic.iter().map(|profile| profile.report()).collect()

@@ -9,6 +9,7 @@ use crate::driver::{Driver, Ready};
 use crate::front_end::Listener;
 use crate::listen::Spare;
 use crate::mailbox::{Mailbox, ShardEvent};
+use crate::metrics::TURN_SCALE;
 use crate::schedule::{Class, Schedule, Share};
 use crate::shard_io::ShardIo;
 use crate::stop::Stop;
@@ -94,6 +95,7 @@ impl<D: Driver> Turn<D> {
             self.io.metrics.turns.add(1);
             self.io.metrics.count_buffers(self.io.sockets.tcp.buffers());
             ended = Instant::now();
+            TURN_SCALE.observe(&self.io.metrics.turn_us, (ended - began).as_micros() as u64);
             rest = self.pace.rest(began, ended, messages);
         }
         // Whoever is still here after the deadline is cut off.

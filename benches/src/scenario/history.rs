@@ -31,23 +31,25 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let group = bench.workspace.groups(1)[0];
         let items = recon::stored(&bench, group, args.size_or(SIZE_BYTES), envelopes)?;
         let mut client = recon::Client::new(group, items, args.missing);
-        let mut reconcile = |bench: &Bench| Ok(client.connection(bench, Duration::ZERO, 1)?.0);
+        let reconcile = |client: &mut recon::Client, bench: &Bench| {
+            bench.counting_turns(|| Ok(client.connection(bench, Duration::ZERO, 1)?.0))
+        };
 
         // Once beside other SENDs for their waits, and once alone for the CPU time.
         bench.restart()?;
-        let waits = beside_sends(args, &bench, &mut reconcile)?.extra;
+        let waits = beside_sends(args, &bench, |bench| reconcile(&mut client, bench))?.extra;
         bench.restart()?;
         thread::sleep(RAMP);
-        let (mut first, repeat) = (reconcile(&bench)?, reconcile(&bench)?);
+        let mut first = reconcile(&mut client.clone(), &bench)?;
+        // The same envelopes are missing again, and then others, which shifts the bounds of every range.
+        let (repeat, other) = (reconcile(&mut client, &bench)?, reconcile(&mut client, &bench)?);
         let cpu_ms = |run: &Run| run.server.map_or(f64::NAN, |time| time.ran_ns as f64 / 1e6);
-        first.extra = [
-            waits,
-            vec![
-                ("cpu_ms_each", cpu_ms(&first)),
-                ("repeat_cpu_ms", cpu_ms(&repeat)),
-            ],
-        ]
-        .concat();
+        let cpu = [
+            ("cpu_ms_each", cpu_ms(&first)),
+            ("repeat_cpu_ms", cpu_ms(&repeat)),
+            ("other_cpu_ms", cpu_ms(&other)),
+        ];
+        first.extra.extend(waits.into_iter().chain(cpu));
 
         bench.restart()?;
         let send = beside_sends(args, &bench, |bench| first_send(bench, group))?;

@@ -26,7 +26,7 @@ mod writer;
 
 use crate::error::Error;
 use crate::link::Target;
-use crate::measure::Row;
+use crate::measure::{Row, Run};
 use crate::net::{Load, Net};
 use crate::options::Options;
 use crate::process::Process;
@@ -110,6 +110,29 @@ impl Bench {
         spawn::private_page(self.private.as_ref()?, "/metrics", None)
     }
 
+    /// Runs `work`, and adds how many turns the relay's shards made meanwhile and how many of them were long.
+    fn counting_turns(&self, work: impl FnOnce() -> Result<Run, Error>) -> Result<Run, Error> {
+        let read = || {
+            let page = self.metrics()?;
+            let up_to = |bound| {
+                let name = format!("drover_shard_turn_seconds_bucket{{le=\"{bound}\"}} ");
+                page.lines()
+                    .find_map(|line| line.strip_prefix(&name)?.parse::<f64>().ok())
+            };
+            let all = up_to("+Inf")?;
+            Some([
+                ("turns", all),
+                ("turns_above_2_ms", all - up_to("0.002")?),
+                ("turns_above_5_ms", all - up_to("0.005")?),
+            ])
+        };
+        let (before, mut run, after) = (read(), work()?, read());
+        let counts = before.into_iter().flatten().zip(after.into_iter().flatten());
+        run.extra
+            .extend(counts.map(|((name, before), (_, after))| (name, after - before)));
+        Ok(run)
+    }
+
     /// What the shards of a spawned relay run on, if it says so.
     fn driver(&self) -> Option<String> {
         self.relay.as_ref()?.driver()
@@ -162,6 +185,6 @@ fn turn_until<L: Load>(
 }
 
 /// A row whose name is that of a must-reach figure.
-fn row(name: &'static str, what: String, runs: Vec<crate::measure::Run>) -> Row {
+fn row(name: &'static str, what: String, runs: Vec<Run>) -> Row {
     Row::new(name, what, runs)
 }

@@ -124,6 +124,7 @@ pub(super) fn stored(
     Ok(items)
 }
 
+#[derive(Clone)]
 pub(super) struct Client {
     group: GroupId,
     /// All there is, ascending.

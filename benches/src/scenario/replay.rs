@@ -107,6 +107,10 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
             return Err(Error::Unexpected(format!("no PUSH within {PASS_TIMEOUT:?}")));
         } else if progress.1.elapsed() > STALL && load.in_batch > 0 {
             stalls += 1;
+            // The same length twice is the relay's own bound.
+            if load.in_batch == stalled_at_max {
+                load.batch_max = load.in_batch;
+            }
             stalled_at_max = stalled_at_max.max(load.in_batch);
             progress.1 = Instant::now();
             load.due = true;

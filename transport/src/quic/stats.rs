@@ -2,6 +2,7 @@
 
 use super::link::Link;
 use super::listener::Profile;
+use crate::histogram::{Buckets, Histogram, Scale};
 use drover_engine::core::Counter;
 use std::net::SocketAddr;
 use std::ops::Index;
@@ -9,7 +10,6 @@ use std::time::{Duration, Instant};
 
 /// An active connection's path is sampled this often.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-const BUCKETS: usize = 10;
 
 macro_rules! counters {
     ($($count:ident $name:literal $help:literal,)*) => {
@@ -43,21 +43,27 @@ counters! {
     Panics "panics" "Panics caught in the QUIC library.",
 }
 
-const MICROSECONDS: [u64; BUCKETS] = [
-    1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
-];
-const WINDOWS: [u64; BUCKETS] = [
-    4 << 10,
-    8 << 10,
-    16 << 10,
-    32 << 10,
-    64 << 10,
-    128 << 10,
-    256 << 10,
-    1 << 20,
-    4 << 20,
-    16 << 20,
-];
+const MICROSECONDS: Scale = Scale(
+    [
+        1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
+    ],
+    1e6,
+);
+const WINDOWS: Scale = Scale(
+    [
+        4 << 10,
+        8 << 10,
+        16 << 10,
+        32 << 10,
+        64 << 10,
+        128 << 10,
+        256 << 10,
+        1 << 20,
+        4 << 20,
+        16 << 20,
+    ],
+    1.0,
+);
 
 /// Name and description of each of [`ProfileReport::histograms`].
 pub const HISTOGRAMS: &[(&str, &str)] = &[
@@ -74,8 +80,7 @@ pub const HISTOGRAMS: &[(&str, &str)] = &[
         "Congestion window, sampled once a second per active connection.",
     ),
 ];
-/// Of each histogram: the bounds of its buckets, and how many of their units make the one in its name.
-const SCALES: [([u64; BUCKETS], f64); 3] = [(MICROSECONDS, 1e6), (MICROSECONDS, 1e6), (WINDOWS, 1.0)];
+const SCALES: [Scale; 3] = [MICROSECONDS, MICROSECONDS, WINDOWS];
 
 #[derive(Clone, Copy)]
 enum Measure {
@@ -90,8 +95,7 @@ enum Measure {
 pub(super) struct Stats {
     pub(super) connections: Counter,
     counters: [Counter; COUNTERS.len()],
-    /// Buckets and sum.
-    histograms: [([Counter; BUCKETS + 1], Counter); SCALES.len()],
+    histograms: [Buckets; SCALES.len()],
 }
 
 /// A link's last sample.
@@ -113,9 +117,7 @@ impl Index<Count> for Stats {
 
 impl Stats {
     fn observe(&self, measure: Measure, value: u64) {
-        let (buckets, sum) = &self.histograms[measure as usize];
-        buckets[SCALES[measure as usize].0.partition_point(|bound| *bound < value)].add(1);
-        sum.add(value);
+        SCALES[measure as usize].observe(&self.histograms[measure as usize], value);
     }
 
     pub(super) fn connected(&self, link: &mut Link) {
@@ -153,15 +155,6 @@ impl Stats {
     }
 }
 
-/// A distribution.
-#[derive(Clone, Debug)]
-pub struct Histogram {
-    /// Upper bounds with cumulative counts. The last bound is infinite.
-    pub buckets: Vec<(f64, u64)>,
-    /// The sum of all values.
-    pub sum: f64,
-}
-
 /// One listener's figures, over all shards.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -182,20 +175,8 @@ impl Profile {
     pub(crate) fn report(&self) -> ProfileReport {
         let sum =
             |of: &dyn Fn(&Stats) -> &Counter| self.stats.iter().map(|stats| of(stats).get()).sum::<u64>();
-        let histogram = |(at, (bounds, scale)): (usize, ([u64; BUCKETS], f64))| {
-            let bounds = bounds
-                .into_iter()
-                .map(|bound| bound as f64 / scale)
-                .chain([f64::INFINITY]);
-            let buckets = bounds.enumerate().scan(0, |count, (bucket, bound)| {
-                *count += sum(&|stats| &stats.histograms[at].0[bucket]);
-                Some((bound, *count))
-            });
-            Histogram {
-                buckets: buckets.collect(),
-                sum: sum(&|stats| &stats.histograms[at].1) as f64 / scale,
-            }
-        };
+        let histogram =
+            |(at, scale): (usize, Scale)| scale.sum(self.stats.iter().map(|stats| &stats.histograms[at]));
         ProfileReport {
             name: self.config.name.clone(),
             address: self.address,

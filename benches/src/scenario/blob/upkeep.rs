@@ -23,7 +23,7 @@ const PROBE_PAUSE: Duration = Duration::from_micros(200);
 const ENVELOPE_BYTES: usize = 4096;
 
 /// Loads and collects a workspace of `--envelopes` unclaimed objects, while another one on the same shard asks a question
-/// that needs no store. The longest round trip, plus the pause between two, bounds the longest turn.
+/// that needs no store.
 pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     args.env
@@ -44,24 +44,27 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
     let (invite, code) = relay.mint("probe.example")?;
     let other = Workspace::join(&bench.target, &invite, &code, 1)?;
     let mut probe = other.connect(&bench.target, 0, other.root())?;
-    let (window, mut waits) = (Window::open(None)?, latencies());
-    let summary = thread::scope(|scope| {
-        let pass = scope.spawn(|| relay.sweep());
-        while !pass.is_finished() {
-            let asked = Instant::now();
-            probe.send(&encoded(&Frame::Wake(Wake::Query)))?;
-            probe.answer(|_| Some(()))?;
-            record(&mut waits, asked.elapsed().as_nanos() as u64, 1);
-            thread::sleep(PROBE_PAUSE);
-        }
-        Ok::<_, Error>(joined(pass).unwrap_or_default())
-    })?;
     let objects = devices * PUTS_PER_DEVICE;
-    if !summary.contains(&format!("\"blobs_deleted\":{objects},")) {
-        return Err(Error::Unexpected(format!("the pass reported {summary}")));
-    }
-    let mut run = window.close(objects as u64, waits)?;
-    run.extra = vec![("max_ms", run.latencies.max() as f64 / 1e6)];
+    let run = bench.counting_turns(|| {
+        let (window, mut waits) = (Window::open(None)?, latencies());
+        let summary = thread::scope(|scope| {
+            let pass = scope.spawn(|| relay.sweep());
+            while !pass.is_finished() {
+                let asked = Instant::now();
+                probe.send(&encoded(&Frame::Wake(Wake::Query)))?;
+                probe.answer(|_| Some(()))?;
+                record(&mut waits, asked.elapsed().as_nanos() as u64, 1);
+                thread::sleep(PROBE_PAUSE);
+            }
+            Ok::<_, Error>(joined(pass).unwrap_or_default())
+        })?;
+        if !summary.contains(&format!("\"blobs_deleted\":{objects},")) {
+            return Err(Error::Unexpected(format!("the pass reported {summary}")));
+        }
+        let mut run = window.close(objects as u64, waits)?;
+        run.extra = vec![("max_ms", run.latencies.max() as f64 / 1e6)];
+        Ok(run)
+    })?;
     Ok(vec![row(
         "blob-collect",
         format!("{objects} objects collected; round trips beside it"),

@@ -1,0 +1,66 @@
+//! Histograms that one shard writes and any thread sums.
+
+use drover_engine::core::Counter;
+
+const BOUNDS: usize = 10;
+
+/// The upper bounds of the buckets, and how many of their units make the reported one.
+pub(crate) struct Scale(pub(crate) [u64; BOUNDS], pub(crate) f64);
+
+/// One shard's part of a histogram.
+#[derive(Debug, Default)]
+pub(crate) struct Buckets {
+    counts: [Counter; BOUNDS + 1],
+    sum: Counter,
+}
+
+/// A distribution.
+#[derive(Clone, Debug)]
+pub struct Histogram {
+    /// Upper bounds with cumulative counts. The last bound is infinite.
+    pub buckets: Vec<(f64, u64)>,
+    /// The sum of all values.
+    pub sum: f64,
+}
+
+impl Scale {
+    pub(crate) fn observe(&self, buckets: &Buckets, value: u64) {
+        buckets.counts[self.0.partition_point(|bound| *bound < value)].add(1);
+        buckets.sum.add(value);
+    }
+
+    pub(crate) fn sum<'a>(&self, shards: impl Iterator<Item = &'a Buckets> + Clone) -> Histogram {
+        let bounds = self
+            .0
+            .iter()
+            .map(|bound| *bound as f64 / self.1)
+            .chain([f64::INFINITY]);
+        let buckets = bounds.enumerate().scan(0, |count, (at, bound)| {
+            *count += shards.clone().map(|shard| shard.counts[at].get()).sum::<u64>();
+            Some((bound, *count))
+        });
+        Histogram {
+            buckets: buckets.collect(),
+            sum: shards.map(|shard| shard.sum.get()).sum::<u64>() as f64 / self.1,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_include_their_bound_and_accumulate_over_shards() {
+        let (scale, shards) = (
+            Scale([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], 2.0),
+            <[Buckets; 2]>::default(),
+        );
+        for (shard, value) in [(0, 2), (1, 3), (1, 11)] {
+            scale.observe(&shards[shard], value);
+        }
+        let Histogram { buckets, sum } = scale.sum(shards.iter());
+        assert_eq!(buckets[..3], [(0.5, 0), (1.0, 1), (1.5, 2)]);
+        assert_eq!((buckets[BOUNDS], sum), ((f64::INFINITY, 3), 8.0));
+    }
+}
