@@ -23,10 +23,11 @@ mod lease;
 mod log;
 mod metrics;
 mod queue;
+mod replication;
 mod schema;
 mod session;
 
-pub use schema::Replication;
+pub use replication::Replication;
 
 use self::cache::Cache;
 use self::lease::Origin;

@@ -51,7 +51,9 @@ impl Command {
             Self::Snapshot { .. } if !config.is_embedded() => {
                 embedded_only("snapshot", "drover export or nodetool snapshot")
             }
-            Self::Repair { .. } if !config.is_embedded() => embedded_only("repair", "nodetool repair"),
+            Self::Repair { .. } if !config.is_embedded() => {
+                embedded_only("repair", "nodetool repair (on tablets, nodetool cluster repair)")
+            }
             Self::Verify => store_check::verify(&config, out),
             Self::Snapshot { folder } => snapshot(&config, &folder, out),
             Self::Repair { folder } => store_check::repair(&config, &folder, out),

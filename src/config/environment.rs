@@ -6,6 +6,9 @@ use super::table::{IMAGE_DIGEST, PREFIXES, Section, keys};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+/// Variables of the test suite, which a relay may inherit.
+const TEST_PREFIX: &str = "DROVER_TEST_";
+
 /// A process environment: names and values.
 pub type Environment = Vec<(OsString, OsString)>;
 
@@ -26,7 +29,7 @@ pub(crate) fn read(environment: &Environment) -> Result<Stated, ConfigError> {
     let mut stated = Stated::default();
     for (name, value) in environment {
         let name = name.to_string_lossy().replace('\u{feff}', "");
-        let ours = PREFIXES.iter().any(|p| name.starts_with(p));
+        let ours = PREFIXES.iter().any(|p| name.starts_with(p)) && !name.starts_with(TEST_PREFIX);
         if !ours || is_service_link(&name, &value.to_string_lossy()) {
             continue;
         }
@@ -138,6 +141,7 @@ mod tests {
         for (name, value) in [
             ("WEALD_HOSTNAME", "x"),
             ("PATH", "/bin"),
+            ("DROVER_TEST_CQL", "127.0.0.1:9042"),
             ("TRUESEAL_RELAY_STORE_TYPE", "sqlite"),
             ("DROVER_SERVICE_HOST", "10.0.0.1"),
             ("DROVER_SERVICE_PORT", "8443"),

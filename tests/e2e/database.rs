@@ -195,3 +195,113 @@ async fn three_nodes_killing_one_loses_nothing_and_writes_go_on() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "suspends the database: run by tests/services/cql-tests"]
+async fn one_node_a_stalled_database_pushes_back_on_the_socket() {
+    const OFFERED: u32 = 1024;
+    let relay = Relay::start(&[
+        ("WEALD_RELAY_SEND_BYTES_PER_MINUTE", "1000000000000"),
+        ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "1000000"),
+        ("WEALD_RELAY_GROUP_INGRESS_BYTES_PER_MINUTE", "0"),
+        ("WEALD_RELAY_WORKSPACE_INGRESS_BYTES_PER_MINUTE", "0"),
+        ("DROVER_SCYLLA_TIMEOUT", "60s"),
+    ]);
+    let (workspace, founder) = relay.found(&[]).await;
+    let mut connection = Connection::connect(&relay.endpoint(), &founder, &Hello::groups([workspace.root()]))
+        .await
+        .unwrap();
+    let envelope =
+        |n: u32| SealedEnvelope::new(workspace.root(), 1, n.to_be_bytes().repeat(64 << 10)).unwrap();
+    connection.send_envelope(&envelope(OFFERED)).await.unwrap();
+    cassandra("pause");
+    let mut taken = 0;
+    while taken < OFFERED {
+        let frame = Frame::Send {
+            envelope: &envelope(taken).encode(),
+        };
+        // Blocking has no event of its own.
+        match tokio::time::timeout(Duration::from_secs(1), connection.send(&frame)).await {
+            Ok(Ok(())) => taken += 1,
+            _ => break,
+        }
+    }
+    cassandra("resume");
+    assert!(
+        (1..OFFERED / 2).contains(&taken),
+        "the relay read {taken} envelopes of 256 KiB"
+    );
+    let answer = connection.recv().await.unwrap();
+    assert!(matches!(answer.frame(), Ok(Frame::SendAck { seq: 2, .. })));
+}
+
+#[test]
+#[ignore = "starts a database of its own: run by tests/services/cql-tests"]
+fn one_node_with_tls_and_a_password() {
+    struct Node(tempfile::TempDir);
+    impl Node {
+        fn script(&self, action: &str) -> Command {
+            let mut command = Command::new(CASSANDRA);
+            command
+                .arg(action)
+                .env("DROVER_TEST_CASSANDRA_DIR", self.0.path().join("node"));
+            command
+        }
+    }
+    impl Drop for Node {
+        fn drop(&mut self) {
+            let _ = self.script("stop").status();
+        }
+    }
+    let node = Node(tempfile::tempdir().unwrap());
+    let folder = node.0.path();
+    for name in ["node.pem", "other.pem"] {
+        let made = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
+        std::fs::write(
+            folder.join(name),
+            made.signing_key.serialize_pem() + &made.cert.pem(),
+        )
+        .unwrap();
+    }
+    let yaml = format!(
+        "authenticator: PasswordAuthenticator\nclient_encryption_options: {{enabled: true, optional: true, keystore: {:?}, \
+         ssl_context_factory: {{class_name: org.apache.cassandra.security.PEMBasedSslContextFactory}}}}",
+        folder.join("node.pem")
+    );
+    let started = node
+        .script("start")
+        .env("DROVER_TEST_CASSANDRA_YAML", yaml)
+        .output()
+        .unwrap();
+    assert!(
+        started.status.success(),
+        "{}",
+        String::from_utf8_lossy(&started.stderr)
+    );
+    let url = [(
+        URL.into(),
+        format!(
+            "scylla://{}/relay",
+            String::from_utf8_lossy(&started.stdout).trim()
+        ),
+    )];
+    let migrate = |password, trusted| {
+        let mut command = Command::new(PROGRAM);
+        settings(&mut command, folder, "127.0.0.1:0", "127.0.0.1:0", &url);
+        let values = [
+            ("USER", "cassandra"),
+            ("PASSWORD", password),
+            ("TLS", "on"),
+            ("CA_FILE", trusted),
+            ("CONSISTENCY", "quorum"),
+        ];
+        command
+            .arg("migrate")
+            .envs(values.map(|(name, value)| (format!("DROVER_SCYLLA_{name}"), value)));
+        command
+    };
+    assert_fails(migrate("cassandra", "other.pem"), 69, "certificate");
+    assert_fails(migrate("wrong", "node.pem"), 69, "password");
+    // The node creates its first role in the background.
+    assert!((0..50).any(|_| migrate("cassandra", "node.pem").status().unwrap().success()));
+}

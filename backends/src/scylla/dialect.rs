@@ -13,6 +13,9 @@ const BATCH_BYTES: usize = 1 << 20;
 pub(super) const IN_VALUES: usize = 100;
 /// Before release 2025.4, ScyllaDB has no lightweight transactions on tablets. Cassandra rejects the option.
 pub(super) const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
+/// A tombstone has to outlive delayed writes. ScyllaDB's `repair` mode drops it at once if there is one replica; this mode
+/// is Cassandra's only one.
+pub(super) const KEEP_TOMBSTONES: &str = " WITH tombstone_gc = {'mode': 'timeout'}";
 
 /// How many records of these sizes go into the next batch. A large one goes alone.
 pub(super) fn batch_len(sizes: impl Iterator<Item = usize>) -> usize {
@@ -47,9 +50,10 @@ where
 
 /// What to do about a conditional write that was rejected because of tablets.
 pub(super) fn tablets_advice(message: &str, keyspace: &str) -> Option<String> {
-    message.contains("tablets").then(|| format!(
+    (message.contains("tablets") && message.contains("LWT")).then(|| format!(
         "keyspace {keyspace} uses tablets, on which this ScyllaDB release has no lightweight transactions. \
-         Upgrade to 2025.4 or later, or drop the keyspace and run: CREATE KEYSPACE {keyspace} WITH replication = \
+         Upgrade to 2025.4 or later, or make sure that tablets_mode_for_new_keyspaces is not enforced, drop the \
+         keyspace and run: CREATE KEYSPACE {keyspace} WITH replication = \
          {{'class': 'NetworkTopologyStrategy', 'replication_factor': 3}}{WITHOUT_TABLETS}"
     ))
 }
@@ -107,6 +111,6 @@ mod tests {
     fn a_refusal_because_of_tablets_gets_the_statement_that_helps() {
         let advice = tablets_advice("LWT is not yet supported with tablets", "relay").expect("valid");
         assert!(advice.contains("CREATE KEYSPACE relay") && advice.ends_with(WITHOUT_TABLETS));
-        assert_eq!(tablets_advice("Undefined column name", "relay"), None);
+        assert_eq!(tablets_advice("Too few racks for tablets", "relay"), None);
     }
 }

@@ -7,11 +7,14 @@ use super::schema::{Query, Schema};
 use super::session::{Cql, Fault};
 use super::{ConnectError, Result, unique};
 use drover_storage::{Health, StoreError};
+use futures_util::future::select_ok;
 use scylla::errors::DbError;
 use scylla::policies::timestamp_generator::TimestampGenerator as _;
+use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -21,6 +24,9 @@ const LEASE: Duration = Duration::from_secs(8);
 const VALID: Duration = Duration::from_secs(6);
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
+/// How long a contact point may take to accept a connection. TCP would repeat a lost SYN at ever longer intervals.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
+const DEFAULT_PORT: u16 = 9042;
 /// At most one failed request is logged in this time.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
@@ -141,9 +147,19 @@ impl Cql {
         if !self.is_writer {
             return closed.await;
         }
+        let hold = async {
+            // A new session abandons a renewal that hangs on the old one.
+            while self.health() != LOST {
+                tokio::select! {
+                    () = self.monitor() => {}
+                    () = self.reconnect_after_outage() => self.lease.failure.notify_one(),
+                }
+            }
+            std::future::pending().await
+        };
         tokio::select! {
             () = closed => {}
-            _ = async { tokio::join!(self.monitor(), self.reconnect_while_down()) } => {}
+            () = hold => {}
         }
         let _ = timeout(RENEW_EVERY, self.set_holder(None)).await;
     }
@@ -192,14 +208,40 @@ impl Cql {
         Health::Ready
     }
 
-    async fn reconnect_while_down(&self) {
+    /// Returns when it has replaced the session. After a silent outage the old connections still look open.
+    async fn reconnect_after_outage(&self) {
+        let mut was_unreachable = false;
         loop {
             sleep(RETRY_EVERY).await;
-            let cluster = self.connection.load().session.get_cluster_state();
-            if self.health() == DOWN && !cluster.get_nodes_info().iter().any(|node| node.is_connected()) {
-                let _ = timeout(3 * self.options.timeout, self.reconnect()).await;
+            let is_overdue = self.lease.state().valid_until < Instant::now() + (VALID - 2 * RENEW_EVERY);
+            if !is_overdue && self.health() != DOWN {
+                was_unreachable = false;
+            } else if !self.is_reachable().await {
+                was_unreachable = true;
+            } else {
+                let cluster = self.connection.load().session.get_cluster_state();
+                if (was_unreachable || !cluster.get_nodes_info().iter().any(|node| node.is_connected()))
+                    && let Ok(Ok(())) = timeout(3 * self.options.timeout, self.reconnect()).await
+                {
+                    return;
+                }
             }
         }
+    }
+
+    /// Whether any contact point accepts a TCP connection.
+    async fn is_reachable(&self) -> bool {
+        let attempts = self.options.hosts.iter().map(|host| {
+            Box::pin(async move {
+                match TcpStream::connect(host).await {
+                    Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                        TcpStream::connect((host.trim_matches(['[', ']']), DEFAULT_PORT)).await
+                    }
+                    connected => connected,
+                }
+            })
+        });
+        matches!(timeout(PROBE_TIMEOUT, select_ok(attempts)).await, Ok(Ok(_)))
     }
 
     /// [`drover_storage::Store::first_seq`]. Imported data gets a new one when a writer first opens it. Also returns whether an

@@ -4,7 +4,7 @@
 //! the two kinds against each other.
 
 use super::session::startup_error;
-use super::{ConnectError, Mode, Options, dialect};
+use super::{ConnectError, Mode, Options, Replication, dialect};
 use futures_util::future::try_join_all;
 use scylla::client::session::Session;
 use scylla::deserialize::row::DeserializeRow;
@@ -112,60 +112,6 @@ fn qualified(text: &str, options: &Options) -> String {
     text.replace('$', &format!("\"{}\"", options.keyspace))
 }
 
-/// Replicas per datacenter: `3` for all of them, or `east:3,west:3`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replication(Vec<(String, usize)>);
-
-const EVERY_DATACENTER: &str = "replication_factor";
-
-impl std::str::FromStr for Replication {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let factor = |item: &str| {
-            let (name, count) = item.trim().split_once(':').unwrap_or((EVERY_DATACENTER, text));
-            let is_name = !name.is_empty()
-                && name
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-            let count = count.trim().parse().ok().filter(|count| is_name && *count > 0)?;
-            Some((name.to_owned(), count))
-        };
-        let factors: Option<_> = text.split(',').map(factor).collect();
-        factors
-            .map(Self)
-            .ok_or_else(|| "must be a number of replicas, or a list such as east:3,west:3".to_owned())
-    }
-}
-
-impl Replication {
-    /// The fewest replicas in any datacenter that has some.
-    pub fn weakest(&self) -> usize {
-        self.0
-            .iter()
-            .map(|it| it.1)
-            .filter(|count| *count > 0)
-            .min()
-            .unwrap_or(0)
-    }
-
-    fn uniform(count: usize) -> Self {
-        Self(vec![(EVERY_DATACENTER.to_owned(), count)])
-    }
-
-    fn cql(&self) -> String {
-        let factors: Vec<_> = self
-            .0
-            .iter()
-            .map(|(name, count)| format!("'{name}': {count}"))
-            .collect();
-        format!(
-            "replication = {{'class': 'NetworkTopologyStrategy', {}}}",
-            factors.join(", ")
-        )
-    }
-}
-
 /// Unprepared requests about the keyspace as a whole.
 pub(super) struct Schema<'a>(pub(super) &'a Session, pub(super) &'a Options);
 
@@ -200,7 +146,10 @@ impl Schema<'_> {
             if !is_new && mode != Mode::Migrate {
                 return refuse(format!("lacks {what}: run drover migrate"));
             }
-            self.execute(&statement).await?;
+            match statement.starts_with("CREATE") {
+                true => self.create(&statement, dialect::KEEP_TOMBSTONES).await?,
+                false => self.execute(&statement).await?,
+            }
         }
         if version.is_none() && mode != Mode::Read {
             // Also shows whether conditional writes work here.
@@ -222,7 +171,8 @@ impl Schema<'_> {
         let (keyspace, replicas_min) = (&options.keyspace, options.replicas_min);
         let cluster = session.get_cluster_state();
         let mut nodes = BTreeMap::<_, usize>::new();
-        for node in cluster.get_nodes_info() {
+        // ScyllaDB's arbiter nodes own no tokens and hold no data.
+        for node in cluster.replica_locator().unique_nodes_in_global_ring() {
             *nodes
                 .entry(node.datacenter.as_deref().unwrap_or_default())
                 .or_default() += 1;
@@ -237,6 +187,7 @@ impl Schema<'_> {
                 nodes.keys()
             )));
         }
+        let datacenters: Vec<_> = nodes.keys().copied().collect();
         let query = format!(
             "SELECT replication, durable_writes FROM system_schema.keyspaces WHERE keyspace_name = '{keyspace}'"
         );
@@ -248,39 +199,42 @@ impl Schema<'_> {
             let factors = factors
                 .into_iter()
                 .filter_map(|(name, count)| Some((name, count.parse().ok()?)));
-            let wanted = options
-                .replication
-                .clone()
-                .filter(|it| it.weakest() >= replicas_min)
-                .unwrap_or(Replication::uniform(replicas_min));
-            let change = match is_durable {
-                false => "durable_writes = true".to_owned(),
-                true if Replication(factors.collect()).weakest() < wanted.weakest() => wanted.cql(),
-                true => return Ok(()),
+            let raised = Replication(factors.collect()).named(&datacenters).raised(
+                options.replication.as_ref(),
+                replicas_min,
+                options.datacenter.as_deref(),
+            );
+            let change = match (is_durable, raised) {
+                (false, _) => "durable_writes = true".to_owned(),
+                (true, Some(raised)) => raised.cql(),
+                (true, None) => return Ok(()),
             };
             return Err(ConnectError::Unusable(format!(
-                "keyspace {keyspace} is less durable than required. Run: ALTER KEYSPACE {keyspace} WITH {change}; then repair it"
+                "keyspace {keyspace} is less durable than required. Run: ALTER KEYSPACE {keyspace} WITH {change}; then repair it. On tablets, add one replica at a time"
             )));
         }
         let smallest = nodes.values().copied().min().unwrap_or(1);
         let replication = options
             .replication
             .clone()
-            .unwrap_or(Replication::uniform(smallest.min(3).max(replicas_min)));
+            .unwrap_or(Replication::uniform(smallest.min(3).max(replicas_min)))
+            .named(&datacenters);
         for (name, count) in &replication.0 {
-            let available = nodes.get(name.as_str()).copied().unwrap_or(smallest);
+            let available = nodes.get(name.as_str()).copied().unwrap_or(0);
             if !(replicas_min..=available).contains(count) {
                 return Err(ConnectError::Unusable(format!(
-                    "cannot create keyspace {keyspace} with {count} replicas: at least {replicas_min} are required, and the datacenter has {available} node(s)"
+                    "cannot create keyspace {keyspace} with {count} replicas: at least {replicas_min} are required, and datacenter {name} has {available} node(s)"
                 )));
             }
         }
         let create = format!("CREATE KEYSPACE IF NOT EXISTS $ WITH {}", replication.cql());
-        match self
-            .execute(&format!("{create}{}", dialect::WITHOUT_TABLETS))
-            .await
-        {
-            Err(ConnectError::Unusable(_)) => self.execute(&create).await,
+        self.create(&create, dialect::WITHOUT_TABLETS).await
+    }
+
+    /// Executes a statement with an option of ScyllaDB's, or without it if the server rejects that.
+    async fn create(&self, statement: &str, option: &str) -> Result<(), ConnectError> {
+        match self.execute(&format!("{statement}{option}")).await {
+            Err(ConnectError::Unusable(_)) => self.execute(statement).await,
             created => created,
         }
     }
@@ -337,20 +291,4 @@ fn missing(found: &[Column]) -> Result<Vec<(String, String)>, ConnectError> {
         }
     }
     Ok(missing)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replication_is_a_number_or_a_list_of_datacenters() {
-        assert_eq!("3".parse(), Ok(Replication::uniform(3)));
-        let two: Replication = "east:3, eu-west:2".parse().expect("valid");
-        assert_eq!(two.weakest(), 2);
-        assert!(two.cql().ends_with("'east': 3, 'eu-west': 2}"));
-        for bad in ["", "0", "3,3", "east", ":3", "east:0", "a'b:3"] {
-            assert!(bad.parse::<Replication>().is_err(), "{bad}");
-        }
-    }
 }

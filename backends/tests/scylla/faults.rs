@@ -14,10 +14,15 @@ use std::time::{Duration, Instant};
 const VALUE: &[u8] = b"a control value";
 
 fn proxied() -> Option<(Keyspace, Proxy, Scylla)> {
+    proxied_with(|_| ())
+}
+
+fn proxied_with(adjust: impl FnOnce(&mut Options)) -> Option<(Keyspace, Proxy, Scylla)> {
     let keyspace = Keyspace::new()?;
     let proxy = Proxy::start(&keyspace.0.hosts[0]);
     let mut options = keyspace.0.clone();
     options.hosts = vec![proxy.address.to_string()];
+    adjust(&mut options);
     Some((keyspace, proxy, Scylla::open(options).unwrap()))
 }
 
@@ -113,11 +118,10 @@ fn writes_are_refused_during_an_outage_or_on_a_full_disk_and_work_afterwards() {
     let Some((_keyspace, proxy, store)) = proxied() else {
         return;
     };
-    for seq in [1, 2] {
-        if seq == 1 {
-            proxy.cut()
-        } else {
-            proxy.fail(b"", Fault::Reject)
+    for (seq, fault) in (1..).zip([None, Some(Fault::Reject), Some(Fault::Fail)]) {
+        match fault {
+            None => proxy.cut(),
+            Some(fault) => proxy.fail(b"", fault),
         }
         until(|| matches!(store.health(), Health::Degraded(_)));
         assert_eq!(
@@ -128,7 +132,22 @@ fn writes_are_refused_during_an_outage_or_on_a_full_disk_and_work_afterwards() {
         until(|| store.health() == Health::Ready);
         assert_eq!(append(&store, seq), Ok(()));
     }
-    assert_eq!(stored(&store, 1), [(1, 1), (2, 1)]);
+    assert_eq!(stored(&store, 1), [(1, 1), (2, 1), (3, 1)]);
+}
+
+#[test]
+fn recovery_from_a_silent_outage_waits_for_no_timeout() {
+    let Some((_keyspace, proxy, store)) = proxied_with(|options| options.timeout = Duration::from_secs(600))
+    else {
+        return;
+    };
+    proxy.silence();
+    until(|| store.health() != Health::Ready);
+    proxy.heal();
+    let healed = Instant::now();
+    until(|| store.health() == Health::Ready);
+    println!("ready {:?} after the network", healed.elapsed());
+    assert_eq!(append(&store, 1), Ok(()));
 }
 
 #[test]
@@ -140,6 +159,7 @@ fn each_realm_has_its_own_outcome_and_a_late_write_is_never_served() {
         (2, Fault::Reject, NotCommitted),
         (3, Fault::LoseAnswer, Unknown),
         (4, Fault::Delay, Unknown),
+        (5, Fault::Fail, Unknown),
     ] {
         assert_eq!(outcomes(&store, vec![one(key, 1, 1)]), [Ok(())]);
         proxy.fail(&[key; 32], fault);
@@ -291,9 +311,15 @@ fn an_unusable_keyspace_is_refused_with_the_remedy() {
 
     let mut demanding = keyspace.0.clone();
     demanding.replicas_min = 4;
-    assert!(unusable(&demanding).contains("ALTER KEYSPACE"));
+    let advice = unusable(&demanding);
     assert!(keyspace.execute("UPDATE $.meta SET version = 2 WHERE id = 0 IF EXISTS"));
     assert!(unusable(&keyspace.0).contains("upgrade Drover"));
+    assert!(keyspace.execute(&advice[advice.find("ALTER KEYSPACE").unwrap()..advice.find(';').unwrap()]));
+    // Now only the nodes are missing.
+    assert!(matches!(
+        Scylla::open(demanding),
+        Err(ConnectError::Unavailable(_))
+    ));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A TCP proxy in front of the database that interferes with chosen CQL requests.
 
+use socket2::{SockFilter, SockRef};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,6 +14,8 @@ const BATCH: u8 = 0x0d;
 pub(crate) enum Fault {
     /// It is rejected as invalid, as by a disk usage guardrail.
     Reject,
+    /// It is answered with a write failure, as by a ScyllaDB node whose disk is full.
+    Fail,
     /// It is applied, and answered with a write timeout.
     LoseAnswer,
     /// It is answered with a write timeout, and applied by [`Proxy::deliver_late`].
@@ -36,15 +39,17 @@ struct State {
 #[derive(Clone)]
 pub(crate) struct Proxy {
     pub(crate) address: SocketAddr,
+    listener: Arc<TcpListener>,
     server: String,
     state: Arc<Mutex<State>>,
 }
 
 impl Proxy {
     pub(crate) fn start(server: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = Arc::new(TcpListener::bind("127.0.0.1:0").unwrap());
         let proxy = Self {
             address: listener.local_addr().unwrap(),
+            listener: listener.clone(),
             server: server.into(),
             state: Arc::default(),
         };
@@ -77,7 +82,22 @@ impl Proxy {
             .for_each(|client| drop(client.shutdown(Shutdown::Both)));
     }
 
+    /// Drops every packet, as a failed network does. The open connections never recover.
+    pub(crate) fn silence(&self) {
+        let return_nothing = [SockFilter::new(0x06, 0, 0, 0)];
+        for socket in self
+            .state()
+            .clients
+            .iter()
+            .map(SockRef::from)
+            .chain([SockRef::from(&self.listener)])
+        {
+            socket.attach_filter(&return_nothing).unwrap();
+        }
+    }
+
     pub(crate) fn heal(&self) {
+        let _ = SockRef::from(&self.listener).detach_filter();
         let mut state = self.state();
         (state.rule, state.is_down) = (None, false);
     }
@@ -131,6 +151,7 @@ impl Proxy {
             let body: &[u8] = match fault {
                 Fault::Reject => b"\0\0\x22\0\0\x09disk full",
                 Fault::LoseAnswer | Fault::Delay => b"\0\0\x11\0\0\0\0\x06\0\0\0\0\0\0\0\x01\0\x06SIMPLE",
+                Fault::Fail => b"\0\0\x15\0\0\0\0\x06\0\0\0\0\0\0\0\x01\0\0\0\x01\0\x06SIMPLE",
                 Fault::Stall => continue,
                 Fault::CutAfter | Fault::CutBefore => {
                     self.cut();

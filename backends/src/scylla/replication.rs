@@ -1,0 +1,119 @@
+//! How many replicas a keyspace has, and how many it needs.
+
+use std::collections::BTreeMap;
+
+/// Replicas per datacenter: `3` for all of them, or `east:3,west:3`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replication(pub(super) Vec<(String, usize)>);
+
+const EVERY_DATACENTER: &str = "replication_factor";
+
+impl std::str::FromStr for Replication {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let factor = |item: &str| {
+            let (name, count) = item.trim().split_once(':').unwrap_or((EVERY_DATACENTER, text));
+            let is_name = !name.is_empty()
+                && name
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+            let count = count.trim().parse().ok().filter(|count| is_name && *count > 0)?;
+            Some((name.to_owned(), count))
+        };
+        let factors: Option<_> = text.split(',').map(factor).collect();
+        factors
+            .map(Self)
+            .ok_or_else(|| "must be a number of replicas, or a list such as east:3,west:3".to_owned())
+    }
+}
+
+impl Replication {
+    /// The fewest replicas in any datacenter that has some.
+    pub fn weakest(&self) -> usize {
+        self.0
+            .iter()
+            .map(|it| it.1)
+            .filter(|count| *count > 0)
+            .min()
+            .unwrap_or(0)
+    }
+
+    pub(super) fn uniform(count: usize) -> Self {
+        Self(vec![(EVERY_DATACENTER.to_owned(), count)])
+    }
+
+    /// The same with each datacenter named. `ALTER KEYSPACE` ignores a bare number for datacenters that have replicas.
+    pub(super) fn named(self, datacenters: &[&str]) -> Self {
+        match &self.0[..] {
+            [(name, count)] if name == EVERY_DATACENTER => Self(
+                datacenters
+                    .iter()
+                    .map(|name| ((*name).to_owned(), *count))
+                    .collect(),
+            ),
+            _ => self,
+        }
+    }
+
+    /// What an existing keyspace has to be raised to; `None` if it suffices. Each datacenter that has replicas, and the `local`
+    /// one, needs at least `min`.
+    pub(super) fn raised(&self, wanted: Option<&Self>, min: usize, local: Option<&str>) -> Option<Self> {
+        let found: BTreeMap<_, _> = self.0.iter().filter(|it| it.1 > 0).cloned().collect();
+        let in_use: Vec<_> = found.keys().map(String::as_str).chain(local).collect();
+        let mut raised = found.clone();
+        for demand in wanted.cloned().into_iter().chain([Self::uniform(min)]) {
+            for (name, count) in demand.named(&in_use).0 {
+                let replicas = raised.entry(name).or_default();
+                *replicas = count.max(min).max(*replicas);
+            }
+        }
+        (raised != found).then(|| Self(raised.into_iter().collect()))
+    }
+
+    pub(super) fn cql(&self) -> String {
+        let factors: Vec<_> = self
+            .0
+            .iter()
+            .map(|(name, count)| format!("'{name}': {count}"))
+            .collect();
+        format!(
+            "replication = {{'class': 'NetworkTopologyStrategy', {}}}",
+            factors.join(", ")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_datacenter_is_raised_on_its_own_and_none_is_lowered() {
+        let parsed = |text: &str| text.parse::<Replication>().ok();
+        for (found, wanted, min, raised) in [
+            ("east:3", "3", 3, ""),
+            ("east:1", "", 3, "east:3"),
+            ("east:3", "east:3,west:2", 1, "east:3,west:2"),
+            ("east:5,west:1", "3", 1, "east:5,west:3"),
+            ("west:3", "", 1, "east:1,west:3"),
+        ] {
+            let found = parsed(found).expect("valid");
+            assert_eq!(
+                found.raised(parsed(wanted).as_ref(), min, Some("east")),
+                parsed(raised)
+            );
+        }
+    }
+
+    #[test]
+    fn replication_is_a_number_or_a_list_of_datacenters() {
+        assert_eq!("3".parse(), Ok(Replication::uniform(3)));
+        let two: Replication = "east:3, eu-west:2".parse().expect("valid");
+        assert_eq!(two.weakest(), 2);
+        assert!(two.cql().ends_with("'east': 3, 'eu-west': 2}"));
+        for bad in ["", "0", "3,3", "east", ":3", "east:0", "a'b:3"] {
+            assert!(bad.parse::<Replication>().is_err(), "{bad}");
+        }
+    }
+}
