@@ -19,8 +19,10 @@ const RECEIVES_MAX: u32 = 4;
 const FRAMES_MAX: usize = 64;
 /// Message bytes per share. It ends with the message that exceeds them.
 const BYTES_MAX: usize = 64 << 10;
-/// A share is slow if it takes longer than this plus [`SLOW_BYTE`] per byte (for hashing and copying).
+/// A share is slow if it takes longer than this, plus [`SLOW_FRAME`] per productive frame and [`SLOW_BYTE`] per byte. A full
+/// share of ordinary SENDs must stay well below that, decryption included.
 const SLOW: Duration = Duration::from_micros(100);
+const SLOW_FRAME: Duration = Duration::from_micros(5);
 const SLOW_BYTE: Duration = Duration::from_nanos(1);
 /// Consecutive slow shares that make a connection [`Class::Slow`]. A single one may be a preempted thread.
 const SLOW_SHARES: u8 = 3;
@@ -129,7 +131,10 @@ impl Account {
         // A piece of a long frame says nothing about what the frame will cost.
         if used.frames > mem::replace(&mut self.used, used).frames {
             self.unproductive = used.unproductive_frames >= UNPRODUCTIVE_FRAMES;
-            self.slow_shares = match elapsed > SLOW + SLOW_BYTE * used.bytes.min(MESSAGE_BYTES_MAX) as u32 {
+            let productive = used.frames.saturating_sub(used.unproductive_frames) as u32;
+            let allowed =
+                SLOW + SLOW_FRAME * productive + SLOW_BYTE * used.bytes.min(MESSAGE_BYTES_MAX) as u32;
+            self.slow_shares = match elapsed > allowed {
                 true => self.slow_shares.saturating_add(1),
                 false => 0,
             };
@@ -227,6 +232,15 @@ mod tests {
         assert_eq!(serve(&mut account, 2, &Item::Part(30_000), 40, 0), 3);
         assert_eq!((0..9).filter(|_| account.receive(3)).count(), 4);
         assert!(account.receive(4));
+    }
+
+    #[test]
+    fn full_shares_of_ordinary_frames_are_not_slow() {
+        let mut account = Account::default();
+        for turn in 1..=5 {
+            serve(&mut account, turn, &Item::Part(350), FRAMES_MAX, 250);
+        }
+        assert_eq!(account.class(), None);
     }
 
     #[test]
