@@ -59,8 +59,8 @@ settings! {
         "The smallest congestion window in bytes, capped at the initial one. Keeps calls from queueing under random loss. 0: the controller's own minimum.";
     QuicMtuDiscovery "DROVER_QUIC_MTU_DISCOVERY": Kind::Flag, Some("on"), Plain,
         "Probes for packets of up to 1452 bytes. Off: 1200.";
-    QuicAckFrequency "DROVER_QUIC_ACK_FREQUENCY": between(0, 1000), Some("0"), Plain,
-        "Asks clients that support it to acknowledge every so many packets. 0 leaves it to the client.";
+    QuicAckFrequency "DROVER_QUIC_ACK_FREQUENCY": between(0, 1000), Some("6"), Plain,
+        "Asks clients that support it to acknowledge every so many packets. 0 leaves it to the client. With the default, a caller's acknowledgements travel with its own frames. Keep it below the packets of the minimum window.";
     QuicDatagramSendBuffer "DROVER_QUIC_DATAGRAM_SEND_BUFFER": BYTES, Some("65536"), Plain,
         "Bytes of outgoing datagrams per connection. The oldest are dropped.";
     QuicDatagramReceiveBuffer "DROVER_QUIC_DATAGRAM_RECEIVE_BUFFER": BYTES, Some("65536"), Plain,

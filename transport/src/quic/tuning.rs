@@ -5,6 +5,9 @@ use quinn_proto::congestion::{BbrConfig, ControllerFactory, CubicConfig, NewReno
 use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 use std::sync::Arc;
 
+/// The smallest step of MTU discovery. It reaches 1452 bytes in three probes.
+const MTU_STEP: u16 = 63;
+
 /// A congestion controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -52,7 +55,7 @@ impl Default for Tuning {
             initial_window_bytes: 12_000,
             min_window_bytes: 9600,
             mtu_discovery: true,
-            ack_frequency: 0,
+            ack_frequency: 6,
             datagram_send_bytes: 64 << 10,
             datagram_receive_bytes: 64 << 10,
             send_window_bytes: 4 << 20,
@@ -82,7 +85,10 @@ impl Tuning {
                 inner: controller,
                 bytes: u64::from(self.min_window_bytes).min(window),
             }))
-            .mtu_discovery_config(self.mtu_discovery.then(MtuDiscoveryConfig::default))
+            .mtu_discovery_config(
+                self.mtu_discovery
+                    .then(|| MtuDiscoveryConfig::default().minimum_change(MTU_STEP).clone()),
+            )
             .ack_frequency_config(self.ack_frequency.checked_sub(1).map(acks))
             .datagram_send_buffer_size(self.datagram_send_bytes as usize)
             .datagram_receive_buffer_size(Some(self.datagram_receive_bytes as usize))

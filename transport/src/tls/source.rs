@@ -181,7 +181,7 @@ fn provider() -> CryptoProvider {
     use aws_lc_rs::{cipher_suite as suite, kx_group as group};
     CryptoProvider {
         cipher_suites: vec![
-            suite::TLS13_AES_128_GCM_SHA256,
+            crate::quic::padding::aes_128_gcm(),
             suite::TLS13_AES_256_GCM_SHA384,
             suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],
