@@ -12,13 +12,17 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const INCOMING: &str = ".incoming";
 /// How long an interrupted upload can be resumed.
 const RESUMABLE: Duration = Duration::from_secs(86_400);
 /// Writeback starts after this many bytes, so the disk works while the rest arrives.
 const WRITEBACK_BYTES: u64 = 1 << 20;
+/// Concurrent uploads sync at least this much at a time. A commit of the log waits for at most one such piece.
+const PIECE_BYTES_MIN: u64 = 128 << 10;
+/// Where even the fastest sync is slow, pieces grow by this much per microsecond of it, to keep the throughput.
+const PIECE_BYTES_PER_US: u64 = 256;
 /// Uploads leave this much of the volume free, or a twentieth of a small one: the log may be on it too.
 const RESERVE_BYTES: u64 = 512 << 20;
 
@@ -32,7 +36,8 @@ pub struct Directory {
     signer: UrlSigner,
     active: Mutex<Vec<(ObjectName, Shared)>>,
     /// Concurrent uploads take turns at the disk. Otherwise they fill its queue, and the log's syncs wait behind them.
-    disk: Mutex<()>,
+    /// Holds the duration of the fastest sync so far.
+    disk: Mutex<Option<Duration>>,
 }
 
 struct Staged {
@@ -168,6 +173,19 @@ impl Directory {
         Ok(format!("{INCOMING}/.{random:016x}"))
     }
 
+    /// Syncs the file of one of several uploads if `dirty` bytes make a piece. Returns whether they did.
+    fn sync_if_due(&self, file: &File, dirty: u64) -> io::Result<bool> {
+        let mut fastest = lock(&self.disk);
+        let piece = fastest.unwrap_or_default().as_micros() as u64 * PIECE_BYTES_PER_US;
+        if dirty < piece.clamp(PIECE_BYTES_MIN, WRITEBACK_BYTES) {
+            return Ok(false);
+        }
+        let began = Instant::now();
+        file.sync_data()?;
+        *fastest = Some(began.elapsed().min(fastest.unwrap_or(Duration::MAX)));
+        Ok(true)
+    }
+
     /// Renames a synced file and syncs the directories.
     fn publish(&self, key: &str, name: &ObjectName) -> io::Result<()> {
         RUNTIME.block_on(self.objects.rename(&location(key)?, &location(name.as_str())?))?;
@@ -296,14 +314,25 @@ impl Upload<'_> {
             .data
             .as_ref()
             .map_or((&staged.file, 0), |(file, base)| (file, *base));
+        if !is_alone {
+            for piece in bytes.chunks(PIECE_BYTES_MIN as usize) {
+                file.write_all_at(piece, base + staged.written)?;
+                staged.written += piece.len() as u64;
+                // A failed sync is reported only once, so these bytes must not be kept for resumption.
+                if self
+                    .directory
+                    .sync_if_due(file, staged.written.saturating_sub(staged.flushed))
+                    .inspect_err(|_| staged.written = 0)?
+                {
+                    staged.flushed = staged.written;
+                }
+            }
+            return Ok(());
+        }
         file.write_all_at(bytes, base + staged.written)?;
         staged.written += bytes.len() as u64;
         let dirty = staged.written.saturating_sub(staged.flushed) / WRITEBACK_BYTES * WRITEBACK_BYTES;
-        if dirty > 0 && !is_alone {
-            let _turn = lock(&self.directory.disk);
-            // A failed sync is reported only once, so these bytes must not be kept for resumption.
-            file.sync_data().inspect_err(|_| staged.written = 0)?;
-        } else if dirty > 0 {
+        if dirty > 0 {
             // On dirty pages this advice starts writeback without waiting for it.
             #[cfg(target_os = "linux")]
             let _ = rustix::fs::fadvise(

@@ -273,6 +273,9 @@ fn sends_beside(
         }
         io::Result::Ok(())
     };
+    // The disk is still busy with what came before.
+    rustix::fs::sync();
+    measure()?;
     let (idle, idle_mib) = measure()?;
     let (mut busy, busy_mib) = thread::scope(|scope| {
         let threads: Vec<_> = jobs.iter().map(|job| scope.spawn(|| repeat(job))).collect();
