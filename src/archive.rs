@@ -59,7 +59,7 @@ enum Location {
 }
 
 impl FromStr for Location {
-    type Err = &'static str;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.split_once("://") {
@@ -68,11 +68,11 @@ impl FromStr for Location {
                     bucket: bucket.into(),
                     key: key.into(),
                 }),
-                _ => Err("must name a bucket and a key: s3://BUCKET/KEY"),
+                _ => Err("must name a bucket and a key: s3://BUCKET/KEY".into()),
             },
-            _ if text.is_empty() => Err("must not be empty"),
+            _ if text.is_empty() => Err("must not be empty".into()),
             _ if text == "-" => Ok(Self::Pipe),
-            _ => Ok(Self::File(text.into())),
+            _ => crate::config::path_argument(text.into()).map(Self::File),
         }
     }
 }

@@ -71,6 +71,23 @@ impl Command {
     }
 }
 
+/// Whether the blob folder is missing although a relay has served media from this data directory.
+pub(crate) fn is_lost(config: &Config) -> bool {
+    matches!(config.storage(), Storage::Folder(folder) if !folder.exists())
+        && config.data_dir().join(KEY_FILE).exists()
+}
+
+/// As [`open`], for a command that must not take a missing folder for an empty one.
+pub(crate) fn open_existing(config: &Config) -> Result<BlobStore, Failure> {
+    match is_lost(config) {
+        true => Err(unavailable(
+            config,
+            &io::Error::other("the folder is missing; check WEALD_RELAY_STORAGE_URL and its mount"),
+        )),
+        false => open(config),
+    }
+}
+
 /// Opens the configured object store for a command, and checks that it answers.
 pub(crate) fn open(config: &Config) -> Result<BlobStore, Failure> {
     // Commands sign no URLs.

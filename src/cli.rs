@@ -14,6 +14,8 @@ pub(crate) use crate::failure::Failure;
 use crate::config::{self, Config, Environment};
 use crate::output::Output;
 use crate::{logging, serve};
+use clap::FromArgMatches as _;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use std::ffi::OsString;
 use std::io::Write;
@@ -154,7 +156,8 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         Some("--check-config") => return print(&check(config_argument(&args[2..]).as_deref())?),
         _ => {}
     }
-    let cli = match Cli::try_parse_from(args) {
+    let matches = with_checked_paths(Cli::command()).try_get_matches_from(args);
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) if error.kind() == ErrorKind::DisplayHelp => return print(&error.to_string()),
         Err(error) => return Err(crate::archive::name_command(args, usage(&error))),
@@ -200,4 +203,14 @@ fn config_argument(args: &[OsString]) -> Option<PathBuf> {
         }
     }
     file
+}
+
+/// Applies [`crate::config::path_argument`] to every path of every command.
+fn with_checked_paths(command: clap::Command) -> clap::Command {
+    command.mut_subcommands(with_checked_paths).mut_args(|arg| {
+        match arg.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>() {
+            true => arg.value_parser(PathBufValueParser::new().try_map(crate::config::path_argument)),
+            false => arg,
+        }
+    })
 }

@@ -29,6 +29,7 @@ pub use environment::Environment;
 pub(crate) use kind::{Database, HostPort, Storage};
 pub(crate) use report::report;
 pub(crate) use table::Key;
+pub(crate) use typed::path_argument;
 
 use crate::handoff::HandoffKey;
 use kind::Value;
@@ -158,7 +159,8 @@ impl Config {
                     continue;
                 }
                 let aliases = if config.serves(section) { key.aliases } else { &[] };
-                let alias = |name: &&'static str| Some((*name, config.variable(name)?, Source::Environment));
+                let alias =
+                    |name: &&'static str| Some((*name, config.raw_variable(name)?, Source::Environment));
                 let default = if is_implied && section.switch == Some(key) {
                     Some("on")
                 } else {
@@ -234,6 +236,10 @@ impl Config {
         .map(|folder| folder.display().to_string());
         keys.filter_map(|key| self.text(key).map(str::to_owned))
             .chain(folders)
+            .chain(match self.storage() {
+                Storage::Folder(folder) => Some(folder.display().to_string()),
+                Storage::S3 { .. } => None,
+            })
             .collect()
     }
 
@@ -257,6 +263,12 @@ impl Config {
 
     /// An environment variable that is not a setting, such as `HOME`. Empty counts as unset.
     pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+        self.raw_variable(name)
+            .map(typed::bare)
+            .filter(|value| !value.is_empty())
+    }
+
+    fn raw_variable(&self, name: &str) -> Option<&str> {
         let (_, value) = self.environment.iter().rfind(|(other, _)| other == name)?;
         value.to_str().filter(|value| !value.is_empty())
     }
@@ -286,6 +298,11 @@ impl Config {
             Value::Duration(duration, _) => *duration,
             value => unreachable!("{key:?} is a duration with a default, not {value:?}"),
         }
+    }
+
+    /// Whether the operator said where the store is.
+    pub(crate) fn names_store(&self) -> bool {
+        self.is_stated(Key::DataDir) || self.is_stated(Key::DatabaseUrl)
     }
 
     /// Whether the operator said it.

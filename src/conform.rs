@@ -142,7 +142,10 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
         .parse()
         .map_err(|error| Failure::usage(format!("{url}: {error}")))?;
     let tls = match &args.ca {
-        Some(path) => Some(Tls::ca_pem(&read(path)?).map_err(|error| Failure::usage(error.to_string()))?),
+        Some(path) => Some(
+            Tls::ca_pem(&read(path)?)
+                .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?,
+        ),
         None => None,
     };
     let mut invites = Vec::new();

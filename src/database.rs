@@ -8,6 +8,7 @@ use drover_engine::effects::Stores;
 use drover_storage::report::OpenError;
 use drover_storage::{Store, compat};
 use drover_wire::id::Hash;
+use drover_wire::text_file;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::fs::{self, File, TryLockError};
@@ -184,8 +185,9 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
             false => Ok(None),
         };
     }
+    let pem = |path: &str| text_file::pem(&fs::read(path).unwrap_or_default()).into_bytes();
     let certificates = |key, path: &str| {
-        let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let found = CertificateDer::pem_slice_iter(&pem(path)).collect::<Result<Vec<_>, _>>();
         found
             .ok()
             .filter(|found| !found.is_empty())
@@ -205,7 +207,7 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
         return Ok(Some(builder.with_no_client_auth()));
     };
     let chain = certificates(Key::ScyllaCertFile, &chain)?;
-    let built = PrivateKeyDer::from_pem_file(key)
+    let built = PrivateKeyDer::from_pem_slice(&pem(&key))
         .ok()
         .and_then(|key| builder.with_client_auth_cert(chain, key).ok());
     built.map(Some).ok_or_else(|| {

@@ -336,7 +336,11 @@ impl Running {
                 .and_then(Result::ok)
                 .ok_or_else(|| "the bucket is unavailable".to_owned());
         };
-        let probe = tokio::task::spawn_blocking(move || probe_folder(&folder));
+        let media = self.media.get().cloned();
+        let probe = tokio::task::spawn_blocking(move || {
+            media.map_or(Ok(()), |media| media.objects.probe())?;
+            probe_folder(&folder)
+        });
         match tokio::time::timeout(PATIENCE, probe).await {
             Ok(Ok(Ok(()))) => Ok(()),
             Ok(Ok(Err(error))) => Err(format!("the blob folder can't be written: {}", error.kind())),

@@ -351,6 +351,10 @@ fn open_blobs(config: &Config) -> Result<(), Failure> {
         return Ok(());
     };
     if !config.is_stated(Key::StorageUrl) {
+        if crate::blob::is_lost(config) {
+            tracing::warn!(folder = %folder.display(),
+                "no blob folder found: created a new, empty one. If this relay has stored media, stop it and check WEALD_RELAY_STORAGE_URL and its mount");
+        }
         make_private(Key::DataDir, &folder)?;
     }
     let probed = probe_folder(&folder);

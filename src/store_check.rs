@@ -17,6 +17,9 @@ use std::sync::Arc;
 /// 78 if anything is; 69 if a relay has the store.
 pub(crate) fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
     let findings = Embedded::verify(&config.store_dir()).map_err(store_failure)?;
+    if !config.names_store() {
+        crate::cli::remote::refuse_beside_a_relay(config)?;
+    }
     let mut text = listed(&findings.damage);
     for mended in &findings.mended {
         text += &format!(

@@ -3,6 +3,8 @@
 
 #[path = "operations/commands.rs"]
 mod commands;
+#[path = "operations/mistakes.rs"]
+mod mistakes;
 #[path = "operations/proxies.rs"]
 mod proxies;
 #[path = "e2e/relay.rs"]

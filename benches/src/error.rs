@@ -28,7 +28,7 @@ pub enum Error {
         source: io::Error,
     },
     /// A socket or the system.
-    #[error("{doing}: {source}")]
+    #[error("{doing}: {source}{}", certificate_hint(source))]
     System {
         /// What was being done.
         doing: &'static str,
@@ -120,5 +120,12 @@ pub(crate) trait Doing<T> {
 impl<T> Doing<T> for io::Result<T> {
     fn doing(self, doing: &'static str) -> Result<T, Error> {
         self.map_err(|source| Error::System { doing, source })
+    }
+}
+
+fn certificate_hint(error: &io::Error) -> &'static str {
+    match error.to_string().contains("invalid peer certificate") {
+        true => "; --ca must name the relay's certificate or its authority",
+        false => "",
     }
 }

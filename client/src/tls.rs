@@ -1,6 +1,7 @@
 //! TLS 1.3, or 1.2 for proxies: roots from the system, certificates from a file, or one pinned certificate for
 //! development.
 
+use drover_wire::text_file;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -43,7 +44,7 @@ impl Tls {
     /// # Errors
     /// [`Error::Tls`] when the text holds no usable certificate.
     pub fn ca_pem(pem: &[u8]) -> Result<Self, Error> {
-        let certs = CertificateDer::pem_slice_iter(pem)
+        let certs = CertificateDer::pem_slice_iter(text_file::pem(pem).as_bytes())
             .collect::<Result<Vec<_>, _>>()
             .map_err(text)?;
         let roots = Arc::new(roots(certs.clone())?);

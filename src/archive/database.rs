@@ -34,10 +34,7 @@ pub(crate) fn read(config: &Config) -> Result<Reading, Failure> {
     }
     refuse_a_stray_store(config)?;
     if !Embedded::is_in(&config.store_dir()) {
-        return Err(Failure::unavailable(format!(
-            "there is no store in {}",
-            config.store_dir().display()
-        )));
+        return Err(crate::cli::remote::no_store(config));
     }
     match open_embedded(config)? {
         Err(OpenError::Locked(_)) => Ok(Reading::Locked),

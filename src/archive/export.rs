@@ -136,7 +136,7 @@ impl Export<'_> {
         let (objects, dumped) = database::read_consistently(self.config, |store, source| {
             // Only once the store is found, because this creates the default blob folder.
             let objects = (!self.database_only)
-                .then(|| blob::open(self.config))
+                .then(|| blob::open_existing(self.config))
                 .transpose()?;
             let dumped = dump(store, source, &mut |chunk| {
                 chunks += 1;

@@ -20,8 +20,10 @@ const TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn run(config: &Config, delete: bool, out: &mut Output<'_>) -> Result<(), Failure> {
     let report = match database::read(config)? {
-        Reading::Frozen(store) | Reading::Live(store) => report(&*store, &super::open(config)?, delete)
-            .map_err(|error| super::unavailable(config, &error))?,
+        Reading::Frozen(store) | Reading::Live(store) => {
+            report(&*store, &super::open_existing(config)?, delete)
+                .map_err(|error| super::unavailable(config, &error))?
+        }
         Reading::Locked => {
             match ask_patiently_as_operator(config, if delete { "DELETE" } else { "GET" }, PATH, "", TIMEOUT)?
             {

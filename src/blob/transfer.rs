@@ -10,6 +10,7 @@ use drover_client::{
     Client, Connection, Endpoint, Error, Founding, Hello, Identity, RelayUrl, Tls, retention,
 };
 use drover_wire::id::{GroupId, Hash, Signature};
+use drover_wire::text_file;
 use drover_wire::weald::access::LIST_MAX;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::retention::{Control, Manifest};
@@ -62,7 +63,7 @@ pub(super) fn parse_hash(text: &str) -> Result<Hash, &'static str> {
 
 impl DeviceArgs {
     fn load(&self, tls: Option<Tls>) -> anyhow::Result<Device> {
-        let file: DeviceFile = serde_json::from_slice(&fs::read(&self.device)?)?;
+        let file: DeviceFile = serde_json::from_str(&text_file::decode(&fs::read(&self.device)?))?;
         let bytes = |text| parse_hash(text).map(|hash| hash.0).map_err(anyhow::Error::msg);
         Ok(Device {
             endpoint: Endpoint {
@@ -100,17 +101,15 @@ impl DeviceArgs {
             ));
         }
         let tls = match &self.ca {
-            Some(path) => {
-                Some(Tls::ca_pem(&fs::read(path).map_err(|error| unusable(path, error))?).map_err(failure)?)
-            }
+            Some(path) => Some(
+                Tls::ca_pem(&fs::read(path).map_err(|error| unusable(path, error))?)
+                    .map_err(|error| unusable(path, error))?,
+            ),
             None => None,
         };
         // The key is saved first, because an invite works only once.
-        if let Some(url) = self
-            .url
-            .as_ref()
-            .filter(|_| !self.invite.is_empty() && !self.device.exists())
-        {
+        let is_new = !self.invite.is_empty() && !self.device.exists();
+        if let Some(url) = self.url.as_ref().filter(|_| is_new) {
             self.create(url).map_err(|error| unusable(&self.device, error))?;
         }
         let hint = |error| {
@@ -120,7 +119,13 @@ impl DeviceArgs {
             )
         };
         let device = self.load(tls.clone()).map_err(hint)?;
-        let client = device.connect(&invite).await.map_err(failure)?;
+        let client = device.connect(&invite).await.map_err(|error| {
+            if is_new && (error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_))) {
+                // No relay knows this key.
+                let _ = fs::remove_file(&self.device);
+            }
+            failure(error)
+        })?;
         let bar = Progress::new(label);
         let transfer = Transfer::new(device.group)
             .tls(tls)
@@ -226,7 +231,13 @@ pub(super) fn get(
     }
     let bytes = runtime()?.block_on(async {
         let (_, mut client, transfer) = args.connect("downloading").await?;
-        transfer.download(&mut client, hash, &file).await.map_err(failure)
+        transfer
+            .download(&mut client, hash, &file)
+            .await
+            .map_err(|error| match error {
+                Error::File(cause) => Failure::output(format!("{}: {cause}", file.display())),
+                error => failure(error),
+            })
     })?;
     let bytes = bytes.ok_or_else(|| Failure::found("the group has no such object"))?;
     let _ = out.print(&format!("wrote {} ({bytes} bytes)\n", file.display()));
@@ -241,6 +252,9 @@ fn failure(error: Error) -> Failure {
     match error {
         Error::Invalid(_) => Failure::usage(error.to_string()),
         Error::File(_) => Failure::output(error.to_string()),
+        _ if error.code() == Some(Code::SeatsExhausted) => Failure::usage(format!(
+            "{error}: the code is wrong, or the invite is used, expired or from another relay"
+        )),
         _ => Failure::unavailable(error.to_string()),
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
 
 /// As [`refuse_a_stray_store`], for a command that may prepare a second store if the settings name it.
 pub(crate) fn refuse_a_stray_default_store(config: &Config) -> Result<(), Failure> {
-    match config.is_stated(Key::DataDir) || config.is_stated(Key::DatabaseUrl) {
+    match config.names_store() {
         true => Ok(()),
         false => refuse_a_stray_store(config),
     }

@@ -184,7 +184,7 @@ fn remove(config: &Config, name: &str, yes: bool, out: &mut Output<'_>) -> Resul
     if !yes && !confirmed(name) {
         return Err(Failure::usage("nothing was removed: confirm, or pass --yes"));
     }
-    let objects = crate::blob::open(config)?;
+    let objects = crate::blob::open_existing(config)?;
     let delete_blobs = || {
         // A name with a slash has no blobs.
         if name.contains('/') {

@@ -77,7 +77,20 @@ impl Stated {
         let sections = || SECTIONS.iter().filter(|section| section.table == name);
         if sections().next().is_none() {
             let key = keys().find(|key| key.name == name);
-            return self.insert(key.ok_or_else(|| not_a_setting("", name))?, value);
+            // `[tls] cert_file` means `tls_cert_file`.
+            let joined = value
+                .as_table()
+                .and_then(|table| table.keys().next())
+                .map(|short| format!("{name}_{short}"));
+            let joined = joined.filter(|joined| {
+                SECTIONS
+                    .iter()
+                    .any(|section| find(section, section.keys, joined).is_some())
+            });
+            return self.insert(
+                key.ok_or_else(|| not_a_setting("", joined.as_deref().unwrap_or(name)))?,
+                value,
+            );
         }
         for (short, value) in as_table(name, value)? {
             match sections().find(|section| !section.profile_keys.is_empty()) {

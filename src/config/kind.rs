@@ -381,6 +381,9 @@ fn parse_http_url(text: &str) -> Result<String, String> {
             && uri.authority().is_some_and(|a| !a.as_str().contains('@'))
             && !text.contains(['?', '#'])
     });
+    if text.contains("//$") {
+        return Err("holds a $VARIABLE, which is not expanded".to_owned());
+    }
     if !fits {
         return Err("must be an http or https address without user, query and fragment".to_owned());
     }

@@ -2,7 +2,7 @@
 //! complaint is reported.
 
 use super::kind::check_push_url;
-use super::table::Key;
+use super::table::{Key, Kind, SECTIONS};
 use super::{Config, ConfigError};
 use std::fs::File;
 
@@ -24,12 +24,16 @@ pub(super) fn servable(config: &Config) -> Result<(), ConfigError> {
     for key in [Key::TlsCertFile, Key::TlsKeyFile] {
         let Some(path) = config.text(key) else { continue };
         if let Err(error) = File::open(path) {
+            let owner = crate::serve::preflight::owner_hint(path.as_ref(), &error);
             // Whoever put the key itself here, instead of its file's name, must not find it in a log.
             let path = match path.contains("-----") {
                 true => "PEM instead of a path".to_owned(),
                 false => path.escape_debug().to_string(),
             };
-            return refuse(key, &format!("names a file that can't be read: {path}: {error}"));
+            return refuse(
+                key,
+                &format!("names a file that can't be read: {path}: {error}{owner}"),
+            );
         }
     }
     Ok(())
@@ -47,8 +51,40 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
             Key::ObservabilityListen,
             "must be another address than WEALD_RELAY_LISTEN: the private listener has a port of its own",
         ),
-        false => Ok(()),
+        false => other_listeners(config),
     }
+}
+
+fn other_listeners(config: &Config) -> Result<(), ConfigError> {
+    // These two can run without Weald's listeners.
+    let may_be_alone = config.on(Key::TrueSeal) || config.on(Key::Federation);
+    let is_bound = |key: &Key| match *key {
+        key if [Key::Listen, Key::ObservabilityListen].contains(&key) => {
+            !may_be_alone || config.is_stated(key)
+        }
+        // UDP, and another process.
+        key if [Key::QuicListen, Key::FederationEdgeListen].contains(&key) => false,
+        key => {
+            matches!(key.kind, Kind::HostPort | Kind::Bind)
+                && config.is_set(key)
+                && (key != Key::SkaldListen || config.address(key) != config.address(Key::Listen))
+        }
+    };
+    let served = SECTIONS.iter().filter(|section| config.serves(section));
+    let keys: Vec<_> = served
+        .flat_map(|section| section.keys)
+        .copied()
+        .filter(is_bound)
+        .collect();
+    for (at, &key) in keys.iter().enumerate() {
+        if let Some(other) = keys[..at]
+            .iter()
+            .find(|other| config.address(**other).overlaps(config.address(key)))
+        {
+            return refuse(key, &format!("must be another address than {}", other.name));
+        }
+    }
+    Ok(())
 }
 
 fn tls(config: &Config) -> Result<(), ConfigError> {

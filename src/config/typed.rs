@@ -5,7 +5,7 @@ use super::Source;
 use super::kind::{self, Database, Kind, Storage, Value};
 use super::table::Key;
 use drover_storage::embedded::Embedded;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
@@ -24,6 +24,21 @@ pub(super) fn parse(
             Ok(literal)
         }
         _ => cleaned,
+    }
+}
+
+/// A variable that is not a setting, such as `PORT` or `AWS_REGION`, without quotes and surrounding blanks.
+pub(super) fn bare(text: &str) -> &str {
+    unquote(trim(text)).unwrap_or(trim(text))
+}
+
+/// A path on the command line. What exists is taken literally; otherwise `file://` is removed, and what a shell should have
+/// expanded is refused.
+pub(crate) fn path_argument(path: PathBuf) -> Result<PathBuf, String> {
+    let is_suspect = |text: &&str| ["~/", "$", "file://"].iter().any(|start| text.starts_with(start));
+    match path.to_str().filter(is_suspect) {
+        Some(text) if !path.exists() => clean(Kind::Path, text, Source::File).map(PathBuf::from),
+        _ => Ok(path),
     }
 }
 

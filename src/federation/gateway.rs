@@ -50,13 +50,12 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let (socket, address) = http.transpose()?.unzip();
 
     let id = identity.edge_id().to_owned();
-    let edge = &Edge::start(
-        identity,
-        trust,
-        &config.data_dir().join(format!("edge-{id}")),
-        options,
-    )
-    .await?;
+    let folder = config.data_dir().join(format!("edge-{id}"));
+    if !folder.exists() {
+        tracing::warn!(folder = %config.data_dir().display(),
+            "no journal found: starting empty. If this gateway has run before, stop it and check DROVER_DATA_DIR and its mount");
+    }
+    let edge = &Edge::start(identity, trust, &folder, options).await?;
     let listen = address.map_or("off".into(), |address| address.to_string());
     tracing::info!(id = %Safe(&id), listen = %Safe(listen), "federation gateway started");
     let api = Arc::new(Api::new(id, edge.clone()));
@@ -87,7 +86,12 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
             print_entries(edge, &stdout)
         )
     });
-    let reload = watcher.run(|trust| async move { edge.set_trust(trust?).await });
+    let reload = watcher.run(|trust| async move {
+        tracing::info!(
+            "reading the trust file; changes to the key, the CA file and the settings need a restart"
+        );
+        edge.set_trust(trust?).await
+    });
     let failed = tokio::select! {
         _ = signals.next() => false,
         () = input => false,
@@ -212,6 +216,7 @@ async fn collect_events(api: &Api) {
             Event::Disconnected(reason) if *reason == last_reason => continue,
             Event::Disconnected(reason) => {
                 last_reason.clone_from(reason);
+                let reason = reason.replace("--ca FILE", Key::FederationCaFile.name);
                 tracing::warn!(%reason, "not connected to the hub");
             }
             Event::Ignored(id) => {

@@ -9,6 +9,7 @@ use drover_client::federation::files;
 use drover_wire::federation::json::{self, Value};
 use drover_wire::federation::text::format_time;
 use drover_wire::federation::{Code, Envelope, Identity, Trust, Uuid};
+use drover_wire::text_file;
 use serde_json::json;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -183,7 +184,7 @@ impl Add {
         let (mut file, mut old, mut mode) = (json!({ "version": 1 }), Trust::default(), 0o644);
         if let Ok(metadata) = path.metadata() {
             (old, mode) = (files::read_trust(path)?, metadata.mode());
-            let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+            let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_str(&text_file::decode(&bytes))?));
             file = read.map_err(|error| Failure::config(format!("{}: {error}", path.display())))?;
         }
         let (id, key) = (&*self.edge_id, self.public_key.to_ascii_lowercase());

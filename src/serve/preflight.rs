@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 /// Everything a start would refuse or warn about, as far as that is known without opening the store or a port.
 pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
+    check_folders(config)?;
     let mut warnings = config.warnings(true);
     if let (Some(cert), Some(key)) = (config.text(Key::TlsCertFile), config.text(Key::TlsKeyFile)) {
         let inspected =
@@ -35,6 +36,7 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
 
 /// Refuses data that this user cannot write, and logs the warnings.
 pub(super) fn before_start(config: &Config, serves_weald: bool) -> Result<(), Failure> {
+    check_folders(config)?;
     check_owners(config)?;
     for warning in config.warnings(serves_weald) {
         tracing::warn!("{warning}");
@@ -92,6 +94,46 @@ fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), Failure> {
             .filter(|entry| entry.file_name() != "lost+found")
         {
             check_owner(&entry.path(), needed, depth - 1)?;
+        }
+    }
+    Ok(())
+}
+
+/// What to add to the message of a file that this user may not open.
+pub(crate) fn owner_hint(path: &Path, error: &std::io::Error) -> String {
+    let visible = path
+        .ancestors()
+        .find_map(|path| Some((path, path.metadata().ok()?.uid())));
+    match visible.filter(|_| error.kind() == std::io::ErrorKind::PermissionDenied) {
+        Some((path, owner)) => format!(
+            "; {path:?} is owned by {}, and the relay runs as {}",
+            user(owner),
+            user(rustix::process::geteuid().as_raw())
+        ),
+        None => String::new(),
+    }
+}
+
+/// Refuses a folder setting that names a file, or a path below one.
+fn check_folders(config: &Config) -> Result<(), Failure> {
+    let qlog = config
+        .text(Key::QuicQlogDir)
+        .map(|folder| (Key::QuicQlogDir, folder.into()));
+    let store = config
+        .is_embedded()
+        .then(|| (Key::DatabaseUrl, config.store_dir()));
+    for (key, folder) in [(Key::DataDir, config.data_dir())]
+        .into_iter()
+        .chain(store)
+        .chain(qlog)
+    {
+        if let Some(file) = folder.ancestors().find(|path| path.is_file()) {
+            return Err(Failure::config(format!(
+                "{}: {} can't be used as a folder: {} is a file",
+                key.name(),
+                folder.display(),
+                file.display()
+            )));
         }
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use super::settings::error;
 use crate::config::{Config, ConfigError, Key};
+use drover_wire::text_file;
 use drover_wire::trueseal::Keypair;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
@@ -23,8 +24,10 @@ pub(super) fn read(config: &Config) -> Result<Option<Keypair>, ConfigError> {
         .transpose();
     let stated =
         stated.map_err(|_| error(config, Key::TrueSealKeypairHex, "must be 64 hexadecimal digits"))?;
-    let text = File::open(path(config)).and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX)));
-    let stored: Keypair = match text.and_then(|text| text.parse().map_err(io::Error::other)) {
+    let mut bytes = Vec::new();
+    let read = File::open(path(config)).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    let stored: Keypair = match read.and_then(|_| text_file::decode(&bytes).parse().map_err(io::Error::other))
+    {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(stated),
         stored => stored.map_err(|cause| unusable(config, "read", &cause))?,
     };
@@ -41,7 +44,10 @@ pub(super) fn read(config: &Config) -> Result<Option<Keypair>, ConfigError> {
 /// The key, which is in the file durably when this returns.
 pub(super) fn read_or_create(config: &Config) -> Result<Keypair, ConfigError> {
     if !path(config).exists() {
-        let keypair = read(config)?.unwrap_or_else(Keypair::generate);
+        let keypair = read(config)?.unwrap_or_else(|| {
+tracing::warn!(file = %path(config).display(),
+                "no TrueSeal key found: creating a new one. If this relay has run before, stop it and restore the key that its devices trust");
+Keypair::generate() });
         match create(path(config), &keypair) {
             // Another process was first, and its key counts.
             Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => {}
@@ -68,8 +74,9 @@ fn unusable(config: &Config, how: &str, cause: &io::Error) -> ConfigError {
         config,
         Key::TrueSealKeypairPath,
         &format!(
-            "names the key file {:?}, which cannot be {how}: {cause}",
-            path(config)
+            "names the key file {:?}, which cannot be {how}: {cause}{}",
+            path(config),
+            crate::serve::preflight::owner_hint(path(config), cause)
         ),
     )
 }

@@ -12,8 +12,10 @@ pub(crate) const MOVED: &str = "its folder was moved away or replaced";
 
 /// Notices when a path stops naming the folder that was opened. Open files would still accept writes then, but the
 /// next start would not find them.
-pub(crate) struct Anchor {
+pub struct Anchor {
     path: PathBuf,
+    /// The folder that log lines name. They may show only configured paths.
+    shown: PathBuf,
     /// Kept open, so that no other folder can get its inode.
     pub(crate) file: File,
     identity: (u64, u64),
@@ -21,11 +23,21 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
+    /// For a subfolder of the store.
     pub(crate) fn new(path: &Path) -> io::Result<Self> {
+        Self::shown_as(path, path.parent().unwrap_or(path))
+    }
+
+    /// Watches `path`, and names `shown` in the log.
+    ///
+    /// # Errors
+    /// If the folder cannot be opened.
+    pub fn shown_as(path: &Path, shown: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let opened = file.metadata()?;
         Ok(Self {
             path: path.into(),
+            shown: shown.into(),
             file,
             identity: (opened.dev(), opened.ino()),
             is_away: AtomicBool::new(false),
@@ -33,10 +45,9 @@ impl Anchor {
     }
 
     /// Costs one `stat`. Logs each change.
-    pub(crate) fn is_in_place(&self) -> bool {
+    pub fn is_in_place(&self) -> bool {
         let is_away = !fs::metadata(&self.path).is_ok_and(|now| (now.dev(), now.ino()) == self.identity);
-        // Anchors are on subfolders. The log may show only configured paths, such as the store's.
-        let folder = self.path.parent().unwrap_or(&self.path).display();
+        let folder = self.shown.display();
         match (self.is_away.swap(is_away, Ordering::Relaxed), is_away) {
             (false, true) => {
                 tracing::error!(%folder, "the store's folder was moved or replaced: writes are refused until it is back")

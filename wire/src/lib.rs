@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`cbor`] | the deterministic CBOR subset of docs/protocol/frames.md |
 //! | [`id`] | the fixed-width names everything else is built from |
+//! | [`text_file`] | keys and certificates as editors save them |
 //! | [`ws`] | WebSocket heads of whole data messages (RFC 6455) |
 //! | [`quic`] | varints, hello, stream headers and close codes of the QUIC mapping |
 //! | [`weald`] | the Weald protocol |
@@ -20,6 +21,7 @@ pub mod hex;
 pub mod id;
 pub mod quic;
 pub mod skald;
+pub mod text_file;
 pub mod trueseal;
 pub mod weald;
 pub mod ws;

@@ -5,6 +5,7 @@
 //! file is sparse: its length records how many bytes of the part are durable in `.data`.
 
 use super::{ObjectName, PART_BYTES, RUNTIME, UploadId, UrlSigner, location};
+use drover_storage::Anchor;
 use object_store::ObjectStoreExt as _;
 use object_store::local::LocalFileSystem;
 use std::fs::{self, File};
@@ -32,6 +33,7 @@ type Shared = Arc<Mutex<Option<Staged>>>;
 /// The directory behind a [`super::BlobStore`].
 pub struct Directory {
     root: PathBuf,
+    anchor: Anchor,
     pub(super) objects: Arc<LocalFileSystem>,
     signer: UrlSigner,
     active: Mutex<Vec<(ObjectName, Shared)>>,
@@ -64,6 +66,7 @@ impl Directory {
     pub(super) fn open(root: &Path, signer: UrlSigner) -> io::Result<Self> {
         Ok(Self {
             root: root.canonicalize()?,
+            anchor: Anchor::shown_as(root, root)?,
             objects: Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)),
             signer,
             active: Mutex::default(),
@@ -77,6 +80,12 @@ impl Directory {
     }
 
     pub(super) fn probe(&self) -> io::Result<()> {
+        if !self.anchor.is_in_place() {
+            return Err(io::Error::new(
+                ErrorKind::NotFound,
+                "the folder was moved or replaced",
+            ));
+        }
         fs::read_dir(&self.root).map(drop)
     }
 
@@ -163,6 +172,7 @@ impl Directory {
 
     /// A new key in the staging directory, if the volume has room for `bytes`.
     fn staging_key(&self, bytes: u64) -> io::Result<String> {
+        self.probe()?;
         let volume = rustix::fs::statvfs(&self.root)?;
         let reserve = RESERVE_BYTES.min(volume.f_blocks.saturating_mul(volume.f_frsize) / 20);
         if volume.f_blocks > 0 && volume.f_bavail.saturating_mul(volume.f_frsize) < bytes + reserve {

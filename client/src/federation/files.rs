@@ -2,6 +2,7 @@
 
 use super::Error;
 use drover_wire::federation::{Identity, Trust};
+use drover_wire::text_file;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -36,6 +37,10 @@ pub fn read_trust(path: &Path) -> Result<Trust, Error> {
 
 fn read<T>(what: &str, path: &Path, parse: impl FnOnce(&File, &str) -> io::Result<T>) -> Result<T, Error> {
     File::open(path)
-        .and_then(|file| parse(&file, &io::read_to_string((&file).take(FILE_BYTES_MAX))?))
+        .and_then(|file| {
+            let mut bytes = Vec::new();
+            (&file).take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+            parse(&file, &text_file::decode(&bytes))
+        })
         .map_err(|error| Error::Config(format!("{what} {}: {error}", path.display())))
 }

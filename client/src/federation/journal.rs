@@ -7,8 +7,8 @@ use drover_wire::federation::json::{self, Value};
 use drover_wire::federation::text::{hex, unhex};
 use drover_wire::federation::{Cursor, Uuid};
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufRead, BufReader, BufWriter, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const JOURNAL: &str = "journal";
@@ -25,7 +25,12 @@ pub(super) struct Journal {
 }
 
 fn open_private(path: &Path) -> io::Result<File> {
-    File::options().append(true).create(true).mode(0o600).open(path)
+    File::options()
+        .read(true)
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path)
 }
 
 impl Journal {
@@ -56,7 +61,8 @@ impl Journal {
     /// Removes a failed or torn transaction and reads the state.
     pub(super) fn recover(&mut self) -> io::Result<State> {
         self.file.set_len(self.bytes)?;
-        let mut reader = BufReader::new(File::open(&self.path)?);
+        self.file.rewind()?;
+        let mut reader = BufReader::new(&self.file);
         let (mut state, mut line, mut bytes) = (State::default(), Vec::new(), 0);
         while reader.read_until(b'\n', &mut line)? > 0 {
             let payload = verified(&line);
@@ -88,13 +94,26 @@ impl Journal {
         let line = line(changes);
         self.file.write_all(line.as_bytes())?;
         self.file.sync_data()?;
+        self.check_in_place()?;
         self.bytes += line.len() as u64;
         Ok(())
     }
 
+    /// An open file accepts writes even where the next start would not find it.
+    fn check_in_place(&self) -> io::Result<()> {
+        let identity = |file: fs::Metadata| (file.dev(), file.ino());
+        match self.path.metadata().map(identity).ok() == Some(identity(self.file.metadata()?)) {
+            true => Ok(()),
+            false => Err(io::Error::other(format!(
+                "{} was moved or replaced",
+                self.path.display()
+            ))),
+        }
+    }
+
     /// Replaces the file with a snapshot when that is due. Without room for one, the old file stays in use.
     pub(super) fn compact(&mut self, state: &State) -> io::Result<()> {
-        if self.bytes < self.rewrite_at {
+        if self.bytes < self.rewrite_at || self.check_in_place().is_err() {
             return Ok(());
         }
         let temporary = self.path.with_extension("new");
@@ -226,6 +245,20 @@ mod tests {
                 },
             ),
         ]
+    }
+
+    #[test]
+    fn nothing_is_acknowledged_while_the_folder_is_away() -> io::Result<()> {
+        let parent = tempfile::tempdir()?;
+        let [dir, away] = ["edge", "away"].map(|name| parent.path().join(name));
+        let (mut journal, _) = Journal::open(&dir)?;
+        fs::rename(&dir, &away)?;
+        assert!(journal.append(&[Change::Done(1)]).is_err());
+        journal.recover()?;
+        fs::rename(&away, &dir)?;
+        journal.append(&[Change::Done(2)])?;
+        assert_eq!(fs::read_to_string(&journal.path)?, line(&[Change::Done(2)]));
+        Ok(())
     }
 
     #[test]

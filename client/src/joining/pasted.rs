@@ -69,7 +69,9 @@ pub fn code(text: &str) -> Option<String> {
 /// Every link that is followed by a code in a relay's output, which may be UTF-8 or UTF-16.
 pub fn in_log(bytes: &[u8]) -> Vec<(InviteLink, String)> {
     // A container runtime's JSON log escapes the line ends.
-    let text = decode(bytes).replace("\\r", "").replace("\\n", "\n");
+    let text = drover_wire::text_file::decode(bytes)
+        .replace("\\r", "")
+        .replace("\\n", "\n");
     let invite = |part: &str| {
         let (before, after) = part.split_once("invite code")?;
         Some((wrapped(before, link)?, wrapped(after, code)?))
@@ -84,15 +86,6 @@ fn wrapped<T>(text: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
         .map(|(at, _)| at)
         .chain([text.len()]);
     ends.take(3).find_map(|end| parse(&text[..end]))
-}
-
-fn decode(bytes: &[u8]) -> String {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use crate::config::{Config, ConfigError, Key};
 use base64::prelude::*;
+use drover_wire::text_file;
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -25,7 +26,7 @@ pub(super) fn read<Fields: DeserializeOwned, K, E>(
     let text = std::fs::read(required(config, key)?)
         .map_err(|error| ConfigError::of_key(key, &format!("names a file that cannot be read: {error}")))?;
     let parse = || {
-        let json: Value = serde_json::from_slice(&text).ok()?;
+        let json: Value = serde_json::from_str(&text_file::decode(&text)).ok()?;
         let der = PrivatePkcs8KeyDer::from_pem_slice(json["private_key"].as_str()?.as_bytes()).ok()?;
         Some((
             serde_json::from_value(json).ok()?,

@@ -320,7 +320,7 @@ pub(super) fn refuse_strangers(folder: &Path) -> Result<(), OpenError> {
             return Err(unusable(
                 folder,
                 format!(
-                    "this folder holds {name:?} but no {FORMAT}, so it is no Drover store. Name another folder, \
+                    "this folder holds {name:?} but no {FORMAT}, so it is no Drover store. Name a new or empty folder, \
                      or, if a store was here, restore it from a backup"
                 ),
             ));

@@ -1,6 +1,7 @@
 //! A certificate chain and its key: parsed as people save them, checked, and faults explained.
 
 use crate::config::TlsError;
+use drover_wire::text_file;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::pem::PemObject as _;
@@ -42,7 +43,7 @@ impl Identity {
             path: path.into(),
             source: io::Error::new(io::ErrorKind::InvalidData, cause),
         };
-        let (cert, key) = (normalize(cert), normalize(key));
+        let (cert, key) = (text_file::pem(cert), text_file::pem(key));
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert.as_bytes()).collect();
         let chain = chain.map_err(|_| invalid(cert_path, "a certificate is truncated or damaged"))?;
         let first = chain.first().ok_or_else(|| missing(cert_path, "certificate"))?;
@@ -102,17 +103,6 @@ impl Identity {
         };
         Ok(Self { chain, key, leaf })
     }
-}
-
-/// Puts every PEM marker on its own line, and drops indentation, byte order marks and the zero bytes of UTF-16.
-fn normalize(bytes: &[u8]) -> String {
-    let text: String = bytes
-        .iter()
-        .filter(|byte| matches!(byte, 1..128))
-        .map(|byte| char::from(*byte))
-        .collect();
-    let text = text.replace("-----BEGIN", "\n-----BEGIN");
-    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
 impl Leaf {

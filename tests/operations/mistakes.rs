@@ -1,0 +1,118 @@
+//! Folders that went missing, settings that cannot start, and files and paths as people save and type them.
+
+use crate::relay::Relay;
+use crate::{assert_ends, certificate, tls_settings, until};
+use std::fs;
+
+#[test]
+fn a_missing_or_replaced_blob_folder_is_noticed() {
+    let mut relay = Relay::start(&[]);
+    let [blobs, away] = ["blobs", "away"].map(|name| relay.data.path().join(name));
+    fs::rename(&blobs, &away).unwrap();
+    assert_ends(
+        &mut relay.prepare(&["export", "all.tar"]),
+        69,
+        "the folder is missing",
+    );
+    relay.command(&["export", "--database-only", "records.tar"]);
+    fs::create_dir(&blobs).unwrap();
+    until(|| relay.private("/readyz").starts_with("HTTP/1.1 503"));
+    until(|| relay.has_said("moved or replaced") && relay.has_said(blobs.to_str().unwrap()));
+    fs::rename(&away, &blobs).unwrap();
+    until(|| relay.private("/readyz").starts_with("HTTP/1.1 200"));
+    relay.kill();
+    fs::remove_dir_all(&blobs).unwrap();
+    relay.restart();
+    assert!(relay.has_said("no blob folder found"));
+}
+
+#[test]
+fn migrate_and_verify_in_the_wrong_folder_say_so() {
+    let relay = Relay::start(&[]);
+    assert_ends(
+        relay.prepare(&["migrate"]).env("DROVER_DATA_DIR", "drover-data"),
+        0,
+        "no store found",
+    );
+    assert_ends(
+        relay.prepare(&["verify"]).env_remove("DROVER_DATA_DIR"),
+        69,
+        "its store is not the one in",
+    );
+}
+
+#[test]
+fn a_new_trueseal_key_is_announced_and_one_saved_by_an_editor_is_kept() {
+    let any = "127.0.0.1:0";
+    let mut relay = Relay::start(&[
+        ("DROVER_TRUESEAL_KEYPAIR_PATH", "key"),
+        ("DROVER_TRUESEAL_LISTEN_RECEIVE", any),
+        ("DROVER_TRUESEAL_LISTEN_PUSH", any),
+        ("DROVER_TRUESEAL_LISTEN_HEALTH", any),
+    ]);
+    assert!(relay.has_said("no TrueSeal key found"));
+    let key = relay.data.path().join("key");
+    fs::write(&key, format!("\u{feff}{}", fs::read_to_string(&key).unwrap())).unwrap();
+    relay.kill_and_restart();
+    assert!(!relay.has_said("no TrueSeal key found"));
+}
+
+#[test]
+fn the_check_refuses_what_cannot_start() {
+    let relay = Relay::start(&[("DROVER_SKALD", "on"), ("PORT", "\"0\"\r")]);
+    for (name, value, cause) in [
+        (
+            "DROVER_SKALD_LISTEN",
+            &*relay.private_address(),
+            "WEALD_RELAY_OBSERVABILITY_LISTEN",
+        ),
+        ("DROVER_PLAIN_LISTEN", &*relay.address(), "WEALD_RELAY_LISTEN"),
+        ("DROVER_DATA_DIR", "operator.key", "is a file"),
+        ("DROVER_QUIC_QLOG_DIR", "operator.key/traces", "is a file"),
+        ("DROVER_PUBLIC_URL", "https://$HOST", "not expanded"),
+    ] {
+        for (command, mention) in [("--check-config", name), ("serve", cause)] {
+            assert_ends(relay.prepare(&[command]).env(name, value), 78, mention);
+        }
+    }
+    fs::write(relay.data.path().join("relay.toml"), "[tls]\ncert_file = 'x'").unwrap();
+    assert_ends(
+        &mut relay.prepare(&["--check-config"]),
+        78,
+        "tls_cert_file under [relay]",
+    );
+}
+
+#[test]
+fn path_arguments_are_cleaned_or_refused() {
+    let relay = Relay::start(&[]);
+    for command in ["snapshot", "export"] {
+        assert_ends(&mut relay.prepare(&[command, "~/copy"]), 64, "not expanded");
+        let path = relay.data.path().join(command);
+        relay.command(&[command, &format!("file://{}", path.display())]);
+        assert!(path.exists());
+    }
+}
+
+#[test]
+fn put_takes_a_joined_ca_file_and_explains_a_wrong_code() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let files = folders.each_ref().map(|folder| certificate(folder.path()));
+    let relay = Relay::start(&tls_settings(&files[1]));
+    let joined = files.map(|[cert, _]| format!("\u{feff}{}", fs::read_to_string(cert).unwrap().trim()));
+    fs::write(relay.data.path().join("ca.pem"), joined.concat()).unwrap();
+    let url = format!("wss://{}", relay.address().replace("127.0.0.1", "localhost"));
+    let mut put = relay.prepare(&[
+        "put",
+        "ca.pem",
+        "--ca",
+        "ca.pem",
+        "--url",
+        &url,
+        "--invite",
+        &relay.link,
+        "AAAA-AAAA-AAAA",
+    ]);
+    assert_ends(&mut put, 64, "the code is wrong");
+    assert!(!relay.data.path().join("drover-device.json").exists());
+}
