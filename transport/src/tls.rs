@@ -10,5 +10,5 @@ mod identity;
 mod session;
 mod source;
 
-pub(crate) use session::{Step, TlsSession};
+pub(crate) use session::{RECORD_BYTES, Step, TlsSession};
 pub use source::Certificates;

@@ -19,7 +19,10 @@ const BATCH_SEALED_BYTES: usize = 128 << 10;
 const SLICES_MAX: usize = 64;
 /// Plaintext encrypted at a time: four full records. What the socket doesn't take of it is kept as ciphertext, so
 /// this bounds that too.
-const SEAL_BYTES_MAX: usize = 65_536;
+const SEAL_BYTES_MAX: usize = 4 * crate::tls::RECORD_BYTES;
+/// Where plaintext starts in its buffer. rustls copies it to five bytes past a page boundary, and on AMD Zen 3 glibc's
+/// `memcpy` is many times slower if the destination's page offset is just ahead of the source's.
+const PLAIN_OFFSET: usize = 2048 + 5;
 /// The largest buffer that is kept for the next write.
 const KEPT_BYTES_MAX: usize = 16_384;
 
@@ -154,9 +157,8 @@ fn seal<S>(conn: &mut Conn<S>, plain: &mut Vec<u8>, cipher: &mut Vec<u8>) -> Res
             cipher.clear();
             return Err(Lost);
         }
-        let bytes = plain.len();
-        conn.outbox.advance(bytes);
-        return Ok(bytes);
+        conn.outbox.advance(plain.len());
+        return Ok(plain.len());
     }
     Ok(0)
 }
@@ -199,20 +201,16 @@ fn join_small<'a>(
     joined.len()
 }
 
-/// As much of the queue as is encrypted at a time. It is copied into `plain` unless it lies in one piece.
-fn gather<'a>(outbox: &'a Outbox, plain: &'a mut Vec<u8>) -> &'a [u8] {
-    plain.clear();
-    let mut pieces = outbox.pieces().take(SLICES_MAX).peekable();
-    while plain.len() < SEAL_BYTES_MAX
-        && let Some(piece) = pieces.next()
-    {
-        let piece = &piece[..piece.len().min(SEAL_BYTES_MAX - plain.len())];
-        if plain.is_empty() && (piece.len() == SEAL_BYTES_MAX || pieces.peek().is_none()) {
-            return piece;
-        }
-        plain.extend_from_slice(piece);
+/// Copies what is queued into one buffer, as much as is encrypted at a time.
+fn gather<'a>(outbox: &Outbox, plain: &'a mut Vec<u8>) -> &'a [u8] {
+    plain.resize(PLAIN_OFFSET + SEAL_BYTES_MAX, 0);
+    let (plain, mut filled) = (&mut plain[PLAIN_OFFSET..], 0);
+    for piece in outbox.pieces().take(SLICES_MAX) {
+        let bytes = piece.len().min(SEAL_BYTES_MAX - filled);
+        plain[filled..][..bytes].copy_from_slice(&piece[..bytes]);
+        filled += bytes;
     }
-    plain
+    &plain[..filled]
 }
 
 #[cfg(test)]

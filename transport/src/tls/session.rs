@@ -11,8 +11,10 @@ use std::sync::Arc;
 /// Most ciphertext kept because a record or handshake message is incomplete. A record is at most 16 KiB and some; a
 /// handshake message may need more than one, but none of a client's does by much.
 const INCOMPLETE_BYTES_MAX: usize = 65_536;
-/// Largest plaintext of a record.
-const RECORD_BYTES: usize = 16_384;
+/// Largest plaintext of a record that we send. With its overhead it is 16 KiB, so that records stay aligned in a buffer.
+pub(crate) const RECORD_BYTES: usize = 16_384 - RECORD_OVERHEAD;
+/// The same as rustls counts it, with the head.
+pub(super) const FRAGMENT_BYTES: usize = RECORD_BYTES + 5;
 /// What a record adds to its plaintext: head, content type and tag.
 const RECORD_OVERHEAD: usize = 5 + 1 + 16;
 

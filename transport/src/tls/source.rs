@@ -204,6 +204,7 @@ fn server_config(
         .with_no_client_auth()
         .with_single_cert(chain, key)?;
     config.ignore_client_order = true;
+    config.max_fragment_size = Some(super::session::FRAGMENT_BYTES);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     // One stateless ticket: it keeps nothing here for any connection, and being something to say after the client's
     // last handshake message it carries the ACK that a client with Nagle's algorithm on would else wait 40 ms for.
