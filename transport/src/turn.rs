@@ -1,5 +1,5 @@
 //! A shard's loop (docs/architecture.md): wait, read what came, hand it to the engine, write what it queued, wait.
-//! One turn reads the clocks once, gives the engine's batch to the store once and writes to each connection once.
+//! One turn reads the clocks once. Unless it is long, it gives the engine's batch to the store once and writes to each connection once.
 
 use crate::Shard;
 use crate::chunk::Chunk;
@@ -25,6 +25,8 @@ use std::time::{Duration, Instant};
 /// frames in, 80 000 out per second) get 0.3 ms, 20 calls none, for a turn without company costs more than it saves
 /// (docs/performance.md).
 const MEDIA_PER_MESSAGE: u64 = 5;
+/// A long turn flushes after every so many messages, so that the disk and the clients work while it handles the rest.
+const FLUSH_MESSAGES: u64 = 1024;
 /// Events read in one turn.
 const EVENTS_MAX: usize = 8_192;
 
@@ -167,8 +169,10 @@ impl<D: Driver> Turn<D> {
         self.settle();
         self.read_events();
         // Before those who have something new.
+        let mut flush_at = FLUSH_MESSAGES;
         for id in self.schedule.take_backlog() {
             self.serve(id);
+            self.flush_if_due(&mut flush_at);
         }
         while let Some(ready) = self.io.sockets.tcp.next() {
             match ready {
@@ -183,6 +187,7 @@ impl<D: Driver> Turn<D> {
                 Ready::Writable { slot } => self.writable(slot),
             }
             self.settle();
+            self.flush_if_due(&mut flush_at);
         }
         self.serve_quic();
         self.accept();
@@ -190,17 +195,30 @@ impl<D: Driver> Turn<D> {
             self.serve_queue(class);
         }
         self.deadlines();
-        self.settle();
-        self.shard.end_of_turn(self.io.now, &mut self.io);
-        self.settle();
-        self.io.flush_dirty();
-        self.io.sockets.quic.transmit(&self.io.shared);
+        self.flush();
         if self.draining && !self.drained {
             self.drained =
                 self.shard.drained() && !self.has_conversations() && !self.io.sockets.quic.is_closing();
             if self.drained {
                 self.stop.one_drained(&self.io.shared.mailboxes);
             }
+        }
+    }
+
+    /// Gives the engine's batch to the store, and writes what is queued.
+    fn flush(&mut self) {
+        self.settle();
+        self.shard.end_of_turn(self.io.now, &mut self.io);
+        self.settle();
+        self.io.flush_dirty();
+        self.io.sockets.quic.transmit(&self.io.shared);
+    }
+
+    fn flush_if_due(&mut self, at_messages: &mut u64) {
+        if self.io.turn_messages >= *at_messages {
+            self.read_events();
+            self.flush();
+            *at_messages = self.io.turn_messages + FLUSH_MESSAGES;
         }
     }
 
