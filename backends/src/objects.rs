@@ -35,13 +35,16 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         .worker_threads(1)
         .thread_name("drover-objects")
         .enable_all();
+    // The collector deletes on many threads at once, which must not preempt the shards.
+    #[cfg(target_os = "linux")]
+    builder.on_thread_start(|| _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10));
     builder
         .build()
         .expect("the system provides a thread for the object store")
 });
 
 enum Backend {
-    Directory(Directory),
+    Directory(Box<Directory>),
     S3(Box<s3::Bucket>),
 }
 
@@ -61,7 +64,7 @@ impl BlobStore {
         let directory = Directory::open(root, signer)?;
         Ok(Self::new(
             directory.objects.clone(),
-            Backend::Directory(directory),
+            Backend::Directory(Box::new(directory)),
         ))
     }
 

@@ -265,7 +265,7 @@ fn upload(
     let refusal = loop {
         match exchange
             .read(&mut buffer)
-            .map(|read| (read, upload.write(&buffer[..read])))
+            .map(|read| (read, upload.write(&buffer[..read], exchange.is_paced())))
         {
             Ok((0, _)) => return Ok(upload.finish().map(|()| stored)?),
             Ok((_, Ok(()))) => {}

@@ -13,6 +13,8 @@ settings! {
         "An authenticated WebSocket that was sent nothing for this long is pinged. Keep it below your proxy's idle timeout.";
     OutboundMib "DROVER_OUTBOUND_MIB": Kind::Number { min: 1, max: 1 << 20, off: Off::Never }, Some("512"), Plain,
         "Limit on messages queued for all clients together, in MiB. See [memory](operations.md#memory).";
+    TransferMibPerS "DROVER_TRANSFER_MIB_PER_S": Kind::Number { min: 0, max: 1 << 20, off: Off::Never }, Some("64"), Plain,
+        "The rate of all uploads and downloads of the blob directory together, in MiB per second and shard. It applies only while the relay receives 40 or more messages a second, and keeps their latency low. 0 is unlimited.";
 }
 
 /// The settings as the transport takes them.
@@ -24,5 +26,6 @@ pub(crate) fn policy(config: &Config) -> ConnectionPolicy {
         .unwrap_or_default();
     policy.ping_interval_ms = config.duration(Key::PingInterval).as_millis().max(1) as u64;
     policy.outbound_bytes_max = usize::try_from(config.number(Key::OutboundMib) << 20).unwrap_or(usize::MAX);
+    policy.transfer_bytes_per_s = config.number(Key::TransferMibPerS) << 20;
     policy
 }

@@ -38,6 +38,7 @@ pub mod wake_queue;
 pub use answer::wait;
 #[doc(hidden)]
 pub use compat::handoff;
+pub use folder::Anchor;
 pub use segments::beyond as first_seq_of_copy;
 use std::fmt;
 use std::sync::Arc;

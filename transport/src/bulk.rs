@@ -2,7 +2,10 @@
 //! blocking I/O at a low priority, so a transfer never delays a turn. The connection keeps its half-open permit, which
 //! bounds the number of threads, and closes after one response.
 
+mod pacer;
 mod stream;
+
+pub(crate) use pacer::Pacer;
 
 use crate::conn::{Conn, Phase};
 use crate::relay::Bound;
@@ -103,6 +106,11 @@ impl HttpExchange {
         }
     }
 
+    /// Whether transfers currently give way to messages.
+    pub fn is_paced(&self) -> bool {
+        self.stream.get_ref().pacer.is_limiting()
+    }
+
     /// Sends the head of the response. Each line of `headers` ends with CRLF.
     ///
     /// # Errors
@@ -148,7 +156,9 @@ impl Read for HttpExchange {
             };
         }
         let (Body::Sized(left) | Body::Chunked(left)) = &mut self.body;
-        let read = (&mut self.stream).take(*left).read(buffer)?;
+        let most = self.stream.get_ref().piece(*left);
+        let read = (&mut self.stream).take(most as u64).read(buffer)?;
+        self.stream.get_ref().pacer.pace(read);
         if read == 0 && *left > 0 && !buffer.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
@@ -209,7 +219,7 @@ impl Bound {
 }
 
 /// Moves a connection in [`Phase::Bulk`] to its thread. If there is no thread to be had, it is closed.
-pub(crate) fn hand_over<S>(socket: std::net::TcpStream, conn: Conn<S>) {
+pub(crate) fn hand_over<S>(socket: std::net::TcpStream, conn: Conn<S>, pacer: Arc<Pacer>) {
     let Phase::Bulk(request) = conn.phase else { return };
     let (mut framer, tls, permit) = (conn.framer, conn.tls, conn.half_open);
     let received = framer.take_kept().split_off(request.head_bytes);
@@ -217,6 +227,6 @@ pub(crate) fn hand_over<S>(socket: std::net::TcpStream, conn: Conn<S>) {
         .name("drover-transfer".into())
         .spawn(move || {
             let _permit = permit;
-            request.serve(Stream::new(socket, tls, received)?)
+            request.serve(Stream::new(socket, tls, received, pacer)?)
         });
 }

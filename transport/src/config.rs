@@ -84,6 +84,8 @@ pub struct ConnectionPolicy {
     pub ping_interval_ms: u64,
     /// The limit on bytes queued for all connections together.
     pub outbound_bytes_max: usize,
+    /// The rate of all bulk transfers together, per shard, while messages flow. 0 is unlimited.
+    pub transfer_bytes_per_s: u64,
 }
 
 impl Default for ConnectionPolicy {
@@ -92,6 +94,7 @@ impl Default for ConnectionPolicy {
             proxy_protocol_from: Vec::new(),
             ping_interval_ms: 45_000,
             outbound_bytes_max: 512 << 20,
+            transfer_bytes_per_s: 64 << 20,
         }
     }
 }

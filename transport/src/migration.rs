@@ -44,7 +44,7 @@ impl<D: Driver> Turn<D> {
         };
         let Phase::Moving(moving) = conn.phase else {
             if let Released::Tcp(stream) = stream {
-                crate::bulk::hand_over(stream, *conn);
+                crate::bulk::hand_over(stream, *conn, self.io.shared.pacer.clone());
             }
             return;
         };

@@ -350,7 +350,12 @@ impl Bound {
             seeds.push(seed);
             mailboxes.push(Arc::new(Mailbox::new(waker)));
         }
+        let metrics: Vec<Arc<Metrics>> = seeds.iter().map(|_| Arc::default()).collect();
         let shared = Arc::new(Shared {
+            pacer: Arc::new(crate::bulk::Pacer::new(
+                self.policy.transfer_bytes_per_s,
+                metrics.clone(),
+            )),
             mailboxes: mailboxes.into(),
             stores: config.stores.clone(),
             offload: Offload::start()?,
@@ -377,16 +382,15 @@ impl Bound {
             shared,
             certificates,
             stop,
-            metrics: Vec::new(),
+            metrics,
             engine_metrics: Vec::new(),
             threads: Vec::new(),
             quic: self.quic[0].iter().map(|port| port.profile.clone()).collect(),
         };
         let (begun, begins) = mpsc::channel();
         for (index, seed) in seeds.into_iter().enumerate() {
-            let metrics = Arc::new(Metrics::default());
+            let metrics = relay.metrics[index].clone();
             let engine_metrics = Arc::new(EngineMetrics::default());
-            relay.metrics.push(metrics.clone());
             relay.engine_metrics.push(engine_metrics.clone());
             let listeners = self.listeners.iter_mut().map(|(service, sockets)| Listener {
                 service: service.clone(),

@@ -54,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) wakes: Option<WakeSink>,
     pub(crate) policy: ConnectionPolicy,
     pub(crate) outbound_limit: OutboundLimit,
+    pub(crate) pacer: Arc<crate::bulk::Pacer>,
 }
 
 impl Shared {

@@ -20,7 +20,7 @@ const INCOMING: &str = ".incoming";
 const RESUMABLE: Duration = Duration::from_secs(86_400);
 /// Writeback starts after this many bytes, so the disk works while the rest arrives.
 const WRITEBACK_BYTES: u64 = 1 << 20;
-/// Concurrent uploads sync at least this much at a time. A commit of the log waits for at most one such piece.
+/// Uploads that give way sync at least this much at a time. A commit of the log waits for at most one such piece.
 const PIECE_BYTES_MIN: u64 = 128 << 10;
 /// Where even the fastest sync is slow, pieces grow by this much per microsecond of it, to keep the throughput.
 const PIECE_BYTES_PER_US: u64 = 256;
@@ -37,7 +37,7 @@ pub struct Directory {
     pub(super) objects: Arc<LocalFileSystem>,
     signer: UrlSigner,
     active: Mutex<Vec<(ObjectName, Shared)>>,
-    /// Concurrent uploads take turns at the disk. Otherwise they fill its queue, and the log's syncs wait behind them.
+    /// Uploads that give way take turns at the disk. Otherwise they fill its queue, and the log's syncs wait behind them.
     /// Holds the duration of the fastest sync so far.
     disk: Mutex<Option<Duration>>,
 }
@@ -183,7 +183,7 @@ impl Directory {
         Ok(format!("{INCOMING}/.{random:016x}"))
     }
 
-    /// Syncs the file of one of several uploads if `dirty` bytes make a piece. Returns whether they did.
+    /// Syncs an upload's file if `dirty` bytes make a piece. Returns whether they did.
     fn sync_if_due(&self, file: &File, dirty: u64) -> io::Result<bool> {
         let mut fastest = lock(&self.disk);
         let piece = fastest.unwrap_or_default().as_micros() as u64 * PIECE_BYTES_PER_US;
@@ -309,12 +309,11 @@ pub struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Appends bytes.
+    /// Appends bytes. If it `gives_way` to the log, they are synced in small pieces.
     ///
     /// # Errors
     /// `InvalidInput` beyond the declared length, `ResourceBusy` if another request ended this upload; disk errors.
-    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let is_alone = lock(&self.directory.active).len() == 1;
+    pub fn write(&mut self, bytes: &[u8], gives_way: bool) -> io::Result<()> {
         let mut state = lock(&self.state);
         let staged = state.as_mut().ok_or(ErrorKind::ResourceBusy)?;
         if staged.written + bytes.len() as u64 > staged.total {
@@ -324,24 +323,21 @@ impl Upload<'_> {
             .data
             .as_ref()
             .map_or((&staged.file, 0), |(file, base)| (file, *base));
-        if !is_alone {
-            for piece in bytes.chunks(PIECE_BYTES_MIN as usize) {
-                file.write_all_at(piece, base + staged.written)?;
-                staged.written += piece.len() as u64;
-                // A failed sync is reported only once, so these bytes must not be kept for resumption.
-                if self
-                    .directory
-                    .sync_if_due(file, staged.written.saturating_sub(staged.flushed))
-                    .inspect_err(|_| staged.written = 0)?
-                {
-                    staged.flushed = staged.written;
-                }
+        file.write_all_at(bytes, base + staged.written)?;
+        staged.written += bytes.len() as u64;
+        let mut dirty = staged.written.saturating_sub(staged.flushed);
+        if gives_way {
+            // A failed sync is reported only once, so these bytes must not be kept for resumption.
+            if self
+                .directory
+                .sync_if_due(file, dirty)
+                .inspect_err(|_| staged.written = 0)?
+            {
+                staged.flushed += dirty;
             }
             return Ok(());
         }
-        file.write_all_at(bytes, base + staged.written)?;
-        staged.written += bytes.len() as u64;
-        let dirty = staged.written.saturating_sub(staged.flushed) / WRITEBACK_BYTES * WRITEBACK_BYTES;
+        dirty -= dirty % WRITEBACK_BYTES;
         if dirty > 0 {
             // On dirty pages this advice starts writeback without waiting for it.
             #[cfg(target_os = "linux")]

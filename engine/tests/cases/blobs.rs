@@ -185,7 +185,7 @@ impl Media {
             .upload(&id.part(number), 0, bytes)
             .unwrap()
             .unwrap();
-        upload.write(content).unwrap();
+        upload.write(content, true).unwrap();
         upload.finish().unwrap();
     }
 

@@ -1,5 +1,6 @@
 //! A blocking socket with the TLS session it had on its shard.
 
+use super::pacer::{PIECE_BYTES, Pacer};
 use crate::chunk::Chunk;
 use crate::tls::{Step, TlsSession};
 use bytes::{Buf as _, BytesMut};
@@ -8,6 +9,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A peer that moves nothing for this long is disconnected.
@@ -25,10 +27,16 @@ pub(super) struct Stream {
     cipher_in: BytesMut,
     cipher_out: Vec<u8>,
     chunk: Chunk,
+    pub(super) pacer: Arc<Pacer>,
 }
 
 impl Stream {
-    pub(super) fn new(socket: TcpStream, tls: Option<Box<TlsSession>>, plain: BytesMut) -> io::Result<Self> {
+    pub(super) fn new(
+        socket: TcpStream,
+        tls: Option<Box<TlsSession>>,
+        plain: BytesMut,
+        pacer: Arc<Pacer>,
+    ) -> io::Result<Self> {
         socket.set_nonblocking(false)?;
         socket.set_read_timeout(Some(STALL))?;
         socket.set_write_timeout(Some(STALL))?;
@@ -39,17 +47,28 @@ impl Stream {
             cipher_in: BytesMut::new(),
             cipher_out: Vec::new(),
             chunk: Chunk::default(),
+            pacer,
         })
+    }
+
+    /// How many of the bytes that are left to move with one call.
+    pub(super) fn piece(&self, left: u64) -> usize {
+        left.min(if self.pacer.is_limiting() {
+            PIECE_BYTES as u64
+        } else {
+            2 << 20
+        }) as usize
     }
 
     pub(super) fn send_file(&mut self, file: &File, mut range: Range<u64>) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         while self.tls.is_none() && !range.is_empty() {
-            let bytes = (range.end - range.start).min(2 << 20) as usize;
+            let bytes = self.piece(range.end - range.start);
             match rustix::fs::sendfile(&self.socket, file, Some(&mut range.start), bytes) {
                 // The loop below reports a short file, and works on any file system.
                 Ok(0) | Err(rustix::io::Errno::INVAL) => break,
-                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Ok(sent) => self.pacer.pace(sent),
+                Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -58,6 +77,7 @@ impl Stream {
             buffer.resize((range.end - range.start).min(BUFFER_BYTES as u64) as usize, 0);
             file.read_exact_at(&mut buffer, range.start)?;
             self.write_all(&buffer)?;
+            self.pacer.pace(buffer.len());
             range.start += buffer.len() as u64;
         }
         Ok(())

@@ -1,0 +1,98 @@
+//! Limits the rate of all transfers together while the shards relay messages. A low priority is not enough: transfers that
+//! saturate the cores or the disk delay every commit by milliseconds.
+
+use crate::metrics::Metrics;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// What a limited transfer moves at a time.
+pub(super) const PIECE_BYTES: usize = 128 << 10;
+/// How often the message rate is taken.
+const WINDOW: Duration = Duration::from_millis(100);
+/// The limit applies from this rate on: less than one caller, more than the requests of an upload.
+const BUSY_PER_S: f64 = 40.0;
+
+pub(crate) struct Pacer {
+    /// 0 is unlimited.
+    bytes_per_s: u64,
+    shards: Vec<Arc<Metrics>>,
+    state: Mutex<State>,
+}
+
+struct State {
+    sampled: Instant,
+    messages: u64,
+    is_busy: bool,
+    /// When all bytes so far are paid for.
+    free_at: Instant,
+}
+
+impl Pacer {
+    pub(crate) fn new(bytes_per_s_per_shard: u64, shards: Vec<Arc<Metrics>>) -> Self {
+        let now = Instant::now();
+        Self {
+            bytes_per_s: bytes_per_s_per_shard.saturating_mul(shards.len() as u64),
+            shards,
+            state: Mutex::new(State {
+                sampled: now,
+                messages: 0,
+                is_busy: false,
+                free_at: now,
+            }),
+        }
+    }
+
+    /// The state, if the limit applies.
+    fn limiting(&self, now: Instant) -> Option<MutexGuard<'_, State>> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let window = now - state.sampled;
+        if window >= WINDOW {
+            let messages = self.shards.iter().map(|shard| shard.messages_in.get()).sum();
+            state.is_busy = (messages - state.messages) as f64 >= BUSY_PER_S * window.as_secs_f64();
+            (state.sampled, state.messages) = (now, messages);
+        }
+        (state.is_busy && self.bytes_per_s > 0).then_some(state)
+    }
+
+    pub(super) fn is_limiting(&self) -> bool {
+        self.limiting(Instant::now()).is_some()
+    }
+
+    /// Accounts for bytes that were moved, and sleeps until it is this transfer's turn again.
+    pub(super) fn pace(&self, bytes: usize) {
+        std::thread::sleep(self.pause(Instant::now(), bytes));
+    }
+
+    fn pause(&self, now: Instant, bytes: usize) -> Duration {
+        self.limiting(now).map_or(Duration::ZERO, |mut state| {
+            let turn = state.free_at.max(now);
+            state.free_at = turn + Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
+            turn - now
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfers_share_one_rate_only_while_messages_flow() {
+        for (limit, messages, expected_ms) in
+            [(500, 1000, [0, 250, 500]), (500, 3, [0; 3]), (0, 1000, [0; 3])]
+        {
+            let pacer = Pacer::new(limit, vec![Arc::default(), Arc::default()]);
+            pacer.shards[1].messages_in.add(messages);
+            let now = Instant::now() + WINDOW;
+            assert_eq!(
+                [250; 3].map(|bytes| pacer.pause(now, bytes).as_millis()),
+                expected_ms
+            );
+            assert_eq!(
+                pacer.pause(now + WINDOW, 250),
+                Duration::ZERO,
+                "the messages have stopped"
+            );
+        }
+    }
+}
