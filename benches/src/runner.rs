@@ -79,8 +79,9 @@ fn rounds(
     errors: &mut Vec<Error>,
 ) -> Result<Vec<Row>, Error> {
     let mut variants = variants(args, scenario, report)?;
-    let alternates =
-        (args.is_spawned() || variants.len() > 1) && !scenario.interleaves && args.until_p99.is_none();
+    let alternates = ((args.is_spawned() && !scenario.alternates) || variants.len() > 1)
+        && !scenario.interleaves
+        && args.until_p99.is_none();
     let (rounds, runs) = if alternates {
         (args.runs, 1)
     } else {

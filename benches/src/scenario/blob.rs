@@ -30,8 +30,6 @@ const MIB: usize = 1 << 20;
 const PART_MIB: u64 = 64;
 const OBJECT_MIB: u64 = 1024;
 const TRANSFERS: usize = 8;
-/// Time per MiB at which the transfers together fill a 1 Gbit/s link.
-const GIGABIT_PACE: Duration = Duration::from_millis(67);
 
 /// One device's connection.
 struct Device<'a>(&'a Bench, Peer);
@@ -162,7 +160,7 @@ fn download(url: &[u8]) -> Result<Run, Error> {
 }
 
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let bench = Bench::enter(args, steady::WRITERS)?;
+    let bench = Bench::enter(args, 1)?;
     let scratch = bench.spawned()?.data_dir();
     let mut device = Device::connect(&bench, 0)?;
     let (up, url) = timed(OBJECT_MIB, || device.upload(OBJECT_MIB))?;
@@ -188,11 +186,16 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         }
         (_, done) => return Err(Error::Spawn(String::from_utf8_lossy(&done.stderr).into())),
     }
-    for (name, uploads, pace) in [
-        ("blob-send-gigabit", TRANSFERS / 2, GIGABIT_PACE),
-        ("blob-send-down", 0, Duration::ZERO),
-        ("blob-send-mixed", TRANSFERS / 2, Duration::ZERO),
-    ] {
+    Ok(rows)
+}
+
+/// SENDs beside eight transfers that go as fast as the relay lets them.
+pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
+    let bench = Bench::enter(args, steady::WRITERS)?;
+    let mut device = Device::connect(&bench, 0)?;
+    let url = device.upload(PART_MIB + 1)?;
+    let mut rows = Vec::new();
+    for uploads in [0, TRANSFERS / 2, TRANSFERS] {
         let mut jobs = vec![(url.clone(), 0); TRANSFERS];
         for job in &mut jobs[..uploads] {
             *job = (device.put(Hash(random()), PART_MIB)?, PART_MIB);
@@ -201,7 +204,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             "SEND during {uploads} uploads and {} downloads",
             TRANSFERS - uploads
         );
-        rows.push(row(name, what, vec![sends_beside(args, &bench, &jobs, pace)?]));
+        let mut row = row("blob-send", what, vec![sends_beside(args, &bench, &jobs)?]);
+        row.settings.insert("uploads".into(), uploads.into());
+        rows.push(row);
     }
     Ok(rows)
 }
@@ -235,13 +240,8 @@ fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
     run.map(Some)
 }
 
-/// Steady SENDs, first alone and then while each job repeats its transfer, pausing `pace` after each MiB.
-fn sends_beside(
-    args: &Options,
-    bench: &Bench,
-    jobs: &[(Vec<u8>, u64)],
-    pace: Duration,
-) -> Result<Run, Error> {
+/// Steady SENDs, first alone and then while each job repeats its transfer.
+fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Result<Run, Error> {
     let groups = bench.workspace.groups(steady::WRITERS);
     let (mut net, mut load) = (Net::new()?, Steady::new(groups.iter().copied()));
     for (number, group) in groups.into_iter().enumerate() {
@@ -263,19 +263,14 @@ fn sends_beside(
         // These stand for clients on other machines, so they yield the CPU.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::nice(19);
-        thread::sleep(pace.mul_f64(fastrand::f64()));
         while !stop.load(Relaxed) {
             transfer(url, *mib, || {
                 moved_mib.fetch_add(1, Relaxed);
-                thread::sleep(pace);
                 !stop.load(Relaxed)
             })?;
         }
         io::Result::Ok(())
     };
-    // The disk is still busy with what came before.
-    rustix::fs::sync();
-    measure()?;
     let (idle, idle_mib) = measure()?;
     let (mut busy, busy_mib) = thread::scope(|scope| {
         let threads: Vec<_> = jobs.iter().map(|job| scope.spawn(|| repeat(job))).collect();

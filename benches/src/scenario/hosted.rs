@@ -3,7 +3,7 @@
 //! The total rate of each kind of traffic and the distribution of sizes do not depend on the number of workspaces, so
 //! the CPU time per operation shows what more workspaces and connections cost. An operation is one frame delivered.
 
-use super::{Bench, RAMP, media, row, stamped};
+use super::{Bench, WARM_UP, media, row, stamped};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::measure::{Row, Run, Window};
@@ -39,7 +39,7 @@ struct Tenant {
     backlog: GroupId,
 }
 
-/// Measures each number of workspaces on a relay of its own.
+/// Measures each number of workspaces on a relay of its own, in alternation.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
@@ -54,27 +54,32 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     } else {
         &args.workspaces
     };
-    counts
-        .iter()
-        .map(|&count| {
-            let bench = Bench::enter(&args, 1)?;
-            let tenants: Vec<Tenant> = (0..count)
-                .map(|number| found(&bench, number))
-                .collect::<Result<_, _>>()?;
-            let mut traffic = Traffic::connect(&args, &bench, &tenants)?;
-            let what = format!(
-                "mixed traffic, {count} workspaces, {} connections",
-                traffic.groups.len()
-            );
-            let mut row = row(
-                "hosted",
-                what,
-                vec![measure(&args, &bench, &tenants, &mut traffic)?],
-            );
-            row.settings.insert("workspaces".into(), count.into());
-            Ok(row)
-        })
-        .collect()
+    let mut tiers = Vec::new();
+    for &count in counts {
+        tell!("founding {count} workspaces; each hashes its invite code twice");
+        let bench = Bench::enter(&args, 1)?;
+        let tenants: Vec<Tenant> = (0..count)
+            .map(|number| found(&bench, number))
+            .collect::<Result<_, _>>()?;
+        tiers.push((bench, tenants));
+    }
+    let mut rows = Vec::new();
+    for (bench, tenants) in (0..args.runs).flat_map(|_| &tiers) {
+        let mut traffic = Traffic::connect(&args, bench, tenants)?;
+        let what = format!(
+            "mixed traffic, {} workspaces, {} connections",
+            tenants.len(),
+            traffic.groups.len()
+        );
+        let mut row = row(
+            "hosted",
+            what,
+            vec![measure(&args, bench, tenants, &mut traffic)?],
+        );
+        row.settings.insert("workspaces".into(), tenants.len().into());
+        crate::runner::merge(&mut rows, vec![row]);
+    }
+    Ok(rows)
 }
 
 fn found(bench: &Bench, number: usize) -> Result<Tenant, Error> {
@@ -91,7 +96,7 @@ fn found(bench: &Bench, number: usize) -> Result<Tenant, Error> {
 fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traffic) -> Result<Run, Error> {
     let length = Duration::from_secs_f64(args.seconds);
     let mut arrivals = Arrivals::new();
-    traffic.run_for(RAMP, &mut Arrivals::new())?;
+    traffic.run_for(WARM_UP, &mut Arrivals::new())?;
     let shards = bench
         .server
         .as_ref()
@@ -204,7 +209,8 @@ impl Traffic {
             }
             peer.send(&encoded(&Frame::Sub {
                 group: groups[number],
-                from_seq: 0,
+                // No backfill of earlier runs.
+                from_seq: u32::MAX.into(),
             }))?;
             Ok(peer)
         })?;

@@ -34,6 +34,8 @@ pub(crate) struct Scenario {
     pub(crate) has_calls: bool,
     /// Whether `run` is called once with all transports and runs, and interleaves them itself.
     pub(crate) interleaves: bool,
+    /// Whether `run` alternates between its rows itself, so that a single variant is set up only once.
+    pub(crate) alternates: bool,
 }
 
 impl Scenario {
@@ -49,6 +51,7 @@ impl Scenario {
             default_transports: &[],
             has_calls: false,
             interleaves: false,
+            alternates: false,
         }
     }
 
@@ -240,6 +243,12 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
     .beside(nothing, &[("blob-upload", "dd"), ("blob-download", "nginx")])
     .over(&[Transport::Ws], &[]),
     Scenario::new(
+        "blob-send",
+        "SEND latency during media transfers (needs --spawn)",
+        super::blob::sends,
+    )
+    .over(&[Transport::Ws], &[]),
+    Scenario::new(
         "blob-collect",
         "The collector on 100 000 objects (needs --spawn)",
         super::blob::upkeep::collect,
@@ -306,12 +315,15 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         "First use of a long log after a restart (needs --spawn)",
         history::run,
     ),
-    Scenario::new(
-        "hosted",
-        "Many workspaces with mixed traffic (needs --spawn)",
-        hosted::run,
-    )
-    .over(Transport::ALL, &[Transport::Wss]),
+    Scenario {
+        alternates: true,
+        ..Scenario::new(
+            "hosted",
+            "Many workspaces with mixed traffic (needs --spawn)",
+            hosted::run,
+        )
+        .over(Transport::ALL, &[Transport::Wss])
+    },
     Scenario {
         interleaves: true,
         ..Scenario::new(

@@ -94,6 +94,7 @@ impl Ids {
         table.staged.push(entry);
         if table.staged.len() == STAGED_MAX {
             table.flushed();
+            table.staged.reserve_exact(STAGED_MAX);
         }
     }
 
