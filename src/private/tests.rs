@@ -330,6 +330,7 @@ async fn metrics_carry_closed_labels_only() {
         "class",
         "code",
         "kind",
+        "le",
     ];
     for line in page.body.lines().filter(|line| !line.starts_with('#')) {
         if let Some((_, rest)) = line.split_once('{') {

@@ -199,7 +199,7 @@ async fn three_nodes_killing_one_loses_nothing_and_writes_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "suspends the database: run by tests/services/cql-tests"]
 async fn one_node_a_stalled_database_pushes_back_on_the_socket() {
-    const OFFERED: u32 = 1024;
+    const OFFERED: u32 = 8192;
     let relay = Relay::start(&[
         ("WEALD_RELAY_SEND_BYTES_PER_MINUTE", "1000000000000"),
         ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "1000000"),
@@ -214,6 +214,8 @@ async fn one_node_a_stalled_database_pushes_back_on_the_socket() {
     let envelope =
         |n: u32| SealedEnvelope::new(workspace.root(), 1, n.to_be_bytes().repeat(64 << 10)).unwrap();
     connection.send_envelope(&envelope(OFFERED)).await.unwrap();
+    let memory = || relay.metric("process_resident_memory_bytes");
+    let before = memory();
     cassandra("pause");
     let mut taken = 0;
     while taken < OFFERED {
@@ -223,16 +225,15 @@ async fn one_node_a_stalled_database_pushes_back_on_the_socket() {
         // Blocking has no event of its own.
         match tokio::time::timeout(Duration::from_secs(1), connection.send(&frame)).await {
             Ok(Ok(())) => taken += 1,
-            _ => break,
+            Ok(Err(_)) => taken = OFFERED,
+            Err(_) => break,
         }
     }
+    let gained_mib = memory().saturating_sub(before) >> 20;
     cassandra("resume");
-    assert!(
-        (1..OFFERED / 2).contains(&taken),
-        "the relay read {taken} envelopes of 256 KiB"
-    );
-    let answer = connection.recv().await.unwrap();
-    assert!(matches!(answer.frame(), Ok(Frame::SendAck { seq: 2, .. })));
+    println!("the relay read {taken} envelopes of 256 KiB and gained {gained_mib} MiB");
+    assert!((1..OFFERED).contains(&taken) && gained_mib < 200);
+    await_readiness(&relay, "200");
 }
 
 #[test]

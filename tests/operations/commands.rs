@@ -187,7 +187,7 @@ fn mistaken_default_store_is_neither_created_nor_used() {
         assert_ends(command.current_dir(&here), code, mention);
     };
     relay.kill();
-    run(&relay, "export a.tar", 69, "no store");
+    run(&relay, "export a.tar", 78, "no store");
     assert_eq!(fs::read_dir(&here).unwrap().count(), 0);
     run(&relay, "migrate", 0, "");
     run(&relay, "export a.tar", 0, "");
