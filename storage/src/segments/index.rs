@@ -71,7 +71,12 @@ impl MemoryIndex {
     pub(super) fn emptied(mut self) -> Self {
         self.streams.retain(|_, entries| {
             let is_in_use = !entries.is_empty();
+            let used = entries.len();
             entries.clear();
+            // Otherwise every stream that was ever busy would keep its peak.
+            if entries.capacity() > 2 * used {
+                entries.shrink_to(used + used / 2);
+            }
             is_in_use
         });
         self.deletes.clear();
@@ -494,5 +499,32 @@ pub(super) fn write_paced(
     match path.parent() {
         Some(folder) => disk.sync_folder(folder),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_emptied_index_forgets_the_peak_of_a_stream() {
+        let entry = Entry {
+            seq: 1,
+            id: Hash([0; 32]),
+            offset: 0,
+            bytes: 0,
+            budget_bytes: 0,
+            crc: 0,
+        };
+        let stream = Stream {
+            kind: Kind::ENVELOPES,
+            key: [0; 32],
+        };
+        let mut index = MemoryIndex::default();
+        for count in [10_000, 10] {
+            index.streams.entry(stream).or_default().resize(count, entry);
+            index = index.emptied();
+            assert!((count..=2 * count).contains(&index.streams[&stream].capacity()));
+        }
     }
 }
