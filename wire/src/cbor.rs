@@ -341,21 +341,34 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     }
 
     /// An unsigned integer.
+    #[inline]
     pub fn uint(&mut self, value: impl Into<u64>) -> &mut Self {
-        written(self.0.u64(value.into()));
-        self
+        self.head(0, value.into())
+    }
+
+    /// The shortest head of a major type. Inlined, a constant one is a single store.
+    #[inline(always)]
+    fn head(&mut self, major: u8, argument: u64) -> &mut Self {
+        let (first, [.., a, b, c, d]) = (major << 5, argument.to_be_bytes());
+        match argument {
+            0..24 => self.raw(&[first | d]),
+            24..0x100 => self.raw(&[first | 24, d]),
+            0x100..0x1_0000 => self.raw(&[first | 25, c, d]),
+            0x1_0000..0x1_0000_0000 => self.raw(&[first | 26, a, b, c, d]),
+            _ => self.raw(&[first | 27]).raw(&argument.to_be_bytes()),
+        }
     }
 
     /// A byte string.
+    #[inline]
     pub fn bytes(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
-        written(self.0.bytes(bytes.as_ref()));
-        self
+        self.bytes_head(bytes.as_ref().len()).raw(bytes.as_ref())
     }
 
     /// The head of a byte string; its bytes follow by other means.
+    #[inline]
     pub fn bytes_head(&mut self, len: usize) -> &mut Self {
-        written(self.0.bytes_len(len as u64));
-        self
+        self.head(2, len as u64)
     }
 
     /// A text string.
@@ -365,9 +378,9 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     }
 
     /// The head of an array; its elements follow.
+    #[inline]
     pub fn array(&mut self, count: usize) -> &mut Self {
-        written(self.0.array(count as u64));
-        self
+        self.head(4, count as u64)
     }
 
     /// The head of a map; keys, ascending, and values follow in turn.
@@ -403,6 +416,7 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     }
 
     /// Bytes that are encoded already.
+    #[inline]
     pub fn raw(&mut self, encoded: &[u8]) -> &mut Self {
         let Ok(()) = self.0.writer_mut().write_all(encoded);
         self

@@ -18,6 +18,8 @@ type Item = [u8; 40];
 
 /// The newest pages stay cached while an index is loaded: retries repeat recent records.
 const PAGES_KEPT: usize = 4;
+/// Up to about this many pages the ids stay in one table, where a lookup misses the cache less often.
+const PAGES_IN_ONE_TABLE: usize = 8;
 /// Cached digests of one stream.
 const DIGESTS_MAX: usize = 1024;
 
@@ -75,7 +77,8 @@ impl Index {
 
     /// Adds the next entries that the store holds. Only the newest pages stay cached, unless it `keeps_pages`.
     pub(crate) fn load(&mut self, entries: &[IndexEntry], keeps_pages: bool) {
-        let before = self.pages.len();
+        // Nothing was evicted before the ids were spread.
+        let before = if self.ids.is_spread() { self.pages.len() } else { 0 };
         for entry in entries {
             self.add(entry.seq, &entry.id, Ids::stage);
         }
@@ -122,7 +125,9 @@ impl Index {
         self.seqs.push(seq..seq + 1);
         insert(&mut self.ids, &id.0, self.pages.len() - 1);
         // Jittered, so that streams that grow side by side don't all do it in the same turn.
-        let is_due = |pages| pages > PAGES_KEPT || (pages > 1 && id.0[31] == 0 && id.0[30] < 32);
+        let is_due = |pages| {
+            pages > PAGES_IN_ONE_TABLE || (pages > PAGES_IN_ONE_TABLE - 2 && id.0[31] == 0 && id.0[30] < 32)
+        };
         if !self.ids.is_spread() && is_due(self.pages.len()) {
             self.spread_ids(insert);
         }
