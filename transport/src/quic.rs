@@ -10,7 +10,7 @@
 //! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
 //! | `mapping` | Weald's hello, framing and close codes |
-//! | `padding` | cheap MTU probes |
+//! | `padding` | keeps padding away from the frame parser |
 //! | `serve` | between links and the loop's connections |
 //! | `stats`, `qlog` | what can be observed |
 //! | `simulation` | a link on a simulated network, for tests and fuzzing |

@@ -96,6 +96,8 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) turn_messages: u64,
     /// MEDIA queued since the turn began. Each is a write of its own unless a turn gathers several.
     pub(crate) turn_media: u64,
+    /// QUIC datagrams sent and packets forwarded since the turn began, weighted by their cost.
+    pub(crate) turn_packets: u64,
     /// To be written at the end of the turn.
     pub(crate) dirty: Vec<ConnId>,
     /// The engine is to be told that they are closed.
@@ -140,6 +142,7 @@ impl<D: Driver> ShardIo<D> {
             me,
             turn_messages: 0,
             turn_media: 0,
+            turn_packets: 0,
             dirty: Vec::new(),
             closed: VecDeque::new(),
             roomy: VecDeque::new(),

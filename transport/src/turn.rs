@@ -45,6 +45,8 @@ pub(crate) struct Turn<D: Driver> {
     pub(crate) used: Share,
     events: Vec<ShardEvent>,
     pace: Pace,
+    /// QUIC runs in the loop what the kernel does for TCP, and gains from turns of twice the length.
+    quic_pace: Pace,
     pub(crate) spare: Spare,
     /// Nothing is accepted before this moment.
     pub(crate) accept_from_ms: u64,
@@ -73,6 +75,7 @@ impl<D: Driver> Turn<D> {
             used: Share::default(),
             events: Vec::new(),
             pace: Pace::new(turn_max),
+            quic_pace: Pace::new(2 * turn_max),
             spare: Spare::new(),
 
             accept_from_ms: 0,
@@ -98,7 +101,10 @@ impl<D: Driver> Turn<D> {
             self.io.metrics.count_buffers(self.io.sockets.tcp.buffers());
             ended = Instant::now();
             TURN_SCALE.observe(&self.io.metrics.turn_us, (ended - began).as_micros() as u64);
-            rest = self.pace.rest(began, ended, messages);
+            let quic_rest = self
+                .quic_pace
+                .rest(began, ended, mem::take(&mut self.io.turn_packets));
+            rest = self.pace.rest(began, ended, messages).max(quic_rest);
         }
         // Whoever is still here after the deadline is cut off.
         for id in self.io.conns.ids() {

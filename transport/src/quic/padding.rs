@@ -1,6 +1,8 @@
-//! Drops the padding of MTU probes as they are decrypted. quinn-proto parses each padding byte as a frame, and a client's
-//! probes would cost a fifth of the CPU time of its handshake.
+//! Drops trailing padding from packets as they are decrypted. quinn-proto parses each padding byte as a frame, and a client's
+//! first packets and MTU probes would cost a fifth of the CPU time of its handshake.
 
+use quinn_proto::VarInt;
+use quinn_proto::coding::Codec as _;
 use rustls::crypto::CipherSuiteCommon;
 use rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::crypto::cipher::{AeadKey, Iv};
@@ -9,6 +11,12 @@ use rustls::{Error, SupportedCipherSuite, Tls13CipherSuite};
 use std::sync::LazyLock;
 
 const PING: u8 = 0x01;
+const ACK: u8 = 0x02;
+const ACK_ECN: u8 = 0x03;
+const CRYPTO: u8 = 0x06;
+/// STREAM with a length and without an offset.
+const FIRST_STREAM: u8 = 0x0a;
+const NEW_CONNECTION_ID: u8 = 0x18;
 const IMMEDIATE_ACK: u8 = 0x1f;
 
 /// `TLS13_AES_128_GCM_SHA256` with that behaviour. Over TCP it is unchanged.
@@ -26,14 +34,42 @@ pub(crate) fn aes_128_gcm() -> SupportedCipherSuite {
     SupportedCipherSuite::Tls13(&SUITE)
 }
 
-/// Only frames without fields are recognised: after any other, zeros may be data.
+/// The payload without padding, if only frames of a handshake precede it. After an unknown frame, zeros may be data.
 fn unpadded(payload: &[u8]) -> &[u8] {
-    let frames = payload
-        .iter()
-        .take_while(|byte| matches!(**byte, PING | IMMEDIATE_ACK))
-        .count();
-    let is_probe = frames > 0 && payload[frames..].iter().fold(0, |bits, byte| bits | byte) == 0;
-    if is_probe { &payload[..frames] } else { payload }
+    let mut rest = payload;
+    while rest.last() == Some(&0)
+        && let Some(after) = skip_frame(rest)
+    {
+        rest = after;
+    }
+    let is_padding = rest.len() < payload.len() && rest.iter().fold(0, |bits, byte| bits | byte) == 0;
+    if is_padding {
+        &payload[..payload.len() - rest.len()]
+    } else {
+        payload
+    }
+}
+
+/// What follows the first frame (RFC 9000, section 19).
+fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
+    let (&kind, mut rest) = bytes.split_first()?;
+    // Reads so many varints and returns the last.
+    let mut varints =
+        |count: u64| (0..count).try_fold(0, |_, _| Some(VarInt::decode(&mut rest).ok()?.into_inner()));
+    let data_bytes = match kind {
+        PING | IMMEDIATE_ACK => 0,
+        ACK | ACK_ECN => {
+            let ranges = varints(3)?;
+            varints(1 + 2 * ranges + 3 * u64::from(kind == ACK_ECN)).map(|_| 0)?
+        }
+        CRYPTO | FIRST_STREAM => varints(2)?,
+        NEW_CONNECTION_ID => {
+            varints(2)?;
+            1 + u64::from(*rest.first()?) + 16
+        }
+        _ => return None,
+    };
+    rest.get(usize::try_from(data_bytes).ok()?..)
 }
 
 struct Unpadded<T>(T);
@@ -84,9 +120,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_probes_are_cut() {
-        assert_eq!(unpadded(&[PING, 0, 0]), [PING]);
-        assert_eq!(unpadded(&[PING, IMMEDIATE_ACK, 0]), [PING, IMMEDIATE_ACK]);
+    fn padding_is_cut_and_zeros_within_frames_are_not() {
+        let new_id = [&[NEW_CONNECTION_ID, 1, 0, 4][..], &[0; 20]].concat();
+        let frames = [
+            &[PING, IMMEDIATE_ACK][..],
+            &[ACK, 9, 0, 1, 0, 0, 0],
+            &[ACK_ECN, 0, 0, 0, 0, 0, 0, 0],
+            &[CRYPTO, 0, 0x40, 2, 0, 0],
+            &[FIRST_STREAM, 0, 1, 0],
+            &new_id,
+        ];
+        for frames in frames.into_iter().chain([&frames.concat()[..]]) {
+            assert_eq!(unpadded(&[frames, &[0; 9]].concat()), frames);
+            assert!((0..=frames.len()).all(|cut| unpadded(&frames[..cut]).len() == cut));
+        }
         const DATAGRAM: u8 = 0x30;
         for whole in [
             &[][..],

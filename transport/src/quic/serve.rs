@@ -24,9 +24,10 @@ use std::time::{Duration, Instant};
 
 /// Packets per port and turn, rounded up to a whole batch.
 const PACKETS_MAX: usize = 256;
-/// A datagram sent or a packet forwarded counts as this many messages for the length of a turn. Each costs about twice a
-/// TCP write, and a longer turn saves wake-ups for acknowledgements and between shards.
-const PACKET_WEIGHT: u64 = 2;
+/// A datagram sent counts as this many messages for the length of a turn. It costs about twice a TCP write.
+const DATAGRAM_WEIGHT: u64 = 2;
+/// The same for a packet forwarded to another shard. Alone in its turn, it costs a wake-up of both.
+const FORWARDED_WEIGHT: u64 = 16;
 
 impl<D: Driver> Turn<D> {
     /// The QUIC part of a turn's input: packets, new handshakes and timers.
@@ -47,7 +48,7 @@ impl<D: Driver> Turn<D> {
             }
             self.io.sockets.quic.accept(port, &self.io.shared);
         }
-        self.io.turn_messages += PACKET_WEIGHT * self.io.sockets.quic.forwarding() as u64;
+        self.io.turn_packets += FORWARDED_WEIGHT * self.io.sockets.quic.forwarding() as u64;
         self.io.sockets.quic.expire(self.io.now.mono_ms);
         self.serve_links();
     }
@@ -221,7 +222,7 @@ impl<D: Driver> ShardIo<D> {
         let stats = self.link_stats(link);
         stats[Count::DatagramsSent].add(1);
         stats[Count::DatagramsShed].add(dropped.into());
-        self.turn_messages += PACKET_WEIGHT;
+        self.turn_packets += DATAGRAM_WEIGHT;
         self.metrics.messages_out.add(1);
         Some(dropped)
     }

@@ -5,8 +5,8 @@ use quinn_proto::congestion::{BbrConfig, ControllerFactory, CubicConfig, NewReno
 use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 use std::sync::Arc;
 
-/// The smallest step of MTU discovery. It reaches 1452 bytes in three probes.
-const MTU_STEP: u16 = 63;
+/// The smallest step of MTU discovery. Two probes then decide between 1200, 1326 and 1452 bytes.
+const MTU_STEP: u16 = 126;
 
 /// A congestion controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
