@@ -30,13 +30,18 @@ struct Table {
 impl Table {
     /// The hash table, with nothing left staged.
     fn flushed(&mut self) -> &mut HashTable<Entry> {
-        if !self.staged.is_empty() {
-            self.entries.reserve(self.staged.len(), Entry::hash);
-            for entry in std::mem::take(&mut self.staged) {
-                self.entries.insert_unique(entry.hash(), entry, Entry::hash);
-            }
+        if self.staged.capacity() > 0 {
+            self.insert_staged();
+            self.staged = Vec::new();
         }
         &mut self.entries
+    }
+
+    fn insert_staged(&mut self) {
+        self.entries.reserve(self.staged.len(), Entry::hash);
+        for entry in self.staged.drain(..) {
+            self.entries.insert_unique(entry.hash(), entry, Entry::hash);
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -93,8 +98,7 @@ impl Ids {
         let table = &mut self.tables[table];
         table.staged.push(entry);
         if table.staged.len() == STAGED_MAX {
-            table.flushed();
-            table.staged.reserve_exact(STAGED_MAX);
+            table.insert_staged();
         }
     }
 
