@@ -96,7 +96,7 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) turn_messages: u64,
     /// MEDIA queued since the turn began. Each is a write of its own unless a turn gathers several.
     pub(crate) turn_media: u64,
-    /// QUIC datagrams sent and packets forwarded since the turn began, weighted by their cost.
+    /// QUIC work since the turn began, weighted by its cost.
     pub(crate) turn_packets: u64,
     /// To be written at the end of the turn.
     pub(crate) dirty: Vec<ConnId>,

@@ -28,6 +28,8 @@ const PACKETS_MAX: usize = 256;
 const DATAGRAM_WEIGHT: u64 = 2;
 /// The same for a packet forwarded to another shard. Alone in its turn, it costs a wake-up of both.
 const FORWARDED_WEIGHT: u64 = 16;
+/// The same for a packet of a peer that is not authenticated yet, so that a storm of reconnects is batched.
+const HANDSHAKE_WEIGHT: u64 = 16;
 
 impl<D: Driver> Turn<D> {
     /// The QUIC part of a turn's input: packets, new handshakes and timers.
@@ -72,10 +74,17 @@ impl<D: Driver> Turn<D> {
                 }
                 self.settle();
             }
-            if let Some(&mut Link {
-                broken: true, conn, ..
+            let Some(&mut Link {
+                broken,
+                conn,
+                ref half_open,
+                ..
             }) = self.io.sockets.quic.get(link)
-            {
+            else {
+                continue;
+            };
+            self.io.turn_packets += HANDSHAKE_WEIGHT * u64::from(half_open.is_some());
+            if broken {
                 conn.into_iter().for_each(|id| self.io.end(id));
                 self.io.sockets.quic.forget(link);
             }
