@@ -14,7 +14,7 @@ settings! {
     OutboundMib "DROVER_OUTBOUND_MIB": Kind::Number { min: 1, max: 1 << 20, off: Off::Never }, Some("512"), Plain,
         "Limit on messages queued for all clients together, in MiB. See [memory](operations.md#memory).";
     TransferMibPerS "DROVER_TRANSFER_MIB_PER_S": Kind::Number { min: 0, max: 1 << 20, off: Off::Never }, Some("64"), Plain,
-        "The rate of all uploads and downloads of the blob directory together, in MiB per second and shard. It applies only while the relay receives 40 or more messages a second, and keeps their latency low. 0 is unlimited.";
+        "The rate of all uploads and downloads of the blob directory together, in MiB per second and shard. Uploaded bytes count twice. It applies only while the relay receives 40 or more messages a second, and keeps their latency low. 0 is unlimited.";
 }
 
 /// The settings as the transport takes them.

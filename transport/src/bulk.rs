@@ -158,7 +158,8 @@ impl Read for HttpExchange {
         let (Body::Sized(left) | Body::Chunked(left)) = &mut self.body;
         let most = self.stream.get_ref().piece(*left);
         let read = (&mut self.stream).take(most as u64).read(buffer)?;
-        self.stream.get_ref().pacer.pace(read);
+        // Uploaded bytes count twice, since they occupy the disk too.
+        self.stream.get_ref().pacer.pace(2 * read);
         if read == 0 && *left > 0 && !buffer.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
         }

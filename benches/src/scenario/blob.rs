@@ -30,6 +30,8 @@ const MIB: usize = 1 << 20;
 const PART_MIB: u64 = 64;
 const OBJECT_MIB: u64 = 1024;
 const TRANSFERS: usize = 8;
+/// Time for the disk to discard the files of the previous run, which would slow the idle measurement.
+const SETTLE: Duration = Duration::from_secs(3);
 
 /// One device's connection.
 struct Device<'a>(&'a Bench, Peer);
@@ -194,6 +196,7 @@ pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
     let bench = Bench::enter(args, steady::WRITERS)?;
     let mut device = Device::connect(&bench, 0)?;
     let url = device.upload(PART_MIB + 1)?;
+    thread::sleep(SETTLE);
     let mut rows = Vec::new();
     for uploads in [0, TRANSFERS / 2, TRANSFERS] {
         let mut jobs = vec![(url.clone(), 0); TRANSFERS];
