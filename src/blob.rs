@@ -41,7 +41,7 @@ pub(crate) enum Command {
         /// What `drover put` printed
         #[arg(value_parser = transfer::parse_hash)]
         hash: Hash,
-        /// Where to save it [default: the hash]
+        /// Where to save it; an existing file is replaced [default: the hash]
         file: Option<PathBuf>,
         #[command(flatten)]
         device: DeviceArgs,

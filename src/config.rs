@@ -201,9 +201,18 @@ impl Config {
     pub(crate) fn reload(&self) -> Result<(Self, Vec<Key>), ConfigError> {
         let new = Self::resolve(&self.environment, file::read(self.file.as_deref())?)?;
         let changed = table::keys()
-            .filter(|key| self.value(*key) != new.value(*key))
+            .filter(|key| {
+                self.value(*key) != new.value(*key) || !self.overrides(*key).eq(new.overrides(*key))
+            })
             .collect();
         Ok((new, changed))
+    }
+
+    /// The profiles that state this setting, with their values.
+    fn overrides(&self, key: Key) -> impl Iterator<Item = (&str, &Value)> {
+        self.profiles
+            .iter()
+            .filter_map(move |((_, name), values)| Some((name.as_str(), &values.get(key.name)?.0)))
     }
 
     /// What is accepted but probably not meant.

@@ -7,7 +7,7 @@ use crate::serve::runtime;
 use crate::workspace::hex;
 use drover_client::blob::Transfer;
 use drover_client::{
-    Client, Connection, Endpoint, Error, Founding, Hello, Identity, RelayUrl, Tls, retention,
+    Client, Connection, Endpoint, Error, Founding, Hello, Identity, InviteLink, RelayUrl, Tls, retention,
 };
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::text_file;
@@ -46,6 +46,9 @@ struct DeviceFile {
     url: String,
     seed: String,
     group: String,
+    /// A digest of the invite that it was created for.
+    invite: Option<String>,
+    ca: Option<PathBuf>,
 }
 
 struct Device {
@@ -56,14 +59,33 @@ struct Device {
 
 /// Parses 64 hex digits.
 pub(super) fn parse_hash(text: &str) -> Result<Hash, &'static str> {
-    blake3::Hash::from_hex(text)
+    blake3::Hash::from_hex(text.trim())
         .map(|hash| Hash(hash.into()))
         .map_err(|_| "64 hex digits are expected")
 }
 
+fn read_ca(path: &Path) -> Result<Tls, Failure> {
+    Tls::ca_pem(&fs::read(path).map_err(|error| unusable(path, error))?)
+        .map_err(|error| unusable(path, error))
+}
+
 impl DeviceArgs {
+    fn invite_digest(&self) -> Option<String> {
+        let link: InviteLink = self.invite.first()?.parse().ok()?;
+        Some(hex(&Hash::of(&[link.token.as_ref()]).0))
+    }
+
     fn load(&self, tls: Option<Tls>) -> anyhow::Result<Device> {
         let file: DeviceFile = serde_json::from_str(&text_file::decode(&fs::read(&self.device)?))?;
+        anyhow::ensure!(
+            self.invite_digest()
+                .is_none_or(|given| file.invite == Some(given)),
+            "it belongs to another invite: name a new file with --device"
+        );
+        let tls = match (tls, &file.ca) {
+            (None, Some(path)) => Some(read_ca(path)?),
+            (tls, _) => tls,
+        };
         let bytes = |text| parse_hash(text).map(|hash| hash.0).map_err(anyhow::Error::msg);
         Ok(Device {
             endpoint: Endpoint {
@@ -88,6 +110,8 @@ impl DeviceArgs {
                 url: url.to_string(),
                 seed: random(),
                 group: random(),
+                invite: self.invite_digest(),
+                ca: self.ca.as_ref().map(std::path::absolute).transpose()?,
             },
         )?;
         file.sync_all()
@@ -100,13 +124,7 @@ impl DeviceArgs {
                 "an invite needs one link and one code: --invite LINK --code CODE",
             ));
         }
-        let tls = match &self.ca {
-            Some(path) => Some(
-                Tls::ca_pem(&fs::read(path).map_err(|error| unusable(path, error))?)
-                    .map_err(|error| unusable(path, error))?,
-            ),
-            None => None,
-        };
+        let tls = self.ca.as_deref().map(read_ca).transpose()?;
         // The key is saved first, because an invite works only once.
         let is_new = !self.invite.is_empty() && !self.device.exists();
         if let Some(url) = self.url.as_ref().filter(|_| is_new) {
@@ -118,7 +136,7 @@ impl DeviceArgs {
                 format!("{error}; --url URL --invite LINK CODE creates a device file"),
             )
         };
-        let device = self.load(tls.clone()).map_err(hint)?;
+        let device = self.load(tls).map_err(hint)?;
         let client = device.connect(&invite).await.map_err(|error| {
             if is_new && (error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_))) {
                 // No relay knows this key.
@@ -128,7 +146,7 @@ impl DeviceArgs {
         })?;
         let bar = Progress::new(label);
         let transfer = Transfer::new(device.group)
-            .tls(tls)
+            .tls(device.endpoint.tls.clone())
             .on_progress(move |done, total| bar.show(done, Some(total)));
         Ok((device, client, transfer))
     }
@@ -136,15 +154,21 @@ impl DeviceArgs {
 
 impl Device {
     async fn connect(&self, invite: &[String]) -> Result<Client, Error> {
+        let mut founded = Ok(());
         if let [link, code] = invite {
             let founding = Founding::new(self.endpoint.clone(), &link.parse()?, code, self.group);
-            founding
+            match founding
                 .found(&self.identity, &Identity::generate().public())
-                .await?;
+                .await
+            {
+                // An earlier run of the same command may have used the invite.
+                Err(error) if error.code() == Some(Code::SeatsExhausted) => founded = Err(error),
+                other => drop(other?),
+            }
         }
         // Fails at once where a `Client` would keep retrying.
-        let mut first =
-            Connection::connect(&self.endpoint, &self.identity, &Hello::groups([self.group])).await?;
+        let first = Connection::connect(&self.endpoint, &self.identity, &Hello::groups([self.group])).await;
+        let mut first = first.map_err(|error| founded.err().unwrap_or(error))?;
         if !invite.is_empty() {
             retention::publish_control(&mut first, &self.control()).await?;
         }
@@ -214,6 +238,7 @@ pub(super) fn put(args: &DeviceArgs, file: &Path, out: &mut Output<'_>) -> Resul
         if !device.claim(&mut client, hash).await.map_err(failure)? {
             let _ = writeln!(io::stderr(), "drover: this device cannot add to the group's manifest; the object expires unless a manifest names it");
         }
+        client.close().await;
         let _ = out.print(&format!("{}\n", hex(&hash.0)));
         Ok(())
     })
@@ -226,18 +251,17 @@ pub(super) fn get(
     out: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let file = file.unwrap_or_else(|| hex(&hash.0).into());
-    if fs::metadata(&file).is_ok_and(|meta| !meta.is_file()) {
+    if file == Path::new("-") || fs::metadata(&file).is_ok_and(|meta| !meta.is_file()) {
         return Err(unusable(&file, "not a regular file"));
     }
     let bytes = runtime()?.block_on(async {
         let (_, mut client, transfer) = args.connect("downloading").await?;
-        transfer
-            .download(&mut client, hash, &file)
-            .await
-            .map_err(|error| match error {
-                Error::File(cause) => Failure::output(format!("{}: {cause}", file.display())),
-                error => failure(error),
-            })
+        let downloaded = transfer.download(&mut client, hash, &file).await;
+        client.close().await;
+        downloaded.map_err(|error| match error {
+            Error::File(cause) => Failure::output(format!("{}: {cause}", file.display())),
+            error => failure(error),
+        })
     })?;
     let bytes = bytes.ok_or_else(|| Failure::found("the group has no such object"))?;
     let _ = out.print(&format!("wrote {} ({bytes} bytes)\n", file.display()));

@@ -60,6 +60,7 @@ pub(crate) struct Add {
     /// The peer's id
     edge_id: String,
     /// Its public key, as keygen printed it
+    #[arg(value_parser = |text: &str| Ok::<_, String>(text.trim().to_owned()))]
     public_key: String,
     /// Make it this edge's hub, at wss://HOST:PORT or quic://HOST:PORT
     #[arg(long, value_name = "URL")]

@@ -49,6 +49,12 @@ impl Command {
             switches.push(Key::TrueSealDev);
         }
         let config = config_with(context, &switches)?;
+        if !matches!(action, Action::Serve { .. }) && key_file::read(&config)?.is_none() {
+            crate::logging::complain(format_args!(
+                "no key in {:?}: creating a new one",
+                key_file::path(&config)
+            ));
+        }
         let line = match action {
             Action::Serve { .. } => return serve::alone(config, Key::TrueSeal),
             Action::Pubkey => key_file::read_or_create(&config)?.public().to_string(),
@@ -57,7 +63,7 @@ impl Command {
                 // Parsed, since the host name of Weald may carry a port of its own.
                 let named = format!(
                     "trueseal://{key}@{}",
-                    host.as_deref().unwrap_or(config.hostname())
+                    host.as_deref().map_or(config.hostname(), str::trim)
                 )
                 .parse();
                 let address = RelayAddress {

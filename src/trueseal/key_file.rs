@@ -12,7 +12,7 @@ use std::path::Path;
 /// More than a key and any whitespace around it.
 const FILE_BYTES_MAX: u64 = 4096;
 
-fn path(config: &Config) -> &Path {
+pub(super) fn path(config: &Config) -> &Path {
     Path::new(config.text(Key::TrueSealKeypairPath).unwrap_or_default())
 }
 

@@ -81,6 +81,7 @@ fn commands_work_beside_a_relay_and_after_it() {
         return;
     }
     let mut relay = Relay::start(&[]);
+    assert!(relay.has_said("no store found"));
     assert!(relay.command(&["migrate"]).contains("up to date"));
     assert!(
         relay

@@ -1,7 +1,8 @@
 //! Folders that went missing, settings that cannot start, and files and paths as people save and type them.
 
-use crate::relay::Relay;
+use crate::relay::{Relay, banner};
 use crate::{assert_ends, certificate, tls_settings, until};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 
 #[test]
@@ -55,6 +56,13 @@ fn a_new_trueseal_key_is_announced_and_one_saved_by_an_editor_is_kept() {
     fs::write(&key, format!("\u{feff}{}", fs::read_to_string(&key).unwrap())).unwrap();
     relay.kill_and_restart();
     assert!(!relay.has_said("no TrueSeal key found"));
+    assert_ends(
+        relay
+            .prepare(&["trueseal", "pubkey"])
+            .env("DROVER_TRUESEAL_KEYPAIR_PATH", "typo"),
+        0,
+        "creating a new one",
+    );
 }
 
 #[test]
@@ -115,4 +123,45 @@ fn put_takes_a_joined_ca_file_and_explains_a_wrong_code() {
     ]);
     assert_ends(&mut put, 64, "the code is wrong");
     assert!(!relay.data.path().join("drover-device.json").exists());
+}
+
+#[test]
+fn put_can_be_repeated_and_spends_no_invite_on_a_used_device_file() {
+    let mut relay = Relay::start(&[]);
+    let other = relay.command(&["workspace", "new", "other"]);
+    let other = banner(&Vec::from_iter(other.lines().map(String::from))).unwrap();
+    relay.set("DROVER_PUBLIC_URL", &format!("http://{}", relay.address()));
+    relay.kill_and_restart();
+    let put = |link, code| {
+        relay.prepare(&[
+            "put",
+            "blob.key",
+            "--url",
+            &relay.url().to_string(),
+            "--invite",
+            link,
+            code,
+        ])
+    };
+    for _ in 0..2 {
+        assert_ends(&mut put(&relay.link, &relay.code), 0, "");
+    }
+    assert_ends(&mut put(&other.link, &other.code), 64, "--device");
+    assert_ends(
+        put(&other.link, &other.code).args(["--device", "other.json"]),
+        0,
+        "",
+    );
+}
+
+#[test]
+fn sighup_names_a_changed_setting_of_a_quic_profile() {
+    let mut relay = Relay::start(&[("WEALD_RELAY_TLS", "dev")]);
+    let file = relay.data.path().join("relay.toml");
+    let profile = "[quic.profile.second]\nlisten = '127.0.0.1:0'\n";
+    fs::write(&file, profile).unwrap();
+    relay.kill_and_restart();
+    fs::write(&file, format!("{profile}congestion = 'bbr'")).unwrap();
+    kill_process(Pid::from_child(&relay.child), Signal::HUP).unwrap();
+    until(|| relay.has_said("DROVER_QUIC_CONGESTION has changed"));
 }

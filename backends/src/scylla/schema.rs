@@ -151,6 +151,10 @@ impl Schema<'_> {
                 false => self.execute(&statement).await?,
             }
         }
+        if is_new && mode == Mode::Write {
+            tracing::warn!(%keyspace,
+                "no store found: created a new, empty one. If this relay has run before, stop it and check WEALD_RELAY_DATABASE_URL");
+        }
         if version.is_none() && mode != Mode::Read {
             // Also shows whether conditional writes work here.
             self.execute(&format!(

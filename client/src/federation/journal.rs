@@ -105,7 +105,7 @@ impl Journal {
         match self.path.metadata().map(identity).ok() == Some(identity(self.file.metadata()?)) {
             true => Ok(()),
             false => Err(io::Error::other(format!(
-                "{} was moved or replaced",
+                "the journal was moved or replaced: {}",
                 self.path.display()
             ))),
         }
