@@ -11,6 +11,7 @@ use crate::driver::{Buffers, Driver, Ready, Write};
 use crate::listen;
 use bytes::BytesMut;
 use ring::{Done, File, Ring, Send, Sizes};
+use rustix::event::epoll;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -389,7 +390,19 @@ impl Driver for Uring {
         Ok(self.insert(file))
     }
 
-    fn watch_readable(&mut self, descriptor: OwnedFd, token: u32) -> io::Result<()> {
+    fn watch_readable(&mut self, mut descriptor: OwnedFd, token: u32) -> io::Result<()> {
+        // A ring outlives a killed process by milliseconds and keeps what it polls open, so a listener would go on accepting.
+        // An epoll instance in between holds no reference; the caller's own descriptor keeps the listener in it.
+        if rustix::net::sockopt::socket_acceptconn(&descriptor) == Ok(true) {
+            let between = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+            epoll::add(
+                &between,
+                &descriptor,
+                epoll::EventData::new_u64(0),
+                epoll::EventFlags::IN,
+            )?;
+            descriptor = between;
+        }
         self.ring
             .watch(&descriptor, tag(READABLE, self.watched.len() as u32));
         self.watched.push((descriptor, token));
