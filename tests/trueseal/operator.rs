@@ -95,7 +95,13 @@ fn the_key_is_created_once_and_printed_in_the_address() {
         .parse()
         .unwrap();
     let key = hex(&crate::noise::public(&secret.0));
-    assert_eq!(printed, (0, format!("{key}\n")));
+    assert_eq!(
+        printed,
+        (
+            0,
+            format!("{key}\ndrover: no key in \"key\": creating a new one\n")
+        )
+    );
     assert_eq!(
         fs::metadata(folder.join("key")).unwrap().permissions().mode() & 0o777,
         0o600
