@@ -59,6 +59,24 @@ async fn a_group_has_the_order_of_websocket() {
     }
 }
 
+/// Q.7: a downgrade neither overtakes nor loses the handshakes of a replay.
+#[tokio::test]
+async fn a_downgrade_waits_for_a_replay_of_handshakes() {
+    let (_relay, dialer) = start(&[]).await;
+    let (mut writer, mut peer) = (
+        dialer.session(Features::NONE).await,
+        dialer.narrow().session(Features::ALL).await,
+    );
+    for n in 0..20 {
+        writer.publish(A, &[n; 20_000]).await;
+    }
+    let mut stream = peer.follow(A, 0).await;
+    writer.put(A, 400, 200).await;
+    for n in 0..20 {
+        assert_eq!(stream.next().await, ("HANDSHAKE", n));
+    }
+}
+
 /// Q.7. A HANDSHAKE in the dropped backlog comes on the new stream, since RECON could not recover it.
 #[tokio::test]
 async fn a_downgrade_restarts_the_stream_and_recon_completes() {

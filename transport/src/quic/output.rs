@@ -107,8 +107,9 @@ struct Group {
     first: Bytes,
     sender: Sender,
     queue: StreamQueue,
-    /// The chunk being written is the essential message at the front of the queue, which stays there in case of a restart.
-    writing_front: bool,
+
+    /// Shared with each chunk that holds an essential message, until the peer has acknowledged it.
+    essentials_sent: Fence,
     fence: Fence,
     /// It is in `Output::active`.
     active: bool,
@@ -120,22 +121,28 @@ impl Group {
             return 0;
         }
         self.sender.write(quic, || {
-            if mem::take(&mut self.writing_front) {
-                self.queue.pop(shared);
-            }
-            let mut chunk = Vec::new();
+            let (mut chunk, mut is_essential) = (Vec::new(), false);
             while chunk.len() < CHUNK_BYTES
-                && !self.writing_front
-                && let Some((message, lane)) = self.queue.front()
+                && !is_essential
+                && let Some((message, lane)) = self.queue.pop(shared)
             {
-                put_frame(payload(message), &mut chunk);
-                self.writing_front = *lane == Lane::Essential;
-                if !self.writing_front {
-                    self.queue.pop(shared);
-                }
+                put_frame(payload(&message), &mut chunk);
+                is_essential = lane == Lane::Essential;
             }
-            chunk.into()
+            match is_essential {
+                true => Bytes::from_owner(FencedChunk {
+                    bytes: chunk,
+                    _fences: vec![self.essentials_sent.clone()],
+                }),
+                false => chunk.into(),
+            }
         })
+    }
+
+    /// Whether essential messages are in flight or next, as in a replay of handshakes. A reset would lose or overtake them.
+    fn is_sending_essentials(&self) -> bool {
+        Arc::strong_count(&self.essentials_sent) > 1
+            || matches!(self.queue.front(), Some((_, Lane::Essential)))
     }
 
     fn activate(&mut self, stream: StreamNumber, active: &mut VecDeque<StreamNumber>) {
@@ -223,7 +230,7 @@ impl Output {
             first: Bytes::new(),
             sender: Sender::default(),
             queue: StreamQueue::default(),
-            writing_front: false,
+            essentials_sent: Fence::default(),
             fence: Fence::default(),
             active: false,
         });
@@ -284,7 +291,7 @@ impl Output {
         let Some(group) = self
             .groups
             .get_mut(&stream)
-            .filter(|group| group.sender.id.is_some())
+            .filter(|group| group.sender.id.is_some() && !group.is_sending_essentials())
         else {
             return false;
         };
@@ -294,7 +301,7 @@ impl Output {
         }
         mem::replace(&mut group.sender, fresh).reset(quic, self.session, 0);
         group.queue.restart(&mut self.shared);
-        (group.first, group.writing_front) = (first.bytes, false);
+        group.first = first.bytes;
         group.activate(stream, &mut self.active);
         if group.sender.id.is_none() {
             group.raise_fence(&mut self.fences);
