@@ -8,6 +8,7 @@
 //! | `lease` | one writer per keyspace; its renewal is also the health check |
 //! | `buckets` | the partitions of a stream: opening, sealing, dropping |
 //! | `log` | appending, deleting and reading records |
+//! | `index` | reading ids and sizes, from packed rows where possible |
 //! | `control` | conditional commits |
 //! | `directory` | unique names, changed together with a commit |
 //! | `queue` | bounds and order of waiting requests |
@@ -19,6 +20,7 @@ mod cache;
 mod control;
 mod dialect;
 mod directory;
+mod index;
 mod lease;
 mod log;
 mod metrics;

@@ -5,6 +5,7 @@
 //! with a conditional write. New records go to a new bucket, so a late write overwrites nothing and is never served.
 
 use super::cache::Cached;
+use super::index::OpenPack;
 use super::schema::Query;
 use super::session::Bound;
 use super::{Database, Result, unique};
@@ -76,6 +77,7 @@ pub(super) struct Layout {
     /// Ascending.
     pub(super) sealed: Arc<Vec<Bucket>>,
     pub(super) open: Option<(Bucket, Fill)>,
+    pub(super) pack: OpenPack,
 }
 
 impl Layout {
@@ -161,6 +163,7 @@ impl Database {
             head,
             sealed: Arc::new(sealed),
             open,
+            pack: OpenPack::default(),
         };
         if let Some((bucket, _)) = open.filter(|_| self.cql.is_writer) {
             self.rotate(&mut layout, None).await?;

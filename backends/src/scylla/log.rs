@@ -2,13 +2,13 @@
 //! other, so a failure leaves a prefix.
 
 use super::buckets::{self, Layout, View};
+use super::index::{OpenPack, pack_rows};
 use super::schema::Query;
 use super::{Database, Result, all_or_unknown, dialect};
 use bytes::Bytes;
-use drover_storage::log::{IndexEntry, Record};
+use drover_storage::log::Record;
 use drover_storage::stream::{Append, Kind, Listed, Part, Stream};
 use drover_storage::{Generation, Health, RealmId, StoreError};
-use drover_wire::id::Hash;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
@@ -153,6 +153,7 @@ impl Database {
                 budget,
                 &record.bytes[..],
             )));
+            statements.extend(layout.pack.add(layout.name, *bucket, record));
         }
         statements.push(confirm);
         self.cql.write(&statements).await?;
@@ -166,11 +167,19 @@ impl Database {
     /// Writes range tombstones. A read covers one bucket, so it cannot meet enough of them to fail.
     async fn delete(&self, layout: &mut Layout, ranges: &[RangeInclusive<u64>]) -> Result<()> {
         let name = layout.name;
+        // It may list a deleted record, and now cannot become whole.
+        layout.pack = OpenPack::default();
         for bucket in layout.clone().buckets() {
             let positions: Vec<_> = ranges.iter().filter_map(|range| bucket.clip(range)).collect();
             for chunk in positions.chunks(dialect::BATCH_ROWS) {
+                let mut packs: Vec<_> = chunk
+                    .iter()
+                    .filter_map(|range| pack_rows(bucket, *range))
+                    .collect();
+                packs.dedup();
                 let mut statements: Vec<_> = chunk
                     .iter()
+                    .chain(&packs)
                     .map(|&(from, to)| Query::DeleteRange.with((name, bucket.id, from, to)))
                     .collect();
                 // Keeps the head if the newest record goes.
@@ -187,27 +196,6 @@ impl Database {
             self.save_layout(layout, Vec::new()).await?;
         }
         Ok(())
-    }
-
-    pub(super) async fn index(&self, view: &View, from: u64, max: usize) -> Result<Vec<IndexEntry>> {
-        let mut entries = Vec::new();
-        for bucket in view.layout.buckets() {
-            let Some((first, last)) = bucket.clip(&(from..=u64::MAX)).filter(|_| entries.len() < max) else {
-                continue;
-            };
-            let limit = i32::try_from(max - entries.len()).unwrap_or(i32::MAX);
-            let query = Query::Index.with((view.layout.name, bucket.id, first, last, limit));
-            for (position, id, size, budget) in self.cql.rows::<(i32, Bytes, i32, i32)>(query).await? {
-                let id = Hash::from_slice(&id).ok_or(StoreError::Damaged)?;
-                entries.push(IndexEntry {
-                    seq: bucket.seq(position),
-                    id,
-                    bytes: size as u32,
-                    budget_bytes: budget as u32,
-                });
-            }
-        }
-        Ok(entries)
     }
 
     pub(super) async fn read(

@@ -13,8 +13,8 @@ use scylla::statement::{Consistency, Statement};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The schema version that this release reads and writes.
-const VERSION: i32 = 1;
+/// The schema version that this release writes. Version 1 has no index packs, and its writer would not delete them.
+const VERSION: i32 = 2;
 /// Schema changes and `TRUNCATE` are much slower than other requests.
 const DDL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -56,6 +56,7 @@ statements! {
     StreamsAfter "SELECT DISTINCT stream FROM $.streams WHERE token(stream) > token(?) LIMIT ?"
 
     Insert "INSERT INTO $.records (stream, bucket, position, id, size, budget, data) VALUES (?, ?, ?, ?, ?, ?, ?)"
+    InsertPack "INSERT INTO $.records (stream, bucket, position, data) VALUES (?, ?, ?, ?)"
     Confirm "UPDATE $.records SET confirmed = ? WHERE stream = ? AND bucket = ?"
     Confirmed "SELECT DISTINCT stream, bucket, confirmed FROM $.records WHERE stream = ? AND bucket = ?"
     Tail "SELECT position, id, size, budget, data FROM $.records WHERE stream = ? AND bucket = ? AND position > ?"
@@ -155,10 +156,11 @@ impl Schema<'_> {
             tracing::warn!(%keyspace,
                 "no store found: created a new, empty one. If this relay has run before, stop it and check WEALD_RELAY_DATABASE_URL");
         }
-        if version.is_none() && mode != Mode::Read {
+        if version != Some(VERSION) && mode != Mode::Read {
+            let old = version.map_or("null".into(), |old| old.to_string());
             // Also shows whether conditional writes work here.
             self.execute(&format!(
-                "UPDATE $.meta SET version = {VERSION} WHERE id = 0 IF version = null"
+                "UPDATE $.meta SET version = {VERSION} WHERE id = 0 IF version = {old}"
             ))
             .await?;
         }

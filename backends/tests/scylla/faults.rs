@@ -312,7 +312,7 @@ fn an_unusable_keyspace_is_refused_with_the_remedy() {
     let mut demanding = keyspace.0.clone();
     demanding.replicas_min = 4;
     let advice = unusable(&demanding);
-    assert!(keyspace.execute("UPDATE $.meta SET version = 2 WHERE id = 0 IF EXISTS"));
+    assert!(keyspace.execute("UPDATE $.meta SET version = 99 WHERE id = 0 IF EXISTS"));
     assert!(unusable(&keyspace.0).contains("upgrade Drover"));
     assert!(keyspace.execute(&advice[advice.find("ALTER KEYSPACE").unwrap()..advice.find(';').unwrap()]));
     // Now only the nodes are missing.

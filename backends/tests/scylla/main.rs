@@ -2,11 +2,14 @@
 #![allow(clippy::unwrap_used)]
 
 mod faults;
+mod index;
 mod proxy;
 
 use drover_backends::scylla::{Options, Scylla};
 use drover_storage::contract::{self, Subject};
 use scylla::client::session_builder::SessionBuilder;
+use scylla::deserialize::row::DeserializeRow;
+use scylla::response::query_result::QueryResult;
 use std::io::Write as _;
 use std::sync::Once;
 
@@ -34,6 +37,19 @@ impl Keyspace {
 
     /// Runs a statement as an administrator would. `$` stands for the keyspace.
     fn execute(&self, statement: &str) -> bool {
+        self.query(statement).is_some()
+    }
+
+    fn row<R: for<'a> DeserializeRow<'a, 'a>>(&self, statement: &str) -> R {
+        self.query(statement)
+            .unwrap()
+            .into_rows_result()
+            .unwrap()
+            .single_row()
+            .unwrap()
+    }
+
+    fn query(&self, statement: &str) -> Option<QueryResult> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -43,13 +59,11 @@ impl Keyspace {
                 .known_nodes(&self.0.hosts)
                 .fetch_schema_metadata(false)
                 .auto_await_schema_agreement(false);
-            let Ok(session) = builder.build().await else {
-                return false;
-            };
+            let session = builder.build().await.ok()?;
             session
                 .query_unpaged(statement.replace('$', &self.0.keyspace), ())
                 .await
-                .is_ok()
+                .ok()
         })
     }
 }
