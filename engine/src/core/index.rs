@@ -9,7 +9,7 @@ mod seqs;
 use drover_storage::log::IndexEntry;
 use drover_wire::id::Hash;
 use hashbrown::HashMap;
-use ids::{Ids, TABLES_MAX};
+use ids::Ids;
 use seqs::Seqs;
 use std::ops::Range;
 
@@ -18,6 +18,8 @@ type Item = [u8; 40];
 
 /// The newest pages stay cached while an index is loaded: retries repeat recent records.
 const PAGES_KEPT: usize = 4;
+/// The same for the newest records when the cache is emptied.
+const ITEMS_KEPT: usize = 16;
 /// Up to about this many pages the ids stay in one table, where a lookup misses the cache less often.
 const PAGES_IN_ONE_TABLE: usize = 8;
 /// Cached digests of one stream.
@@ -42,8 +44,25 @@ pub(crate) struct Evicted(pub(crate) u64);
 #[derive(Debug)]
 struct Page {
     from: u64,
-    /// `None` once evicted. The last page and those with uncommitted records never are.
-    items: Option<Vec<Item>>,
+    /// How many of its first records are not in memory. Uncommitted ones always are.
+    evicted: usize,
+    /// The rest.
+    items: Vec<Item>,
+}
+
+impl Page {
+    fn is_whole(&self) -> bool {
+        self.evicted == 0
+    }
+
+    /// Evicts all but the last `kept` items.
+    fn evict(&mut self, kept: usize) {
+        let count = self.items.len().saturating_sub(kept);
+        if count > 0 {
+            self.evicted += count;
+            self.items = self.items[count..].to_vec();
+        }
+    }
 }
 
 /// The (seq, id) pairs of one stream.
@@ -66,7 +85,7 @@ impl Index {
     pub(crate) fn new(first_seq: u64, page_items: usize, secret: u64) -> Self {
         Self {
             seqs: Seqs::default(),
-            ids: Ids::new(1, secret),
+            ids: Ids::new(secret),
             pages: Vec::new(),
             digests: HashMap::new(),
             page_items,
@@ -77,8 +96,7 @@ impl Index {
 
     /// Adds the next entries that the store holds. Only the newest pages stay cached, unless it `keeps_pages`.
     pub(crate) fn load(&mut self, entries: &[IndexEntry], keeps_pages: bool) {
-        // Nothing was evicted before the ids were spread.
-        let before = if self.ids.is_spread() { self.pages.len() } else { 0 };
+        let before = self.pages.len();
         for entry in entries {
             self.add(entry.seq, &entry.id, Ids::stage);
         }
@@ -91,9 +109,11 @@ impl Index {
     /// The number of the record with this id, and whether it is durable.
     pub(crate) fn find(&self, id: &Hash) -> Result<Option<(u64, bool)>, Evicted> {
         for page in self.ids.candidates(&id.0, self.pages.len()) {
-            if let Some(item) = self.items(page)?.iter().rfind(|item| item[8..] == id.0) {
-                let seq = item_seq(item);
-                return Ok(Some((seq, self.seqs.rank(seq) < self.durable)));
+            let page = &self.pages[page];
+            match page.items.iter().rfind(|item| item[8..] == id.0).map(item_seq) {
+                Some(seq) => return Ok(Some((seq, self.seqs.rank(seq) < self.durable))),
+                None if page.is_whole() => {}
+                None => return Err(Evicted(page.from)),
             }
         }
         Ok(None)
@@ -111,14 +131,15 @@ impl Index {
 
     fn add(&mut self, seq: u64, id: &Hash, insert: impl Fn(&mut Ids, &[u8], usize)) {
         debug_assert!(self.seqs.end() <= seq, "numbers ascend");
-        match self.pages.last_mut().and_then(|page| page.items.as_mut()) {
-            Some(items) if items.len() < self.page_items => items.push(item(seq, id)),
+        match self.pages.last_mut() {
+            Some(page) if page.evicted + page.items.len() < self.page_items => page.items.push(item(seq, id)),
             last => {
-                let mut items = Vec::with_capacity(last.map_or(4, |full| full.len()));
+                let mut items = Vec::with_capacity(last.map_or(4, |full| full.items.len()));
                 items.push(item(seq, id));
                 self.pages.push(Page {
                     from: seq,
-                    items: Some(items),
+                    evicted: 0,
+                    items,
                 });
             }
         }
@@ -129,17 +150,7 @@ impl Index {
             pages > PAGES_IN_ONE_TABLE || (pages > PAGES_IN_ONE_TABLE - 2 && id.0[31] == 0 && id.0[30] < 32)
         };
         if !self.ids.is_spread() && is_due(self.pages.len()) {
-            self.spread_ids(insert);
-        }
-    }
-
-    /// Moves from one table of ids to many. That takes the whole ids, so no page is evicted before.
-    fn spread_ids(&mut self, insert: impl Fn(&mut Ids, &[u8], usize)) {
-        self.ids = Ids::new(TABLES_MAX, self.ids.secret);
-        for (number, page) in self.pages.iter().enumerate() {
-            for item in page.items.iter().flatten() {
-                insert(&mut self.ids, &item[8..], number);
-            }
+            self.ids.spread();
         }
     }
 
@@ -152,7 +163,7 @@ impl Index {
     /// Takes back everything that is not durable.
     pub(crate) fn roll_back(&mut self) {
         while !self.is_settled()
-            && let Some(item) = self.pages.last_mut().and_then(|page| page.items.as_mut()?.pop())
+            && let Some(item) = self.pages.last_mut().and_then(|page| page.items.pop())
         {
             self.ids.remove(&item[8..], self.pages.len() - 1);
             self.seqs.pop();
@@ -170,16 +181,19 @@ impl Index {
         debug_assert!(Some(last.seq) < self.head(), "the newest record stays");
         for entry in entries {
             if self.seqs.contains(entry.seq) {
-                self.ids.remove(&entry.id.0, self.page_of(entry.seq));
+                let number = self.page_of(entry.seq);
+                self.ids.remove(&entry.id.0, number);
+                let page = &mut self.pages[number];
+                page.evicted -=
+                    usize::from(page.items.first().is_none_or(|first| entry.seq < item_seq(first)));
                 self.durable -= 1;
             }
         }
         self.seqs.remove(entries.iter().map(|entry| entry.seq));
         for page in self.page_of(first.seq)..=self.page_of(last.seq) {
-            if let Some(items) = &mut self.pages[page].items {
-                items.retain(|item| self.seqs.contains(item_seq(item)));
-                items.shrink_to_fit();
-            }
+            let items = &mut self.pages[page].items;
+            items.retain(|item| self.seqs.contains(item_seq(item)));
+            items.shrink_to_fit();
         }
     }
 
@@ -205,8 +219,9 @@ impl Index {
 
     /// The items from this position to the end of its page.
     pub(crate) fn run(&self, position: usize) -> Result<&[Item], Evicted> {
-        let page = self.page_of(self.seq(position));
-        Ok(&self.items(page)?[position - self.seqs.rank(self.pages[page].from)..])
+        let page = &self.pages[self.page_of(self.seq(position))];
+        let at = position.checked_sub(self.seqs.rank(page.from) + page.evicted);
+        at.map(|at| &page.items[at..]).ok_or(Evicted(page.from))
     }
 
     /// The digest that was cached for these positions.
@@ -241,47 +256,64 @@ impl Index {
 
     /// The first page that is not in memory.
     pub(crate) fn first_evicted(&self) -> Option<Evicted> {
-        (0..self.pages.len()).find_map(|page| self.items(page).err())
+        self.pages
+            .iter()
+            .find(|page| !page.is_whole())
+            .map(|page| Evicted(page.from))
     }
 
     /// Evicts pages, oldest first, until about `bytes` are freed or none is left that the store can give back.
     pub(crate) fn evict_bytes(&mut self, bytes: usize) {
-        let mut cached = (0..self.pages.len()).filter(|page| self.pages[*page].items.is_some());
+        let mut cached = (0..self.pages.len()).filter(|page| self.pages[*page].is_whole());
         let last = cached.nth(bytes / (self.page_items * size_of::<Item>()));
         self.evict(0..last.map_or(self.pages.len(), |last| last + 1));
     }
 
     fn evict(&mut self, pages: Range<usize>) {
-        if let Some(head) = self.head().filter(|_| self.ids.is_spread()) {
-            for page in pages.start..pages.end.min(self.page_of(head)) {
-                self.pages[page].items = None;
-            }
+        let end = pages.end.min(self.head().map_or(0, |head| self.page_of(head)));
+        // A read of a partial page may be in flight, and would lack what was added since.
+        for page in self.pages[..end]
+            .iter_mut()
+            .skip(pages.start)
+            .filter(|page| page.is_whole())
+        {
+            page.evict(0);
+        }
+    }
+
+    /// Evicts the items of all but the newest few records. No read of a page may be in flight.
+    pub(crate) fn evict_all(&mut self) {
+        let mut kept = ITEMS_KEPT + self.seqs.len() - self.durable;
+        for page in self.pages.iter_mut().rev() {
+            page.evict(kept);
+            kept -= page.items.len();
         }
     }
 
     /// Restores a page from the store's entries at its start. Returns whether they held all of it; they don't if a
     /// deletion has reached the store but not yet this index.
     pub(crate) fn fill(&mut self, Evicted(from): Evicted, entries: &[IndexEntry]) -> bool {
-        let page = self.page_of(from);
-        let seqs = from..self.pages[page + 1].from;
-        let count = self.seqs.rank(seqs.end) - self.seqs.rank(from);
+        let number = self.page_of(from);
+        let page = &mut self.pages[number];
+        let Some(last) = page.evicted.checked_sub(1) else {
+            return true;
+        };
+        let seqs = from..=self.seqs.at(self.seqs.rank(from) + last);
         let held = entries
             .iter()
-            .filter(|entry| seqs.contains(&entry.seq) && self.contains(entry.seq));
-        let mut items = Vec::with_capacity(count);
+            .filter(|entry| seqs.contains(&entry.seq) && self.seqs.contains(entry.seq));
+        let mut items = Vec::with_capacity(page.evicted + page.items.len());
         items.extend(held.map(|entry| item(entry.seq, &entry.id)));
-        self.pages[page].items = (items.len() == count).then_some(items);
-        self.pages[page].items.is_some()
+        if items.len() == page.evicted {
+            items.append(&mut page.items);
+            (page.evicted, page.items) = (0, items);
+        }
+        page.is_whole()
     }
 
     /// Its memory.
     pub(crate) fn bytes(&self) -> usize {
-        let items: usize = self
-            .pages
-            .iter()
-            .flat_map(|page| &page.items)
-            .map(Vec::capacity)
-            .sum();
+        let items: usize = self.pages.iter().map(|page| page.items.capacity()).sum();
         let tables = self.ids.bytes() + self.seqs.bytes() + self.digests.allocation_size();
         items * size_of::<Item>() + self.pages.capacity() * size_of::<Page>() + tables
     }
@@ -290,11 +322,6 @@ impl Index {
         self.pages
             .partition_point(|page| page.from <= seq)
             .saturating_sub(1)
-    }
-
-    fn items(&self, page: usize) -> Result<&[Item], Evicted> {
-        let page = &self.pages[page];
-        page.items.as_deref().ok_or(Evicted(page.from))
     }
 }
 
@@ -328,8 +355,12 @@ mod tests {
 
     #[test]
     fn it_agrees_with_a_list_through_commits_rollbacks_deletions_and_evictions() {
+        [4, 25, 1000].into_iter().for_each(agrees_with_a_list);
+    }
+
+    fn agrees_with_a_list(page_items: usize) {
         let mut stored: Vec<_> = (1..60).filter(|seq| seq % 7 != 0).map(entry).collect();
-        let mut index = loaded(&stored, 4);
+        let mut index = loaded(&stored, page_items);
         for round in 0..60 {
             let random = entry(1000 + round).id.0.map(u64::from);
             let new: Vec<_> = (index.next_seq()..)
@@ -337,7 +368,10 @@ mod tests {
                 .map(entry)
                 .collect();
             new.iter().for_each(|new| index.push(new.seq, &new.id));
-            index.evict_bytes(random[1] as usize * 20);
+            match random[4] % 3 {
+                0 => index.evict_all(),
+                _ => index.evict_bytes(random[1] as usize * 20),
+            }
             let older = ..stored.len() - 1;
             let gone: Vec<_> = stored
                 .extract_if(older, |e| e.seq % 23 == random[2] % 40)

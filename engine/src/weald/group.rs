@@ -196,6 +196,8 @@ pub(crate) struct Group {
     pub(crate) ingress: HashMap<u32, crate::core::budget::Minute>,
     /// When an index was last used, for eviction.
     pub(crate) used_ms: u64,
+    /// Until then whole ids stay cached, within the budget, because a request has needed them.
+    pub(crate) cached_until_ms: u64,
     /// Until then its pages are kept for a DROP.
     pub(crate) pinned_until_ms: u64,
     /// Reads of its indexes in flight.
@@ -214,6 +216,7 @@ impl Group {
             backlog: Backlog::default(),
             ingress: HashMap::new(),
             used_ms: now_ms,
+            cached_until_ms: 0,
             pinned_until_ms: 0,
             reads: Vec::new(),
         }

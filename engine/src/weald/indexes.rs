@@ -15,6 +15,8 @@ use std::collections::BTreeSet;
 
 /// How long the pages that a DROP has asked for, and the filter used last, are exempt from eviction.
 const PINNED_MS: u64 = 10_000;
+/// How long pages stay cached after a RECON, a DROP or a duplicate has needed them.
+const CACHED_MS: u64 = 600_000;
 /// What a record adds to an index, at most about: its item and its entry in the filter.
 const RECORD_BYTES: usize = 56;
 /// Growth between two evictions, at least, so that a page is used before it goes again.
@@ -87,6 +89,7 @@ impl Weald {
         fx: &mut dyn Effects,
     ) -> bool {
         let found = self.with_index(conn, group, Kind::ENVELOPES, message, fx, |_| Ok(()));
+        self.groups[group as usize].cached_until_ms = self.now.mono_ms + CACHED_MS;
         for read in &mut self.groups[group as usize].reads {
             read.is_for_scan |= read.kind == Kind::ENVELOPES;
         }
@@ -193,7 +196,11 @@ impl Weald {
         let keeps_pages = read.is_for_scan
             && self.index_memory.counted + self.index_memory.grown < self.config.index_bytes_max / 4 * 3;
         let is_read = match (read.need, answer, state.stream(read.kind)) {
-            (Need::Page(page), Answer::Index(Ok(entries)), Loaded::Warm(index)) => index.fill(page, &entries),
+            (Need::Page(page), Answer::Index(Ok(entries)), Loaded::Warm(index)) => {
+                let is_whole = index.fill(page, &entries);
+                state.cached_until_ms = self.now.mono_ms + CACHED_MS;
+                is_whole
+            }
             (Need::Head | Need::Index, _, Loaded::Warm(_)) => true,
             (Need::Head, Answer::Head(Ok(head)), loaded) => {
                 *loaded = Loaded::Head(head);
@@ -240,6 +247,22 @@ impl Weald {
         let (IndexMemory { counted, grown }, budget) = (&self.index_memory, self.config.index_bytes_max);
         if counted + grown > budget && *grown > SLACK_BYTES_MIN.max(budget / 32) {
             self.evict_indexes();
+        }
+    }
+
+    /// Evicts the pages that nobody has needed lately. New envelopes need only the filter.
+    pub(super) fn evict_unused_pages(&mut self) {
+        for (slot, group) in (0..).zip(&mut self.groups) {
+            if group.cached_until_ms <= self.now.mono_ms
+                && group.reads.is_empty()
+                && !self.drops.is_running(slot)
+            {
+                for loaded in [&mut group.envelopes, &mut group.handshakes] {
+                    if let Loaded::Warm(index) = loaded {
+                        index.evict_all();
+                    }
+                }
+            }
         }
     }
 

@@ -27,6 +27,7 @@ impl Weald {
         self.collect_on_time(fx);
         if now >= self.next_sweep_ms {
             self.next_sweep_ms = now + SWEEP_MS;
+            self.evict_unused_pages();
             self.evict_indexes();
             self.sweep_registered();
         }

@@ -95,3 +95,23 @@ fn the_budget_evicts_a_subscribed_group_that_is_being_written_to() {
     w.stored(a, group(1), b"new");
     assert_eq!(only(w.got(b)).push_seq(), Some(HISTORY as u64 + 1));
 }
+
+#[test]
+fn ids_stay_cached_only_where_a_request_has_needed_them() {
+    let mut w = World::with(config(|_| ()));
+    let ws = w.found("ws:one", &[], &[group(1), group(2)]);
+    let c = w.login(&ws.founder, &[group(1)]);
+    w.fill(c, group(1), 100);
+    w.fill(c, group(2), 100);
+    w.reconcile(c, group(2), &mut Vec::new());
+    w.advance(11_000);
+    assert_eq!(w.stored(c, group(2), &distinct(0)), 1);
+    assert_eq!(w.stored(c, group(1), &distinct(99)), 100);
+    assert_eq!(w.stored(c, group(1), b"new"), 101);
+    assert_eq!(w.store.index_entries(), 0);
+    for n in 0..2 {
+        assert_eq!(w.stored(c, group(1), &distinct(n)), n as u64 + 1);
+        assert_eq!(w.store.index_entries(), 101);
+        w.advance(11_000);
+    }
+}

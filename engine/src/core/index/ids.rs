@@ -3,9 +3,10 @@
 use hashbrown::HashTable;
 
 /// A long stream's entries are spread over this many tables, so that growing one of them is a short pause.
-pub(super) const TABLES_MAX: usize = 256;
+const TABLES_MAX: usize = 256;
 
-/// 32 bits of the id's hash, and the low 16 bits of its page number.
+/// 32 bits of the id's hash, and the low 16 bits of its page number. While there is one table, and so few pages, the
+/// high byte of `page` names the table that the entry will be spread to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Entry {
     tag: [u8; 4],
@@ -54,13 +55,13 @@ impl Table {
 pub(super) struct Ids {
     tables: Box<[Table]>,
     /// Keeps clients from choosing which ids collide.
-    pub(super) secret: u64,
+    secret: u64,
 }
 
 impl Ids {
-    pub(super) fn new(tables: usize, secret: u64) -> Self {
+    pub(super) fn new(secret: u64) -> Self {
         Self {
-            tables: vec![Table::default(); tables].into(),
+            tables: [Table::default()].into(),
             secret,
         }
     }
@@ -69,15 +70,39 @@ impl Ids {
         self.tables.len() > 1
     }
 
+    /// Moves from one table to many. There must be fewer than 256 pages.
+    pub(super) fn spread(&mut self) {
+        let all = std::mem::take(self.tables[0].flushed());
+        let table = Table {
+            entries: HashTable::with_capacity(all.len() / TABLES_MAX),
+            staged: Vec::new(),
+        };
+        self.tables = vec![table; TABLES_MAX].into();
+        for Entry { tag, page } in all {
+            let entry = Entry {
+                tag,
+                page: page & 0xff,
+            };
+            self.tables[usize::from(page >> 8)]
+                .entries
+                .insert_unique(entry.hash(), entry, Entry::hash);
+        }
+    }
+
     fn locate(&self, id: &[u8], page: usize) -> (usize, Entry) {
         let word = u64::from_le_bytes(id[..8].try_into().unwrap_or_default());
         let wide = u128::from(word ^ self.secret) * 0x9E37_79B9_7F4A_7C15_u128;
         let hash = (wide >> 64) as u64 ^ wide as u64;
         // x(4 - x)/3 gives the last table twice the share of the first, so that they don't all double at once.
         let x = hash >> 48;
-        let table = (x * ((4 << 16) - x) / 3 * self.tables.len() as u64) >> 32;
+        let table = ((x * ((4 << 16) - x) / 3 * TABLES_MAX as u64) >> 32) as usize;
+        let (table, page) = if self.is_spread() {
+            (table, page)
+        } else {
+            (0, table << 8 | page)
+        };
         (
-            table as usize,
+            table,
             Entry {
                 tag: (hash as u32).to_le_bytes(),
                 page: page as u16,
@@ -119,7 +144,7 @@ impl Ids {
         let Table { entries, staged } = &self.tables[table];
         let hits = entries.iter_hash(entry.hash()).chain(staged);
         hits.filter(move |hit| hit.tag == entry.tag)
-            .flat_map(move |hit| (usize::from(hit.page)..pages).step_by(1 << 16))
+            .flat_map(move |hit| (usize::from(hit.page ^ entry.page)..pages).step_by(1 << 16))
     }
 
     pub(super) fn bytes(&self) -> usize {
