@@ -33,6 +33,8 @@ const TRANSIENT: [ErrorKind; 4] = [
 const PROBE_BYTES: u64 = 1 << 20;
 /// Of the memory indexes are made in, what is kept.
 const INDEX_BYTES_KEPT: usize = 32 << 20;
+/// Memory is kept for the next segment only while segments fill faster than this.
+const BUSY_SEGMENT: Duration = Duration::from_secs(20);
 /// With more segments that wait for their index, no pauses are made.
 const HOT_IN_PACE: usize = 2;
 /// The longest pause. What took longer was waiting itself.
@@ -68,6 +70,7 @@ pub(super) struct Maintenance {
     held: Mutex<Vec<MemoryIndex>>,
     /// In which indexes are made.
     index: Mutex<Vec<u8>>,
+    last_sealed: Mutex<Instant>,
 }
 
 impl super::SegmentLog {
@@ -98,6 +101,7 @@ impl Maintenance {
             deleted: Mutex::default(),
             held: Mutex::default(),
             index: Mutex::default(),
+            last_sealed: Mutex::new(Instant::now()),
         }
     }
 
@@ -146,8 +150,13 @@ impl Maintenance {
         held.pop().unwrap_or_default()
     }
 
-    /// Takes the list of a sealed segment back, unless somebody still reads it.
+    /// Takes the list of a sealed segment back, unless somebody still reads it or the log is not busy.
     fn give_held(&self, held: Arc<MemoryIndex>) {
+        let mut last_sealed = self.last_sealed.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut *last_sealed, Instant::now()).elapsed() > BUSY_SEGMENT {
+            *self.index.lock().unwrap_or_else(PoisonError::into_inner) = Vec::new();
+            return;
+        }
         let Ok(held) = Arc::try_unwrap(held) else { return };
         let emptied = held.emptied();
         let mut kept = self.held.lock().unwrap_or_else(PoisonError::into_inner);
