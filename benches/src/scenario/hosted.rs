@@ -106,15 +106,12 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
         .map(|shard| shard.mark())
         .collect::<Result<Vec<_>, _>>()?;
     let window = Window::open(bench.server.as_ref())?;
-    let (halfway_mib, [reconnect, catch_up]) = thread::scope(|scope| {
+    let (memory, [reconnect, catch_up]) = thread::scope(|scope| {
         let reconnects = scope.spawn(|| reconnect(args, bench, tenants, length));
         // Reading the memory takes milliseconds, which must not count as latency.
-        let halfway_mib = scope.spawn(|| {
-            thread::sleep(length / 2);
-            bench.memory_mib()
-        });
+        let memory = scope.spawn(|| sample_memory(bench, length));
         traffic.run_for(length, &mut arrivals)?;
-        Ok::<_, Error>((super::joined(halfway_mib)?, super::joined(reconnects)?))
+        Ok::<_, Error>((super::joined(memory)?, super::joined(reconnects)?))
     })?;
     let [chat, presence, call] = &arrivals.latencies;
     let ops = chat.len() + presence.len() + call.len() + catch_up.len() * BACKLOG as u64;
@@ -132,12 +129,27 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
         let cores = shard.since(mark)?.ran_ns as f64 / run.elapsed_ns as f64;
         run.extra.push((format!("shard_{number}_cores").leak(), cores));
     }
+    let (first_half, second_half) = memory.split_at(memory.len() / 2);
+    let mean = |samples: &[f64]| samples.iter().sum::<f64>() / samples.len() as f64;
     run.extra.extend([
-        ("memory_halfway_mib", halfway_mib),
+        ("memory_first_half_mib", mean(first_half)),
+        ("memory_second_half_mib", mean(second_half)),
+        ("memory_min_mib", memory.iter().copied().fold(f64::NAN, f64::min)),
+        ("memory_max_mib", memory.iter().copied().fold(f64::NAN, f64::max)),
         ("memory_mib", bench.memory_mib()?),
         ("refused", arrivals.refused as f64),
     ]);
     Ok(run)
+}
+
+/// The relay's memory about every five seconds: an even number of samples, each from the middle of its interval.
+fn sample_memory(bench: &Bench, length: Duration) -> Result<Vec<f64>, Error> {
+    let (began, count) = (Instant::now(), 2 * (length.as_secs() as u32 / 10).max(1));
+    let sample = |number: u32| {
+        thread::sleep((length * (2 * number + 1) / (2 * count)).saturating_sub(began.elapsed()));
+        bench.memory_mib()
+    };
+    (0..count).map(sample).collect()
 }
 
 /// Connects random devices, which fetch their backlog and leave. Returns the times to AUTH_ACK and to the last PUSH.
