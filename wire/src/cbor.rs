@@ -134,7 +134,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// Checks 1 to 6 of docs/protocol/frames.md.
-    #[inline]
+    #[inline(always)]
     pub fn bytes(&mut self) -> Result<&'a [u8], Error> {
         let len = self.sized(BYTES)?;
         self.take(len)
@@ -279,7 +279,7 @@ impl<'a> Reader<'a> {
     }
 
     /// One head: major type and argument.
-    #[inline]
+    #[inline(always)]
     fn head(&mut self) -> Result<(u8, u64), Error> {
         let (&first, rest) = self.rest.split_first().ok_or(Error::Truncated)?;
         self.rest = rest;
@@ -305,7 +305,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The argument of a head that must be of this major type.
-    #[inline]
+    #[inline(always)]
     fn expect(&mut self, expected: u8) -> Result<u64, Error> {
         match self.head()? {
             (major, argument) if major == expected => Ok(argument),
@@ -315,7 +315,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A length or count, compared with what is left before anything is done with it.
-    #[inline]
+    #[inline(always)]
     fn sized(&mut self, expected: u8) -> Result<usize, Error> {
         match usize::try_from(self.expect(expected)?) {
             Ok(size) if size <= self.rest.len() => Ok(size),

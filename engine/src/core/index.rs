@@ -5,6 +5,7 @@
 
 mod ids;
 mod seqs;
+mod table;
 
 use drover_storage::log::IndexEntry;
 use drover_wire::id::Hash;
@@ -22,6 +23,8 @@ const PAGES_KEPT: usize = 4;
 const ITEMS_KEPT: usize = 16;
 /// Up to about this many pages the ids stay in one table, where a lookup misses the cache less often.
 const PAGES_IN_ONE_TABLE: usize = 8;
+/// How many entries ahead a load prefetches.
+const LOOK_AHEAD: usize = 16;
 /// Cached digests of one stream.
 const DIGESTS_MAX: usize = 1024;
 
@@ -97,13 +100,21 @@ impl Index {
     /// Adds the next entries that the store holds. Only the newest pages stay cached, unless it `keeps_pages`.
     pub(crate) fn load(&mut self, entries: &[IndexEntry], keeps_pages: bool) {
         let before = self.pages.len();
-        for entry in entries {
-            self.add(entry.seq, &entry.id, Ids::stage);
+        for (at, entry) in entries.iter().enumerate() {
+            if let Some(later) = entries.get(at + LOOK_AHEAD) {
+                self.prefetch(&later.id);
+            }
+            self.push(entry.seq, &entry.id);
         }
         self.committed(entries.len());
         if !keeps_pages {
             self.evict(before.saturating_sub(PAGES_KEPT)..self.pages.len().saturating_sub(PAGES_KEPT));
         }
+    }
+
+    /// Starts to fetch what finding and adding this id will touch.
+    pub(crate) fn prefetch(&self, id: &Hash) {
+        self.ids.prefetch(&id.0);
     }
 
     /// The number of the record with this id, and whether it is durable.
@@ -126,10 +137,6 @@ impl Index {
 
     /// Adds a record that is about to be committed.
     pub(crate) fn push(&mut self, seq: u64, id: &Hash) {
-        self.add(seq, id, Ids::insert);
-    }
-
-    fn add(&mut self, seq: u64, id: &Hash, insert: impl Fn(&mut Ids, &[u8], usize)) {
         debug_assert!(self.seqs.end() <= seq, "numbers ascend");
         match self.pages.last_mut() {
             Some(page) if page.evicted + page.items.len() < self.page_items => page.items.push(item(seq, id)),
@@ -144,7 +151,7 @@ impl Index {
             }
         }
         self.seqs.push(seq..seq + 1);
-        insert(&mut self.ids, &id.0, self.pages.len() - 1);
+        self.ids.insert(&id.0, self.pages.len() - 1);
         // Jittered, so that streams that grow side by side don't all do it in the same turn.
         let is_due = |pages| {
             pages > PAGES_IN_ONE_TABLE || (pages > PAGES_IN_ONE_TABLE - 2 && id.0[31] == 0 && id.0[30] < 32)

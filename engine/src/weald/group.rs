@@ -1,6 +1,7 @@
 //! One group in memory: its indexes, subscribers and uncommitted envelopes (docs/architecture.md).
 
 use super::indexes::IndexRead;
+use super::message::PUSH_HEADS_BYTES_MAX;
 use crate::core::event::ConnId;
 use crate::core::index::Index;
 use crate::core::outbox::Outbound;
@@ -9,7 +10,11 @@ use bytes::Bytes;
 use drover_storage::stream::Kind;
 use drover_wire::id::{GroupId, Hash};
 use hashbrown::HashMap;
+use prefetch_index::prefetch_index;
 use std::collections::VecDeque;
+
+/// The most envelopes and bytes that a run reserves in advance.
+const RESERVED_MAX: (usize, usize) = (128, 64 << 10);
 
 /// A stream's index, as far as it is in memory.
 #[derive(Debug, Default)]
@@ -82,6 +87,41 @@ pub(crate) struct Run {
     pub(crate) items: Vec<RunItem>,
     /// Distinct writers, so that the common case (a subscriber that wrote nothing) is one slice.
     pub(crate) writers: Vec<ConnId>,
+    /// Envelopes and bytes of the group's previous run.
+    previous: (usize, usize),
+}
+
+impl Run {
+    /// Makes room for an envelope. A run that gets a second one is expected to be as long as the previous run.
+    pub(crate) fn reserve(&mut self, envelope_bytes: usize) {
+        if self.items.len() == 1 {
+            self.items.reserve(self.previous.0);
+            self.buffer.reserve(self.previous.1);
+        }
+        self.buffer.reserve(PUSH_HEADS_BYTES_MAX + envelope_bytes);
+    }
+
+    /// Takes its envelopes, and leaves the next run.
+    pub(crate) fn seal(&mut self, group: u32) -> SealedRun {
+        let Self {
+            mut buffer,
+            items,
+            writers,
+            ..
+        } = std::mem::take(self);
+        self.previous = (items.len().min(RESERVED_MAX.0), buffer.len().min(RESERVED_MAX.1));
+        // Outboxes count only its length.
+        if buffer.capacity() > 2 * buffer.len() {
+            buffer.shrink_to_fit();
+        }
+        SealedRun {
+            group,
+            bytes: buffer.into(),
+            cost: items.iter().map(|item| item.cost).sum(),
+            items,
+            writers,
+        }
+    }
 }
 
 /// A run whose bytes are fixed: on its way to the store, then to the subscribers.
@@ -227,6 +267,19 @@ impl Group {
             Kind::ENVELOPES => &mut self.envelopes,
             _ => &mut self.handshakes,
         }
+    }
+
+    /// Starts to fetch the memory that adding an envelope touches. It arrives while the envelope is hashed.
+    pub(crate) fn prefetch(&self, id: &Hash) {
+        if let Some(index) = self.envelopes.index() {
+            index.prefetch(id);
+        }
+        let Run { buffer, items, .. } = &self.run;
+        (buffer.len()..buffer.capacity())
+            .step_by(64)
+            .take(8)
+            .for_each(|at| prefetch_index(buffer, at));
+        prefetch_index(items, items.len() + 1);
     }
 
     /// The subscriber with this connection.

@@ -175,6 +175,7 @@ impl Weald {
         if envelope.ct.is_empty() && !self.config.allow_empty_ct {
             return Err(Code::MalformedHeader.into());
         }
+        self.groups[slot as usize].prefetch(&envelope.hash);
         if envelope.content_hash() != envelope.hash {
             return Err(Code::HashMismatch.into());
         }
@@ -472,6 +473,7 @@ fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: 
     };
     let encoded = accepted.encoded_len();
     let run = &mut group.run;
+    run.reserve(encoded);
     let start = run.buffer.len();
     message::push_heads(encoded, &mut run.buffer);
     let from = run.buffer.len();

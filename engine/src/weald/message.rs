@@ -118,7 +118,7 @@ pub(crate) fn pushes<'a>(envelopes: impl ExactSizeIterator<Item = &'a [u8]> + Cl
             cost: total,
         };
     }
-    let bytes: usize = envelopes.clone().map(|e| e.len() + 20).sum();
+    let bytes: usize = envelopes.clone().map(|e| e.len() + PUSH_HEADS_BYTES_MAX).sum();
     let mut buffer = Vec::with_capacity(bytes);
     let (mut messages, mut total) = (0, 0);
     for envelope in envelopes {
@@ -133,6 +133,9 @@ pub(crate) fn pushes<'a>(envelopes: impl ExactSizeIterator<Item = &'a [u8]> + Cl
         cost: total as u32,
     }
 }
+
+/// What [`push_heads`] adds at most.
+pub(crate) const PUSH_HEADS_BYTES_MAX: usize = 20;
 
 /// The WebSocket head and the frame head of a PUSH around an envelope of this length.
 pub(crate) fn push_heads(envelope_bytes: usize, buffer: &mut Vec<u8>) {

@@ -7,12 +7,11 @@ use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::invariant;
 use crate::weald::GENERATION;
-use crate::weald::group::{Loaded, Run, SealedRun};
+use crate::weald::group::Loaded;
 use crate::weald::message;
 use crate::weald::session::Queued;
 use crate::weald::wake::Category;
 use crate::weald::{Pending, Waiter, Weald};
-use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::StoreError;
 use drover_storage::stream::Append;
@@ -54,34 +53,20 @@ impl Weald {
         let mut request = Parts::default();
         for &slot in &batch.groups {
             let group = &mut self.groups[slot as usize];
-            let Run {
-                buffer,
-                items,
-                writers,
-            } = std::mem::take(&mut group.run);
-            let (bytes, stream) = (
-                Bytes::from(buffer),
-                Stream {
-                    kind: Kind::ENVELOPES,
-                    key: group.id.0,
-                },
-            );
+            let run = group.run.seal(slot);
+            let stream = Stream {
+                kind: Kind::ENVELOPES,
+                key: group.id.0,
+            };
             let part = request.of(group.realm, &self.realms[group.realm].id);
-            part.appends.extend(items.iter().map(|item| Append {
+            part.appends.extend(run.items.iter().map(|item| Append {
                 stream,
                 seq: item.seq,
                 id: item.id,
-                bytes: bytes.slice(item.envelope as usize..item.end as usize),
+                bytes: run.bytes.slice(item.envelope as usize..item.end as usize),
                 budget_bytes: item.ct_bytes,
             }));
-            let cost = items.iter().map(|i| i.cost).sum();
-            batch.runs.push(SealedRun {
-                group: slot,
-                bytes,
-                items,
-                writers,
-                cost,
-            });
+            batch.runs.push(run);
         }
         for handshake in &batch.handshakes {
             let group = &self.groups[handshake.group as usize];

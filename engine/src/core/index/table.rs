@@ -1,0 +1,162 @@
+//! A multimap from 32-bit tags to page numbers. A bucket is one cache line, so one prefetch covers a lookup and the insert
+//! that follows it.
+
+use prefetch_index::prefetch_index;
+
+const BUCKET_ENTRIES: usize = 10;
+/// A table doubles at this many entries per bucket.
+const LOAD_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(align(64))]
+struct Bucket {
+    tags: [u32; BUCKET_ENTRIES],
+    pages: [u16; BUCKET_ENTRIES],
+    len: u16,
+    /// Entries that found this bucket full and lie in a later one.
+    overflows: u16,
+}
+
+impl Bucket {
+    fn entries(&self) -> impl Iterator<Item = (u32, u16)> {
+        (0..usize::from(self.len)).map(|at| (self.tags[at], self.pages[at]))
+    }
+
+    /// Without branches, and so also true for a tag that was removed.
+    fn may_hold(&self, tag: u32) -> bool {
+        self.tags
+            .iter()
+            .fold(false, |found, other| found | (*other == tag))
+    }
+}
+
+/// Tags must be evenly distributed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Table {
+    /// None, or a power of two.
+    buckets: Box<[Bucket]>,
+    len: usize,
+}
+
+impl Table {
+    pub(super) fn with_capacity(entries: usize) -> Self {
+        Self {
+            buckets: vec![Bucket::default(); entries.div_ceil(LOAD_MAX).next_power_of_two()].into(),
+            len: 0,
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&*self.buckets)
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = (u32, u16)> {
+        self.buckets.iter().flat_map(Bucket::entries)
+    }
+
+    /// Every bucket, starting with the tag's own.
+    fn probes(&self, tag: u32) -> impl Iterator<Item = usize> + use<> {
+        let count = self.buckets.len();
+        (0..count).map(move |step| step.wrapping_add(tag as usize) & (count - 1))
+    }
+
+    /// The buckets that an entry with this tag can lie in.
+    fn chain(&self, tag: u32) -> impl Iterator<Item = usize> {
+        let mut goes_on = true;
+        self.probes(tag).take_while(move |at| {
+            goes_on && {
+                goes_on = self.buckets[*at].overflows > 0;
+                true
+            }
+        })
+    }
+
+    pub(super) fn prefetch(&self, tag: u32) {
+        self.probes(tag)
+            .take(2)
+            .for_each(|at| prefetch_index(&self.buckets, at));
+    }
+
+    pub(super) fn pages(&self, tag: u32) -> impl Iterator<Item = u16> {
+        let buckets = self
+            .chain(tag)
+            .map(|at| &self.buckets[at])
+            .filter(move |bucket| bucket.may_hold(tag));
+        buckets
+            .flat_map(Bucket::entries)
+            .filter_map(move |(other, page)| (other == tag).then_some(page))
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, tag: u32, page: u16) {
+        if self.len == self.buckets.len() * LOAD_MAX {
+            self.resize();
+        }
+        self.len += 1;
+        for at in self.probes(tag) {
+            let bucket = &mut self.buckets[at];
+            if let free @ ..BUCKET_ENTRIES = usize::from(bucket.len) {
+                (bucket.tags[free], bucket.pages[free]) = (tag, page);
+                bucket.len += 1;
+                return;
+            }
+            bucket.overflows += 1;
+        }
+    }
+
+    pub(super) fn remove(&mut self, tag: u32, page: u16) {
+        let position = |at: usize| {
+            Some((
+                at,
+                self.buckets[at]
+                    .entries()
+                    .position(|entry| entry == (tag, page))?,
+            ))
+        };
+        let Some((at, gone)) = self.chain(tag).find_map(position) else {
+            return;
+        };
+        for passed in self.probes(tag).take_while(|passed| *passed != at) {
+            self.buckets[passed].overflows -= 1;
+        }
+        let bucket = &mut self.buckets[at];
+        bucket.len -= 1;
+        bucket.tags.swap(gone, bucket.len.into());
+        bucket.pages.swap(gone, bucket.len.into());
+        self.len -= 1;
+        if self.len < self.buckets.len() {
+            self.resize();
+        }
+    }
+
+    /// Leaves room for as many entries again.
+    #[inline(never)]
+    fn resize(&mut self) {
+        let old = std::mem::replace(self, Self::with_capacity(2 * self.len));
+        old.entries().for_each(|(tag, page)| self.insert(tag, page));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_that_overflow_are_found_until_they_are_removed() {
+        // Seven tags, which all start at the last bucket.
+        let tag = |page: u16| u32::from(page % 7) << 16 | 0xffff;
+        let mut table = Table::default();
+        (0..200).for_each(|page| table.insert(tag(page), page));
+        for gone in 0..200 {
+            table.remove(tag(gone), gone);
+            table.remove(tag(gone), gone);
+            let held = (0..200).filter(|page| table.pages(tag(*page)).any(|hit| hit == *page));
+            assert!(held.eq(gone + 1..200));
+        }
+        assert_eq!((table.len(), table.bytes()), (0, 64));
+    }
+}
