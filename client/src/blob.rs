@@ -30,6 +30,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::io::AsyncWriteExt as _;
 
 const UNEXPECTED: Error = Error::Protocol("unexpected BLOB answer");
+const NOT_THE_STORE: Error =
+    Error::Protocol("the object's URL was answered by a proxy or a portal, not by the store");
+/// A wrong download up to this size may be a proxy's page, and is retried.
+const PAGE_BYTES_MAX: u64 = 1 << 20;
 
 /// A workspace's media usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,8 +116,8 @@ impl Transfer {
     }
 
     /// How many consecutive failures without progress are retried.
+    /// An address that refuses connections or TLS before the first byte is retried at most 3 times.
     #[must_use]
-    /// An address that refuses connections before the first byte is retried at most 3 times.
     pub fn retries(mut self, retries: u32) -> Self {
         self.retries = retries;
         self
@@ -158,18 +162,25 @@ impl Transfer {
         let partial = file.with_file_name(format!(".{id:?}.partial"));
         let mut attempts = Attempts::new(self);
         let mut url = None;
-        loop {
-            match attempts.download(exchange, hash, &partial, &mut url).await {
-                Ok(true) => break,
+        let bytes = loop {
+            let error = match attempts.download(exchange, hash, &partial, &mut url).await {
                 Ok(false) => return Ok(None),
-                Err(error) => attempts.pause(error).await?,
-            }
-        }
-        let (actual, bytes) = hash_file(&partial).await?;
-        if actual != hash {
-            tokio::fs::remove_file(&partial).await.map_err(file_error)?;
-            return Err(Error::Protocol("the object does not match its hash"));
-        }
+                Ok(true) => {
+                    let (actual, bytes) = hash_file(&partial).await?;
+                    if actual == hash {
+                        break bytes;
+                    }
+                    tokio::fs::remove_file(&partial).await.map_err(file_error)?;
+                    let error = Error::Protocol("the object does not match its hash");
+                    if bytes > PAGE_BYTES_MAX {
+                        return Err(error);
+                    }
+                    error
+                }
+                Err(error) => error,
+            };
+            attempts.pause(error).await?;
+        };
         tokio::fs::rename(&partial, file).await.map_err(file_error)?;
         Ok(Some(bytes))
     }
@@ -213,8 +224,9 @@ impl<'a> Attempts<'a> {
         }
         self.failures += 1;
         let is_transient = match error {
-            // An expired URL, or an offset that another request has changed.
-            Error::Http(status) => status >= 500 || matches!(status, 403 | 408 | 409 | 429),
+            // An expired URL, an offset that another request has changed, or a proxy's page.
+            Error::Http(status) => !matches!(status, 400 | 411 | 413),
+            Error::Tls(_) => reached > 0 || self.failures <= 3,
             // An address that refuses before the first byte is more likely wrong than restarting.
             Error::Io(ref cause) if reached == 0 && cause.kind() == std::io::ErrorKind::ConnectionRefused => {
                 self.failures <= 3
@@ -245,7 +257,12 @@ impl<'a> Attempts<'a> {
         };
         let (session, size) = match response(&ask(exchange, &put).await?)? {
             Response::Exists => return Ok(()),
-            Response::Upload { url, .. } => return self.put(url, file, 0..total, total).await,
+            Response::Upload { url, .. } => {
+                // Only the relay can tell a bare 200 of a proxy from that of a store.
+                let is_stored = self.put(url, file, 0..total, total).await?
+                    || matches!(response(&ask(exchange, &put).await?)?, Response::Exists);
+                return is_stored.then_some(()).ok_or(NOT_THE_STORE);
+            }
             Response::Multipart {
                 session,
                 part_bytes: size @ 1..,
@@ -283,13 +300,13 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Sends what the server lacks of a range of the file.
-    async fn put(&self, url: &str, file: &Path, range: Range<u64>, total: u64) -> Result<(), Error> {
+    /// Sends what the server lacks of a range of the file. Returns whether the answer is surely the store's.
+    async fn put(&self, url: &str, file: &Path, range: Range<u64>, total: u64) -> Result<bool, Error> {
         let target = http::Target::new(url, self.transfer.tls.clone())?;
         let length = range.end - range.start;
         let received = target.received(length).await?;
         if received == length {
-            return Ok(());
+            return Ok(true);
         }
         target.put(file, range, received, self.progress(total)).await
     }
@@ -322,10 +339,10 @@ impl<'a> Attempts<'a> {
         match reply.status() {
             200 => done = 0,
             206 => {}
-            404 => return Ok(false),
             416 => return Ok(true),
             status => {
-                url.take_if(|_| status == 403);
+                // The relay is asked again, and knows whether the object is gone.
+                url.take_if(|_| matches!(status, 403 | 404) && !reply.is_page());
                 return Err(Error::Http(status));
             }
         }

@@ -260,3 +260,36 @@ fn put_get_and_orphans() {
         Some(1)
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxys_passing_page_is_retried_and_never_taken_for_the_stores_answer() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    const PAGES: [(u16, &str); 4] = [(200, ""), (200, "maintenance"), (302, ""), (404, "not here")];
+    let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut site = Site::new(&[]).await;
+    site.relay.set(
+        "DROVER_PUBLIC_URL",
+        &format!("http://{}", proxy.local_addr().unwrap()),
+    );
+    site.restart().await;
+    let relay = site.relay.address();
+    tokio::spawn(async move {
+        for (status, body) in PAGES.into_iter().flat_map(|page| [page; 2]) {
+            let (mut client, _) = proxy.accept().await.unwrap();
+            client.read_u8().await.unwrap();
+            let page = format!(
+                "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            client.write_all(page.as_bytes()).await.unwrap();
+            let (mut retry, _) = proxy.accept().await.unwrap();
+            let mut relay = tokio::net::TcpStream::connect(&relay).await.unwrap();
+            let _ = tokio::io::copy_bidirectional(&mut retry, &mut relay).await;
+        }
+    });
+    site.member.transfer = site.member.transfer.retries(1);
+    for content in PAGES.map(|page| format!("{page:?}").into_bytes()) {
+        let hash = site.member.upload(&content).await.unwrap();
+        assert_eq!(site.member.download(hash).await, Some(content));
+    }
+}

@@ -1,6 +1,6 @@
 //! Requests to a signed URL, one connection each.
 
-use super::file_error;
+use super::{NOT_THE_STORE, file_error};
 use crate::error::Error;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::tls::Tls;
@@ -66,20 +66,21 @@ impl Target {
             .header("range")
             .and_then(|range| range.strip_prefix("bytes=0-")?.parse::<u64>().ok());
         match reply.status() {
-            200 => Ok(length),
+            200 => Ok(if reply.has_tag() { length } else { 0 }),
             308 => Ok(last.filter(|last| *last < length - 1).map_or(0, |last| last + 1)),
             status => Err(Error::Http(status)),
         }
     }
 
-    /// Sends `range` of the file without its first `skip` bytes. `progress` is given file offsets.
+    /// Sends `range` of the file without its first `skip` bytes. `progress` is given file offsets. Returns whether the
+    /// answer has an entity tag, as that of a store does.
     pub(super) async fn put(
         &self,
         file: &Path,
         range: Range<u64>,
         skip: u64,
         progress: impl Fn(u64) + Send + 'static,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let (length, mut offset) = (range.end - range.start, range.start + skip);
         let mut file = tokio::fs::File::open(file).await.map_err(file_error)?;
         file.seek(SeekFrom::Start(offset)).await.map_err(file_error)?;
@@ -103,12 +104,10 @@ impl Target {
         if skip > 0 {
             request = request.header("content-range", format!("bytes {skip}-{}/{length}", length - 1));
         }
-        match self
-            .send(request, StreamBody::new(frames), &moved)
-            .await?
-            .status()
-        {
-            200..300 => Ok(()),
+        let reply = self.send(request, StreamBody::new(frames), &moved).await?;
+        match reply.status() {
+            200..300 if reply.is_page() || reply.length() > 0 => Err(NOT_THE_STORE),
+            200..300 => Ok(reply.has_tag()),
             status => Err(Error::Http(status)),
         }
     }
@@ -172,6 +171,16 @@ pub(super) struct Reply {
 impl Reply {
     pub(super) fn status(&self) -> u16 {
         self.response.status().as_u16()
+    }
+
+    /// Whether it is for people to read, which no answer of a store is.
+    pub(super) fn is_page(&self) -> bool {
+        self.header("content-type")
+            .is_some_and(|kind| kind.starts_with("text/html"))
+    }
+
+    fn has_tag(&self) -> bool {
+        self.header("etag").is_some() && self.length() == 0 && !self.is_page()
     }
 
     fn header(&self, name: &str) -> Option<&str> {
