@@ -11,20 +11,31 @@ use super::InviteLink;
 use drover_wire::id::Token;
 use drover_wire::weald::invite::canonical_code;
 
+/// Removes a terminal's escape sequences.
+fn without_colours(text: &str) -> String {
+    let mut pieces = text.split("\x1b[");
+    let first = pieces.next();
+    let rest = pieces.filter_map(|piece| Some(piece.split_once(|c: char| c.is_ascii_alphabetic())?.1));
+    first.into_iter().chain(rest).collect()
+}
+
 /// Undoes line wrapping, and removes blanks, invisible characters and surrounding punctuation.
 fn unwrap(text: &str) -> String {
     let is_invisible = |c: &char| {
         c.is_whitespace()
-            || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{feff}')
+            || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
     };
     // Mail breaks lines with `=` and quotes them with `>`.
-    let text = text.trim().replace("=\r\n", "").replace("=\n", "");
+    let text = without_colours(text)
+        .trim()
+        .replace("=\r\n", "")
+        .replace("=\n", "");
     let text: String = text
         .lines()
         .flat_map(|line| line.trim_start_matches(['>', ' ']).chars())
         .filter(|c| !is_invisible(c))
         .collect();
-    text.trim_matches(|c| "<>()[]\"'`*“”„‘’«».,;:!?。".contains(c))
+    text.trim_matches(|c: char| "<>()[]{}\"'`*.,;:!?".contains(c) || !(c.is_ascii() || c.is_alphanumeric()))
         .to_owned()
 }
 
@@ -35,7 +46,10 @@ pub fn link(text: &str) -> Option<InviteLink> {
     let text = text.rsplit("](").next()?.split('|').next()?;
     let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
     let text = text.split('?').next()?.trim_end_matches('/');
-    let (before, token) = text.rsplit_once("/join/").unwrap_or(("", text));
+    let (before, token) = text
+        .rsplit_once("/join/")
+        .or(text.rsplit_once("/JOIN/"))
+        .unwrap_or(("", text));
     let host = match before.split_once(":/") {
         Some((scheme, host)) if ["https", "http", "weald"].contains(&&*scheme.to_ascii_lowercase()) => {
             host.trim_start_matches('/')
@@ -55,7 +69,13 @@ pub fn link(text: &str) -> Option<InviteLink> {
 
 /// A code in its printed form. `None` if the text cannot be a code; sending it would count as a wrong guess.
 pub fn code(text: &str) -> Option<String> {
-    let is_dash = |c| matches!(c, '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{fe63}' | '\u{ff0d}');
+    // The last is what remains of a dash in Windows-1252.
+    let is_dash = |c| {
+        matches!(
+            c,
+            '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{fe63}' | '\u{ff0d}' | '\u{fffd}'
+        )
+    };
     let symbols = canonical_code(&unwrap(text).replace(is_dash, ""))?;
     Some(
         symbols
@@ -72,20 +92,34 @@ pub fn in_log(bytes: &[u8]) -> Vec<(InviteLink, String)> {
     let text = drover_wire::text_file::decode(bytes)
         .replace("\\r", "")
         .replace("\\n", "\n");
-    let invite = |part: &str| {
-        let (before, after) = part.split_once("invite code")?;
-        Some((wrapped(before, link)?, wrapped(after, code)?))
-    };
-    text.split("invite link").skip(1).filter_map(invite).collect()
+    let text = without_colours(&text.replace("\\u001b", "\x1b"));
+    let (mut invites, mut last_link) = (Vec::new(), None);
+    for (at, _) in text.match_indices('i') {
+        if let Some(rest) = after_label(&text[at..], "invitelink") {
+            last_link = wrapped(rest, link);
+        } else if let Some(rest) = after_label(&text[at..], "invitecode") {
+            invites.extend(last_link.take().zip(wrapped(rest, code)));
+        }
+    }
+    invites
 }
 
-/// Parses the start of `text`, which may continue on the next two lines.
+/// What follows a label at the start of `text`, wherever blanks or line breaks cut it.
+fn after_label<'a>(text: &'a str, label: &str) -> Option<&'a str> {
+    label.chars().try_fold(text, |rest, letter| {
+        rest.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '>' | '='))
+            .strip_prefix(letter)
+    })
+}
+
+/// Parses the start of `text`, which may continue on the next lines.
 fn wrapped<T>(text: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
+    let text = text.trim_start();
     let ends = text
-        .match_indices(['\n', '"'])
+        .match_indices(['\n', '"', ' '])
         .map(|(at, _)| at)
         .chain([text.len()]);
-    ends.take(3).find_map(|end| parse(&text[..end]))
+    ends.take(24).find_map(|end| parse(&text[..end]))
 }
 
 #[cfg(test)]
@@ -98,7 +132,17 @@ mod tests {
     #[test]
     fn decoration_and_line_breaks_change_nothing() {
         let plain = link(LINK).expect("a link");
-        for form in ["<@>", "@.", "“@”,", " `@`\r\n", "(@)", "\u{feff}@\u{200b}"] {
+        for form in [
+            "<@>",
+            "@.",
+            "“@”,",
+            " `@`\r\n",
+            "(@)",
+            "「@」",
+            "\u{2068}@\u{2069}",
+            "\x1b[1;31m\x1b[K@\x1b[0m",
+            "\u{feff}@\u{200b}",
+        ] {
             assert_eq!(link(&form.replace('@', LINK)).as_ref(), Some(&plain), "{form}");
             assert_eq!(code(&form.replace('@', CODE)).as_deref(), Some(CODE), "{form}");
         }
@@ -130,12 +174,23 @@ mod tests {
                 .flat_map(unit)
                 .collect::<Vec<_>>()
         };
-        for bytes in [
+        let folded = (10..80).map(|width| {
+            log.as_bytes()
+                .chunks(width)
+                .collect::<Vec<_>>()
+                .join(&b"\r\n> "[..])
+        });
+        for bytes in folded.chain([
+            log.replace('\n', " ").into_bytes(),
+            log.replace("invite", "\x1b[31minvite\x1b[m").into_bytes(),
+            log.bytes()
+                .map(|byte| if byte == b'-' { 0x96 } else { byte })
+                .collect(),
             log.replace("55", "5\r\n5").into_bytes(),
             format!("{log:?}").into_bytes(),
             utf16(u16::to_le_bytes),
             utf16(u16::to_be_bytes),
-        ] {
+        ]) {
             assert_eq!(in_log(&bytes), [(link(LINK).expect("a link"), CODE.to_owned())]);
         }
     }
