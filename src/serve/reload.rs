@@ -20,6 +20,14 @@ pub(super) fn start(
     certificates: Option<Arc<Certificates>>,
 ) -> Result<Box<dyn Service>, Failure> {
     let mut hangup = signals::listen(SignalKind::hangup())?;
+    if certificates
+        .as_ref()
+        .is_some_and(|certificates| record_key(config, certificates))
+    {
+        tracing::warn!(
+            "the TLS certificate has a new key since the last run: clients that pinned the old one will refuse it"
+        );
+    }
     let (config, expiry) = (Arc::new(config.clone()), Expiry(certificates.clone()));
     tokio::spawn(async move {
         loop {
@@ -31,6 +39,7 @@ pub(super) fn start(
             let work = move || {
                 if let Some(certificates) = certificates {
                     certificates.check();
+                    record_key(&config, &certificates);
                     if is_hangup {
                         tracing::info!("SIGHUP: read the TLS certificate again");
                     }
@@ -43,6 +52,20 @@ pub(super) fn start(
         }
     });
     Ok(Box::new(expiry))
+}
+
+/// Keeps the public key in the data folder for the next start. Returns whether another one was there.
+fn record_key(config: &Config, certificates: &Certificates) -> bool {
+    let (path, key) = (
+        config.data_dir().join("tls-public-key.der"),
+        certificates.public_key(),
+    );
+    let old = std::fs::read(&path).unwrap_or_default();
+    if old != key {
+        // It only serves a warning, so a full disk must not stop the relay.
+        let _ = std::fs::write(path, &key);
+    }
+    old != key && !old.is_empty()
 }
 
 fn reload(config: &Config) {

@@ -115,11 +115,8 @@ fn haproxy() {
 
 #[test]
 fn caddy() {
-    let config = &include_str!("../../deploy/Caddyfile").replacen(
-        "{\n",
-        "{\nadmin off\nauto_https off\ndefault_bind 127.0.0.1\n",
-        1,
-    );
+    let config =
+        &include_str!("../../deploy/Caddyfile").replacen("{\n", "{\nadmin off\ndefault_bind 127.0.0.1\n", 1);
     for tls in [false, true] {
         conform_through("caddy run --adapter caddyfile --config config", config, HOPS, tls);
     }

@@ -23,9 +23,18 @@ pub(super) struct Identity {
 /// What matters about the relay's own certificate.
 pub(super) struct Leaf {
     pub(super) public_key: Vec<u8>,
-    /// Start and end of its validity, in Unix seconds.
-    pub(super) validity: Option<(u64, u64)>,
+    /// Its own, then those of its issuers.
+    validities: Vec<Option<Validity>>,
     covers_hostname: bool,
+}
+
+/// Start and end, in Unix seconds.
+type Validity = [u64; 2];
+
+fn validity(cert: &CertificateDer<'_>) -> Option<Validity> {
+    let cert = x509_cert::Certificate::from_der(cert).ok()?;
+    let validity = cert.tbs_certificate().validity();
+    Some([validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs()))
 }
 
 impl Identity {
@@ -85,12 +94,7 @@ impl Identity {
                 ));
             }
         }
-        let validity = x509_cert::Certificate::from_der(first).ok().map(|cert| {
-            let validity = cert.tbs_certificate().validity();
-            [validity.not_before, validity.not_after]
-                .map(|time| time.to_unix_duration().as_secs())
-                .into()
-        });
+
         let without_port = hostname.rsplit_once(':').map_or(hostname, |(host, _)| host);
         let covers_hostname = [hostname, without_port].iter().any(|host| {
             ServerName::try_from(host.trim_matches(['[', ']']))
@@ -98,7 +102,7 @@ impl Identity {
         });
         let leaf = Leaf {
             public_key: parsed.subject_public_key_info().to_vec(),
-            validity,
+            validities: chain.iter().map(validity).collect(),
             covers_hostname,
         };
         Ok(Self { chain, key, leaf })
@@ -106,21 +110,31 @@ impl Identity {
 }
 
 impl Leaf {
+    /// When the first certificate of the chain to expire does so, in Unix seconds.
+    pub(super) fn expiry_s(&self) -> Option<u64> {
+        self.validities.iter().flatten().map(|[_, until]| *until).min()
+    }
+
     /// Why clients may refuse the certificate now or soon.
     pub(super) fn warnings(&self, path: &Path, now_s: u64) -> Vec<String> {
-        let time = self
-            .validity
-            .and_then(|(from, until)| match until.checked_sub(now_s) {
-                None => Some(format!("expired {} days ago", (now_s - until) / DAY_S)),
-                Some(_) if now_s < from => Some("is not yet valid; check this machine's clock".to_owned()),
-                Some(left) if left < NOTICE_S.min((until - from) / 5) => {
-                    Some(format!("expires in {} days", left / DAY_S))
-                }
-                Some(_) => None,
-            });
+        let fault = |[from, until]: Validity| match until.checked_sub(now_s) {
+            None => Some(format!("expired {} days ago", (now_s - until) / DAY_S)),
+            Some(_) if now_s < from => Some("is not yet valid; check this machine's clock".to_owned()),
+            Some(left) if left < NOTICE_S.min((until - from) / 5) => {
+                Some(format!("expires in {} days", left / DAY_S))
+            }
+            Some(_) => None,
+        };
+        let times = self.validities.iter().enumerate().filter_map(|(at, validity)| {
+            Some(format!(
+                "{}{}",
+                if at > 0 { "has an issuer that " } else { "" },
+                fault((*validity)?)?
+            ))
+        });
         let name =
             (!self.covers_hostname).then(|| "does not cover the hostname in WEALD_RELAY_HOSTNAME".to_owned());
-        time.into_iter()
+        times
             .chain(name)
             .map(|what| format!("the TLS certificate {} {what}", path.display()))
             .collect()
@@ -182,6 +196,23 @@ mod tests {
             let error = parse(cert, key, "h").err().unwrap().to_string();
             assert!(error.starts_with(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn an_expired_issuer_counts() {
+        let own = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
+        let leaf = parse(
+            &(own.cert.pem() + &pair().0),
+            &own.signing_key.serialize_pem(),
+            "h",
+        )
+        .unwrap()
+        .leaf;
+        assert_eq!(leaf.expiry_s(), Some(730 * DAY_S));
+        assert_eq!(
+            leaf.warnings(Path::new("c"), 10_730 * DAY_S),
+            ["the TLS certificate c has an issuer that expired 10000 days ago"]
+        );
     }
 
     #[test]

@@ -112,9 +112,14 @@ impl Certificates {
         Ok(files.load(&files.read()?)?.1.warnings(cert, now_s()))
     }
 
-    /// Days until the certificate in use expires; negative once it has.
+    /// The public key in use, as DER.
+    pub fn public_key(&self) -> Vec<u8> {
+        self.leaf.load().public_key.clone()
+    }
+
+    /// Days until the certificate in use or one of its issuers expires; negative once it has.
     pub fn days_left(&self) -> Option<f64> {
-        let (_, until) = self.leaf.load().validity?;
+        let until = self.leaf.load().expiry_s()?;
         Some((until as f64 - now_s() as f64) / DAY_S as f64)
     }
 
