@@ -13,7 +13,7 @@ pub(crate) const SECTION: Section = Section {
     switch: Some(Key::Federation),
     on_with_table: true,
     check,
-    check_files: |config| identity(config).and(trust(config)).map(drop),
+    check_files: |config| identity(config).and(trust(config)).and(edge(config)).map(drop),
     ..Section::new("Federation", "federation", KEYS)
 };
 
@@ -168,7 +168,10 @@ pub(super) fn edge(config: &Config) -> Result<Options, ConfigError> {
     let mut edge = Options::default();
     if config.is_set(Key::FederationCaFile) {
         edge.tls = Some(read(config, Key::FederationCaFile, |path| {
-            drover_client::Tls::ca_pem(&std::fs::read(path)?)
+            std::fs::read(path)
+                .map_err(Into::into)
+                .and_then(|pem| drover_client::Tls::ca_pem(&pem))
+                .map_err(|error| format!("{}: {error}", path.display()))
         })?);
     }
     edge.allow_insecure = config.on(Key::FederationAllowInsecure);

@@ -448,6 +448,12 @@ fn a_readable_or_inconsistent_key_file_prevents_the_start() {
         fs::set_permissions(home.path("key"), Permissions::from_mode(0o644)).unwrap();
         assert!(home.run(command, 78).contains("0600"));
     }
+    home.write("key", &key);
+    home.write(
+        "relay.toml",
+        fs::read_to_string(home.path("relay.toml")).unwrap() + "\nca_file = 'absent.pem'",
+    );
+    assert!(home.run("--check-config", 78).contains("absent.pem"));
 }
 
 #[test]
