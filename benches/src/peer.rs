@@ -228,8 +228,9 @@ pub(crate) fn upgraded(bytes: &[u8]) -> Result<Option<usize>, Error> {
     }
     let line = bytes.split(|&byte| byte == b'\r').next().unwrap_or_default();
     Err(Error::Unexpected(format!(
-        "the upgrade was answered {}",
-        String::from_utf8_lossy(line)
+        "the upgrade was answered {}: {:?}",
+        String::from_utf8_lossy(line),
+        String::from_utf8_lossy(&bytes[end..bytes.len().min(end + 512)]).trim()
     )))
 }
 

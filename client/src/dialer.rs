@@ -6,21 +6,16 @@ use std::time::Duration;
 
 use drover_wire::quic::Features;
 use futures_util::future::{Either, select};
-use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::{self, protocol::Role};
 
+use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::limits::{CONNECT_TIMEOUT, QUIC_HEAD_START};
-use crate::quic;
 use crate::transport::{self, Endpoint, Socket};
+use crate::{quic, upgrade};
 
 /// How long QUIC may still take once WebSocket has failed. The relay is probably down, which UDP does not report.
 const QUIC_GRACE: Duration = Duration::from_secs(2);
-/// How much of a refusal's body is kept, and how long it is waited for.
-const BODY_BYTES_MAX: usize = 512;
-const BODY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What carries a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +85,26 @@ impl Dialer {
         self.memory().server_text.clone()
     }
 
+    /// The error of the latest attempt, followed by [`Dialer::server_text`].
+    pub fn explain(&self, error: &Error) -> String {
+        upgrade::explain(error, self.server_text())
+    }
+
+    /// Opens a connection and drops it. For a command that should fail early, but not for a proxy's passing error page.
+    ///
+    /// # Errors
+    /// The explained failure. Unless it is [final](Error::is_final) or a timeout, it is retried three times first.
+    pub async fn probe(&self) -> Result<(), String> {
+        let (mut backoff, mut retries) = (Backoff::default(), 0..3);
+        while let Err(error) = self.dial(Features::NONE).await {
+            if error.is_final() || matches!(error, Error::Timeout) || retries.next().is_none() {
+                return Err(self.explain(&error));
+            }
+            tokio::time::sleep(backoff.next(error.retry_after_s().map(|seconds| seconds.min(5)))).await;
+        }
+        Ok(())
+    }
+
     /// A copy with a memory of its own.
     pub(crate) fn detached(self) -> Self {
         Self {
@@ -131,32 +146,11 @@ impl Dialer {
         }
     }
 
-    /// The handshake only borrows the stream, so that a refusal's body can be read afterwards. No message is lost with
-    /// the handshake's buffer, because a Weald relay never speaks first.
     async fn websocket(&self) -> Result<Dialed, Error> {
-        let mut stream = transport::connect(&self.endpoint).await?;
-        let upgrade = tokio_tungstenite::client_async(self.endpoint.url.websocket(), &mut stream);
-        let Err(error) = upgrade.await.map(drop) else {
-            let socket =
-                WebSocketStream::from_raw_socket(stream, Role::Client, Some(transport::limits())).await;
-            return Ok((Box::new(socket), None));
-        };
-        if let tungstenite::Error::Http(response) = &error {
-            let mut body = response.body().clone().unwrap_or_default();
-            let length = response
-                .headers()
-                .get("content-length")
-                .and_then(|value| value.to_str().ok()?.parse().ok());
-            let length = length.unwrap_or(BODY_BYTES_MAX).min(BODY_BYTES_MAX);
-            let mut rest = stream.take(length.saturating_sub(body.len()) as u64);
-            let _ = timeout(BODY_TIMEOUT, rest.read_to_end(&mut body)).await;
-            body.truncate(length);
-            let text = String::from_utf8_lossy(&body)
-                .trim()
-                .replace(char::is_control, " ");
-            self.memory().server_text = Some(text).filter(|text| !text.is_empty());
-        }
-        Err(transport::upgrade_error(&self.endpoint, error))
+        let (url, mut text) = (self.endpoint.url.websocket(), None);
+        let socket = upgrade::open(&self.endpoint, url, transport::limits(), &mut text).await;
+        self.memory().server_text = text;
+        Ok((Box::new(socket?), None))
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {

@@ -85,6 +85,7 @@ pub mod store;
 pub mod tls;
 mod transport;
 pub mod trueseal;
+mod upgrade;
 pub mod url;
 pub mod wake;
 

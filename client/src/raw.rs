@@ -7,7 +7,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use crate::dialer::{Dialer, Transport};
 use crate::error::Error;
-use crate::transport::{self, Endpoint, Socket};
+use crate::transport::{Endpoint, Socket};
 
 /// What is sent as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,11 +44,24 @@ impl RawConnection {
     /// # Errors
     /// No connection, a certificate that is not accepted, or a refused upgrade.
     pub async fn open(endpoint: &Endpoint) -> Result<Self, Error> {
-        if !endpoint.url.is_quic() {
-            return Ok(Self(Box::new(transport::open(endpoint).await?)));
+        Self::open_explained(endpoint).await.map_err(|(error, _)| error)
+    }
+
+    /// Like [`RawConnection::open`].
+    ///
+    /// # Errors
+    /// The error, and [`Dialer::explain`] of it.
+    pub async fn open_explained(endpoint: &Endpoint) -> Result<Self, (Error, String)> {
+        let transport = if endpoint.url.is_quic() {
+            Transport::Quic
+        } else {
+            Transport::WebSocket
+        };
+        let dialer = Dialer::new(endpoint.clone()).force(transport);
+        match dialer.dial(Features::NONE).await {
+            Ok((socket, _)) => Ok(Self(socket)),
+            Err(error) => Err((error.clone(), dialer.explain(&error))),
         }
-        let dialer = Dialer::new(endpoint.clone()).force(Transport::Quic);
-        Ok(Self(dialer.dial(Features::NONE).await?.0))
     }
 
     /// Sends one message. That the relay has already gone is no error here: the next [`receive`](Self::receive) says

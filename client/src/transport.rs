@@ -1,4 +1,4 @@
-//! From an address to an open WebSocket: TCP, TLS, upgrade, each bounded in time and size.
+//! From an address to an open stream, and the limits of a WebSocket on it.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use crate::dial;
 use crate::error::Error;
-use crate::limits::{CONNECT_TIMEOUT, MESSAGE_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};
+use crate::limits::{MESSAGE_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};
 use crate::tls::Tls;
 use crate::url::RelayUrl;
 
@@ -34,7 +34,7 @@ impl From<RelayUrl> for Endpoint {
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Duplex for T {}
 
-pub(crate) type WebSocket = WebSocketStream<Box<dyn Duplex>>;
+pub(crate) type WebSocket = WebSocketStream<crate::upgrade::Lent>;
 
 /// Messages in both directions, over WebSocket or QUIC.
 pub(crate) trait Messages:
@@ -55,22 +55,6 @@ impl Endpoint {
     pub(crate) fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
         Ok(self.tls.clone().map_or_else(Tls::system, Ok)?.config())
     }
-}
-
-/// Connects and upgrades.
-pub(crate) async fn open(endpoint: &Endpoint) -> Result<WebSocket, Error> {
-    let upgrade = async {
-        let (url, stream) = (endpoint.url.websocket(), connect(endpoint).await?);
-        Ok(
-            tokio_tungstenite::client_async_with_config(url, stream, Some(limits()))
-                .await
-                .map_err(|error| upgrade_error(endpoint, error))?
-                .0,
-        )
-    };
-    tokio::time::timeout(CONNECT_TIMEOUT, upgrade)
-        .await
-        .map_err(|_| Error::Timeout)?
 }
 
 /// Opens a TCP connection, with TLS if the URL asks for it.
@@ -106,18 +90,6 @@ pub(crate) fn tls_error(reason: String) -> Error {
     Error::Tls(format!(
         "the server's certificate is not trusted ({cause}): name it or its authority with --ca FILE"
     ))
-}
-
-/// Explains a plaintext upgrade that got no HTTP response, which is how a TLS listener reacts.
-pub(crate) fn upgrade_error(endpoint: &Endpoint, error: tungstenite::Error) -> Error {
-    use tungstenite::error::ProtocolError::{HandshakeIncomplete, HttparseError};
-    match error {
-        tungstenite::Error::Protocol(HandshakeIncomplete | HttparseError(_)) if !endpoint.url.is_tls() => {
-            let hint = std::io::Error::other("no HTTP response; if the server uses TLS, connect with wss://");
-            Error::WebSocket(Arc::new(hint.into()))
-        }
-        other => other.into(),
-    }
 }
 
 /// Separates TLS failures from network failures.

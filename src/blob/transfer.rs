@@ -7,7 +7,8 @@ use crate::serve::runtime;
 use crate::workspace::hex;
 use drover_client::blob::Transfer;
 use drover_client::{
-    Client, Connection, Endpoint, Error, Founding, Hello, Identity, InviteLink, RelayUrl, Tls, retention,
+    Client, Connection, Dialer, Endpoint, Error, Founding, Hello, Identity, InviteLink, RelayUrl, Tls,
+    retention,
 };
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::text_file;
@@ -137,10 +138,15 @@ impl DeviceArgs {
             )
         };
         let device = self.load(tls).map_err(hint)?;
+        // For when no relay knows this key.
+        let discard_new = || drop(is_new.then(|| fs::remove_file(&self.device)));
+        let reached = Dialer::new(device.endpoint.clone()).probe().await;
+        reached
+            .inspect_err(|_| discard_new())
+            .map_err(Failure::unavailable)?;
         let client = device.connect(&invite).await.map_err(|error| {
-            if is_new && (error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_))) {
-                // No relay knows this key.
-                let _ = fs::remove_file(&self.device);
+            if error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_)) {
+                discard_new();
             }
             failure(error)
         })?;

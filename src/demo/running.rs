@@ -30,6 +30,10 @@ pub(super) async fn show(
     let [laptop, phone, recovery, group] = [(); 4].map(|()| Identity::generate());
     let group = GroupId(group.public().0);
 
+    drover_client::Dialer::new(relay.clone())
+        .probe()
+        .await
+        .map_err(anyhow::Error::msg)?;
     let founding = Founding::new(relay.clone(), &link, &code, group);
     let founded = founding.found(&laptop, &recovery.public()).await;
     let mut workspace = founded.context("founding the workspace (an invite works only once)")?;

@@ -165,3 +165,45 @@ fn sighup_names_a_changed_setting_of_a_quic_profile() {
     kill_process(Pid::from_child(&relay.child), Signal::HUP).unwrap();
     until(|| relay.has_said("DROVER_QUIC_CONGESTION has changed"));
 }
+
+#[test]
+fn a_key_that_changed_while_the_relay_was_stopped_is_announced_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut relay = Relay::start(&tls_settings(&certificate(folder.path())));
+    assert!(!relay.has_said("new key"));
+    relay.kill();
+    certificate(folder.path());
+    relay.restart();
+    assert!(relay.has_said("new key"));
+    relay.kill_and_restart();
+    assert!(!relay.has_said("new key"));
+}
+
+#[test]
+fn commands_show_the_text_of_a_refused_upgrade() {
+    let relay = Relay::start(&[("WEALD_RELAY_TRUSTED_PROXY_HOPS", "2")]);
+    let url = relay.url().to_string();
+    for command in [&["put", "blob.key", "--url"][..], &["conform"]] {
+        assert_ends(
+            relay
+                .prepare(command)
+                .args([&url, "--invite", &relay.link, &relay.code]),
+            69,
+            "forwarded chain is not trusted",
+        );
+    }
+    assert!(
+        !relay.data.path().join("drover-device.json").exists(),
+        "it would keep a URL that never worked"
+    );
+}
+
+#[test]
+fn conform_tells_a_full_skald_relay_from_a_broken_one() {
+    let relay = Relay::start(&[("DROVER_SKALD", "on"), ("DROVER_SKALD_MAX_CONNECTIONS", "1")]);
+    assert_ends(
+        &mut relay.prepare(&["conform", "skald", &format!("ws://{}", relay.address())]),
+        75,
+        "full",
+    );
+}

@@ -72,7 +72,7 @@ const AGAIN_MAX: u32 = 40;
 
 impl Link {
     pub(crate) async fn open(target: &Target, form: Form) -> Result<Self, Stop> {
-        match RawConnection::open(&target.endpoint).await {
+        match RawConnection::open_explained(&target.endpoint).await {
             Ok(raw) => Ok(Self {
                 raw,
                 patience: target.patience,
@@ -82,8 +82,8 @@ impl Link {
                 closed: false,
                 reserve: None,
             }),
-            Err(drover_client::Error::Unavailable { status: 503, .. }) => fail(FULL),
-            Err(error) => fail(format!("no connection: {error}")),
+            Err((drover_client::Error::Unavailable { status: 503, .. }, _)) => fail(FULL),
+            Err((_, reason)) => fail(format!("no connection: {reason}")),
         }
     }
 

@@ -1,8 +1,10 @@
 //! Checks a Skald relay with the vectors in `skald/`. The README there describes the files.
 
+use crate::link::FULL;
 use crate::report::{Line, Report, Verdict};
 use crate::script::Level;
 use crate::{Form, Target, hex};
+use drover_client::Error::Unavailable;
 use drover_client::raw::{Outgoing, RawConnection, Received};
 use drover_client::skald::{self, Keys, Message, NamespaceId, Payload};
 use drover_client::wire::skald::{Frame, PATH, challenge_bytes};
@@ -23,7 +25,7 @@ type Checked<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 ///
 /// # Errors
 /// If the relay cannot be reached at all.
-pub async fn conform(target: &Target) -> Result<Report, skald::Error> {
+pub async fn conform(target: &Target) -> Result<Report, String> {
     let began = Instant::now();
     connect(target).await?;
     let mut player = Player {
@@ -45,9 +47,25 @@ pub async fn conform(target: &Target) -> Result<Report, skald::Error> {
         let verdict =
             |result: Checked| result.map_or_else(|why| Verdict::Failed(why.to_string()), |()| Verdict::Kept);
         let verdict = match (report.failures(false).next(), rule["steps"].as_array()) {
+            _ if report.gone.is_some() => Verdict::NotRun,
             (Some(failed), _) => Verdict::Skipped(format!("needs {}", failed.rule)),
             (None, Some(steps)) => verdict(player.play(steps).await),
             (None, None) => verdict(check_keys()),
+        };
+        let verdict = match verdict {
+            Verdict::Failed(why) => {
+                report.gone = if why == FULL {
+                    Some(FULL.into())
+                } else {
+                    connect(target).await.err()
+                };
+                if report.gone.is_some() {
+                    Verdict::CutOff(why)
+                } else {
+                    Verdict::Failed(why)
+                }
+            }
+            other => other,
         };
         report.lines.push(Line {
             index,
@@ -116,14 +134,18 @@ fn check_keys() -> Checked {
 }
 
 /// Connects, waiting out the relay's limit of upgrades per minute if necessary.
-async fn connect(target: &Target) -> Result<RawConnection, skald::Error> {
-    let (endpoint, began) = (skald::endpoint_at(&target.endpoint, PATH)?, Instant::now());
+async fn connect(target: &Target) -> Result<RawConnection, String> {
+    let (endpoint, began) = (
+        skald::endpoint_at(&target.endpoint, PATH).map_err(|error| error.to_string())?,
+        Instant::now(),
+    );
     loop {
-        match RawConnection::open(&endpoint).await {
-            Err(drover_client::Error::Unavailable { status: 429, .. }) if began.elapsed().as_secs() < 65 => {
+        match RawConnection::open_explained(&endpoint).await {
+            Err((Unavailable { status: 503, .. }, _)) => return Err(FULL.into()),
+            Err((Unavailable { status: 429, .. }, _)) if began.elapsed().as_secs() < 65 => {
                 tokio::time::sleep(Duration::from_secs(2)).await;
             }
-            result => return Ok(result?),
+            result => return result.map_err(|(_, reason)| reason),
         }
     }
 }

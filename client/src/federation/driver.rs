@@ -57,7 +57,10 @@ impl Attempt {
         let task = tokio::spawn(async move {
             let dial = async {
                 sleep(delay).await;
-                Link::connect(&url, &options).await
+                let mut text = None;
+                Link::dial(&url, &options, &mut text)
+                    .await
+                    .map_err(|error| crate::upgrade::explain(&error, text))
             };
             let link = tokio::select! {
                 link = dial => link,
@@ -65,7 +68,7 @@ impl Attempt {
             };
             let mut link = match link {
                 Ok(link) => link,
-                Err(error) => return drop(report.send(ended(&error)).await),
+                Err(reason) => return drop(report.send(Incoming::Ended(close::NORMAL, reason)).await),
             };
             let serve = async {
                 let error = pump(&mut link, &report, &mut to_send).await;

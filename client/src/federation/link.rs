@@ -1,7 +1,7 @@
 //! A connection to a hub, frame by frame, over WebSocket or QUIC.
 
 use super::Options;
-use crate::transport::{self, WebSocket};
+use crate::transport::WebSocket;
 use crate::{Endpoint, Error, RelayUrl};
 use bytes::Bytes;
 use drover_wire::federation::{ALPN, FRAME_BYTES_MAX, PATH, SUBPROTOCOL};
@@ -60,6 +60,14 @@ impl Link {
     /// # Errors
     /// If the URL is unusable, or the hub is not reached within [`Options::hello_timeout`].
     pub async fn connect(url: &str, options: &Options) -> Result<Self, Error> {
+        Self::dial(url, options, &mut None).await
+    }
+
+    pub(super) async fn dial(
+        url: &str,
+        options: &Options,
+        server_text: &mut Option<String>,
+    ) -> Result<Self, Error> {
         let Address { url, quic } = Address::parse(url, options.allow_insecure)?;
         let endpoint = Endpoint {
             url,
@@ -69,7 +77,7 @@ impl Link {
             if quic {
                 Self::quic(&endpoint).await
             } else {
-                Self::websocket(&endpoint).await
+                Self::websocket(&endpoint, server_text).await
             }
         };
         tokio::time::timeout(options.hello_timeout, open)
@@ -77,7 +85,7 @@ impl Link {
             .map_err(|_| Error::Timeout)?
     }
 
-    async fn websocket(endpoint: &Endpoint) -> Result<Self, Error> {
+    async fn websocket(endpoint: &Endpoint, server_text: &mut Option<String>) -> Result<Self, Error> {
         let uri = endpoint
             .url
             .to_string()
@@ -88,10 +96,8 @@ impl Link {
         let config = WebSocketConfig::default()
             .max_message_size(limit)
             .max_frame_size(limit);
-        let stream = transport::connect(endpoint).await?;
-        let (writer, reader) = tokio_tungstenite::client_async_with_config(request, stream, Some(config))
+        let (writer, reader) = crate::upgrade::open(endpoint, request, config, server_text)
             .await?
-            .0
             .split();
         Ok(Self {
             reader: Reader::WebSocket(reader),
