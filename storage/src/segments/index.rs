@@ -149,6 +149,13 @@ impl Row {
         })
     }
 
+    /// The block that holds `seq`, if the row has it and has no gaps.
+    pub(super) fn block_of(&self, seq: u64) -> Option<usize> {
+        let is_dense = self.last - self.first < self.count.into();
+        (is_dense && (self.first..=self.last).contains(&seq))
+            .then(|| (seq - self.first) as usize / BLOCK_ENTRIES)
+    }
+
     /// Blocks of entries.
     pub(super) fn blocks(&self) -> usize {
         (self.count as usize).div_ceil(BLOCK_ENTRIES)

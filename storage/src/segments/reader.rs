@@ -128,7 +128,10 @@ impl Source {
                     return Ok(());
                 }
                 // The last block that begins at or below `seq`.
-                let (mut low, mut high) = (*next_block, row.blocks());
+                let (mut low, mut high) = match row.block_of(seq) {
+                    Some(block) if block >= *next_block => (block, block),
+                    _ => (*next_block, row.blocks()),
+                };
                 while high - low > 1 {
                     let middle = low + (high - low) / 2;
                     let block = sealed.read_index(|index| row.entries(index, middle, middle + 1))?;
@@ -384,20 +387,20 @@ impl Reader {
         cursor.seek(from)?;
         let mut page = Vec::new();
         while page.len() < max
-            && let Some((source, mut entry)) = cursor.next()?
+            && let Some((source, entry)) = cursor.next()?
         {
             page.push(entry.index_entry());
             // No other source can come between consecutive numbers.
             let source = &mut cursor.sources[source];
-            while page.len() < max
-                && let Some(next) = source.peek()
-                && next.seq - 1 == entry.seq
-                && !cursor.deleted.contains(next.seq)
-            {
-                source.advance();
-                entry = next;
-                page.push(entry.index_entry());
-            }
+            let (Source::Hot { entries, at, .. } | Source::Cold { entries, at, .. }) = source;
+            let rest = entries[*at..].iter().zip(1..).take(max - page.len());
+            let count = rest
+                .take_while(|(next, step)| {
+                    next.seq - entry.seq == *step && !cursor.deleted.contains(next.seq)
+                })
+                .count();
+            page.extend(entries[*at..][..count].iter().map(Entry::index_entry));
+            *at += count;
         }
         Ok(page)
     }
@@ -613,6 +616,18 @@ fn add_hot(
     let hot = || view.hot.iter().filter(|hot| hot.concerns(stream));
     for ranges in hot().filter_map(|hot| hot.held.deletes.get(&stream)) {
         deleted.add_all(ranges);
+    }
+    // A sealed segment that has all of it saves copying the hot entries.
+    if let Wanted::From(from, count) = wanted
+        && deleted.last() < Some(from)
+    {
+        let has_all = |row: &Row| row.block_of(from).is_some() && row.last - from >= count as u64;
+        if sources
+            .iter()
+            .any(|source| matches!(source, Source::Cold { row, .. } if has_all(row)))
+        {
+            return deleted;
+        }
     }
     for hot in hot() {
         if let Some(entries) = hot.held.streams.get(&stream) {
