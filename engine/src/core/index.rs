@@ -23,8 +23,6 @@ const PAGES_KEPT: usize = 4;
 const ITEMS_KEPT: usize = 16;
 /// Up to about this many pages the ids stay in one table, where a lookup misses the cache less often.
 const PAGES_IN_ONE_TABLE: usize = 8;
-/// How many entries ahead a load prefetches.
-const LOOK_AHEAD: usize = 16;
 /// Cached digests of one stream.
 const DIGESTS_MAX: usize = 1024;
 
@@ -100,11 +98,8 @@ impl Index {
     /// Adds the next entries that the store holds. Only the newest pages stay cached, unless it `keeps_pages`.
     pub(crate) fn load(&mut self, entries: &[IndexEntry], keeps_pages: bool) {
         let before = self.pages.len();
-        for (at, entry) in entries.iter().enumerate() {
-            if let Some(later) = entries.get(at + LOOK_AHEAD) {
-                self.prefetch(&later.id);
-            }
-            self.push(entry.seq, &entry.id);
+        for entry in entries {
+            self.add(entry.seq, &entry.id, Ids::load);
         }
         self.committed(entries.len());
         if !keeps_pages {
@@ -137,6 +132,11 @@ impl Index {
 
     /// Adds a record that is about to be committed.
     pub(crate) fn push(&mut self, seq: u64, id: &Hash) {
+        self.add(seq, id, Ids::insert);
+    }
+
+    #[inline(always)]
+    fn add(&mut self, seq: u64, id: &Hash, insert: impl Fn(&mut Ids, &[u8], usize)) {
         debug_assert!(self.seqs.end() <= seq, "numbers ascend");
         match self.pages.last_mut() {
             Some(page) if page.evicted + page.items.len() < self.page_items => page.items.push(item(seq, id)),
@@ -151,7 +151,7 @@ impl Index {
             }
         }
         self.seqs.push(seq..seq + 1);
-        self.ids.insert(&id.0, self.pages.len() - 1);
+        insert(&mut self.ids, &id.0, self.pages.len() - 1);
         // Jittered, so that streams that grow side by side don't all do it in the same turn.
         let is_due = |pages| {
             pages > PAGES_IN_ONE_TABLE || (pages > PAGES_IN_ONE_TABLE - 2 && id.0[31] == 0 && id.0[30] < 32)
@@ -424,9 +424,15 @@ mod tests {
     }
 
     #[test]
-    fn a_long_stream_loads_into_14_bytes_a_record() {
+    fn a_long_stream_loads_into_9_bytes_a_record_and_keeps_them_while_it_grows() {
         let stored: Vec<_> = (1..=100_000).map(entry).collect();
-        assert!(loaded(&stored, 256).bytes() < 14 * stored.len());
+        let mut index = loaded(&stored, 256);
+        assert!(index.bytes() < 9 * stored.len());
+        // Enough to merge about half of the lists.
+        (100_001..106_000)
+            .map(entry)
+            .for_each(|new| index.push(new.seq, &new.id));
+        assert!(stored.iter().all(|old| index.find(&old.id) != Ok(None)));
     }
 
     #[test]

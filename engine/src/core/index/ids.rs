@@ -1,9 +1,51 @@
 //! From an id to the pages that may hold it, in about 12 bytes a record.
 
-use super::table::Table;
+use super::table::{Table, contains};
 
 /// A long stream's entries are spread over this many tables, so that growing one of them is a short pause.
 const TABLES_MAX: usize = 256;
+/// One in so many inserts moves its table's list into the table. That costs about as much as so many scans of the list.
+const MERGE_ODDS: u32 = 32;
+const CHUNK_ENTRIES: usize = 64;
+
+/// The entries that were loaded for one table. Appending them is several times faster than hashing them, and leaves no
+/// outgrown tables behind.
+#[derive(Clone, Debug, Default)]
+struct List {
+    #[expect(clippy::vec_box, reason = "growing moves no entries")]
+    chunks: Vec<Box<([u32; CHUNK_ENTRIES], [u16; CHUNK_ENTRIES])>>,
+    len: usize,
+}
+
+impl List {
+    fn push(&mut self, tag: u32, page: u16) {
+        let (chunk, at) = (self.len / CHUNK_ENTRIES, self.len % CHUNK_ENTRIES);
+        if at == 0 {
+            self.chunks.push(Box::new(([0; _], [0; _])));
+        }
+        let (tags, pages) = &mut *self.chunks[chunk];
+        (tags[at], pages[at]) = (tag, page);
+        self.len += 1;
+    }
+
+    /// The entries of the chunks whose tags are `wanted`.
+    fn entries(&self, wanted: impl Fn(&[u32]) -> bool) -> impl Iterator<Item = (u32, u16)> {
+        let chunks = self
+            .chunks
+            .iter()
+            .enumerate()
+            .filter(move |(_, chunk)| wanted(&chunk.0));
+        chunks.flat_map(|(number, chunk)| {
+            (0..CHUNK_ENTRIES.min(self.len - number * CHUNK_ENTRIES)).map(|at| (chunk.0[at], chunk.1[at]))
+        })
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.chunks.len() * 6 * CHUNK_ENTRIES
+            + self.chunks.capacity() * size_of::<usize>()
+    }
+}
 
 /// A filter without false negatives. A hit is confirmed against the whole id in the page.
 ///
@@ -12,6 +54,8 @@ const TABLES_MAX: usize = 256;
 #[derive(Debug)]
 pub(super) struct Ids {
     tables: Box<[Table]>,
+    /// One for each table, if a long stream was loaded.
+    lists: Vec<List>,
     /// Keeps clients from choosing which ids collide.
     secret: u64,
 }
@@ -20,6 +64,7 @@ impl Ids {
     pub(super) fn new(secret: u64) -> Self {
         Self {
             tables: [Table::default()].into(),
+            lists: Vec::new(),
             secret,
         }
     }
@@ -55,26 +100,63 @@ impl Ids {
         self.tables[table].prefetch(tag);
     }
 
+    /// [`Self::insert`] for a whole history.
     #[inline]
-    pub(super) fn insert(&mut self, id: &[u8], page: usize) {
+    pub(super) fn load(&mut self, id: &[u8], page: usize) {
+        if !self.is_spread() {
+            return self.insert(id, page);
+        }
+        if self.lists.is_empty() {
+            self.lists = vec![List::default(); TABLES_MAX];
+        }
         let (table, tag, page) = self.locate(id, page);
-        self.tables[table].insert(tag, page);
+        self.lists[table].push(tag, page);
     }
 
+    #[inline]
+    pub(super) fn insert(&mut self, id: &[u8], page: usize) {
+        let (number, tag, page) = self.locate(id, page);
+        let table = &mut self.tables[number];
+        if let Some(list) = self
+            .lists
+            .get_mut(number)
+            .filter(|list| list.len > 0 && tag < u32::MAX / MERGE_ODDS)
+        {
+            table.resize(table.len() + list.len + 1);
+            std::mem::take(list)
+                .entries(|_| true)
+                .for_each(|(tag, page)| table.insert(tag, page));
+        }
+        table.insert(tag, page);
+    }
+
+    /// An entry that is still in a list stays, as a false positive.
     pub(super) fn remove(&mut self, id: &[u8], page: usize) {
         let (table, tag, page) = self.locate(id, page);
         self.tables[table].remove(tag, page);
     }
 
-    /// The pages, of `pages` in all, that may hold this id.
-    pub(super) fn candidates(&self, id: &[u8], pages: usize) -> impl Iterator<Item = usize> {
+    /// The pages, of `pages` in all, that may hold this id. Nearly always there is none.
+    pub(super) fn candidates(&self, id: &[u8], pages: usize) -> Vec<usize> {
         let (table, tag, first_page) = self.locate(id, 0);
-        self.tables[table]
-            .pages(tag)
-            .flat_map(move |page| (usize::from(page ^ first_page)..pages).step_by(1 << 16))
+        let mut found = Vec::new();
+        let mut add = |page: u16| found.extend((usize::from(page ^ first_page)..pages).step_by(1 << 16));
+        self.tables[table].pages(tag).for_each(&mut add);
+        if let Some(list) = self.lists.get(table) {
+            list.entries(|tags| contains(tags, tag))
+                .filter(|entry| entry.0 == tag)
+                .for_each(|entry| add(entry.1));
+        }
+        found
     }
 
     pub(super) fn bytes(&self) -> usize {
-        size_of_val(&*self.tables) + self.tables.iter().map(Table::bytes).sum::<usize>()
+        size_of_val(&*self.tables)
+            + self
+                .tables
+                .iter()
+                .map(Table::bytes)
+                .chain(self.lists.iter().map(List::bytes))
+                .sum::<usize>()
     }
 }

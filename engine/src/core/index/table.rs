@@ -21,13 +21,11 @@ impl Bucket {
     fn entries(&self) -> impl Iterator<Item = (u32, u16)> {
         (0..usize::from(self.len)).map(|at| (self.tags[at], self.pages[at]))
     }
+}
 
-    /// Without branches, and so also true for a tag that was removed.
-    fn may_hold(&self, tag: u32) -> bool {
-        self.tags
-            .iter()
-            .fold(false, |found, other| found | (*other == tag))
-    }
+/// Without branches, so that it is vectorised.
+pub(super) fn contains(tags: &[u32], tag: u32) -> bool {
+    tags.iter().fold(false, |found, other| found | (*other == tag))
 }
 
 /// Tags must be evenly distributed.
@@ -66,12 +64,11 @@ impl Table {
 
     /// The buckets that an entry with this tag can lie in.
     fn chain(&self, tag: u32) -> impl Iterator<Item = usize> {
-        let mut goes_on = true;
+        let mut previous: Option<usize> = None;
         self.probes(tag).take_while(move |at| {
-            goes_on && {
-                goes_on = self.buckets[*at].overflows > 0;
-                true
-            }
+            previous
+                .replace(*at)
+                .is_none_or(|previous| self.buckets[previous].overflows > 0)
         })
     }
 
@@ -85,7 +82,7 @@ impl Table {
         let buckets = self
             .chain(tag)
             .map(|at| &self.buckets[at])
-            .filter(move |bucket| bucket.may_hold(tag));
+            .filter(move |bucket| contains(&bucket.tags, tag));
         buckets
             .flat_map(Bucket::entries)
             .filter_map(move |(other, page)| (other == tag).then_some(page))
@@ -94,7 +91,7 @@ impl Table {
     #[inline]
     pub(super) fn insert(&mut self, tag: u32, page: u16) {
         if self.len == self.buckets.len() * LOAD_MAX {
-            self.resize();
+            self.resize(2 * self.len);
         }
         self.len += 1;
         for at in self.probes(tag) {
@@ -129,14 +126,13 @@ impl Table {
         bucket.pages.swap(gone, bucket.len.into());
         self.len -= 1;
         if self.len < self.buckets.len() {
-            self.resize();
+            self.resize(2 * self.len);
         }
     }
 
-    /// Leaves room for as many entries again.
     #[inline(never)]
-    fn resize(&mut self) {
-        let old = std::mem::replace(self, Self::with_capacity(2 * self.len));
+    pub(super) fn resize(&mut self, entries: usize) {
+        let old = std::mem::replace(self, Self::with_capacity(entries));
         old.entries().for_each(|(tag, page)| self.insert(tag, page));
     }
 }
