@@ -28,7 +28,6 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     for envelopes in args.envelopes.map_or(ENVELOPES.to_vec(), |stated| vec![stated]) {
         let mut bench = Bench::enter(args, LOADERS)?;
-        let empty_mib = bench.memory_mib()?;
         let group = bench.workspace.groups(1)[0];
         let items = recon::stored(&bench, group, args.size_or(SIZE_BYTES), envelopes)?;
         let mut client = recon::Client::new(group, items, args.missing);
@@ -53,10 +52,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         first.extra.extend(waits.into_iter().chain(cpu));
 
         bench.restart()?;
-        let mut send = beside_sends(args, &bench, |bench| first_send(bench, group))?;
-        // The gain alone can hide memory that the recovery had freed.
-        send.extra
-            .push(("memory_above_empty_mib", bench.memory_mib()? - empty_mib));
+        let send = beside_sends(args, &bench, |bench| first_send(bench, group))?;
         for (name, what, run) in [("history-send", "SEND", send), ("history-recon", "RECON", first)] {
             let mut row = row(
                 name,
