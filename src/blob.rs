@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock};
 use transfer::DeviceArgs;
 
 /// The key of signed URLs, in the data directory.
-const KEY_FILE: &str = "blob.key";
+pub(crate) const KEY_FILE: &str = "blob.key";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -75,6 +75,21 @@ impl Command {
 pub(crate) fn is_lost(config: &Config) -> bool {
     matches!(config.storage(), Storage::Folder(folder) if !folder.exists())
         && config.data_dir().join(KEY_FILE).exists()
+}
+
+/// What to say when [`lacks_claimed`].
+pub(crate) const LACKS_CLAIMED: &str =
+    "it lacks objects that workspaces have stored; check WEALD_RELAY_STORAGE_URL and its mount";
+
+/// Whether the object store has none of a sample of claimed objects, like a mount point without its mount.
+pub(crate) fn lacks_claimed(records: &dyn Store, objects: &BlobStore) -> bool {
+    let names = drover_engine::weald::blob::References(records)
+        .some_claimed()
+        .unwrap_or_default();
+    !names.is_empty()
+        && objects
+            .lengths(&names)
+            .is_ok_and(|lengths| lengths.iter().all(Option::is_none))
 }
 
 /// As [`open`], for a command that must not take a missing folder for an empty one.
@@ -170,6 +185,12 @@ impl Media {
                 }
             });
         }
+        let (records, sampled, storage) = (setup.running.store.clone(), objects.clone(), config.storage());
+        tokio::task::spawn_blocking(move || {
+            if lacks_claimed(&*records, &sampled) {
+                tracing::warn!(storage = %crate::logging::Safe(storage), "the object store: {LACKS_CLAIMED}");
+            }
+        });
         let media = Arc::new(Self {
             objects,
             records: setup.running.store.clone(),

@@ -129,15 +129,28 @@ impl Export<'_> {
         })
     }
 
+    /// Refuses an object store that is empty and should not be, so that no good backup is replaced with that.
+    fn objects(&self, records: &dyn drover_storage::Store) -> Result<BlobStore, Failure> {
+        let objects = blob::open_existing(self.config)?;
+        if blob::lacks_claimed(records, &objects) {
+            let failure = blob::unavailable(self.config, &io::Error::other(blob::LACKS_CLAIMED));
+            if objects.list("").is_ok_and(|mut all| all.next().is_none()) {
+                return Err(Failure::unavailable(format!(
+                    "{failure}, or pass --database-only"
+                )));
+            }
+            crate::logging::complain(format_args!("warning: {failure}"));
+        }
+        Ok(objects)
+    }
+
     /// The outer error is one of opening the stores.
     fn members(&self, destination: &mut dyn Write) -> Result<io::Result<()>, Failure> {
         let mut archive = Writer::new(BufWriter::with_capacity(256 << 10, destination));
         let mut chunks = 0_u64;
         let (objects, dumped) = database::read_consistently(self.config, |store, source| {
             // Only once the store is found, because this creates the default blob folder.
-            let objects = (!self.database_only)
-                .then(|| blob::open_existing(self.config))
-                .transpose()?;
+            let objects = (!self.database_only).then(|| self.objects(store)).transpose()?;
             let dumped = dump(store, source, &mut |chunk| {
                 chunks += 1;
                 archive.add(&format!("database/{chunks:08}.cbor"), chunk.len() as u64, chunk)

@@ -9,7 +9,7 @@ use drover_wire::id::{GroupId, Hash};
 use minicbor::{Decode, Encode};
 use std::collections::BTreeMap;
 
-const OBJECT: &[u8] = b"object/";
+pub(super) const OBJECT: &[u8] = b"object/";
 const UPLOAD: &[u8] = b"upload/";
 /// The operator's limit, which overrides the setting.
 pub(super) const QUOTA: &[u8] = b"quota";

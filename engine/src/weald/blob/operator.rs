@@ -1,6 +1,6 @@
 //! What an operator can do about media: override a quota, set the restore marker, find orphans.
 
-use super::ledger::{Object, QUOTA, Upload, Usage};
+use super::ledger::{OBJECT, Object, QUOTA, Upload, Usage};
 use crate::core::{Answer, Effects, Mail, Request, shard_of};
 use crate::weald::control::{Commit, Operation, Requester};
 use crate::weald::retention::state::Retention;
@@ -16,6 +16,10 @@ use drover_wire::weald::retention::Manifest;
 /// Listing passes that the restore marker suppresses by default.
 pub const RESTORE_MARKER_PASSES: u64 = 4;
 const MARKER: &[u8] = b"restore-marker";
+/// A sample ends at about so many objects or workspaces, and reads so many bytes of each workspace's records.
+const SAMPLE_OBJECTS: usize = 32;
+const SAMPLE_WORKSPACES: usize = 1000;
+const SAMPLE_BYTES: usize = 1024;
 
 fn marker_partition() -> Partition {
     Partition::main(RealmId("collector".into()))
@@ -171,6 +175,34 @@ impl References<'_> {
         Ok(Some(
             manifest.is_none_or(|manifest| manifest.blobs.contains(&hash)),
         ))
+    }
+
+    /// A sample of the objects that manifests have claimed.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn some_claimed(&self) -> Result<Vec<ObjectName>, StoreError> {
+        let mut names = Vec::new();
+        for workspace in self
+            .0
+            .directory(DirectoryKind::Realm)?
+            .into_iter()
+            .take(SAMPLE_WORKSPACES)
+        {
+            let main = Partition::main(workspace.realm.clone());
+            let found = wait(|done| self.0.scan(main, OBJECT.to_vec(), SAMPLE_BYTES, done))?;
+            names.extend(found.iter().filter_map(|(key, value)| {
+                let [group, hash] = key.strip_prefix(OBJECT)?.as_chunks().0 else {
+                    return None;
+                };
+                records::get::<Object>(value).ok()?.claimed_ms?;
+                ObjectName::new(&workspace.realm, group, hash)
+            }));
+            if names.len() >= SAMPLE_OBJECTS {
+                break;
+            }
+        }
+        Ok(names)
     }
 
     fn get(&self, partition: Partition, key: Vec<u8>) -> Result<Option<Bytes>, StoreError> {
