@@ -46,7 +46,9 @@ pub fn ask(
     public: Option<&dyn PublicPages>,
 ) -> Asked {
     parse(bytes, seen, |request, path, head_bytes| match path {
-        "/relay" => upgrade(request, head_bytes, peer, trusted_proxy_hops),
+        "/relay" => upgrade(request, head_bytes, || {
+            source(request.headers, peer, trusted_proxy_hops)
+        }),
         _ => public_page(request, path, public),
     })
 }
@@ -127,8 +129,7 @@ pub(crate) fn further_page(
 pub(crate) fn upgrade(
     request: &httparse::Request<'_, '_>,
     head_bytes: usize,
-    peer: SocketAddr,
-    trusted_proxy_hops: usize,
+    source: impl FnOnce() -> Option<Box<str>>,
 ) -> Asked {
     if request.method != Some("GET") {
         return Asked::Malformed(answer("405 Method Not Allowed", "Allow: GET\r\n", TEXT, ""));
@@ -152,7 +153,7 @@ pub(crate) fn upgrade(
         "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: {}\r\n\r\n",
         derive_accept_key(key)
     );
-    match source(request.headers, peer, trusted_proxy_hops) {
+    match source() {
         Some(source) => Asked::Upgrade {
             accept: accept.into(),
             source,
@@ -195,9 +196,21 @@ pub(crate) fn target<'a>(request: &httparse::Request<'_, 'a>) -> &'a str {
     }
 }
 
+/// [`source`] on a port that the public listener's proxies may not be in front of: without their entries, the peer.
+pub(crate) fn source_or_peer(
+    headers: &[httparse::Header<'_>],
+    peer: SocketAddr,
+    hops: usize,
+) -> Option<Box<str>> {
+    match (1..=elements(headers, "x-forwarded-for").count()).contains(&hops) {
+        true => source(headers, peer, hops),
+        false => Some(crate::source::of_address(peer.ip())),
+    }
+}
+
 /// The source a request counts for: the peer, or the `X-Forwarded-For` entry that `hops` trusted proxies vouch for.
 /// `None` if there are too few entries.
-fn source(headers: &[httparse::Header<'_>], peer: SocketAddr, hops: usize) -> Option<Box<str>> {
+pub(crate) fn source(headers: &[httparse::Header<'_>], peer: SocketAddr, hops: usize) -> Option<Box<str>> {
     static TOO_LOW: Once = Once::new();
     static TOO_HIGH: Once = Once::new();
     let forwarded: Vec<_> = elements(headers, "x-forwarded-for").collect();

@@ -140,7 +140,13 @@ impl Site {
             route = self.routes.iter().find(|route| route.path == path);
             match route {
                 Some(route) => {
-                    let asked = http::upgrade(request, head_bytes, peer, self.trusted_proxy_hops);
+                    let source = match self.is_public || route.protocol == drover_engine::weald::PROTOCOL {
+                        true => http::source,
+                        false => http::source_or_peer,
+                    };
+                    let asked = http::upgrade(request, head_bytes, || {
+                        source(request.headers, peer, self.trusted_proxy_hops)
+                    });
                     route.admit(asked, peer, self.certificates.is_some(), request.headers)
                 }
                 None if self.is_public => http::public_page(request, path, self.pages.as_deref()),
