@@ -218,7 +218,7 @@ fn key_runs(line: &[u8]) -> Vec<Hit> {
     for run in line.split(|b| !key(b)) {
         let is_key =
             run.len() >= RUN_BYTES_MIN && run.iter().any(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
-        if is_key && !is_setting(run) {
+        if is_key && !is_setting(run) && !is_short_field(run) {
             // A JSON number: behind a name whose quote is no part of a text.
             let is_value = line[..at].ends_with(b"\":") && !line[..at].ends_with(b"\\\":");
             hits.extend(Hit::of(at..at + run.len()).map(|hit| Hit {
@@ -231,6 +231,14 @@ fn key_runs(line: &[u8]) -> Vec<Hit> {
     hits
 }
 
+/// Whether a run is long only because the text format joins a field's name to its value.
+fn is_short_field(run: &[u8]) -> bool {
+    let name_bytes = run
+        .iter()
+        .take_while(|b| b.is_ascii_lowercase() || **b == b'_')
+        .count();
+    matches!(&run[name_bytes..], [b'=', value @ ..] if name_bytes > 0 && value.len() < RUN_BYTES_MIN)
+}
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -298,6 +306,7 @@ mod tests {
             r#"{"timestamp":"2026-01-02T03:04:05.678901Z","level":"INFO","fields":{"message":"wealdrelay listening"},"target":"drover::boot"}"#,
             "the token was refused",
             "WEALD_RELAY_TRUSTED_PROXY_HOPS is 0",
+            "max_connections=1000",
             "sessions: 5, handles: 3",
             "https://relay.example/path",
         ] {
