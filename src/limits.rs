@@ -2,12 +2,29 @@
 //! one.
 
 use crate::cli::Failure;
+use crate::config::{Config, Key};
 use drover_transport::{DESCRIPTORS_RESERVED, descriptors_of_shards};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Fewest open files with which the store lives: half of them are its own, for journals, tables being written and
 /// merged, and the quarter of all that it keeps open.
 const OPEN_FILES_MIN: u64 = 128;
+
+/// The sum of the connection limits of what is served; `None` if nothing has one.
+pub(crate) fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
+    let serves = |switch| alone.map_or(config.on(switch), |only| only == switch);
+    // The hub shares Weald's limit. TrueSeal's applies to each of its two ports.
+    [
+        (alone.is_none() || serves(Key::Federation), Key::MaxConnections, 1),
+        (serves(Key::Skald), Key::SkaldMaxConnections, 1),
+        (serves(Key::TrueSeal), Key::TrueSealMaxConnections, 2),
+    ]
+    .into_iter()
+    .filter_map(|(is_served, key, ports)| {
+        Some(config.limit(key).filter(|_| is_served)?.saturating_mul(ports))
+    })
+    .reduce(u64::saturating_add)
+}
 
 /// Raises the limit on open files as far as the process itself may, and says if that is too little for
 /// `max_connections` clients (`None`: no ceiling, so nothing to compare).
@@ -35,8 +52,8 @@ pub(crate) fn raise_open_files(max_connections: Option<u64>, shards: usize) -> R
             max_connections,
             reserved = DESCRIPTORS_RESERVED,
             for_shards,
-            "the limit on open files (ulimit -n, LimitNOFILE=) is too low for WEALD_RELAY_MAX_CONNECTIONS: clients are \
-             turned away before that many are connected"
+            "the limit on open files (ulimit -n, LimitNOFILE=) is too low for WEALD_RELAY_MAX_CONNECTIONS and the other \
+             protocols' limits: clients are turned away before that many are connected"
         );
     }
     Ok(())

@@ -28,7 +28,7 @@ use drover_transport::{BindError, Io, PublicPages, Relay, RelayConfig, TlsSource
 use first_invite::{first_workspace, invite_once_there_is_room};
 use std::fs::DirBuilder;
 use std::io::{self, ErrorKind, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ pub(crate) fn alone(config: Config, switch: Key) -> Result<(), Failure> {
 
 fn run(config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Failure> {
     logging::install(&config);
-    limits::raise_open_files(config.limit(Key::MaxConnections), config.shards())?;
+    limits::raise_open_files(limits::connections(&config, alone), config.shards())?;
     limits::avoid_huge_pages();
     preflight::before_start(&config, alone.is_none())?;
     let runtime = runtime()?;
@@ -134,7 +134,7 @@ pub(crate) struct Server {
     posting: Option<Posting>,
     surface: JoinHandle<()>,
     /// Dropped to end it.
-    end_surface: Vec<oneshot::Sender<()>>,
+    end_surface: oneshot::Sender<()>,
 }
 
 impl Server {
@@ -211,31 +211,13 @@ impl Server {
         logging::flush();
         // Until here, who asks the private listener waits: whoever gets an answer finds the line above in the log.
         let router = private::router(running.clone(), &key);
-        let mut end_surface = Vec::new();
-        let mut serve = |listener| {
-            let (end, ended) = oneshot::channel();
-            end_surface.push(end);
-            tokio::spawn(private::listener::serve(
-                listener,
-                router.clone(),
-                private::listener::HEADERS,
-                ended,
-            ))
-        };
-        // A name such as `localhost` may have further addresses.
-        let host = running.config.address(Key::ObservabilityListen).host.clone();
-        for address in tokio::net::lookup_host(format!("{host}:{}", private.port()))
-            .await
-            .into_iter()
-            .flatten()
-        {
-            if address != private
-                && let Ok(listener) = tokio::net::TcpListener::bind(address).await
-            {
-                serve(listener);
-            }
-        }
-        let surface = serve(listener);
+        let (end_surface, ended) = oneshot::channel();
+        let surface = tokio::spawn(private::listener::serve(
+            listener,
+            router,
+            private::listener::HEADERS,
+            ended,
+        ));
         Ok(Self {
             running,
             public,
@@ -316,6 +298,14 @@ pub(crate) fn open_embedded(config: &Config) -> Result<Result<Embedded, OpenErro
 
 /// 69 if another process has the store or the system refuses; 78 if what is there can't be used.
 pub(crate) fn store_failure(error: OpenError) -> Failure {
+    if let OpenError::Io { file, error: cause } = &error
+        && cause.kind() == ErrorKind::PermissionDenied
+    {
+        return Failure::config(format!(
+            "the store: {error}{}",
+            preflight::owner_hint(file, cause)
+        ));
+    }
     match error {
         OpenError::Locked(_) | OpenError::Io { .. } => Failure::unavailable(format!("the store: {error}")),
         OpenError::Unusable { .. } => Failure::config(format!("the store: {error}")),
@@ -366,13 +356,23 @@ fn open_blobs(config: &Config) -> Result<(), Failure> {
     })
 }
 
-/// Binds an HTTP port on the runtime; 69 if it is taken.
-pub(crate) fn listen_http(address: &HostPort) -> Result<(tokio::net::TcpListener, SocketAddr), Failure> {
-    let busy = |error: io::Error| Failure::unavailable(format!("cannot listen on {address}: {error}"));
-    let listener = TcpListener::bind((address.host.trim_matches(['[', ']']), address.port)).map_err(busy)?;
-    listener.set_nonblocking(true).map_err(busy)?;
-    let local = listener.local_addr().map_err(busy)?;
-    Ok((tokio::net::TcpListener::from_std(listener).map_err(busy)?, local))
+/// Binds an HTTP port on the runtime, on each address of a name such as `localhost`; 69 if it is taken.
+pub(crate) fn listen_http(address: &HostPort) -> Result<(Vec<tokio::net::TcpListener>, SocketAddr), Failure> {
+    let host = address.host.trim_matches(['[', ']']);
+    let bind = || -> io::Result<_> {
+        let first = TcpListener::bind((host, address.port))?;
+        let local = first.local_addr()?;
+        let others = (host, local.port())
+            .to_socket_addrs()?
+            .filter(|other| *other != local)
+            .flat_map(TcpListener::bind);
+        let all = [first].into_iter().chain(others).map(|socket| {
+            socket.set_nonblocking(true)?;
+            tokio::net::TcpListener::from_std(socket)
+        });
+        Ok((all.collect::<io::Result<_>>()?, local))
+    };
+    bind().map_err(|error| Failure::unavailable(format!("cannot listen on {address}: {error}")))
 }
 
 pub(crate) fn bind_failure(error: BindError) -> Failure {

@@ -64,6 +64,7 @@ fn listed(damage: &[Damage]) -> String {
 /// # Errors
 /// 69 or 78, as when a store is opened.
 pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(), Failure> {
+    crate::cli::remote::refuse_a_stray_default_store(config)?;
     let mut deleted = 0;
     let saved = Embedded::repair(&config.store_dir(), to, |new| {
         let new = Arc::new(new.clone());

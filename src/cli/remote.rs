@@ -2,6 +2,7 @@
 
 use crate::config::{Config, Key};
 use crate::failure::Failure;
+use crate::serve::preflight::check_owners;
 use crate::{operator_key, private_client};
 use drover_storage::embedded::{Embedded, OpenError};
 use std::time::Duration;
@@ -33,7 +34,10 @@ pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
         let folder = config.store_dir();
         let is_held =
             Embedded::is_in(&folder) && matches!(Embedded::open(&folder), Err(OpenError::Locked(_)));
-        is_held.then_some(()).ok_or(refusal)
+        match is_held {
+            true => Ok(()),
+            false => check_owners(config).and(Err(refusal)),
+        }
     })
 }
 
@@ -63,12 +67,19 @@ pub(crate) fn ask_patiently_as_operator(
     patience: Duration,
 ) -> Result<private_client::Answer, Failure> {
     let key = operator_key::read(&config.data_dir());
-    let key = key.map_err(|error| {
-        Failure::unavailable(format!(
-            "a relay has the store, and its key can't be read: {error}"
-        ))
+    let key = key.or_else(|error| {
+        check_owners(config)?;
+        Err(Failure::unavailable(format!(
+            "a relay has the store, and its key can't be read: {error}. Does it run on {} ({})?",
+            config.data_dir().display(),
+            Key::DataDir.name()
+        )))
     })?;
-    ask_patiently(config, method, path, Some(&key), body, patience)
+    let answer = ask_patiently(config, method, path, Some(&key), body, patience)?;
+    if answer.status == 401 {
+        refuse_beside_a_relay(config)?;
+    }
+    Ok(answer)
 }
 
 pub(crate) fn unexpected(answer: &private_client::Answer) -> Failure {
@@ -108,12 +119,14 @@ pub(crate) fn ask_patiently(
 
 /// The failure of a command that needs a store and finds none.
 pub(crate) fn no_store(config: &Config) -> Failure {
-    Failure::config(match refuse_beside_a_relay(config) {
-        Ok(()) => format!(
-            "there is no store yet in {}: check {}",
-            crate::database::location(config),
-            Key::DataDir.name()
-        ),
-        Err(elsewhere) => elsewhere.message,
-    })
+    Failure::config(
+        match check_owners(config).and_then(|()| refuse_beside_a_relay(config)) {
+            Ok(()) => format!(
+                "there is no store yet in {}: check {}",
+                crate::database::location(config),
+                Key::DataDir.name()
+            ),
+            Err(elsewhere) => elsewhere.message,
+        },
+    )
 }

@@ -51,13 +51,13 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
             Key::ObservabilityListen,
             "must be another address than WEALD_RELAY_LISTEN: the private listener has a port of its own",
         ),
-        false => other_listeners(config),
+        // These two can run without Weald's listeners.
+        false => other_listeners(config, config.on(Key::TrueSeal) || config.on(Key::Federation)),
     }
 }
 
-fn other_listeners(config: &Config) -> Result<(), ConfigError> {
-    // These two can run without Weald's listeners.
-    let may_be_alone = config.on(Key::TrueSeal) || config.on(Key::Federation);
+/// Refuses two listeners on one port. If a protocol `may_be_alone`, the default addresses of Weald's do not count.
+pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(), ConfigError> {
     let is_bound = |key: &Key| match *key {
         key if [Key::Listen, Key::ObservabilityListen].contains(&key) => {
             !may_be_alone || config.is_stated(key)

@@ -18,6 +18,8 @@ use axum::routing::{get, post};
 use bytes::Bytes;
 use drover_client::federation::{Edge, Event};
 use drover_engine::core::budget::LogThrottle;
+use drover_storage::Anchor;
+use rustix::fs::Access;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{self, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -51,11 +53,18 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
 
     let id = identity.edge_id().to_owned();
     let folder = config.data_dir().join(format!("edge-{id}"));
+    for (path, depth) in [(&config.data_dir(), 0), (&folder, 1)] {
+        serve::preflight::check_owner(path, Access::READ_OK | Access::WRITE_OK, depth)?;
+    }
     if !folder.exists() {
         tracing::warn!(folder = %config.data_dir().display(),
             "no journal found: starting empty. If this gateway has run before, stop it and check DROVER_DATA_DIR and its mount");
     }
     let edge = &Edge::start(identity, trust, &folder, options).await?;
+    let anchor = Anchor::shown_as(&folder, &config.data_dir())
+        .map(Arc::new)
+        .map_err(|error| Failure::unavailable(format!("{}: {error}", folder.display())))?;
+    tokio::spawn(watch_folder(anchor.clone()));
     let listen = address.map_or("off".into(), |address| address.to_string());
     tracing::info!(id = %Safe(&id), listen = %Safe(listen), "federation gateway started");
     let api = Arc::new(Api::new(id, edge.clone()));
@@ -63,7 +72,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     if let Some(socket) = socket {
         tokio::spawn(listener::serve_bodies(
             socket,
-            router(api.clone()),
+            router(api.clone(), anchor),
             listener::HEADERS,
             command_bytes_max,
             ended,
@@ -108,7 +117,15 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     }
 }
 
-fn router(api: Arc<Api>) -> Router {
+/// Has a moved journal logged even while nothing is written.
+async fn watch_folder(anchor: Arc<Anchor>) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        anchor.is_in_place();
+    }
+}
+
+fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
     let json = |status, body: String| {
         (status, [(header::CONTENT_TYPE, "application/json")], body + "\n").into_response()
     };
@@ -122,8 +139,13 @@ fn router(api: Arc<Api>) -> Router {
             None => json(StatusCode::BAD_REQUEST, api::refusal(api::BAD_COMMAND)),
         }
     };
-    let ready = async |State(api): State<Arc<Api>>| {
-        if api.edge.status().connected {
+    let ready = async move |State(api): State<Arc<Api>>| {
+        if !anchor.is_in_place() {
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the data folder was moved or replaced\n",
+            )
+        } else if api.edge.status().connected {
             (StatusCode::OK, "ok\n")
         } else {
             (StatusCode::SERVICE_UNAVAILABLE, "not connected\n")

@@ -14,6 +14,7 @@ use hyper_util::service::TowerToHyperService;
 use std::error::Error as _;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -29,17 +30,17 @@ const REFUSED: Duration = Duration::from_secs(1);
 
 /// Serves until the other end of `ended` is dropped, then lets requests under way end.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    sockets: Vec<TcpListener>,
     router: Router,
     headers: Duration,
     ended: oneshot::Receiver<()>,
 ) {
-    serve_bodies(listener, router, headers, BODY_BYTES_MAX, ended).await;
+    serve_bodies(sockets, router, headers, BODY_BYTES_MAX, ended).await;
 }
 
 /// As [`serve`], with another size limit for request bodies.
 pub(crate) async fn serve_bodies(
-    listener: TcpListener,
+    sockets: Vec<TcpListener>,
     router: Router,
     headers: Duration,
     bytes_max: usize,
@@ -54,14 +55,21 @@ pub(crate) async fn serve_bodies(
     let router = router.layer(from_fn(move |request, next| {
         whole(request, next, headers, bytes_max)
     }));
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
     let (ending, end) = watch::channel(());
     loop {
         let accept = async {
-            let place = places.clone().acquire_owned().await;
-            (place, listener.accept().await)
+            let permit = permits.clone().acquire_owned().await;
+            let any = std::future::poll_fn(|cx| {
+                sockets
+                    .iter()
+                    .map(|socket| socket.poll_accept(cx))
+                    .find(Poll::is_ready)
+                    .unwrap_or(Poll::Pending)
+            });
+            (permit, any.await)
         };
-        let (place, accepted) = tokio::select! {
+        let (permit, accepted) = tokio::select! {
             accepted = accept => accepted,
             _ = &mut ended => break,
         };
@@ -76,7 +84,7 @@ pub(crate) async fn serve_bodies(
         let (builder, mut end) = (builder.clone(), end.clone());
         let service = TowerToHyperService::new(router.clone());
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {
                 _ = &mut connection => return,
@@ -87,8 +95,8 @@ pub(crate) async fn serve_bodies(
             let _ = connection.await;
         });
     }
-    drop((listener, ending));
-    let _ = places.acquire_many(CONNECTIONS_MAX).await;
+    drop((sockets, ending));
+    let _ = permits.acquire_many(CONNECTIONS_MAX).await;
 }
 
 /// Hands a request on once its body is there. hyper has a deadline for the head alone.
@@ -133,7 +141,7 @@ mod tests {
         (
             address,
             end,
-            tokio::spawn(serve(listener, router, headers, ended)),
+            tokio::spawn(serve(vec![listener], router, headers, ended)),
         )
     }
 

@@ -1,6 +1,6 @@
 //! Checks before the store is opened, shared by the start and `--check-config`.
 
-use crate::config::{Config, Key, Storage};
+use crate::config::{Config, Key, Storage, other_listeners};
 use crate::failure::Failure;
 use drover_storage::Store;
 use drover_storage::embedded::Embedded;
@@ -21,6 +21,11 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     }
     // Only a warning: the service may run as another user than this check.
     warnings.extend(check_owners(config).err().map(|failure| failure.message));
+    warnings.extend(
+        other_listeners(config, false)
+            .err()
+            .map(|error| format!("{error}, unless the protocol is served without Weald")),
+    );
     if let Storage::Folder(folder) = config.storage()
         && config.is_stated(Key::StorageUrl)
         && let Err(error) = access(folder.join("."), Access::WRITE_OK)
@@ -38,6 +43,7 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
 pub(super) fn before_start(config: &Config, serves_weald: bool) -> Result<(), Failure> {
     check_folders(config)?;
     check_owners(config)?;
+    other_listeners(config, !serves_weald)?;
     for warning in config.warnings(serves_weald) {
         tracing::warn!("{warning}");
     }
@@ -56,7 +62,7 @@ pub(super) fn open_store(config: &Config) -> Result<Arc<dyn Store>, Failure> {
 }
 
 /// Finds files left by a command that ran as another user, usually root.
-fn check_owners(config: &Config) -> Result<(), Failure> {
+pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     let data = config.data_dir();
     let write = Access::READ_OK | Access::WRITE_OK;
     for (folder, depth) in [(&data, 0), (&config.store_dir(), 6)] {
@@ -67,13 +73,18 @@ fn check_owners(config: &Config) -> Result<(), Failure> {
     if !config.is_stated(Key::StorageUrl) {
         check_owner(&data.join("blobs"), write, 1)?;
     }
+    check_owner(&data.join(crate::blob::KEY_FILE), Access::READ_OK, 0)?;
+    if let Some((_, keyspace)) = config.keyspace() {
+        check_owner(&data.join(format!("{keyspace}.lock")), write, 0)?;
+    }
     if config.word(Key::Tls) == "dev" {
         check_owner(&data.join("dev-key.pem"), Access::READ_OK, 0)?;
     }
     Ok(())
 }
 
-fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), Failure> {
+/// Refuses a path, or one up to `depth` below it, that belongs to another user and denies this access.
+pub(crate) fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), Failure> {
     let Ok(metadata) = path.metadata() else {
         return Ok(());
     };
@@ -106,7 +117,7 @@ pub(crate) fn owner_hint(path: &Path, error: &std::io::Error) -> String {
         .find_map(|path| Some((path, path.metadata().ok()?.uid())));
     match visible.filter(|_| error.kind() == std::io::ErrorKind::PermissionDenied) {
         Some((path, owner)) => format!(
-            "; {path:?} is owned by {}, and the relay runs as {}",
+            "; {path:?} is owned by {}, and Drover runs as {}",
             user(owner),
             user(rustix::process::geteuid().as_raw())
         ),

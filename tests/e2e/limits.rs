@@ -10,6 +10,7 @@ fn open_files_are_raised_and_too_few_are_told() {
     for (limits, raised, warned) in [
         ("ulimit -Sn 256; ulimit -Hn 2048", "2048", false),
         ("ulimit -n 600", "600", true),
+        ("ulimit -n 1600; export DROVER_SKALD=on", "1600", true),
     ] {
         let data = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
@@ -41,7 +42,7 @@ fn open_files_are_raised_and_too_few_are_told() {
         assert_eq!(warning.is_some(), warned, "{said:?}");
         if let Some(line) = warning {
             assert!(
-                line.contains("600") && line.contains("256") && line.contains("512"),
+                line.contains(raised) && line.contains("256") && line.contains("512"),
                 "{line}"
             );
         }

@@ -253,6 +253,25 @@ fn three_edges_apply_everything_once_and_in_order_despite_random_kills() {
 }
 
 #[test]
+fn the_gateway_listens_on_every_address_of_a_name_and_is_not_ready_without_its_folder() {
+    let (hub, name) = (
+        Hub::start(false),
+        free_address().replace("127.0.0.1", "localhost"),
+    );
+    let home = Home::new(ALPHA, &format!("ws://{}", hub.address));
+    let gateway = Gateway::start(&home, &[("DROVER_FEDERATION_EDGE_LISTEN", &name)]);
+    gateway.call(json!({ "op": "inbox" }));
+    fs::rename(home.path("data"), home.path("away")).unwrap();
+    let addresses = std::net::ToSocketAddrs::to_socket_addrs(&name).unwrap();
+    for address in addresses.filter(|address| std::net::TcpListener::bind((address.ip(), 0)).is_ok()) {
+        let mut stream = std::net::TcpStream::connect(address).unwrap();
+        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+        let answer = std::io::read_to_string(stream).unwrap();
+        assert!(answer.contains(" 503 ") && answer.contains("moved"), "{answer}");
+    }
+}
+
+#[test]
 fn the_gateway_serves_http_and_survives_bad_commands() {
     let (hub, address) = (Hub::start(false), free_address());
     let home = Home::new(ALPHA, &format!("ws://{}", hub.address));

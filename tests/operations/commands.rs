@@ -69,6 +69,16 @@ fn a_data_folder_of_root_is_refused_naming_the_owner() {
     settings(&mut command, folder.path(), "127.0.0.1:0", "127.0.0.1:0", &[]);
     if rustix::process::geteuid().is_root() && command.uid(65534).output().is_ok() {
         assert_ends(&mut command, 78, "is owned by root");
+        let relay = Relay::start(&[]);
+        fs::set_permissions(&relay.data, fs::Permissions::from_mode(0o777)).unwrap();
+        for command in [
+            &["export", "a.tar"][..],
+            &["workspace", "list"],
+            &["verify"],
+            &["snapshot", "copy"],
+        ] {
+            assert_ends(relay.prepare(command).uid(65534), 78, "is owned by root");
+        }
     } else {
         let _ = writeln!(
             std::io::stderr(),

@@ -28,18 +28,20 @@ fn a_missing_or_replaced_blob_folder_is_noticed() {
 }
 
 #[test]
-fn migrate_and_verify_in_the_wrong_folder_say_so() {
+fn migrate_verify_and_repair_in_the_wrong_folder_say_so() {
     let relay = Relay::start(&[]);
     assert_ends(
         relay.prepare(&["migrate"]).env("DROVER_DATA_DIR", "drover-data"),
         0,
         "no store found",
     );
-    assert_ends(
-        relay.prepare(&["verify"]).env_remove("DROVER_DATA_DIR"),
-        69,
-        "its store is not the one in",
-    );
+    for command in [&["verify"][..], &["repair", "rescued"]] {
+        assert_ends(
+            relay.prepare(command).env_remove("DROVER_DATA_DIR"),
+            69,
+            "its store is not the one in",
+        );
+    }
 }
 
 #[test]
@@ -206,4 +208,55 @@ fn conform_tells_a_full_skald_relay_from_a_broken_one() {
         75,
         "full",
     );
+}
+
+#[test]
+fn an_empty_mount_point_is_not_taken_for_the_object_store() {
+    let mut relay = Relay::start(&[]);
+    relay.set("DROVER_PUBLIC_URL", &format!("http://{}", relay.address()));
+    relay.kill_and_restart();
+    relay.command(&[
+        "put",
+        "blob.key",
+        "--url",
+        &relay.url().to_string(),
+        "--invite",
+        &relay.link,
+        &relay.code,
+    ]);
+    relay.command(&["export", "all.tar"]);
+    let blobs = relay.data.path().join("blobs");
+    fs::remove_dir_all(&blobs).unwrap();
+    fs::create_dir(&blobs).unwrap();
+    assert_ends(&mut relay.prepare(&["export", "all.tar"]), 69, "lacks objects");
+    relay.kill_and_restart();
+    until(|| relay.has_said("lacks objects"));
+}
+
+#[test]
+fn the_hop_count_locks_nobody_out_of_another_protocols_port() {
+    let address = crate::relay::free_address();
+    let relay = Relay::start(&[
+        ("WEALD_RELAY_TRUSTED_PROXY_HOPS", "1"),
+        ("DROVER_SKALD", "on"),
+        ("DROVER_SKALD_LISTEN", &address),
+    ]);
+    relay.command(&["conform", "skald", &format!("ws://{address}"), "--patience", "60"]);
+}
+
+#[test]
+fn a_clash_with_the_default_port_names_both_settings() {
+    let relay = Relay::start(&[]);
+    for (command, code) in [("--check-config", 0), ("serve", 78)] {
+        let mut command = relay.prepare(&[command]);
+        command.env_remove("WEALD_RELAY_LISTEN").envs([
+            ("DROVER_TRUESEAL_KEYPAIR_PATH", "key"),
+            ("DROVER_TRUESEAL_LISTEN_PUSH", ":8443"),
+        ]);
+        assert_ends(
+            &mut command,
+            code,
+            "LISTEN_PUSH must be another address than WEALD_RELAY_LISTEN",
+        );
+    }
 }
