@@ -303,12 +303,13 @@ pub(crate) fn banner(lines: &[String]) -> Option<Banner> {
     })
 }
 
+/// The port is left in TIME_WAIT, so that the kernel gives it to no other test meanwhile.
 pub(crate) fn free_address() -> String {
-    TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string()
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let _client = std::net::TcpStream::connect(address).unwrap();
+    drop(listener.accept().unwrap());
+    address.to_string()
 }
 
 pub(crate) fn settings(
