@@ -30,6 +30,7 @@ pub(crate) async fn open(
     let stream = Lent {
         stream: transport::connect(endpoint).await?,
         owner: Some(owner),
+        has_read: false,
     };
     let error = match tokio_tungstenite::client_async_with_config(request, stream, Some(config)).await {
         Ok((socket, _)) => return Ok(socket),
@@ -77,6 +78,7 @@ async fn text(response: &Response, stream: Box<dyn Duplex>) -> Option<String> {
 pub(crate) struct Lent {
     stream: Box<dyn Duplex>,
     owner: Option<oneshot::Sender<Box<dyn Duplex>>>,
+    has_read: bool,
 }
 
 impl Drop for Lent {
@@ -93,7 +95,12 @@ impl AsyncRead for Lent {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        // Portals answer in HTTP/1.0, of which the handshake would report nothing but the version.
+        if !std::mem::replace(&mut self.has_read, true) && buffer.filled().starts_with(b"HTTP/1.0") {
+            buffer.filled_mut()[7] = b'1';
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -57,8 +57,14 @@ async fn proxy(relay: &FakeRelay, scheme: &str, mode: watch::Receiver<Proxy>) ->
                         .await
                         .map(drop);
                 };
-                tls.write_all(format!("HTTP/1.1 {status} No\r\nContent-Length: 12\r\n\r\n").as_bytes())
-                    .await?;
+                tls.write_all(
+                    format!(
+                        "HTTP/1.{} {status} No\r\nContent-Length: 12\r\n\r\n",
+                        u8::from(status != 404)
+                    )
+                    .as_bytes(),
+                )
+                .await?;
                 tls.write_all(b"back\x1bat two\n").await?;
                 tls.read_to_end(&mut Vec::new()).await.map(drop)
             });
