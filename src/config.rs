@@ -28,7 +28,7 @@ mod typed;
 pub use environment::Environment;
 pub(crate) use kind::{Database, HostPort, Storage};
 pub(crate) use report::report;
-pub(crate) use rules::other_listeners;
+pub(crate) use rules::{other_listeners, readable};
 pub(crate) use table::Key;
 pub(crate) use typed::path_argument;
 

@@ -185,6 +185,9 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
             false => Ok(None),
         };
     }
+    for key in [Key::ScyllaCaFile, Key::ScyllaCertFile, Key::ScyllaKeyFile] {
+        crate::config::readable(config, key)?;
+    }
     let pem = |path: &str| text_file::pem(&fs::read(path).unwrap_or_default()).into_bytes();
     let certificates = |key, path: &str| {
         let found = CertificateDer::pem_slice_iter(&pem(path)).collect::<Result<Vec<_>, _>>();

@@ -52,7 +52,8 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         Location::File(path) if fs::metadata(path).is_ok_and(|meta| !meta.is_file()) => {
             return export.write(&mut File::create(path).map_err(unwritable)?);
         }
-        Location::File(path) => export.replace(path)?,
+        // A link stays, and its target is replaced.
+        Location::File(path) => export.replace(&fs::canonicalize(path).unwrap_or_else(|_| path.clone()))?,
         Location::S3 { bucket, key } => {
             let mut staged = tempfile::tempfile().map_err(unwritable)?;
             let bytes = export.write_verified(&staged)?;

@@ -21,22 +21,24 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
 
 /// What depends on this machine or this build rather than on the settings alone.
 pub(super) fn servable(config: &Config) -> Result<(), ConfigError> {
-    for key in [Key::TlsCertFile, Key::TlsKeyFile] {
-        let Some(path) = config.text(key) else { continue };
-        if let Err(error) = File::open(path) {
-            let owner = crate::serve::preflight::owner_hint(path.as_ref(), &error);
-            // Whoever put the key itself here, instead of its file's name, must not find it in a log.
-            let path = match path.contains("-----") {
-                true => "PEM instead of a path".to_owned(),
-                false => path.escape_debug().to_string(),
-            };
-            return refuse(
-                key,
-                &format!("names a file that can't be read: {path}: {error}{owner}"),
-            );
-        }
-    }
-    Ok(())
+    readable(config, Key::TlsCertFile).and(readable(config, Key::TlsKeyFile))
+}
+
+/// Refuses a setting whose file cannot be opened, naming the file, the cause and its owner.
+pub(crate) fn readable(config: &Config, key: Key) -> Result<(), ConfigError> {
+    let Some((path, Err(error))) = config.text(key).map(|path| (path, File::open(path))) else {
+        return Ok(());
+    };
+    let owner = crate::serve::preflight::owner_hint(path.as_ref(), &error);
+    // Whoever put the key itself here, instead of its file's name, must not find it in a log.
+    let path = match path.contains("-----") {
+        true => "PEM instead of a path".to_owned(),
+        false => path.escape_debug().to_string(),
+    };
+    refuse(
+        key,
+        &format!("names a file that can't be read: {path}: {error}{owner}"),
+    )
 }
 
 fn refuse(key: Key, what: &str) -> Result<(), ConfigError> {

@@ -125,6 +125,7 @@ fn read<T, E: std::fmt::Display>(
     key: Key,
     read: fn(&Path) -> Result<T, E>,
 ) -> Result<T, ConfigError> {
+    crate::config::readable(config, key)?;
     read(path(config, key)?).map_err(|error| ConfigError::of_key(key, &format!("is unusable: {error}")))
 }
 

@@ -24,8 +24,13 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     warnings.extend(
         other_listeners(config, false)
             .err()
-            .map(|error| format!("{error}, unless the protocol is served without Weald")),
+            .map(|error| format!("{error}, unless TrueSeal or the hub is served alone")),
     );
+    let key_file = config
+        .text(Key::TrueSealKeypairPath)
+        .filter(|_| config.on(Key::TrueSeal));
+    warnings.extend(key_file.and_then(|path| uncreatable(Key::TrueSealKeypairPath, path.as_ref())));
+    warnings.extend(uncreatable(Key::DataDir, &config.data_dir()));
     if let Storage::Folder(folder) = config.storage()
         && config.is_stated(Key::StorageUrl)
         && let Err(error) = access(folder.join("."), Access::WRITE_OK)
@@ -37,6 +42,23 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
         ));
     }
     Ok(warnings)
+}
+
+/// Why the start could not create a path that is missing.
+fn uncreatable(key: Key, path: &Path) -> Option<String> {
+    let path = std::path::absolute(path).ok().filter(|path| !path.exists())?;
+    let error = access(
+        path.ancestors().find(|folder| folder.exists())?.join("."),
+        Access::WRITE_OK,
+    )
+    .err()?
+    .into();
+    Some(format!(
+        "{}: {} cannot be created: {error}{}",
+        key.name(),
+        path.display(),
+        owner_hint(&path, &error)
+    ))
 }
 
 /// Refuses data that this user cannot write, and logs the warnings.

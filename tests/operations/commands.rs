@@ -79,6 +79,22 @@ fn a_data_folder_of_root_is_refused_naming_the_owner() {
         ] {
             assert_ends(relay.prepare(command).uid(65534), 78, "is owned by root");
         }
+        assert_ends(
+            relay
+                .prepare(&["federation", "edge"])
+                .env("DROVER_FEDERATION_KEY_FILE", "operator.key")
+                .uid(65534),
+            78,
+            "is owned by root",
+        );
+        assert_ends(
+            relay
+                .prepare(&["--check-config"])
+                .env("DROVER_TRUESEAL_KEYPAIR_PATH", folder.path().join("key"))
+                .uid(65534),
+            0,
+            "cannot be created",
+        );
     } else {
         let _ = writeln!(
             std::io::stderr(),

@@ -102,6 +102,10 @@ fn path_arguments_are_cleaned_or_refused() {
         relay.command(&[command, &format!("file://{}", path.display())]);
         assert!(path.exists());
     }
+    let link = relay.data.path().join("link");
+    std::os::unix::fs::symlink("export", &link).unwrap();
+    relay.command(&["export", "link"]);
+    assert!(link.is_symlink());
 }
 
 #[test]

@@ -23,6 +23,7 @@ pub(super) fn read<Fields: DeserializeOwned, K, E>(
     expected: &str,
     parse_key: fn(&[u8]) -> Result<K, E>,
 ) -> Result<(Fields, K), ConfigError> {
+    crate::config::readable(config, key)?;
     let text = std::fs::read(required(config, key)?)
         .map_err(|error| ConfigError::of_key(key, &format!("names a file that cannot be read: {error}")))?;
     let parse = || {
