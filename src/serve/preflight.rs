@@ -13,6 +13,7 @@ use std::sync::Arc;
 /// Everything a start would refuse or warn about, as far as that is known without opening the store or a port.
 pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     check_folders(config)?;
+    other_listeners(config, false)?;
     let mut warnings = config.warnings(true);
     if let (Some(cert), Some(key)) = (config.text(Key::TlsCertFile), config.text(Key::TlsKeyFile)) {
         let inspected =
@@ -21,11 +22,6 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     }
     // Only a warning: the service may run as another user than this check.
     warnings.extend(check_owners(config).err().map(|failure| failure.message));
-    warnings.extend(
-        other_listeners(config, false)
-            .err()
-            .map(|error| format!("{error}, unless TrueSeal or the hub is served alone")),
-    );
     let key_file = config
         .text(Key::TrueSealKeypairPath)
         .filter(|_| config.on(Key::TrueSeal));

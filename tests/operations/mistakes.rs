@@ -251,7 +251,7 @@ fn the_hop_count_locks_nobody_out_of_another_protocols_port() {
 #[test]
 fn a_clash_with_the_default_port_names_both_settings() {
     let relay = Relay::start(&[]);
-    for (command, code) in [("--check-config", 0), ("serve", 78)] {
+    for command in ["--check-config", "serve"] {
         let mut command = relay.prepare(&[command]);
         command.env_remove("WEALD_RELAY_LISTEN").envs([
             ("DROVER_TRUESEAL_KEYPAIR_PATH", "key"),
@@ -259,7 +259,7 @@ fn a_clash_with_the_default_port_names_both_settings() {
         ]);
         assert_ends(
             &mut command,
-            code,
+            78,
             "LISTEN_PUSH must be another address than WEALD_RELAY_LISTEN",
         );
     }
