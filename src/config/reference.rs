@@ -26,7 +26,7 @@ variable of the protocol's original server. It is read only while the protocol i
 An unknown name or a bad value exits with 78 and a line that names the setting.
 
 - Words are case-sensitive, except `unlimited`. Numbers are plain decimals. Durations have units: `500ms`, `1h30m`.
-- Surrounding quotes, blanks and carriage returns are removed, and so is a trailing `# comment`. After an unquoted path
+- Surrounding quotes, blanks and carriage returns are removed, and so is a trailing `#` or `;` comment. After an unquoted path
   or token a comment is ambiguous, and is refused.
 - `~` and `$HOME` are not expanded, and are refused in paths.
 - If data already exists under the uncleaned name, that name stays in use, with a warning.

@@ -32,10 +32,12 @@ pub(super) fn bare(text: &str) -> &str {
     unquote(trim(text)).unwrap_or(trim(text))
 }
 
-/// A path on the command line. What exists is taken literally; otherwise `file://` is removed, and what a shell should have
+/// A path on the command line. What exists is taken literally; otherwise `file://` and a final CR are removed, and what a shell should have
 /// expanded is refused.
 pub(crate) fn path_argument(path: PathBuf) -> Result<PathBuf, String> {
-    let is_suspect = |text: &&str| ["~/", "$", "file://"].iter().any(|start| text.starts_with(start));
+    let is_suspect = |text: &&str| {
+        text.ends_with('\r') || ["~/", "$", "file:/"].iter().any(|start| text.starts_with(start))
+    };
     match path.to_str().filter(is_suspect) {
         Some(text) if !path.exists() => clean(Kind::Path, text, Source::File).map(PathBuf::from),
         _ => Ok(path),
@@ -63,7 +65,7 @@ fn trim(text: &str) -> &str {
 fn unquote(text: &str) -> Option<&str> {
     QUOTES.iter().find_map(|(open, close)| {
         let (inside, after) = text.strip_prefix(*open)?.split_once(*close)?;
-        (after.is_empty() || after.trim_start().starts_with('#')).then(|| trim(inside))
+        (after.is_empty() || after.trim_start().starts_with(['#', ';'])).then(|| trim(inside))
     })
 }
 
@@ -74,7 +76,11 @@ fn clean(kind: Kind, text: &str, source: Source) -> Result<String, String> {
     if source == Source::Environment {
         if let Some(inside) = unquote(text) {
             text = inside;
-        } else if let Some(at) = text.find(" #").or_else(|| text.find("\t#")) {
+        } else if let Some(at) = [" #", "\t#", " ;", "\t;"]
+            .iter()
+            .filter_map(|sign| text.find(sign))
+            .min()
+        {
             if is_path || matches!(kind, Kind::Text) {
                 return Err(
                     "seems to end in a comment: move it to its own line, or quote the value".to_owned(),
@@ -103,6 +109,9 @@ fn clean(kind: Kind, text: &str, source: Source) -> Result<String, String> {
     }
     match (kind, text.split_once("://")) {
         (Kind::Path, Some(("file", path))) => Ok(kind::absolute(path)?.display().to_string()),
+        (Kind::Path, None) if text.starts_with("file:") => {
+            Err("must be a path, or start with file:///".to_owned())
+        }
         (Kind::Path, Some(_)) => Err("must be a path, not a URL".to_owned()),
         _ => Ok(text.to_owned()),
     }
@@ -145,6 +154,8 @@ mod tests {
             (Key::TlsKeyFile, "$HOME/key", "not expanded"),
             (Key::DatabaseUrl, "file:///${HOME}/x", "not expanded"),
             (Key::DataDir, "/srv/a # here", "comment"),
+            (Key::DataDir, "/srv/a ; here", "comment"),
+            (Key::DataDir, "file:/srv/a", "file:///"),
             (Key::OperatorToken, "abc # ours", "comment"),
             (Key::DataDir, "\"/srv", "quote"),
             (Key::DataDir, "\"\"", "blank"),
