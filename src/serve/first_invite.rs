@@ -93,5 +93,5 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
     // Where invites are sealed, nobody who reads the log is shown one.
     banner
         .filter(|_| config.handoff_key().is_none())
-        .map(|banner| banner.to_string())
+        .inspect(|_| tracing::info!("the code of this invite was printed only once; if it is lost, run: drover workspace new OTHER-NAME")).map(|banner| banner.to_string())
 }
