@@ -63,7 +63,7 @@ pub(crate) struct Add {
     #[arg(value_parser = |text: &str| Ok::<_, String>(text.trim().to_owned()))]
     public_key: String,
     /// Make it this edge's hub, at wss://HOST:PORT or quic://HOST:PORT
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = |url: &str| drover_client::federation::Link::check_url(url).map(|()| url.to_owned()))]
     hub: Option<String>,
     /// The start of the key's validity, such as 2030-01-31T00:00:00Z
     #[arg(long, value_name = "TIME")]
@@ -256,6 +256,9 @@ fn check(path: &Path) -> Result<String, Failure> {
                 .map(|(_, url)| format!(", hub at {url}")),
         );
     }
+    text.extend(
+        super::settings::hub_url_fault(&trust).map(|fault| format!("\nwarning: edges will refuse {fault}")),
+    );
     Ok(text)
 }
 

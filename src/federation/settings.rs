@@ -13,7 +13,7 @@ pub(crate) const SECTION: Section = Section {
     switch: Some(Key::Federation),
     on_with_table: true,
     check,
-    check_files: |config| identity(config).and(trust(config)).and(edge(config)).map(drop),
+    check_files,
     ..Section::new("Federation", "federation", KEYS)
 };
 
@@ -72,6 +72,26 @@ settings! {
         "Gateway: the longest wait between connection attempts.";
     FederationQueueMaxBytes "DROVER_FEDERATION_QUEUE_MAX_BYTES": AT_LEAST_1, Some("67108864"), Plain,
         "Gateway: the size limit of its pending queue, and of its inbox.";
+}
+
+fn check_files(config: &Config) -> Result<(), ConfigError> {
+    let (identity, trust) = (identity(config)?, trust(config)?);
+    // A hub does not use its own URL.
+    if trust.hub().is_some_and(|(hub, _)| hub != identity.edge_id())
+        && let Some(fault) = hub_url_fault(&trust)
+    {
+        return Err(ConfigError::of_key(
+            Key::FederationTrustFile,
+            &format!("is unusable: {fault}"),
+        ));
+    }
+    edge(config).map(drop)
+}
+
+/// Why an edge could not use the hub's URL.
+pub(super) fn hub_url_fault(trust: &Trust) -> Option<String> {
+    let error = drover_client::federation::Link::check_url(trust.hub()?.1).err()?;
+    Some(format!("the hub's url: {error}"))
 }
 
 fn check(config: &Config) -> Result<(), ConfigError> {

@@ -272,6 +272,18 @@ fn the_gateway_listens_on_every_address_of_a_name_and_is_not_ready_without_its_f
 }
 
 #[test]
+fn a_hub_url_that_the_gateway_would_refuse_is_reported_by_every_check() {
+    let home = Home::new(ALPHA, "https://localhost:1");
+    let add = format!(
+        "federation trust add {HUB} {} --hub https://localhost:1",
+        identity(HUB).public_key()
+    );
+    for (command, code) in [("--check-config", 78), ("federation trust check", 0), (&add, 64)] {
+        assert!(home.run(command, code).contains("must start with wss://"));
+    }
+}
+
+#[test]
 fn the_gateway_serves_http_and_survives_bad_commands() {
     let (hub, address) = (Hub::start(false), free_address());
     let home = Home::new(ALPHA, &format!("ws://{}", hub.address));

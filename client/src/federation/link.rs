@@ -55,6 +55,14 @@ pub struct Link {
 }
 
 impl Link {
+    /// Checks the form of a hub's URL.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if no options would let [`Link::connect`] use it.
+    pub fn check_url(url: &str) -> Result<(), Error> {
+        Address::parse(url, true).map(drop)
+    }
+
     /// Connects to `wss://host[:port][/path]`, `quic://host:port` or `ws://…`.
     ///
     /// # Errors
