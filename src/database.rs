@@ -95,7 +95,7 @@ pub(crate) fn open_keyspace(
     mut options: Options,
 ) -> Result<Result<Scylla, ConnectError>, Failure> {
     make_private(Key::DataDir, &config.data_dir())?;
-    let path = config.data_dir().join(format!("{}.lock", options.keyspace));
+    let path = lock_path(config, &options.keyspace);
     let file =
         File::create(&path).map_err(|error| Failure::unavailable(format!("{}: {error}", path.display())))?;
     match (
@@ -111,6 +111,13 @@ pub(crate) fn open_keyspace(
         _ => {}
     }
     Ok(Scylla::open(options).inspect(|_| std::mem::forget(file)))
+}
+
+/// The file that [`open_keyspace`] locks.
+pub(crate) fn lock_path(config: &Config, keyspace: &str) -> std::path::PathBuf {
+    config
+        .data_dir()
+        .join(format!("{}.lock", keyspace.to_ascii_lowercase()))
 }
 
 /// The store in the form that the transport's configuration takes.

@@ -33,6 +33,7 @@ pub(crate) fn readable(config: &Config, key: Key) -> Result<(), ConfigError> {
     // Whoever put the key itself here, instead of its file's name, must not find it in a log.
     let path = match path.contains("-----") {
         true => "PEM instead of a path".to_owned(),
+        false if path.starts_with('{') => "JSON instead of a path".to_owned(),
         false => path.escape_debug().to_string(),
     };
     refuse(

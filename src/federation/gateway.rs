@@ -90,7 +90,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     };
     let mut output = std::pin::pin!(async {
         tokio::join!(
-            collect_events(&api, &folder),
+            collect_events(&api),
             print_events(&api, &stdout),
             print_entries(edge, &stdout)
         )
@@ -221,7 +221,7 @@ async fn print_events(api: &Api, stdout: &Stdout) -> io::Result<()> {
     Ok(())
 }
 
-async fn collect_events(api: &Api, folder: &std::path::Path) {
+async fn collect_events(api: &Api) {
     let (mut events, started) = (api.edge.events(), Instant::now());
     let (mut last_reason, mut throttle) = (String::new(), LogThrottle::default());
     loop {
@@ -239,7 +239,7 @@ async fn collect_events(api: &Api, folder: &std::path::Path) {
             Event::Disconnected(reason) => {
                 last_reason.clone_from(reason);
                 let reason = reason.replace("--ca FILE", Key::FederationCaFile.name);
-                tracing::warn!(%reason, folder = %Safe(folder.display()), "not connected to the hub");
+                tracing::warn!(%reason, "not connected to the hub");
             }
             Event::Ignored(id) => {
                 tracing::info!(event_id = %Safe(id), "dropped an event of an unknown type or with an opaque body")

@@ -91,7 +91,9 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
         );
     }
     // Where invites are sealed, nobody who reads the log is shown one.
-    banner
-        .filter(|_| config.handoff_key().is_none())
-        .inspect(|_| tracing::info!("the code of this invite was printed only once; if it is lost, run: drover workspace new OTHER-NAME")).map(|banner| banner.to_string())
+    let banner = banner.filter(|_| config.handoff_key().is_none())?;
+    tracing::info!(
+        "the invite's code was printed only once; if it is lost, run: drover workspace new OTHER-NAME"
+    );
+    Some(banner.to_string())
 }

@@ -93,7 +93,7 @@ pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     }
     check_owner(&data.join(crate::blob::KEY_FILE), Access::READ_OK, 0)?;
     if let Some((_, keyspace)) = config.keyspace() {
-        check_owner(&data.join(format!("{keyspace}.lock")), write, 0)?;
+        check_owner(&crate::database::lock_path(config, keyspace), write, 0)?;
     }
     if config.word(Key::Tls) == "dev" {
         check_owner(&data.join("dev-key.pem"), Access::READ_OK, 0)?;

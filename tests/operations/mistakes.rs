@@ -249,6 +249,25 @@ fn the_hop_count_locks_nobody_out_of_another_protocols_port() {
 }
 
 #[test]
+fn a_key_in_place_of_its_file_name_is_not_printed() {
+    let relay = Relay::start(&[]);
+    assert_ends(
+        relay
+            .prepare(&["federation", "edge"])
+            .env("DROVER_FEDERATION_KEY_FILE", r#"{"seed":"00"}"#),
+        78,
+        "read: JSON instead of a path:",
+    );
+}
+
+#[test]
+fn a_restart_says_what_to_do_about_a_lost_code() {
+    let mut relay = Relay::start(&[]);
+    relay.kill_and_restart();
+    assert!(relay.has_said("if it is lost, run: drover workspace new"));
+}
+
+#[test]
 fn a_clash_with_the_default_port_names_both_settings() {
     let relay = Relay::start(&[]);
     for command in ["--check-config", "serve"] {
