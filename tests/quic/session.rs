@@ -63,6 +63,43 @@ async fn an_idle_peer_is_probed() {
     peer.fails_with(Code::RateLimited).await;
 }
 
+/// A session whose client sends nothing more, because nobody drives its runtime.
+fn vanished(dialer: &Dialer) -> impl Sized + use<> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    (runtime.block_on(dialer.session(Features::ALL)), runtime)
+}
+
+#[test]
+fn vanished_peers_are_dropped_long_before_the_idle_timeout_and_sooner_at_the_limit() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (mut relay, dialer) = runtime.block_on(start(&[]));
+    relay.set("WEALD_RELAY_MAX_CONNECTIONS", "2");
+    relay.kill_and_restart();
+    let dropped = |count: u8| {
+        let report = relay.private_as(TOKEN, "/readyz");
+        report.contains(&format!("\"connections_closed_idle_deadline\":{count}"))
+    };
+    let mut live = runtime.block_on(dialer.session(Features::ALL));
+    let (_first, began) = (vanished(&dialer), std::time::Instant::now());
+    runtime.block_on(async {
+        assert_eq!(close_code(&dialer.dial().await.1).await, CloseCode::AtCapacity);
+        until("room at the limit", || dropped(1)).await;
+        assert!(began.elapsed() < std::time::Duration::from_secs(25));
+        until("the end of its closing", || {
+            relay.metric("weald_relay_connections") == 1
+        })
+        .await;
+    });
+    let _second = vanished(&dialer);
+    runtime.block_on(async {
+        until("the keep-alive's end", || dropped(2)).await;
+        live.sync().await;
+    });
+}
+
 /// Q.1, Q.27: each feature set carries a session from AUTH to BYE. With four shards most connections move first.
 #[tokio::test]
 async fn every_feature_set_works_after_a_move_between_shards() {

@@ -86,6 +86,8 @@ pub struct ConnectionPolicy {
     pub outbound_bytes_max: usize,
     /// The rate of all bulk transfers together, per shard, while messages flow. 0 is unlimited.
     pub transfer_bytes_per_s: u64,
+    /// Only tests change it.
+    pub(crate) dead_after_ms: u64,
 }
 
 impl Default for ConnectionPolicy {
@@ -95,6 +97,7 @@ impl Default for ConnectionPolicy {
             ping_interval_ms: 45_000,
             outbound_bytes_max: 512 << 20,
             transfer_bytes_per_s: 64 << 20,
+            dead_after_ms: crate::liveness::DEAD_AFTER_MS,
         }
     }
 }

@@ -123,8 +123,8 @@ pub(crate) trait Driver: Sized {
     /// behind megabytes of a replay that the peer has yet to take.
     fn keep_unsent_short(&mut self, socket: Self::Socket);
 
-    /// Bytes that the kernel has taken and could not send yet; `None` if that is not known.
-    fn unsent(&mut self, _socket: Self::Socket) -> Option<usize> {
+    /// What the kernel knows of the socket; `None` if it cannot be asked.
+    fn state(&mut self, _socket: Self::Socket) -> Option<TcpState> {
         None
     }
 
@@ -138,6 +138,15 @@ pub(crate) trait Driver: Sized {
     fn buffers(&self) -> Buffers {
         Buffers::default()
     }
+}
+
+/// A connected socket as the kernel sees it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TcpState {
+    /// Bytes that it has taken and could not send yet.
+    pub(crate) unsent: usize,
+    /// Time since the peer's last data or acknowledgement.
+    pub(crate) silent_ms: u64,
 }
 
 /// A driver's receive buffers, for the metrics. All zero where there is no pool.

@@ -1,7 +1,7 @@
 //! The portable driver: mio, edge-triggered.
 
 use crate::chunk::Chunk;
-use crate::driver::{Driver, Ready, UNKNOWN_READ_BYTES, UNSENT_BYTES, Waker};
+use crate::driver::{Driver, Ready, TcpState, UNKNOWN_READ_BYTES, UNSENT_BYTES, Waker};
 use bytes::BytesMut;
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
@@ -343,8 +343,8 @@ impl Driver for Epoll {
     }
 
     #[cfg(target_os = "linux")]
-    fn unsent(&mut self, key: u32) -> Option<usize> {
-        crate::uring::unsent_bytes(&self.entry(key)?.stream)
+    fn state(&mut self, key: u32) -> Option<TcpState> {
+        crate::uring::tcp_state(&self.entry(key)?.stream)
     }
 
     fn end_write(&mut self, key: u32) {

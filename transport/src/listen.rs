@@ -10,8 +10,7 @@ use std::time::Duration;
 
 /// Connections the kernel may hold ready for us, per shard. A whole fleet can come back in the same second.
 const BACKLOG: i32 = 4096;
-/// A peer that acknowledges neither data nor keep-alive probes for this long is disconnected.
-const DEAD_AFTER: Duration = Duration::from_secs(30);
+const DEAD_AFTER: Duration = Duration::from_millis(crate::liveness::DEAD_AFTER_MS);
 /// How long accepting pauses once the descriptors are used up.
 pub(crate) const BACK_OFF_MS: u64 = 100;
 /// How many waiting connections are closed with the spare descriptor before backing off.

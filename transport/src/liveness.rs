@@ -1,16 +1,20 @@
-//! Telling live peers from dead ones. TCP keep-alive (see [`crate::listen`]) finds most dead peers. This module pings
-//! quiet connections so that proxies keep them, and probes silent ones when the connection limit is reached.
+//! Telling live peers from dead ones. TCP keep-alive (see [`crate::listen`]) finds most dead peers, and this module the
+//! rest, including those on QUIC. It also pings quiet connections so that proxies keep them, and probes silent ones
+//! when the connection limit is reached.
 
 use crate::connection_limit::ConnectionLimit;
-use crate::driver::Driver;
+use crate::driver::{Driver, TcpState};
 use crate::mailbox::ShardEvent;
 use crate::shard_io::{ShardIo, Shared};
 use crate::sockets::Socket;
 use crate::timers::Deadline;
 use drover_engine::ConnId;
 use drover_engine::effects::{CloseHow, CloseReason, Effects as _};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
+/// A peer that acknowledges neither data nor keep-alive probes for this long is disconnected.
+pub(crate) const DEAD_AFTER_MS: u64 = 30_000;
 /// Connections that one shard probes at a time.
 const PROBES_MAX: usize = 32;
 /// Time to answer a probe.
@@ -33,8 +37,8 @@ pub(crate) struct Liveness {
     unsent: usize,
     /// A [`Deadline::Backlog`] is pending.
     sampling: bool,
-    /// A probe is unanswered.
-    probed: bool,
+    /// While a probe is unanswered: its deadline.
+    answer_by_ms: Option<NonZeroU64>,
     /// The last write filled the socket.
     was_blocked: bool,
     /// A [`Deadline::RetryWrite`] is pending.
@@ -49,7 +53,7 @@ impl Liveness {
     }
 
     pub(crate) fn heard(&mut self, now_ms: u64) {
-        (self.heard_ms, self.probed) = (now_ms, false);
+        (self.heard_ms, self.answer_by_ms) = (now_ms, None);
     }
 }
 
@@ -72,6 +76,13 @@ impl<D: Driver> ShardIo<D> {
         };
         let (life, now_ms) = (&mut conn.liveness, self.now.mono_ms);
         if has_written {
+            // The kernel restarts its count of the peer's silence at a write, so after a pause we keep the count.
+            let pause_ms = self.shared.policy.dead_after_ms / 6;
+            if now_ms >= life.written_ms.max(life.heard_ms) + pause_ms
+                && matches!(conn.socket, Socket::Tcp(_))
+            {
+                self.timers.start(Deadline::Silence, now_ms + pause_ms, id);
+            }
             life.written_ms = now_ms;
             if life.was_blocked {
                 life.heard(now_ms);
@@ -114,7 +125,10 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         let Socket::Tcp(socket) = conn.socket else { return };
-        let (life, unsent) = (&mut conn.liveness, self.sockets.tcp.unsent(socket).unwrap_or(0));
+        let (life, TcpState { unsent, .. }) = (
+            &mut conn.liveness,
+            self.sockets.tcp.state(socket).unwrap_or_default(),
+        );
         if life.sampling && unsent < life.unsent {
             life.heard(self.now.mono_ms);
             self.active.push_back(id);
@@ -126,12 +140,60 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
+    /// Drops a peer that has been silent for too long, or sets the time to look again. TCP is watched until its last write
+    /// is acknowledged. QUIC has no keep-alive in the kernel, and is watched from authentication on.
+    pub(crate) fn check_silence(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get(id) else { return };
+        let (life, now_ms, dead_after_ms) =
+            (&conn.liveness, self.now.mono_ms, self.shared.policy.dead_after_ms);
+        let next_ms = match conn.socket {
+            Socket::Tcp(_) if life.heard_ms > life.written_ms => return,
+            Socket::Tcp(socket) => {
+                let TcpState { silent_ms, .. } = self.sockets.tcp.state(socket).unwrap_or_default();
+                if silent_ms >= dead_after_ms {
+                    return self.drop_dead(id);
+                } else if silent_ms <= now_ms - life.written_ms {
+                    return;
+                }
+                now_ms + dead_after_ms - silent_ms
+            }
+            Socket::Quic(_) if now_ms < life.heard_ms + dead_after_ms / 2 => {
+                life.heard_ms + dead_after_ms / 2
+            }
+            Socket::Quic(_) => {
+                self.ask(id, dead_after_ms / 2);
+                now_ms + dead_after_ms / 2
+            }
+        };
+        self.timers.start(Deadline::Silence, next_ms, id);
+    }
+
+    fn drop_dead(&mut self, id: ConnId) {
+        self.close(id, CloseHow::Evict, CloseReason::IdleDeadline);
+        self.end(id);
+    }
+
+    /// A ping whose answer the protocol does not take for activity.
     fn own_ping(&mut self, id: ConnId) {
+        if let Some(link) = self.link(id) {
+            self.sockets.quic.with(link, |link| link.keep_alive());
+            return;
+        }
         self.ping(id);
         if let Some(conn) = self.conns.get_mut(id) {
             conn.liveness.own_ping = true;
-            conn.liveness.written_ms = self.now.mono_ms;
         }
+    }
+
+    /// Pings the peer, and drops it unless something arrives in time.
+    fn ask(&mut self, id: ConnId, within_ms: u64) {
+        self.own_ping(id);
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+        let (life, by_ms) = (&mut conn.liveness, self.now.mono_ms + within_ms);
+        life.answer_by_ms = life.answer_by_ms.into_iter().chain(NonZeroU64::new(by_ms)).min();
+        self.timers.start(Deadline::Probe, by_ms, id);
     }
 
     /// Pings the connections that were sent nothing for the ping interval, and schedules the next round.
@@ -164,7 +226,8 @@ impl<D: Driver> ShardIo<D> {
         let now_ms = self.now.mono_ms;
         let candidate = |id| {
             let conn = self.conns.get(id)?;
-            let can_answer = conn.is_listening() && !conn.has_output() && conn.framer.ping_frame().is_some();
+            let can_ping = matches!(conn.socket, Socket::Quic(_)) || conn.framer.ping_frame().is_some();
+            let can_answer = can_ping && conn.is_listening() && !conn.has_output();
             let is_due = conn.known && conn.liveness.probe_from_ms <= now_ms;
             (can_answer && is_due && conn.permit.as_ref()?.is_of(limit))
                 .then_some((conn.liveness.heard_ms, id))
@@ -174,10 +237,8 @@ impl<D: Driver> ShardIo<D> {
             silent.select_nth_unstable(PROBES_MAX);
         }
         for (_, id) in silent.into_iter().take(PROBES_MAX) {
-            self.own_ping(id);
-            self.timers.start(Deadline::Probe, now_ms + PROBE_MS, id);
+            self.ask(id, PROBE_MS);
             if let Some(conn) = self.conns.get_mut(id) {
-                conn.liveness.probed = true;
                 conn.liveness.probe_from_ms = now_ms + PROBE_AGAIN_MS;
             }
         }
@@ -186,12 +247,14 @@ impl<D: Driver> ShardIo<D> {
     /// Drops the connection if it has not answered its probe.
     pub(crate) fn probe_expired(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get(id)
-            && conn.liveness.probed
+            && conn
+                .liveness
+                .answer_by_ms
+                .is_some_and(|by_ms| by_ms.get() <= self.now.mono_ms)
             && conn.is_listening()
             && !conn.account.backlogged
         {
-            self.close(id, CloseHow::Evict, CloseReason::IdleDeadline);
-            self.end(id);
+            self.drop_dead(id);
         }
     }
 }

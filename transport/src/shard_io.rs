@@ -547,12 +547,16 @@ impl<D: Driver> Effects for ShardIo<D> {
 
     fn authenticated(&mut self, id: ConnId) {
         let Some(conn) = self.open(id) else { return };
-        conn.known = true;
+        let is_new = !mem::replace(&mut conn.known, true);
         if let Some(permit) = conn.permit.as_mut() {
             permit.authenticated();
         }
         let socket = conn.socket;
         self.sockets.settle(socket);
+        if is_new && matches!(socket, Socket::Quic(_)) {
+            let at_ms = self.now.mono_ms + self.shared.policy.dead_after_ms / 2;
+            self.timers.start(Deadline::Silence, at_ms, id);
+        }
         self.keep_alive_ms
             .get_or_insert(self.now.mono_ms + self.shared.policy.ping_interval_ms);
     }

@@ -20,6 +20,8 @@ pub(crate) enum Deadline {
     Linger,
     /// The peer has not answered a probe.
     Probe,
+    /// The peer may have been silent for too long.
+    Silence,
     /// The socket was full.
     RetryWrite,
     /// A ping waits in the kernel behind other bytes.

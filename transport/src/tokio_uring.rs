@@ -7,7 +7,7 @@
 
 mod socket;
 
-use crate::driver::{Driver, Ready, UNSENT_BYTES, Waker};
+use crate::driver::{Driver, Ready, TcpState, UNSENT_BYTES, Waker};
 use crate::locked;
 use bytes::BytesMut;
 use socket::{Events, Socket, Stage, finish, receive, report_readable};
@@ -313,8 +313,8 @@ impl Driver for TokioUring {
         Ok(taken)
     }
 
-    fn unsent(&mut self, key: u32) -> Option<usize> {
-        crate::uring::unsent_bytes(&*self.socket(key)?.settled()?)
+    fn state(&mut self, key: u32) -> Option<TcpState> {
+        crate::uring::tcp_state(&*self.socket(key)?.settled()?)
     }
 
     fn end_write(&mut self, key: u32) {

@@ -312,6 +312,7 @@ impl<D: Driver> Turn<D> {
                 }
                 (Deadline::Flush, Phase::Leaving) | (Deadline::Linger, Phase::Lingering) => self.io.end(id),
                 (Deadline::Probe, _) => self.io.probe_expired(id),
+                (Deadline::Silence, _) => self.io.check_silence(id),
                 (Deadline::Backlog, _) => self.io.sample_backlog(id),
                 (Deadline::RetryWrite, _) => self.io.retry_write(id),
                 _ => {}

@@ -5,9 +5,9 @@
 pub(crate) mod probe;
 mod ring;
 
-pub(crate) use ring::unsent_bytes;
+pub(crate) use ring::tcp_state;
 
-use crate::driver::{Buffers, Driver, Ready, Write};
+use crate::driver::{Buffers, Driver, Ready, TcpState, Write};
 use crate::listen;
 use bytes::BytesMut;
 use ring::{Done, File, Ring, Send, Sizes};
@@ -488,8 +488,8 @@ impl Driver for Uring {
         }
     }
 
-    fn unsent(&mut self, key: u32) -> Option<usize> {
-        unsent_bytes(&self.ring.install(self.entries[key as usize].file).ok()?)
+    fn state(&mut self, key: u32) -> Option<TcpState> {
+        tcp_state(&self.ring.install(self.entries[key as usize].file).ok()?)
     }
 
     fn end_write(&mut self, key: u32) {

@@ -97,6 +97,8 @@ pub(crate) struct Link {
     pub(super) permit: Option<Permit>,
     /// The control stream and datagrams are not read.
     pub(crate) paused: bool,
+    /// A packet has arrived since the loop last looked.
+    pub(super) heard: bool,
     /// The library has panicked.
     pub(super) broken: bool,
     /// The code it will close with.
@@ -153,6 +155,7 @@ impl Link {
             half_open: None,
             permit: None,
             paused: false,
+            heard: false,
             broken: false,
             grace: Duration::from_millis(FLUSH_MS),
             sampled: Sampled::default(),
@@ -167,12 +170,18 @@ impl Link {
     /// Takes a packet or another event of the endpoint. [`Self::poll`] must follow.
     pub(super) fn handle(&mut self, event: ConnectionEvent) {
         self.quic.handle_event(event);
+        self.heard = true;
         self.due.writable = self.output.has_backlog();
     }
 
     /// Sends a PING. The answer is reported as [`Input::Activity`].
     pub(crate) fn ping(&mut self) {
         self.probe = Some(self.signs_of_life());
+        self.quic.ping();
+    }
+
+    /// Sends a PING whose answer is not activity.
+    pub(crate) fn keep_alive(&mut self) {
         self.quic.ping();
     }
 

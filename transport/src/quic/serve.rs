@@ -78,11 +78,17 @@ impl<D: Driver> Turn<D> {
                 broken,
                 conn,
                 ref half_open,
+                ref mut heard,
                 ..
             }) = self.io.sockets.quic.get(link)
             else {
                 continue;
             };
+            if std::mem::take(heard)
+                && let Some(conn) = conn.and_then(|id| self.io.conns.get_mut(id))
+            {
+                conn.liveness.heard(self.io.now.mono_ms);
+            }
             self.io.turn_packets += HANDSHAKE_WEIGHT * u64::from(half_open.is_some());
             if broken {
                 conn.into_iter().for_each(|id| self.io.end(id));

@@ -57,6 +57,23 @@ fn at_the_limit_a_dead_peer_makes_room_and_a_live_one_stays() {
     );
 }
 
+/// The kernel alone would wait 30 s from the ping, longer than the test does.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_write_to_a_vanished_peer_does_not_restart_its_time() {
+    let served = served(2, |policy| {
+        (policy.ping_interval_ms, policy.dead_after_ms) = (500, 1200)
+    });
+    let (vanished, mut live) = (member(&served), member(&served));
+    let drop_every_packet = socket2::SockFilter::new(libc::BPF_RET as u16, 0, 0, 0);
+    socket2::SockRef::from(tcp(&vanished))
+        .attach_filter(&[drop_every_packet])
+        .unwrap();
+    served.until(|m| m.connections == 1);
+    // It has answered no ping, but its kernel has acknowledged them.
+    assert_eq!(activity(&mut live), 0);
+}
+
 #[test]
 fn part_of_a_message_is_activity() {
     let served = Served::new();

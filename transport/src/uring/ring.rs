@@ -14,7 +14,7 @@
 
 mod pool;
 
-use crate::driver::UNSENT_BYTES;
+use crate::driver::{TcpState, UNSENT_BYTES};
 use crate::locked;
 use bytes::BytesMut;
 use io_uring::types::{CancelBuilder, Fd, Fixed, SubmitArgs, Timespec};
@@ -484,10 +484,28 @@ impl Drop for Ring {
     }
 }
 
-/// Bytes in a TCP socket's queue that were not sent yet. All drivers use it; it is here with the crate's other unsafe code.
-pub(crate) fn unsent_bytes(socket: &impl AsRawFd) -> Option<usize> {
-    let mut bytes: libc::c_int = 0;
-    // SAFETY: this request writes one int through the pointer.
-    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCOUTQNSD as _, &raw mut bytes) };
-    usize::try_from(bytes).ok().filter(|_| result == 0)
+/// Asks the kernel about a TCP socket. All drivers use it; it is here with the crate's other unsafe code.
+pub(crate) fn tcp_state(socket: &impl AsRawFd) -> Option<TcpState> {
+    let (socket, mut unsent, mut length) = (
+        socket.as_raw_fd(),
+        0 as libc::c_int,
+        size_of::<libc::tcp_info>() as libc::socklen_t,
+    );
+    // SAFETY: it consists of integers.
+    let mut info: libc::tcp_info = unsafe { mem::zeroed() };
+    // SAFETY: the first call writes one int through its pointer, the second at most `length` bytes.
+    let is_known = unsafe {
+        libc::ioctl(socket, libc::SIOCOUTQNSD as _, &raw mut unsent) == 0
+            && libc::getsockopt(
+                socket,
+                libc::IPPROTO_TCP,
+                libc::TCP_INFO,
+                (&raw mut info).cast(),
+                &raw mut length,
+            ) == 0
+    };
+    is_known.then_some(TcpState {
+        unsent: usize::try_from(unsent).ok()?,
+        silent_ms: info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into(),
+    })
 }
