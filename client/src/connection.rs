@@ -21,6 +21,7 @@ use crate::error::{Error, Refusal};
 use crate::identity::Identity;
 use crate::limits::{ANSWER_TIMEOUT, CONNECT_GROUPS_MAX, INBOX_BYTES_MAX, INBOX_FRAMES_MAX};
 use crate::recon::{Next, Reconciled, Reconciler};
+use crate::slow_link::upload_time;
 use crate::store::Store;
 use crate::transport::{self, Endpoint, Socket};
 
@@ -142,6 +143,8 @@ pub struct Connection {
     /// Frames that came while an answer was awaited.
     inbox: VecDeque<Incoming>,
     inbox_bytes: usize,
+    /// The length of the latest message sent.
+    sent_bytes: usize,
 }
 
 impl Connection {
@@ -181,6 +184,7 @@ impl Connection {
             info: None,
             inbox: VecDeque::new(),
             inbox_bytes: 0,
+            sent_bytes: 0,
         })
     }
 
@@ -290,6 +294,7 @@ impl Connection {
         if message.len() > FRAME_BYTES_MAX {
             return Err(Error::Invalid("frame over 1 052 672 bytes"));
         }
+        self.sent_bytes = message.len();
         Ok(self.socket.send(Message::Binary(message)).await?)
     }
 
@@ -315,9 +320,8 @@ impl Connection {
 
     /// The next frame from the socket in time; a refusal is an error.
     async fn answer(&mut self) -> Result<Incoming, Error> {
-        let incoming = tokio::time::timeout(ANSWER_TIMEOUT, self.next())
-            .await
-            .map_err(|_| Error::Timeout)??;
+        let patience = ANSWER_TIMEOUT + upload_time(self.sent_bytes);
+        let incoming = self.socket.last_read().timeout(patience, self.next()).await??;
         match refusal(&incoming) {
             Some(refusal) => Err(Error::Refused(refusal)),
             None => Ok(incoming),

@@ -81,6 +81,7 @@ pub mod recon;
 pub mod retention;
 mod session;
 pub mod skald;
+mod slow_link;
 pub mod store;
 pub mod tls;
 mod transport;

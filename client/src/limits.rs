@@ -63,7 +63,7 @@ pub const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const BACKOFF_EXTRA: Duration = Duration::from_secs(2);
 /// The longest HTTP `Retry-After` that is honoured, since it may come from a proxy or a captive portal.
 pub const HTTP_RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
-/// Time for one answer. The relay gives the whole handshake 10 s.
+/// Time for one answer, extended while a large message is on its way in either direction. The relay gives the whole handshake 10 s.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Silence after which the client pings. Below the idle timeouts of common proxies (60 s).
 pub const PING_AFTER: Duration = Duration::from_secs(45);

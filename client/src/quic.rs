@@ -26,7 +26,8 @@ use crate::dial;
 use crate::dialer::Dialed;
 use crate::error::Error;
 use crate::limits::{CONNECT_GROUPS_MAX, MESSAGE_BYTES_MAX, QUIC_IDLE_TIMEOUT, QUIC_KEEP_ALIVE};
-use crate::transport::Endpoint;
+use crate::slow_link::LastRead;
+use crate::transport::{Endpoint, Messages};
 
 /// Streams the relay may open: one per group, and as many again for MEDIA and for replacing reset ones.
 const STREAMS_MAX: u32 = 2 * CONNECT_GROUPS_MAX as u32;
@@ -83,7 +84,7 @@ pub(crate) async fn open(endpoint: &Endpoint, requested: Features) -> Result<Dia
     mapping::put_hello(requested, &mut hello);
     // If this fails, reading reports why.
     let _ = send.write_all(&hello).await;
-    let mut control = Reader::new(recv);
+    let mut control = Reader::new(recv, LastRead::new());
     match control.take(mapping::hello).await {
         Ok(Some(granted)) if requested.contains(granted) => Ok((
             Box::new(Socket::new(connection, send, control, granted)),
@@ -125,13 +126,15 @@ fn failure(error: ConnectionError) -> Error {
 struct Reader {
     stream: RecvStream,
     buffer: BytesMut,
+    last_read: LastRead,
 }
 
 impl Reader {
-    fn new(stream: RecvStream) -> Self {
+    fn new(stream: RecvStream, last_read: LastRead) -> Self {
         Self {
             stream,
             buffer: BytesMut::new(),
+            last_read,
         }
     }
 
@@ -146,7 +149,10 @@ impl Reader {
                 return Ok(Some(item));
             }
             match self.stream.read_chunk(usize::MAX, true).await {
-                Ok(Some(chunk)) => self.buffer.extend_from_slice(&chunk.bytes),
+                Ok(Some(chunk)) => {
+                    self.last_read.note(chunk.bytes.len());
+                    self.buffer.extend_from_slice(&chunk.bytes);
+                }
                 _ => return Ok(None),
             }
         }
@@ -176,7 +182,7 @@ impl Reader {
 enum Event {
     Frame(Bytes),
     Pong(Bytes),
-    Accepted(Reader),
+    Accepted(RecvStream),
     /// A stream's first frame; `None` if it was reset before that.
     Begun(Option<Bytes>, Reader),
     Closed(Error),
@@ -191,6 +197,7 @@ struct Socket {
     /// Whether a stream was reset unread, so that `groups` may be incomplete.
     missed_stream: bool,
     is_closing: bool,
+    last_read: LastRead,
 }
 
 impl Socket {
@@ -204,7 +211,7 @@ impl Socket {
         });
         let streams = stream::unfold(connection.clone(), |connection| async {
             let stream = connection.accept_uni().await.ok()?;
-            Some((Ok(Event::Accepted(Reader::new(stream))), connection))
+            Some((Ok(Event::Accepted(stream)), connection))
         });
         let datagrams = stream::unfold(connection.clone(), |connection| async {
             let frame = connection.read_datagram().await.ok()?;
@@ -219,6 +226,7 @@ impl Socket {
         );
         Self {
             connection,
+            last_read: control.last_read.clone(),
             events: stream::select_all([
                 control.frames().chain(closed).boxed(),
                 streams.boxed(),
@@ -258,6 +266,12 @@ async fn write(connection: &quinn::Connection, send: &mut SendStream, features: 
     let _ = send.write_all_chunks(&mut [length.into(), frame]).await;
 }
 
+impl Messages for Socket {
+    fn last_read(&self) -> LastRead {
+        self.last_read.clone()
+    }
+}
+
 impl Stream for Socket {
     type Item = Result<Message, WsError>;
 
@@ -267,7 +281,10 @@ impl Stream for Socket {
                 None => return Poll::Ready(None),
                 Some(Ok(Event::Frame(frame))) => return Poll::Ready(Some(Ok(Message::Binary(frame)))),
                 Some(Ok(Event::Pong(payload))) => return Poll::Ready(Some(Ok(Message::Pong(payload)))),
-                Some(Ok(Event::Accepted(reader))) => self.events.push(stream::once(reader.begin()).boxed()),
+                Some(Ok(Event::Accepted(stream))) => {
+                    let reader = Reader::new(stream, self.last_read.clone());
+                    self.events.push(stream::once(reader.begin()).boxed());
+                }
                 Some(Ok(Event::Begun(None, _))) => self.missed_stream = true,
                 Some(Ok(Event::Begun(Some(frame), reader))) => {
                     self.events.push(reader.frames().boxed());

@@ -13,6 +13,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use crate::dial;
 use crate::error::Error;
 use crate::limits::{MESSAGE_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};
+use crate::slow_link::LastRead;
 use crate::tls::Tls;
 use crate::url::RelayUrl;
 
@@ -40,13 +41,13 @@ pub(crate) type WebSocket = WebSocketStream<crate::upgrade::Lent>;
 pub(crate) trait Messages:
     Stream<Item = Result<Message, tungstenite::Error>> + Sink<Message, Error = tungstenite::Error> + Unpin + Send
 {
+    fn last_read(&self) -> LastRead;
 }
-impl<T> Messages for T where
-    T: Stream<Item = Result<Message, tungstenite::Error>>
-        + Sink<Message, Error = tungstenite::Error>
-        + Unpin
-        + Send
-{
+
+impl Messages for WebSocket {
+    fn last_read(&self) -> LastRead {
+        self.get_ref().last_read.clone()
+    }
 }
 
 pub(crate) type Socket = Box<dyn Messages>;

@@ -13,6 +13,7 @@ use tokio_tungstenite::tungstenite::handshake::client::Response;
 use tokio_tungstenite::tungstenite::{self, protocol::WebSocketConfig};
 
 use crate::error::Error;
+use crate::slow_link::LastRead;
 use crate::transport::{self, Duplex, Endpoint, WebSocket};
 
 /// How much of a refusal's body is kept, and how long it is waited for.
@@ -31,6 +32,7 @@ pub(crate) async fn open(
         stream: transport::connect(endpoint).await?,
         owner: Some(owner),
         has_read: false,
+        last_read: LastRead::new(),
     };
     let error = match tokio_tungstenite::client_async_with_config(request, stream, Some(config)).await {
         Ok((socket, _)) => return Ok(socket),
@@ -79,6 +81,7 @@ pub(crate) struct Lent {
     stream: Box<dyn Duplex>,
     owner: Option<oneshot::Sender<Box<dyn Duplex>>>,
     has_read: bool,
+    pub(crate) last_read: LastRead,
 }
 
 impl Drop for Lent {
@@ -96,6 +99,7 @@ impl AsyncRead for Lent {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        self.last_read.note(buffer.filled().len());
         // Portals answer in HTTP/1.0, of which the handshake would report nothing but the version.
         if !std::mem::replace(&mut self.has_read, true) && buffer.filled().starts_with(b"HTTP/1.0") {
             buffer.filled_mut()[7] = b'1';

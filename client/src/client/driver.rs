@@ -22,6 +22,7 @@ use crate::limits::{
     ANSWER_TIMEOUT, BACKOFF_EXTRA, BACKOFF_FIRST, HTTP_RETRY_AFTER_MAX, PING_AFTER, PONG_WITHIN,
 };
 use crate::session::{Done, Leave, Session};
+use crate::slow_link::upload_time;
 use crate::store::Store;
 use crate::transport::{self, Socket};
 
@@ -183,6 +184,7 @@ impl Driver {
     /// Moves messages until the connection is to be left. Reading and writing go on side by side: a relay whose answer
     /// queue is full stops reading until we read.
     async fn serve(&mut self, socket: Socket) -> Exit {
+        let last_read = socket.last_read();
         let (mut sink, mut stream) = socket.split();
         let mut outgoing: Option<Message> = None;
         let mut dirty = false;
@@ -190,8 +192,12 @@ impl Driver {
         loop {
             let now = Instant::now();
             if outgoing.is_none() {
-                outgoing = self.session.poll_transmit(now).map(Message::Binary);
+                let frame = self.session.poll_transmit(now);
+                outgoing = frame
+                    .inspect(|frame| vigil.sends(frame.len()))
+                    .map(Message::Binary);
             }
+            vigil.heard(last_read.at());
             match vigil.judge(now, self.session.awaits_answer(), outgoing.is_none()) {
                 Ok(true) => outgoing = Some(Message::Ping(Bytes::new())),
                 Ok(false) => {}
@@ -267,6 +273,8 @@ struct Vigil {
     pinged: Option<Instant>,
     /// Since when an answer is due without a break.
     due: Option<Instant>,
+    /// Added to every deadline for the largest message sent since then. A ping waits behind it too.
+    upload: Duration,
 }
 
 impl Vigil {
@@ -275,19 +283,28 @@ impl Vigil {
             heard: now,
             pinged: None,
             due: None,
+            upload: Duration::ZERO,
         }
     }
 
-    fn heard(&mut self, now: Instant) {
-        self.heard = now;
-        self.pinged = None;
+    fn heard(&mut self, at: Instant) {
+        if at > self.heard {
+            (self.heard, self.pinged) = (at, None);
+        }
+    }
+
+    fn sends(&mut self, bytes: usize) {
+        self.upload = self.upload.max(upload_time(bytes));
     }
 
     /// Whether to ping now; `idle` when nothing else is being sent.
     fn judge(&mut self, now: Instant, answer_due: bool, idle: bool) -> Result<bool, Error> {
-        self.due = if answer_due { self.due.or(Some(now)) } else { None };
+        match answer_due {
+            true => self.due = self.due.or(Some(now)),
+            false => (self.due, self.upload) = (None, Duration::ZERO),
+        }
         if now >= self.deadline(answer_due) {
-            let stuck = now >= self.heard + PING_AFTER + PONG_WITHIN;
+            let stuck = now >= self.heard + PING_AFTER + PONG_WITHIN + self.upload;
             if self.pinged.is_some() || stuck || self.answer_deadline().is_some_and(|at| at <= now) {
                 return Err(Error::Timeout);
             }
@@ -300,12 +317,13 @@ impl Vigil {
     }
 
     fn answer_deadline(&self) -> Option<Instant> {
-        self.due.map(|due| due.max(self.heard) + ANSWER_TIMEOUT)
+        self.due
+            .map(|due| due.max(self.heard) + ANSWER_TIMEOUT + self.upload)
     }
 
     fn deadline(&self, answer_due: bool) -> Instant {
         let silence = match self.pinged {
-            Some(pinged) => pinged + PONG_WITHIN,
+            Some(pinged) => pinged + PONG_WITHIN + self.upload,
             None => self.heard + PING_AFTER,
         };
         self.answer_deadline()
@@ -335,6 +353,18 @@ mod tests {
             vigil.judge(start + PING_AFTER + PONG_WITHIN, false, true).ok(),
             Some(false)
         );
+    }
+
+    #[test]
+    fn a_large_message_gets_time_for_a_slow_link() {
+        let start = Instant::now();
+        let (mut vigil, after) = (Vigil::new(start), |seconds| start + Duration::from_secs(seconds));
+        vigil.sends(1 << 20);
+        assert!((0..=160).all(|second| vigil.judge(after(second), true, true).is_ok()));
+        assert!(vigil.judge(after(162), true, true).is_err());
+        vigil.heard(after(162));
+        assert!(vigil.judge(after(162), false, true).is_ok() && vigil.judge(after(163), true, true).is_ok());
+        assert!(vigil.judge(after(163) + ANSWER_TIMEOUT, true, true).is_err());
     }
 
     #[test]

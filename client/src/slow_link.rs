@@ -1,0 +1,75 @@
+//! Telling a slow link from a dead one while a large message is on its way.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::error::Error;
+
+/// The slowest upload that is waited for: 64 kbit/s.
+const UPLOAD_BYTES_PER_S_MIN: u64 = 8_000;
+/// A WebSocket ping or pong is no longer than this.
+const CONTROL_BYTES_MAX: usize = 127;
+
+/// How long a message may take to reach the relay. Its progress cannot be seen, since buffers and proxies take it at once.
+pub(crate) fn upload_time(bytes: usize) -> Duration {
+    Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_S_MIN)
+}
+
+/// When a part of a message last arrived. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct LastRead(Arc<Mutex<Instant>>);
+
+impl LastRead {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    /// Notes a read, unless it is short enough to be a ping.
+    pub(crate) fn note(&self, bytes: usize) {
+        if bytes > CONTROL_BYTES_MAX {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        }
+    }
+
+    pub(crate) fn at(&self) -> Instant {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for `answer` for as long as something arrives within every `patience`.
+    pub(crate) async fn timeout<T>(
+        &self,
+        patience: Duration,
+        answer: impl Future<Output = T>,
+    ) -> Result<T, Error> {
+        let (mut answer, mut since) = (std::pin::pin!(answer), Instant::now());
+        loop {
+            match tokio::time::timeout_at((since + patience).into(), &mut answer).await {
+                Ok(answer) => return Ok(answer),
+                Err(_) if self.at() > since => since = self.at(),
+                Err(_) => return Err(Error::Timeout),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::Poll;
+
+    /// An answer that takes five timeouts, with a read of so many bytes in each.
+    async fn trickle(bytes: usize) -> Result<(), Error> {
+        let (last_read, mut polls) = (LastRead::new(), 0..5);
+        let answer = std::future::poll_fn(|_| {
+            last_read.note(bytes);
+            polls.next().map_or(Poll::Ready(()), |_| Poll::Pending)
+        });
+        last_read.timeout(Duration::from_millis(5), answer).await
+    }
+
+    #[tokio::test]
+    async fn parts_of_a_message_extend_the_wait_and_pings_do_not() {
+        assert!(trickle(1400).await.is_ok());
+        assert!(matches!(trickle(2).await, Err(Error::Timeout)));
+    }
+}
