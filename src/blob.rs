@@ -172,6 +172,10 @@ impl Media {
             key.map_err(|error| Failure::unavailable(format!("{KEY_FILE} in DROVER_DATA_DIR: {error}")))?;
         let objects = Arc::new(open_with(config, key)?);
         if let Some(served) = objects.as_directory() {
+            if let Err(error) = served.check_durable() {
+                tracing::error!(storage = %crate::logging::Safe(config.storage()),
+                    "the blob folder refuses uploads: {error}, or an s3:// bucket, for WEALD_RELAY_STORAGE_URL");
+            }
             served.signer().set_base(&url_base(setup));
             setup.relay.serve_bulk(Arc::new(http::Endpoints::new(
                 objects.clone(),

@@ -22,6 +22,8 @@ mod kill;
 mod ledger;
 #[path = "e2e/relay.rs"]
 mod relay;
+#[path = "chaos/shares.rs"]
+mod shares;
 #[path = "chaos/skald.rs"]
 mod skald;
 #[path = "chaos/sync.rs"]

@@ -253,6 +253,7 @@ impl BlobStore {
     /// # Errors
     /// If reading or the store fails.
     pub fn write(&self, key: &str, content: &mut dyn Read) -> io::Result<()> {
+        self.as_directory().map_or(Ok(()), Directory::check_durable)?;
         let key = location(key)?;
         let mut next = |bytes: u64| {
             let mut chunk = Vec::with_capacity(bytes as usize);

@@ -12,9 +12,17 @@
 
 use crate::control::{Call, Fault, bytes_of, fail, fault, path_of};
 use libc::{c_char, c_int, c_long, c_uint, c_void, iovec, mode_t, off64_t, size_t, ssize_t};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
 fn sync(name: &str, fd: c_int) -> Option<c_int> {
-    let fault = fault(Call::Sync, name, || path_of(fd))?;
+    let directory = || {
+        Some(path_of(fd))
+            .filter(|path| Path::new(OsStr::from_bytes(path)).is_dir())
+            .unwrap_or_default()
+    };
+    let fault = fault(Call::Sync, name, || path_of(fd)).or_else(|| fault(Call::DirSync, name, directory))?;
     Some(fail(fault.errno) as c_int)
 }
 
@@ -183,6 +191,14 @@ pub unsafe extern "C" fn posix_fallocate64(fd: c_int, at: off64_t, bytes: off64_
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn posix_fallocate(fd: c_int, at: off64_t, bytes: off64_t) -> c_int {
     unsafe { posix_fallocate64(fd, at, bytes) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
+    match fault(Call::Lock, "flock", || path_of(fd)) {
+        Some(fault) => fail(fault.errno) as c_int,
+        None => (unsafe { libc::syscall(libc::SYS_flock, fd, operation) }) as c_int,
+    }
 }
 
 // The C library takes a mode only with some flags; whatever stands in its place otherwise, the system ignores.

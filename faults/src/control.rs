@@ -12,6 +12,8 @@ pub(crate) enum Call {
     Write,
     Grow,
     Open,
+    DirSync,
+    Lock,
 }
 
 /// What a call is to do instead of its work.
@@ -121,6 +123,8 @@ fn errno_named(name: &str) -> Option<c_int> {
         "EDQUOT" => libc::EDQUOT,
         "EMFILE" => libc::EMFILE,
         "EINTR" => libc::EINTR,
+        "EINVAL" => libc::EINVAL,
+        "ENOLCK" => libc::ENOLCK,
         _ => return None,
     })
 }
@@ -139,7 +143,12 @@ pub(crate) fn fault(call: Call, name: &str, path: impl FnOnce() -> Vec<u8>) -> O
     let is_named = calls.split(',').any(|named| {
         matches!(
             (named, call),
-            ("sync", Call::Sync) | ("write", Call::Write) | ("grow", Call::Grow) | ("open", Call::Open)
+            ("sync", Call::Sync)
+                | ("write", Call::Write)
+                | ("grow", Call::Grow)
+                | ("open", Call::Open)
+                | ("dirsync", Call::DirSync)
+                | ("lock", Call::Lock)
         )
     });
     if !is_named {

@@ -5,8 +5,8 @@
 //!
 //! | Word | Meaning |
 //! | --- | --- |
-//! | `CALLS` | names joined by commas: `sync` (fsync, fdatasync, sync_file_range), `write` (write, pwrite, writev, pwritev and their later forms), `grow` (ftruncate, fallocate), `open` |
-//! | `ERRNO` | `EIO`, `ENOSPC`, `EDQUOT`, `EMFILE` or `EINTR` |
+//! | `CALLS` | names joined by commas: `sync` (fsync, fdatasync, sync_file_range), `write` (write, pwrite, writev, pwritev and their later forms), `grow` (ftruncate, fallocate), `open`, `dirsync` (`sync` of directories only), `lock` (flock) |
+//! | `ERRNO` | `EIO`, `ENOSPC`, `EDQUOT`, `EMFILE`, `EINTR`, `EINVAL` or `ENOLCK` |
 //! | `skip N` | the first N of these calls work |
 //! | `times N` | after N failures they work again |
 //! | `half` | a write that fails has written half of its bytes before, as a full disk leaves it |

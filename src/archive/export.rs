@@ -8,6 +8,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use drover_backends::objects::BlobStore;
 use drover_storage::archive::dump;
+use drover_storage::folder::sync_if_supported;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use std::fs::{self, File};
@@ -96,7 +97,7 @@ impl Export<'_> {
         file.set_len(0).map_err(unwritable)?;
         let written = self.write_verified(&file).and_then(|bytes| {
             let renamed =
-                fs::rename(&partial, path).and_then(|()| File::open(path.with_file_name("."))?.sync_all());
+                fs::rename(&partial, path).and_then(|()| sync_if_supported(&path.with_file_name(".")));
             renamed.map(|()| bytes).map_err(unwritable)
         });
         written.inspect_err(|_| drop(fs::remove_file(partial)))

@@ -18,7 +18,7 @@ use axum::routing::{get, post};
 use bytes::Bytes;
 use drover_client::federation::{Edge, Event};
 use drover_engine::core::budget::LogThrottle;
-use drover_storage::Anchor;
+use drover_storage::folder::Anchor;
 use rustix::fs::Access;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

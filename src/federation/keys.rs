@@ -164,7 +164,7 @@ fn write(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), Failur
         } else {
             file.persist_noclobber(&path)?
         };
-        File::open(dir)?.sync_all()
+        drover_storage::folder::sync_if_supported(dir)
     };
     attempt().map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {

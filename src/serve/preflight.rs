@@ -37,7 +37,23 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
             folder.display()
         ));
     }
+    let blobs = match config.storage() {
+        Storage::Folder(folder) => Some(folder),
+        Storage::S3 { .. } => None,
+    };
+    for folder in blobs
+        .into_iter()
+        .chain(config.is_embedded().then(|| config.store_dir()))
+    {
+        warnings.extend(lacks_directory_sync(&folder));
+    }
     Ok(warnings)
+}
+
+fn lacks_directory_sync(folder: &Path) -> Option<String> {
+    let path = std::path::absolute(folder).ok()?;
+    let error = drover_storage::folder::sync(path.ancestors().find(|path| path.exists())?).err()?;
+    (error.kind() == std::io::ErrorKind::Unsupported).then(|| format!("{}: {error}", folder.display()))
 }
 
 /// Why the start could not create a path that is missing.

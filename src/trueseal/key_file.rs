@@ -66,7 +66,7 @@ fn create(path: &Path, keypair: &Keypair) -> io::Result<()> {
     writeln!(file, "{}", keypair.secret_hex())?;
     file.as_file().sync_all()?;
     file.persist_noclobber(&path)?;
-    File::open(folder)?.sync_all()
+    drover_storage::folder::sync_if_supported(folder)
 }
 
 fn unusable(config: &Config, how: &str, cause: &io::Error) -> ConfigError {

@@ -1,4 +1,4 @@
-//! What the embedded store needs of its folders: that they stay in place, and that they can be synced and locked.
+//! What stores need of their folders: that they stay in place, and that they can be synced and locked.
 
 use rustix::io::Errno;
 use std::fs::{self, File};
@@ -60,16 +60,30 @@ impl Anchor {
 }
 
 /// Makes the folder's entries durable.
-pub(crate) fn sync(folder: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// [`ErrorKind::Unsupported`], with the remedy, if the file system cannot do that.
+pub fn sync(folder: &Path) -> io::Result<()> {
     let what = "cannot sync a directory, so a crash could lose acknowledged data";
     File::open(folder)?
         .sync_all()
         .map_err(|error| explain(error, what))
 }
 
+/// As [`sync`] where the file system can, for files that no client has been promised: archives and keys.
+///
+/// # Errors
+/// Any other failure.
+pub fn sync_if_supported(folder: &Path) -> io::Result<()> {
+    match sync(folder) {
+        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(()),
+        synced => synced,
+    }
+}
+
 /// Adds the remedy to an error that means that the file system lacks a feature.
 pub(crate) fn explain(error: io::Error, what: &str) -> io::Error {
-    let remedy = "Put the store on a local disk or a block volume (ext4, XFS), or use a scylla:// database";
+    let remedy = "Use a folder on a local disk or a block volume (ext4, XFS)";
     match Errno::from_io_error(&error) {
         Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS | Errno::NOLCK) => io::Error::new(
             ErrorKind::Unsupported,

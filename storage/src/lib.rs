@@ -9,6 +9,7 @@
 //! | [`embedded`] | the store in one folder: the default |
 //! | `segments` | its log: segments of our own |
 //! | [`blob`] | names and signed URLs of media objects |
+//! | [`folder`] | syncing a folder, and noticing that it has moved |
 //! | [`answer`] | completion callbacks, for implementations |
 //! | [`archive`] | a store's contents as chunks, for export and import |
 //! | [`wake_queue`] | a bounded lock-free queue whose consumer sleeps when it is empty |
@@ -25,7 +26,7 @@ pub mod compat;
 pub mod contract;
 pub mod control;
 pub mod embedded;
-mod folder;
+pub mod folder;
 mod health;
 pub mod log;
 pub mod memory;
@@ -38,7 +39,6 @@ pub mod wake_queue;
 pub use answer::wait;
 #[doc(hidden)]
 pub use compat::handoff;
-pub use folder::Anchor;
 pub use segments::beyond as first_seq_of_copy;
 use std::fmt;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! file is sparse: its length records how many bytes of the part are durable in `.data`.
 
 use super::{ObjectName, PART_BYTES, RUNTIME, UploadId, UrlSigner, location};
-use drover_storage::Anchor;
+use drover_storage::folder::{self, Anchor};
 use object_store::ObjectStoreExt as _;
 use object_store::local::LocalFileSystem;
 use std::fs::{self, File};
@@ -36,6 +36,8 @@ pub struct Directory {
     anchor: Anchor,
     pub(super) objects: Arc<LocalFileSystem>,
     signer: UrlSigner,
+    /// Why nothing can be stored durably on this file system.
+    unsupported: Option<String>,
     active: Mutex<Vec<(ObjectName, Shared)>>,
     /// Uploads that give way take turns at the disk. Otherwise they fill its queue, and the log's syncs wait behind them.
     /// Holds the duration of the fastest sync so far.
@@ -69,6 +71,10 @@ impl Directory {
             anchor: Anchor::shown_as(root, root)?,
             objects: Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)),
             signer,
+            unsupported: folder::sync(root)
+                .err()
+                .filter(|error| error.kind() == ErrorKind::Unsupported)
+                .map(|error| error.to_string()),
             active: Mutex::default(),
             disk: Mutex::default(),
         })
@@ -77,6 +83,16 @@ impl Directory {
     /// The signer of its URLs.
     pub fn signer(&self) -> &UrlSigner {
         &self.signer
+    }
+
+    /// Checks that new objects can be made durable. Old ones are served either way.
+    ///
+    /// # Errors
+    /// If the file system cannot sync a directory.
+    pub fn check_durable(&self) -> io::Result<()> {
+        self.unsupported
+            .as_deref()
+            .map_or(Ok(()), |why| Err(io::Error::new(ErrorKind::Unsupported, why)))
     }
 
     pub(super) fn probe(&self) -> io::Result<()> {
@@ -173,6 +189,7 @@ impl Directory {
     /// A new key in the staging directory, if the volume has room for `bytes`.
     fn staging_key(&self, bytes: u64) -> io::Result<String> {
         self.probe()?;
+        self.check_durable()?;
         let volume = rustix::fs::statvfs(&self.root)?;
         let reserve = RESERVE_BYTES.min(volume.f_blocks.saturating_mul(volume.f_frsize) / 20);
         if volume.f_blocks > 0 && volume.f_bavail.saturating_mul(volume.f_frsize) < bytes + reserve {
@@ -201,10 +218,7 @@ impl Directory {
         RUNTIME.block_on(self.objects.rename(&location(key)?, &location(name.as_str())?))?;
         // Another upload may have created them and not synced them yet.
         let path = self.root.join(name.as_str());
-        path.ancestors()
-            .skip(2)
-            .take(2)
-            .try_for_each(|parent| File::open(parent)?.sync_all())
+        path.ancestors().skip(2).take(2).try_for_each(folder::sync)
     }
 
     /// Ends an open upload and keeps its bytes for resumption.

@@ -6,8 +6,8 @@ use super::{Change, Entry, State, Visibility};
 use drover_wire::federation::json::{self, Value};
 use drover_wire::federation::text::{hex, unhex};
 use drover_wire::federation::{Cursor, Uuid};
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -33,18 +33,42 @@ fn open_private(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
+/// Says what the file system lacks, unless the disk itself has failed.
+fn explain(error: io::Error, what: &str) -> io::Error {
+    // ENOLCK has no kind of its own.
+    const NO_LOCKS: Option<i32> = Some(37);
+    match matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
+        || error.raw_os_error() == NO_LOCKS
+    {
+        true => io::Error::other(format!(
+            "this file system {what} ({error}). Use a folder on a local disk or a block volume"
+        )),
+        false => error,
+    }
+}
+
 impl Journal {
     pub(super) fn open(dir: &Path) -> io::Result<(Self, State)> {
         let dir = std::path::absolute(dir)?;
         let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        for parent in dir.ancestors().skip(1).take(missing) {
-            File::open(parent)?.sync_all()?;
+        for parent in dir.ancestors().take(missing + 1) {
+            let synced = File::open(parent)?.sync_all();
+            synced.map_err(|error| {
+                explain(
+                    error,
+                    "cannot sync a directory, so a crash could lose queued envelopes",
+                )
+            })?;
         }
         let directory = File::open(&dir)?;
-        directory
-            .try_lock()
-            .map_err(|_| io::Error::other("another edge is using this directory"))?;
+        directory.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => io::Error::other("another edge is using this directory"),
+            TryLockError::Error(error) => explain(
+                error,
+                "has no file locks, so a second edge could corrupt the journal",
+            ),
+        })?;
         let path = dir.join(JOURNAL);
         let file = open_private(&path)?;
         let mut journal = Self {

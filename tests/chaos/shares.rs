@@ -1,0 +1,81 @@
+//! File systems that cannot sync a directory or have no locks, like some network shares.
+
+use crate::faults::Faults;
+use crate::relay::Relay;
+
+const NO_DIRECTORY_SYNC: &str = "dirsync EINVAL in share";
+
+/// The exit code and standard error of a command.
+fn run(relay: &Relay, settings: &[(&str, &str)], arguments: &str) -> (Option<i32>, String) {
+    let mut command = relay.prepare(&Vec::from_iter(arguments.split(' ')));
+    let done = command.envs(settings.iter().copied()).output().unwrap();
+    (done.status.code(), String::from_utf8(done.stderr).unwrap())
+}
+
+fn with_share(faults: &Faults) -> Relay {
+    let relay = faults.start(&[]);
+    std::fs::create_dir(relay.data.path().join("share")).unwrap();
+    faults.begin(NO_DIRECTORY_SYNC);
+    relay
+}
+
+#[test]
+fn archives_and_keys_are_written_without_directory_sync() {
+    let faults = Faults::new();
+    let relay = with_share(&faults);
+    for arguments in [
+        "export share/relay.tar",
+        "federation keygen edge --key-file share/edge.key",
+        "trueseal pubkey",
+    ] {
+        faults.begin(NO_DIRECTORY_SYNC);
+        let key = [("DROVER_TRUESEAL_KEYPAIR_PATH", "share/trueseal.key")];
+        let (code, said) = run(&relay, &key, arguments);
+        assert!(code == Some(0) && faults.has_hit(), "{arguments}: {said}");
+    }
+}
+
+#[test]
+fn a_blob_folder_without_directory_sync_is_named_at_the_start() {
+    let faults = Faults::new();
+    let mut relay = with_share(&faults);
+    let share = relay.data.path().join("share");
+    relay.set("WEALD_RELAY_STORAGE_URL", &format!("file://{}", share.display()));
+    relay.kill_and_restart();
+    assert!(relay.has_said("refuses uploads: this file system cannot sync a directory"));
+    let (code, said) = run(&relay, &[], "--check-config");
+    assert!(
+        code == Some(0) && said.contains("cannot sync a directory"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_gateway_names_what_its_file_system_lacks() {
+    let faults = Faults::new();
+    let relay = with_share(&faults);
+    let hub = relay.command(&["federation", "keygen", "main", "--key-file", "main.key"]);
+    relay.command(&["federation", "keygen", "edge", "--key-file", "edge.key"]);
+    let settings = [
+        ("DROVER_FEDERATION_TRUST_FILE", "trust.json"),
+        ("DROVER_FEDERATION_KEY_FILE", "edge.key"),
+        ("DROVER_DATA_DIR", "share"),
+    ];
+    let trust = format!(
+        "federation trust add main {} --hub ws://{}",
+        hub.trim(),
+        relay.address()
+    );
+    assert_eq!(run(&relay, &settings, &trust).0, Some(0));
+    for (fault, cause) in [
+        (NO_DIRECTORY_SYNC, "cannot sync a directory"),
+        ("lock ENOLCK in share", "has no file locks"),
+    ] {
+        faults.begin(fault);
+        let (code, said) = run(&relay, &settings, "federation edge");
+        assert!(
+            code == Some(69) && said.contains(cause) && said.contains("local disk"),
+            "{code:?}: {said}"
+        );
+    }
+}
