@@ -89,7 +89,7 @@ fn vanished_peers_are_dropped_long_before_the_idle_timeout_and_sooner_at_the_lim
         until("room at the limit", || dropped(1)).await;
         assert!(began.elapsed() < std::time::Duration::from_secs(25));
         until("the end of its closing", || {
-            relay.metric("weald_relay_connections") == 1
+            relay.metric("drover_quic_connections{profile=\"default\"}") == 1
         })
         .await;
     });

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use drover_storage::handoff::Wake;
 use std::io::{self, IoSlice};
 use std::net::{SocketAddr, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::time::Duration;
 
 /// What happened.
@@ -123,10 +123,8 @@ pub(crate) trait Driver: Sized {
     /// behind megabytes of a replay that the peer has yet to take.
     fn keep_unsent_short(&mut self, socket: Self::Socket);
 
-    /// What the kernel knows of the socket; `None` if it cannot be asked.
-    fn state(&mut self, _socket: Self::Socket) -> Option<TcpState> {
-        None
-    }
+    /// Lends the socket's descriptor; `None` if there is none to be had.
+    fn with_descriptor<R>(&mut self, socket: Self::Socket, work: impl FnOnce(RawFd) -> R) -> Option<R>;
 
     /// Tells the peer that nothing more comes; receiving goes on.
     fn end_write(&mut self, socket: Self::Socket);
@@ -138,15 +136,6 @@ pub(crate) trait Driver: Sized {
     fn buffers(&self) -> Buffers {
         Buffers::default()
     }
-}
-
-/// A connected socket as the kernel sees it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TcpState {
-    /// Bytes that it has taken and could not send yet.
-    pub(crate) unsent: usize,
-    /// Time since the peer's last data or acknowledgement.
-    pub(crate) silent_ms: u64,
 }
 
 /// A driver's receive buffers, for the metrics. All zero where there is no pool.

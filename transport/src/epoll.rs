@@ -1,7 +1,7 @@
 //! The portable driver: mio, edge-triggered.
 
 use crate::chunk::Chunk;
-use crate::driver::{Driver, Ready, TcpState, UNKNOWN_READ_BYTES, UNSENT_BYTES, Waker};
+use crate::driver::{Driver, Ready, UNKNOWN_READ_BYTES, UNSENT_BYTES, Waker};
 use bytes::BytesMut;
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
@@ -10,7 +10,7 @@ use socket2::SockRef;
 use std::io::{self, IoSlice, Read, Write};
 use std::mem;
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 const ACCEPT: Token = Token(0);
@@ -342,9 +342,8 @@ impl Driver for Epoll {
         }
     }
 
-    #[cfg(target_os = "linux")]
-    fn state(&mut self, key: u32) -> Option<TcpState> {
-        crate::uring::tcp_state(&self.entry(key)?.stream)
+    fn with_descriptor<R>(&mut self, key: u32, work: impl FnOnce(RawFd) -> R) -> Option<R> {
+        Some(work(self.entry(key)?.stream.as_raw_fd()))
     }
 
     fn end_write(&mut self, key: u32) {

@@ -63,6 +63,7 @@ mod slab;
 mod sockets;
 pub mod source;
 mod stop;
+mod tcp_state;
 mod timers;
 mod tls;
 #[cfg(target_os = "linux")]

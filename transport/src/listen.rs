@@ -36,14 +36,16 @@ pub(crate) fn bind_with<T>(listen: &str, open: impl Fn(SocketAddr) -> io::Result
 
 /// Binds the other addresses of a name such as `localhost`, as far as this machine has them, on the port of `first`.
 pub(crate) fn bind_further(listen: &str, first: SocketAddr, shards: usize) -> Vec<Vec<TcpListener>> {
-    let others = listen
-        .to_socket_addrs()
-        .into_iter()
-        .flatten()
-        .filter(|address| address.ip() != first.ip());
-    others
-        .filter_map(|address| Some(bind_all((address.ip(), first.port()).into(), shards).ok()?.0))
+    further(listen, first)
+        .filter_map(|address| Some(bind_all(address, shards).ok()?.0))
         .collect()
+}
+
+/// The other addresses of a name, with the port of `first`.
+pub(crate) fn further(listen: &str, first: SocketAddr) -> impl Iterator<Item = SocketAddr> {
+    let all = listen.to_socket_addrs().into_iter().flatten();
+    all.filter(move |address| address.ip() != first.ip())
+        .map(move |address| (address.ip(), first.port()).into())
 }
 
 fn bind_patiently<T>(

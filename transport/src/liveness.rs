@@ -3,13 +3,15 @@
 //! when the connection limit is reached.
 
 use crate::connection_limit::ConnectionLimit;
-use crate::driver::{Driver, TcpState};
+use crate::driver::Driver;
 use crate::mailbox::ShardEvent;
 use crate::shard_io::{ShardIo, Shared};
 use crate::sockets::Socket;
+use crate::tcp_state;
 use crate::timers::Deadline;
 use drover_engine::ConnId;
 use drover_engine::effects::{CloseHow, CloseReason, Effects as _};
+use std::mem;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -39,6 +41,8 @@ pub(crate) struct Liveness {
     sampling: bool,
     /// While a probe is unanswered: its deadline.
     answer_by_ms: Option<NonZeroU64>,
+    /// A [`Deadline::Silence`] is pending for a TCP write.
+    watching: bool,
     /// The last write filled the socket.
     was_blocked: bool,
     /// A [`Deadline::RetryWrite`] is pending.
@@ -50,6 +54,11 @@ pub(crate) struct Liveness {
 impl Liveness {
     pub(crate) fn wrote(&mut self, bytes: usize) {
         self.unsent = self.unsent.saturating_add(bytes);
+    }
+
+    /// When to look at a write: once the peer may be dead, and before the kernel gives up on a closed window.
+    fn next_check_ms(&self, now_ms: u64, dead_after_ms: u64) -> u64 {
+        (self.heard_ms + dead_after_ms).clamp(now_ms + dead_after_ms / 6, now_ms + dead_after_ms / 2)
     }
 
     pub(crate) fn heard(&mut self, now_ms: u64) {
@@ -76,12 +85,10 @@ impl<D: Driver> ShardIo<D> {
         };
         let (life, now_ms) = (&mut conn.liveness, self.now.mono_ms);
         if has_written {
-            // The kernel restarts its count of the peer's silence at a write, so after a pause we keep the count.
-            let pause_ms = self.shared.policy.dead_after_ms / 6;
-            if now_ms >= life.written_ms.max(life.heard_ms) + pause_ms
-                && matches!(conn.socket, Socket::Tcp(_))
+            if conn.known && matches!(conn.socket, Socket::Tcp(_)) && !mem::replace(&mut life.watching, true)
             {
-                self.timers.start(Deadline::Silence, now_ms + pause_ms, id);
+                let at_ms = life.next_check_ms(now_ms, self.shared.policy.dead_after_ms);
+                self.timers.start(Deadline::Silence, at_ms, id);
             }
             life.written_ms = now_ms;
             if life.was_blocked {
@@ -103,7 +110,7 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         conn.liveness.retrying = false;
-        if std::mem::take(&mut conn.blocked) {
+        if mem::take(&mut conn.blocked) {
             self.mark_dirty(id);
         }
     }
@@ -125,10 +132,8 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         let Socket::Tcp(socket) = conn.socket else { return };
-        let (life, TcpState { unsent, .. }) = (
-            &mut conn.liveness,
-            self.sockets.tcp.state(socket).unwrap_or_default(),
-        );
+        let state = self.sockets.tcp.with_descriptor(socket, tcp_state::of).flatten();
+        let (life, unsent) = (&mut conn.liveness, state.map_or(0, |state| state.unsent));
         if life.sampling && unsent < life.unsent {
             life.heard(self.now.mono_ms);
             self.active.push_back(id);
@@ -140,32 +145,53 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Drops a peer that has been silent for too long, or sets the time to look again. TCP is watched until its last write
-    /// is acknowledged. QUIC has no keep-alive in the kernel, and is watched from authentication on.
+    /// Drops a peer that has been silent for too long, or sets the time to look again.
     pub(crate) fn check_silence(&mut self, id: ConnId) {
-        let Some(conn) = self.conns.get(id) else { return };
-        let (life, now_ms, dead_after_ms) =
-            (&conn.liveness, self.now.mono_ms, self.shared.policy.dead_after_ms);
-        let next_ms = match conn.socket {
-            Socket::Tcp(_) if life.heard_ms > life.written_ms => return,
-            Socket::Tcp(socket) => {
-                let TcpState { silent_ms, .. } = self.sockets.tcp.state(socket).unwrap_or_default();
-                if silent_ms >= dead_after_ms {
-                    return self.drop_dead(id);
-                } else if silent_ms <= now_ms - life.written_ms {
-                    return;
-                }
-                now_ms + dead_after_ms - silent_ms
-            }
-            Socket::Quic(_) if now_ms < life.heard_ms + dead_after_ms / 2 => {
-                life.heard_ms + dead_after_ms / 2
-            }
-            Socket::Quic(_) => {
-                self.ask(id, dead_after_ms / 2);
-                now_ms + dead_after_ms / 2
-            }
+        let next_ms = match self.conns.get(id).map(|conn| conn.socket) {
+            Some(Socket::Tcp(socket)) => self.check_tcp(id, socket),
+            Some(Socket::Quic(_)) => self.check_quic(id),
+            None => None,
         };
-        self.timers.start(Deadline::Silence, next_ms, id);
+        if let Some(at_ms) = next_ms {
+            self.timers.start(Deadline::Silence, at_ms, id);
+        }
+    }
+
+    /// TCP is watched until all that was written is acknowledged. The kernel's user timeout is wrong in both directions
+    /// then: it restarts at a write, and it ends a live reader whose window stays closed, as behind a proxy's large buffer.
+    fn check_tcp(&mut self, id: ConnId, socket: D::Socket) -> Option<u64> {
+        let (now_ms, dead_after_ms) = (self.now.mono_ms, self.shared.policy.dead_after_ms);
+        let state = self.sockets.tcp.with_descriptor(socket, |socket| {
+            tcp_state::of(socket).inspect(|state| {
+                if state.unsent > 0 {
+                    tcp_state::wait_for_reader(socket, dead_after_ms / 3);
+                }
+            })
+        });
+        let (life, state) = (
+            &mut self.conns.get_mut(id)?.liveness,
+            state.flatten().unwrap_or_default(),
+        );
+        if state.is_unanswered && state.silent_ms >= dead_after_ms {
+            self.drop_dead(id);
+            return None;
+        }
+        life.watching = state.is_unanswered || state.unsent > 0;
+        if !life.watching {
+            life.heard_ms = life.heard_ms.max(now_ms.saturating_sub(state.silent_ms));
+        }
+        life.watching.then(|| life.next_check_ms(now_ms, dead_after_ms))
+    }
+
+    /// QUIC has no keep-alive in the kernel, and is watched from authentication on.
+    fn check_quic(&mut self, id: ConnId) -> Option<u64> {
+        let (now_ms, half_ms) = (self.now.mono_ms, self.shared.policy.dead_after_ms / 2);
+        let ask_ms = self.conns.get(id)?.liveness.heard_ms + half_ms;
+        if now_ms < ask_ms {
+            return Some(ask_ms);
+        }
+        self.ask(id, half_ms);
+        Some(now_ms + half_ms)
     }
 
     fn drop_dead(&mut self, id: ConnId) {
@@ -227,7 +253,9 @@ impl<D: Driver> ShardIo<D> {
         let candidate = |id| {
             let conn = self.conns.get(id)?;
             let can_ping = matches!(conn.socket, Socket::Quic(_)) || conn.framer.ping_frame().is_some();
-            let can_answer = can_ping && conn.is_listening() && !conn.has_output();
+            // A ping would wait behind a backlog, so that has to be standing still.
+            let is_stalled = conn.liveness.heard_ms + self.shared.policy.dead_after_ms <= now_ms;
+            let can_answer = can_ping && conn.is_listening() && (!conn.has_output() || is_stalled);
             let is_due = conn.known && conn.liveness.probe_from_ms <= now_ms;
             (can_answer && is_due && conn.permit.as_ref()?.is_of(limit))
                 .then_some((conn.liveness.heard_ms, id))

@@ -3,7 +3,7 @@
 //! | In use | Effect |
 //! | --- | --- |
 //! | up to an eighth | stored messages are read a whole batch ahead |
-//! | above that | they are read a page at a time, as the socket takes them |
+//! | above that | they are read a page at a time, as the socket takes them; QUIC buffers little beyond what is in flight |
 //! | above half | a connection that holds more than an equal share of the other half gets nothing new |
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -42,6 +42,11 @@ impl OutboundLimit {
             self.used.fetch_add(bytes.wrapping_sub(*part as usize), Relaxed);
             *part = bytes as u32;
         }
+    }
+
+    /// Whether more than an eighth is in use.
+    pub(crate) fn is_short(&self) -> bool {
+        self.used.load(Relaxed) > self.bytes_max / 8
     }
 
     /// Records what the socket has not taken.

@@ -387,6 +387,8 @@ impl Bound {
             threads: Vec::new(),
             quic: self.quic[0].iter().map(|port| port.profile.clone()).collect(),
         };
+        // A name with several addresses has a port for each.
+        relay.quic.dedup_by(|a, b| Arc::ptr_eq(a, b));
         let (begun, begins) = mpsc::channel();
         for (index, seed) in seeds.into_iter().enumerate() {
             let metrics = relay.metrics[index].clone();

@@ -7,7 +7,7 @@
 
 mod socket;
 
-use crate::driver::{Driver, Ready, TcpState, UNSENT_BYTES, Waker};
+use crate::driver::{Driver, Ready, UNSENT_BYTES, Waker};
 use crate::locked;
 use bytes::BytesMut;
 use socket::{Events, Socket, Stage, finish, receive, report_readable};
@@ -16,7 +16,7 @@ use std::future::Future;
 use std::io::{self, IoSlice, Write};
 use std::mem;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -313,8 +313,8 @@ impl Driver for TokioUring {
         Ok(taken)
     }
 
-    fn state(&mut self, key: u32) -> Option<TcpState> {
-        crate::uring::tcp_state(&*self.socket(key)?.settled()?)
+    fn with_descriptor<R>(&mut self, key: u32, work: impl FnOnce(RawFd) -> R) -> Option<R> {
+        Some(work(self.socket(key)?.settled()?.as_raw_fd()))
     }
 
     fn end_write(&mut self, key: u32) {

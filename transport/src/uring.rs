@@ -5,9 +5,7 @@
 pub(crate) mod probe;
 mod ring;
 
-pub(crate) use ring::tcp_state;
-
-use crate::driver::{Buffers, Driver, Ready, TcpState, Write};
+use crate::driver::{Buffers, Driver, Ready, Write};
 use crate::listen;
 use bytes::BytesMut;
 use ring::{Done, File, Ring, Send, Sizes};
@@ -15,7 +13,7 @@ use rustix::event::epoll;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -488,8 +486,9 @@ impl Driver for Uring {
         }
     }
 
-    fn state(&mut self, key: u32) -> Option<TcpState> {
-        tcp_state(&self.ring.install(self.entries[key as usize].file).ok()?)
+    fn with_descriptor<R>(&mut self, key: u32, work: impl FnOnce(RawFd) -> R) -> Option<R> {
+        let descriptor = self.ring.install(self.entries[key as usize].file).ok()?;
+        Some(work(descriptor.as_raw_fd()))
     }
 
     fn end_write(&mut self, key: u32) {

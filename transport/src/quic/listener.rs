@@ -5,6 +5,7 @@ use super::stats::Stats;
 use super::udp::Udp;
 use super::{QlogFilter, Tuning, webtransport};
 use crate::half_open_limit::HalfOpenLimit;
+use crate::listen;
 use crate::tls::Certificates;
 use crate::{BindError, Bound, ConnectionLimit, NewFraming, TlsSource, Transport};
 use drover_engine::Protocol;
@@ -110,8 +111,15 @@ impl Transport for QuicListener {
         let certificates = relay.certificates(&self.tls)?;
         let certificates =
             certificates.ok_or_else(|| failed(io::Error::other("QUIC needs a certificate")))?;
-        let (sockets, address) = Udp::bind(&self.listen, relay.config.shards)?;
-        let reset_key = self.reset_key(address).map_err(failed)?;
+        let shards = relay.config.shards;
+        let first = listen::bind_with(&self.listen, |address| Udp::bind(address, shards))?;
+        let address = first.1;
+        let further = listen::further(&self.listen, address).flat_map(|other| Udp::bind(other, shards));
+        let keyed = [first]
+            .into_iter()
+            .chain(further)
+            .map(|(sockets, address)| Ok((sockets, self.reset_key(address)?)));
+        let bound = keyed.collect::<io::Result<Vec<_>>>().map_err(failed)?;
         let limit = self
             .application
             .limit
@@ -124,12 +132,14 @@ impl Transport for QuicListener {
             half_open: HalfOpenLimit::new(limit.ceiling, false, u64::MAX),
             handshakes: ConnectionLimit::new(None),
             limit,
-            stats: sockets.iter().map(|_| Stats::default()).collect(),
-            forwarded: sockets.iter().map(|_| AtomicUsize::new(0)).collect(),
+            stats: (0..shards).map(|_| Stats::default()).collect(),
+            forwarded: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
             config: Arc::new(self),
         });
-        for (shard, udp) in sockets.into_iter().enumerate() {
-            relay.quic[shard].push(Port::new(profile.clone(), shard, udp, &reset_key));
+        for (sockets, reset_key) in bound {
+            for (shard, udp) in sockets.into_iter().enumerate() {
+                relay.quic[shard].push(Port::new(profile.clone(), shard, udp, &reset_key));
+            }
         }
         Ok(address)
     }

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 /// A chunk ends with the message that exceeds this.
 const CHUNK_BYTES: usize = 4096;
-/// What the library may buffer beyond what is in flight.
-const BURST_BYTES: u64 = 1 << 20;
+/// What the library may buffer beyond what is in flight, and the same while outbound memory is short.
+const BURST_BYTES: [u64; 2] = [1 << 20, 32 << 10];
 /// Stream priorities. Group streams have 0.
 const CONTROL_PRIORITY: i32 = 1;
 const MEDIA_PRIORITY: i32 = 2;
@@ -346,12 +346,18 @@ impl Output {
     }
 
     /// Hands the library what it takes. Returns the bytes written.
-    pub(super) fn write(&mut self, quic: &mut Connection, outbox: &mut Outbox, framed: &mut Framed) -> usize {
+    pub(super) fn write(
+        &mut self,
+        quic: &mut Connection,
+        outbox: &mut Outbox,
+        framed: &mut Framed,
+        is_memory_short: bool,
+    ) -> usize {
         // Like a TCP send buffer, it grows with the path: a peer that acknowledges nothing holds little.
         let in_flight = quic.congestion_state().window().min(self.send_window);
         let window = match self.carries_media {
             true => in_flight + u64::from(crate::driver::UNSENT_BYTES),
-            false => 2 * in_flight + BURST_BYTES,
+            false => 2 * in_flight + BURST_BYTES[usize::from(is_memory_short)],
         };
         quic.set_send_window(window.min(self.send_window));
         let mut bytes = 0;

@@ -272,7 +272,12 @@ impl<D: Driver> ShardIo<D> {
             let shed =
                 conn.outbox.expire_media(self.now.mono_ms) + link.output.expire_media(self.now.mono_ms);
             self.metrics.media_shed.add(shed as u64);
-            let bytes = link.output.write(&mut link.quic, &mut conn.outbox, framed);
+            let bytes = link.output.write(
+                &mut link.quic,
+                &mut conn.outbox,
+                framed,
+                self.shared.outbound_limit.is_short(),
+            );
             conn.holding.on_streams = link.output.shared as u32;
             (!link.quic.is_closed()).then_some((bytes, link.output.has_backlog()))
         });

@@ -1,6 +1,5 @@
 //! One shard's UDP socket: batched receives with GRO, sends with GSO.
 
-use crate::{BindError, listen};
 use bytes::BytesMut;
 use quinn_proto::{EcnCodepoint, Transmit};
 use quinn_udp::{RecvMeta, UdpSocketState};
@@ -38,13 +37,11 @@ pub(super) struct Udp {
 
 impl Udp {
     /// Binds one socket per shard to the same address, which no other process may be using.
-    pub(super) fn bind(listen: &str, shards: usize) -> Result<(Vec<Self>, SocketAddr), BindError> {
-        listen::bind_with(listen, |address| {
-            // Without SO_REUSEPORT this fails if the port is in use, and port 0 yields one that nobody shares.
-            let address = UdpSocket::bind(address)?.local_addr()?;
-            let sockets: io::Result<_> = (0..shards).map(|_| Self::open(address)).collect();
-            Ok((sockets?, address))
-        })
+    pub(super) fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Self>, SocketAddr)> {
+        // Without SO_REUSEPORT this fails if the port is in use, and port 0 yields one that nobody shares.
+        let address = UdpSocket::bind(address)?.local_addr()?;
+        let sockets: io::Result<_> = (0..shards).map(|_| Self::open(address)).collect();
+        Ok((sockets?, address))
     }
 
     fn open(address: SocketAddr) -> io::Result<Self> {

@@ -74,6 +74,40 @@ fn a_write_to_a_vanished_peer_does_not_restart_its_time() {
     assert_eq!(activity(&mut live), 0);
 }
 
+/// As behind a proxy that feeds a slow line from its own buffer. It takes as long as the kernel's user timeout.
+#[test]
+fn a_live_reader_whose_window_stays_closed_is_kept() {
+    let served = served(1, |_| {});
+    let mut client = member(&served);
+    say(&mut client, "flood 1500");
+    let patience = Duration::from_millis(crate::liveness::DEAD_AFTER_MS + 5_000);
+    // Without events to wait for, only a reset ends this early.
+    let mut reset = [rustix::event::PollFd::new(
+        tcp(&client),
+        rustix::event::PollFlags::empty(),
+    )];
+    assert_eq!(
+        rustix::event::poll(&mut reset, Some(&patience.try_into().unwrap())),
+        Ok(0)
+    );
+    assert_eq!(served.relay().metrics().connections, 1);
+    for _ in 0..1500 {
+        assert_eq!(heard(&mut client).len(), 10_000);
+    }
+}
+
+#[test]
+fn at_the_limit_a_reader_that_has_stopped_makes_room() {
+    let served = served(1, |policy| policy.dead_after_ms = 600);
+    let mut stopped = member(&served);
+    say(&mut stopped, "flood 1500");
+    let end = Instant::now() + Duration::from_secs(60);
+    while served.try_client().is_err() {
+        assert!(Instant::now() < end);
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
 #[test]
 fn part_of_a_message_is_activity() {
     let served = Served::new();

@@ -1,5 +1,5 @@
-//! One io_uring with a pool of receive slots, as operations that are safe to use: with its pool the only module of this
-//! crate that may hold unsafe code. What has to be true for it:
+//! One io_uring with a pool of receive slots, as operations that are safe to use: with its pool and [`crate::tcp_state`]
+//! the only module of this crate that may hold unsafe code. What has to be true for it:
 //!
 //! - *Memory the kernel reads or writes during one call* (payloads to send and their headers, a descriptor's number) is
 //!   borrowed for a call that returns only when the kernel has answered every entry that names it ([`Ring::send_each`],
@@ -14,7 +14,7 @@
 
 mod pool;
 
-use crate::driver::{TcpState, UNSENT_BYTES};
+use crate::driver::UNSENT_BYTES;
 use crate::locked;
 use bytes::BytesMut;
 use io_uring::types::{CancelBuilder, Fd, Fixed, SubmitArgs, Timespec};
@@ -482,30 +482,4 @@ impl Drop for Ring {
             mem::forget(mem::replace(&mut self.pool, Pool::none()));
         }
     }
-}
-
-/// Asks the kernel about a TCP socket. All drivers use it; it is here with the crate's other unsafe code.
-pub(crate) fn tcp_state(socket: &impl AsRawFd) -> Option<TcpState> {
-    let (socket, mut unsent, mut length) = (
-        socket.as_raw_fd(),
-        0 as libc::c_int,
-        size_of::<libc::tcp_info>() as libc::socklen_t,
-    );
-    // SAFETY: it consists of integers.
-    let mut info: libc::tcp_info = unsafe { mem::zeroed() };
-    // SAFETY: the first call writes one int through its pointer, the second at most `length` bytes.
-    let is_known = unsafe {
-        libc::ioctl(socket, libc::SIOCOUTQNSD as _, &raw mut unsent) == 0
-            && libc::getsockopt(
-                socket,
-                libc::IPPROTO_TCP,
-                libc::TCP_INFO,
-                (&raw mut info).cast(),
-                &raw mut length,
-            ) == 0
-    };
-    is_known.then_some(TcpState {
-        unsent: usize::try_from(unsent).ok()?,
-        silent_ms: info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into(),
-    })
 }

@@ -108,7 +108,7 @@ impl World<'_> {
 
     fn write(&mut self, link: &mut Link) {
         link.output
-            .write(&mut link.quic, &mut self.outbox, &mut self.framed);
+            .write(&mut link.quic, &mut self.outbox, &mut self.framed, false);
     }
 
     /// The client reads every stream that it does not stall.

@@ -1,0 +1,59 @@
+//! What the kernel knows of a TCP peer, and how long it waits for one.
+
+#![allow(unsafe_code)]
+
+use libc::{IPPROTO_TCP, c_int, socklen_t};
+use std::os::fd::RawFd;
+
+/// Since Linux 6.15.
+const TCP_RTO_MAX_MS: c_int = 44;
+
+/// A connected socket as the kernel sees it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TcpState {
+    /// Bytes that it has taken and could not send yet.
+    pub(crate) unsent: usize,
+    /// Data, or more than one probe of a closed window, is not acknowledged.
+    pub(crate) is_unanswered: bool,
+    /// Time since the peer's last data or acknowledgement.
+    pub(crate) silent_ms: u64,
+}
+
+/// `None` if the kernel does not say.
+pub(crate) fn of(socket: RawFd) -> Option<TcpState> {
+    let (mut unsent, mut length): (c_int, _) = (0, size_of::<libc::tcp_info>() as socklen_t);
+    // SAFETY: it consists of integers.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    // SAFETY: the first call writes one int through its pointer, the second at most `length` bytes.
+    let is_known = unsafe {
+        libc::ioctl(socket, libc::SIOCOUTQNSD as _, &raw mut unsent) == 0
+            && libc::getsockopt(
+                socket,
+                IPPROTO_TCP,
+                libc::TCP_INFO,
+                (&raw mut info).cast(),
+                &raw mut length,
+            ) == 0
+    };
+    is_known.then_some(TcpState {
+        unsent: usize::try_from(unsent).ok()?,
+        is_unanswered: info.tcpi_unacked > 0 || info.tcpi_probes > 1,
+        silent_ms: info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into(),
+    })
+}
+
+/// Turns the user timeout off, and has a closed window probed at least every `probe_ms` where the kernel can.
+pub(crate) fn wait_for_reader(socket: RawFd, probe_ms: u64) {
+    for (option, value) in [(libc::TCP_USER_TIMEOUT, 0), (TCP_RTO_MAX_MS, probe_ms as c_int)] {
+        // SAFETY: the call reads one int through the pointer.
+        unsafe {
+            libc::setsockopt(
+                socket,
+                IPPROTO_TCP,
+                option,
+                (&raw const value).cast(),
+                size_of::<c_int>() as socklen_t,
+            )
+        };
+    }
+}
