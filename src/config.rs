@@ -26,14 +26,13 @@ mod tests;
 mod typed;
 
 pub use environment::Environment;
-pub(crate) use kind::{Database, HostPort, Storage};
+pub(crate) use kind::{Database, HostPort, Storage, Value};
 pub(crate) use report::report;
 pub(crate) use rules::{other_listeners, readable};
 pub(crate) use table::Key;
 pub(crate) use typed::path_argument;
 
 use crate::handoff::HandoffKey;
-use kind::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -223,6 +222,11 @@ impl Config {
             warnings.push("WEALD_RELAY_HOSTNAME is not set: invitations point to localhost (systemd ignores the first line of an \
                  environment file that starts with a byte order mark)".to_owned());
         }
+        if self.push_register_url().is_some_and(|url| url.contains('?'))
+            && !self.is_stated(Key::PushRegisterUrl)
+        {
+            warnings.push("WEALD_RELAY_PUSH_URL has a query, which devices get as part of the derived registration URL: set WEALD_RELAY_PUSH_REGISTER_URL".to_owned());
+        }
         let after_address = self.hostname().rsplit(']').next().unwrap_or_default();
         if let Some((_, port)) = after_address.split_once(':')
             && !matches!(port.parse::<u16>(), Ok(1..))
@@ -233,6 +237,11 @@ impl Config {
             );
         }
         warnings
+    }
+
+    /// The listen addresses that were stated.
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = Key> {
+        table::keys().filter(|key| self.is_stated(*key) && matches!(self.value(*key), Value::HostPort(_)))
     }
 
     /// The hostname and the configured paths, which log lines may show.

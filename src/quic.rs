@@ -3,6 +3,8 @@
 pub(crate) mod report;
 pub(crate) mod settings;
 
+use crate::config::Value;
+use crate::config::table::Kind;
 use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::logging::Safe;
@@ -45,7 +47,11 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
     for (name, profile) in settings::profiles(config) {
         let listen = match profile.is_set(Key::QuicListen) {
             true => profile.address(Key::QuicListen).to_string(),
-            false => setup.relay.local_addr().to_string(),
+            false => format!(
+                "{}:{}",
+                config.address(Key::Listen).host,
+                setup.relay.local_addr().port()
+            ),
         };
         let mut listener = QuicListener::new(listen, setup.tls.clone(), Application::weald());
         listener.name = name.into();
@@ -71,6 +77,26 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
                     Key::QuicListen.name()
                 )));
             }
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a hub that listens on one of Weald's UDP ports.
+pub(crate) fn check_ports(config: &Config) -> Result<(), Failure> {
+    let hub = crate::federation::quic_address(config)
+        .filter(|_| config.on(Key::Federation) && why_off(config).is_none());
+    let Some(Ok(Value::HostPort(hub))) = hub.map(|address| Kind::HostPort.parse(&address)) else {
+        return Ok(());
+    };
+    for (_, profile) in settings::profiles(config) {
+        let key = settings::listen(&profile);
+        if profile.address(key).overlaps(&hub) {
+            return Err(Failure::config(format!(
+                "{} must be another address than {}, where QUIC is on",
+                Key::FederationListenQuic.name,
+                key.name
+            )));
         }
     }
     Ok(())

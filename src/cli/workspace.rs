@@ -76,6 +76,9 @@ fn new_workspace(config: &Config, name: &str, out: &mut Output<'_>) -> Result<()
             refuse_beside_a_relay(config)?;
             // An invite into a store that no relay will ever open is of no use: its maker should see where it is.
             let _ = writeln!(std::io::stderr(), "drover: {}", stopped_store(config, is_new));
+            for warning in config.warnings(true) {
+                crate::logging::complain(format_args!("warning: {warning}"));
+            }
             let minted = workspace::mint_stopped(
                 &*database::stores(&store).control,
                 &realm,

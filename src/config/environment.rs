@@ -68,7 +68,10 @@ pub(super) fn check_aliases(environment: &Environment, section: &Section) -> Res
 }
 
 fn unknown(name: &str, nearest: &str) -> ConfigError {
-    ConfigError::of_name(name, &format!("is not a setting; did you mean {nearest}?"))
+    match name.trim() == nearest {
+        true => ConfigError::of_name(nearest, "has a blank between its name and the ="),
+        false => ConfigError::of_name(name, &format!("is not a setting; did you mean {nearest}?")),
+    }
 }
 
 /// The full name of a setting that is closest to a misspelt one.

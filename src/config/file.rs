@@ -77,6 +77,15 @@ impl Stated {
         let sections = || SECTIONS.iter().filter(|section| section.table == name);
         if sections().next().is_none() {
             let key = keys().find(|key| key.name == name);
+            let is_near = |table: &&str| strsim::damerau_levenshtein(table, &name.to_ascii_lowercase()) <= 2;
+            if value.is_table()
+                && let Some(table) = SECTIONS.iter().map(|section| section.table).find(is_near)
+            {
+                return Err(format!(
+                    "has a table [{}]; did you mean [{table}]?",
+                    name.escape_debug()
+                ));
+            }
             // `[tls] cert_file` means `tls_cert_file`.
             let joined = value
                 .as_table()

@@ -51,7 +51,8 @@ fn shown(config: &Config, key: Key) -> String {
         "SMTP_URL" if config.is_set(key) => "[set, and unused: this relay sends no mail]".to_owned(),
         "MAX_CONCURRENT_CALLS" if !config.on(Key::Calls) => "unset, calls off".to_owned(),
         "PUSH_URL" | "PUSH_REGISTER_URL" if !config.on(Key::Push) => "unset, push off".to_owned(),
-        "PUSH_REGISTER_URL" => plain(config.push_register_url().as_deref().unwrap_or("unset")),
+        "PUSH_URL" => without_secrets(config.text(key).unwrap_or("unset")),
+        "PUSH_REGISTER_URL" => without_secrets(config.push_register_url().as_deref().unwrap_or("unset")),
         "LIVE_FANOUT" if config.text(key) == Some("process") => "process".to_owned(),
         "STORAGE_URL" => plain(&config.storage().to_string()),
         "DROVER_SHARDS" => config.shards().to_string(),
@@ -68,6 +69,16 @@ fn shown(config: &Config, key: Key) -> String {
             (Value::Database(_) | Value::Key(_), Shown::Plain) => "[set, not printed]".to_owned(),
         },
     }
+}
+
+/// A URL without its query and credentials.
+fn without_secrets(url: &str) -> String {
+    let (url, query) = url
+        .split_once('?')
+        .map_or((url, ""), |(url, _)| (url, "?[not printed]"));
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    plain(&url.replacen(authority, host, 1)) + query
 }
 
 /// Free text on one line.

@@ -48,7 +48,11 @@ fn holds_data(key: Key, value: &Value) -> bool {
     match value {
         Value::Text(path) if key == Key::DataDir => {
             let folder = Path::new(path);
-            Embedded::is_in(&folder.join("store")) || folder.join("operator.key").exists()
+            let mut entries = folder.read_dir().into_iter().flatten().flatten();
+            Embedded::is_in(&folder.join("store"))
+                || folder.join("operator.key").exists()
+                // A federation gateway's.
+                || entries.any(|entry| entry.path().join("journal").exists())
         }
         Value::Text(path) => matches!(key.kind, Kind::Path) && Path::new(path).exists(),
         Value::Database(Database::Embedded(folder)) => Embedded::is_in(folder),
@@ -184,5 +188,11 @@ mod tests {
             Ok(Value::Text(literal))
         );
         assert!(warnings[0].starts_with("DROVER_DATA_DIR "));
+
+        let literal = format!("{}/gateway ", parent.path().display());
+        let edge = Path::new(&literal).join("edge-alpha");
+        std::fs::create_dir_all(&edge).unwrap();
+        std::fs::write(edge.join("journal"), "").unwrap();
+        assert_eq!(typed(Key::DataDir, &literal), Ok(Value::Text(literal)));
     }
 }

@@ -20,6 +20,8 @@ use drover_client::federation::{Edge, Event};
 use drover_engine::core::budget::LogThrottle;
 use drover_storage::folder::Anchor;
 use rustix::fs::Access;
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{self, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -45,10 +47,9 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     options.agents = agents;
     // An escape such as \u00e9 is up to three times as long as its character.
     let command_bytes_max = 4 * options.envelope_bytes_max as usize;
-    let http = config.is_set(Key::FederationEdgeListen).then(|| {
-        settings::require_loopback(config, Key::FederationEdgeListen, "it has no authentication")?;
-        serve::listen_http(config.address(Key::FederationEdgeListen))
-    });
+    let http = config
+        .is_set(Key::FederationEdgeListen)
+        .then(|| serve::listen_http(settings::edge_listen(config)?));
     let (socket, address) = http.transpose()?.unzip();
 
     let id = identity.edge_id().to_owned();
@@ -61,7 +62,14 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
             "no journal found: starting empty. If this gateway has run before, stop it and check DROVER_DATA_DIR and its mount");
     }
     let edge = &Edge::start(identity, trust, &folder, options).await?;
-    let anchor = Anchor::shown_as(&folder, &config.data_dir())
+    // The journal itself is replaced by each compaction.
+    let witness = folder.join("anchor");
+    let anchor = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&witness)
+        .and_then(|_| Anchor::shown_as(&witness, &config.data_dir()))
         .map(Arc::new)
         .map_err(|error| Failure::unavailable(format!("{}: {error}", folder.display())))?;
     tokio::spawn(watch_folder(anchor.clone()));

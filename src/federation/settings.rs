@@ -1,5 +1,6 @@
 //! The settings of the hub and the gateway.
 
+use crate::config::HostPort;
 use crate::config::table::*;
 use drover_client::federation::{Options, files};
 use drover_engine::federation as hub;
@@ -88,6 +89,22 @@ fn check_files(config: &Config) -> Result<(), ConfigError> {
     edge(config).map(drop)
 }
 
+/// What would stop a gateway. `drover serve` does not read these settings.
+pub(crate) fn gateway_faults(config: &Config) -> impl Iterator<Item = String> {
+    let listen = config
+        .is_set(Key::FederationEdgeListen)
+        .then(|| edge_listen(config).err());
+    [listen.flatten(), edge(config).err()]
+        .into_iter()
+        .flatten()
+        .map(|error| format!("a gateway would not start: {error}"))
+}
+
+pub(super) fn edge_listen(config: &Config) -> Result<&HostPort, ConfigError> {
+    require_loopback(config, Key::FederationEdgeListen, "it has no authentication")?;
+    Ok(config.address(Key::FederationEdgeListen))
+}
+
 /// Why an edge could not use the hub's URL.
 pub(super) fn hub_url_fault(trust: &Trust) -> Option<String> {
     let error = drover_client::federation::Link::check_url(trust.hub()?.1).err()?;
@@ -110,7 +127,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
-pub(super) fn require_loopback(config: &Config, key: Key, because: &str) -> Result<(), ConfigError> {
+fn require_loopback(config: &Config, key: Key, because: &str) -> Result<(), ConfigError> {
     let host = config.address(key).host.trim_matches(['[', ']']);
     let loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     if loopback || config.on(Key::FederationAllowInsecure) {
@@ -123,7 +140,7 @@ pub(super) fn require_loopback(config: &Config, key: Key, because: &str) -> Resu
     ))
 }
 
-pub(super) fn quic_address(config: &Config) -> Option<String> {
+pub(crate) fn quic_address(config: &Config) -> Option<String> {
     let text = config
         .text(Key::FederationListenQuic)
         .filter(|text| *text != "off")?;

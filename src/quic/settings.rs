@@ -91,6 +91,15 @@ pub(super) fn profiles(config: &Config) -> Vec<(&str, Config)> {
         .collect()
 }
 
+/// The setting that holds a profile's address.
+pub(super) fn listen(profile: &Config) -> Key {
+    if profile.is_set(Key::QuicListen) {
+        Key::QuicListen
+    } else {
+        Key::Listen
+    }
+}
+
 fn check(config: &Config) -> Result<(), ConfigError> {
     if config.word(Key::Quic) == "on" && config.word(Key::Tls) == "off" {
         return Err(ConfigError::of_key(
@@ -104,20 +113,13 @@ fn check(config: &Config) -> Result<(), ConfigError> {
             "must be unset with WEALD_RELAY_PROFILE=hosted",
         ));
     }
-    let listen = |profile: &Config| {
-        profile
-            .address(if profile.is_set(Key::QuicListen) {
-                Key::QuicListen
-            } else {
-                Key::Listen
-            })
-            .clone()
-    };
     let profiles = profiles(config);
     for (at, (name, profile)) in profiles.iter().enumerate().skip(1) {
-        let is_taken = profiles[..at]
-            .iter()
-            .any(|(_, other)| listen(other).overlaps(&listen(profile)));
+        let is_taken = profiles[..at].iter().any(|(_, other)| {
+            other
+                .address(listen(other))
+                .overlaps(profile.address(listen(profile)))
+        });
         let what = match *name {
             DEFAULT => "is reserved: its settings belong under [quic]",
             _ if is_taken || !profile.is_set(Key::QuicListen) => "needs a `listen` address of its own",

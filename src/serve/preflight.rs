@@ -6,6 +6,7 @@ use drover_storage::Store;
 use drover_storage::embedded::Embedded;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
+use std::net::ToSocketAddrs as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +21,9 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
             drover_transport::Certificates::inspect(cert.as_ref(), key.as_ref(), config.hostname());
         warnings.extend(inspected.map_err(|error| super::bind_failure(error.into()))?);
     }
+    crate::quic::check_ports(config)?;
+    warnings.extend(crate::federation::gateway_faults(config));
+    warnings.extend(unresolved(config));
     // Only a warning: the service may run as another user than this check.
     warnings.extend(check_owners(config).err().map(|failure| failure.message));
     let key_file = config
@@ -50,6 +54,20 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     Ok(warnings)
 }
 
+/// Listeners whose name has no address. Only a warning: the service may run where it has one.
+fn unresolved(config: &Config) -> impl Iterator<Item = String> {
+    config.listeners().filter_map(|key| {
+        let address = config.address(key);
+        let error = (address.host.trim_matches(['[', ']']), address.port)
+            .to_socket_addrs()
+            .err()?;
+        Some(format!(
+            "{}: the start would fail to look up {address}: {error}",
+            key.name
+        ))
+    })
+}
+
 fn lacks_directory_sync(folder: &Path) -> Option<String> {
     let path = std::path::absolute(folder).ok()?;
     let error = drover_storage::folder::sync(path.ancestors().find(|path| path.exists())?).err()?;
@@ -78,6 +96,9 @@ pub(super) fn before_start(config: &Config, serves_weald: bool) -> Result<(), Fa
     check_folders(config)?;
     check_owners(config)?;
     other_listeners(config, !serves_weald)?;
+    if serves_weald {
+        crate::quic::check_ports(config)?;
+    }
     for warning in config.warnings(serves_weald) {
         tracing::warn!("{warning}");
     }

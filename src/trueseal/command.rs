@@ -60,6 +60,11 @@ impl Command {
             Action::Pubkey => key_file::read_or_create(&config)?.public().to_string(),
             Action::Address { host } => {
                 let key = key_file::read_or_create(&config)?.public();
+                if host.is_none() && !config.is_stated(Key::Hostname) {
+                    crate::logging::complain(
+                        "warning: the address names localhost: pass a host, or set WEALD_RELAY_HOSTNAME",
+                    );
+                }
                 // Parsed, since the host name of Weald may carry a port of its own.
                 let named = format!(
                     "trueseal://{key}@{}",
