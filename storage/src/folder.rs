@@ -12,11 +12,13 @@ pub(crate) const MOVED: &str = "its folder was moved away or replaced";
 
 /// Notices when a path stops naming the folder that was opened. Open files would still accept writes then, but the
 /// next start would not find them.
+///
+/// It watches a file in the folder if there is one that stays for good. That also notices an archive unpacked over it.
 pub struct Anchor {
     path: PathBuf,
     /// The folder that log lines name. They may show only configured paths.
     shown: PathBuf,
-    /// Kept open, so that no other folder can get its inode.
+    /// The folder, or its watched file. Kept open, so that nothing else can get its inode.
     pub(crate) file: File,
     identity: (u64, u64),
     is_away: AtomicBool,
@@ -24,14 +26,14 @@ pub struct Anchor {
 
 impl Anchor {
     /// For a subfolder of the store.
-    pub(crate) fn new(path: &Path) -> io::Result<Self> {
-        Self::shown_as(path, path.parent().unwrap_or(path))
+    pub(crate) fn new(folder: &Path) -> io::Result<Self> {
+        Self::shown_as(&folder.join("SYNCED"), folder.parent().unwrap_or(folder))
     }
 
     /// Watches `path`, and names `shown` in the log.
     ///
     /// # Errors
-    /// If the folder cannot be opened.
+    /// If it cannot be opened.
     pub fn shown_as(path: &Path, shown: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let opened = file.metadata()?;
@@ -50,7 +52,7 @@ impl Anchor {
         let folder = self.shown.display();
         match (self.is_away.swap(is_away, Ordering::Relaxed), is_away) {
             (false, true) => {
-                tracing::error!(%folder, "the store's folder was moved or replaced: writes are refused until it is back")
+                tracing::error!(%folder, "the store's folder was moved or replaced: writes are refused until it is back. If its files were overwritten, restart")
             }
             (true, false) => tracing::info!(%folder, "the store's folder is back"),
             _ => {}

@@ -514,6 +514,28 @@ fn numbers_of_entries_are_not_believed() {
 }
 
 #[test]
+fn files_that_are_replaced_within_the_folder_take_nothing() {
+    let home = tempfile::tempdir().expect("temporary folder");
+    let store = Embedded::open(home.path()).expect("opens");
+    append(&store, 0, 1, 10).expect("appends");
+    // As tar and rsync do.
+    for entry in [LOG, CONTROL]
+        .iter()
+        .flat_map(|part| fs::read_dir(home.path().join(part)).expect("lists"))
+    {
+        let (path, copy) = (entry.expect("an entry").path(), home.path().join("copy"));
+        if path.is_file() {
+            fs::copy(&path, &copy)
+                .and_then(|_| fs::rename(&copy, &path))
+                .expect("replaces");
+        }
+    }
+    assert_eq!(append(&store, 0, 2, 10), Err(StoreError::NotCommitted));
+    assert_eq!(put(&store, "x"), Err(StoreError::NotCommitted));
+    assert!(!store.healthy());
+}
+
+#[test]
 fn a_folder_that_is_moved_or_replaced_takes_nothing_until_it_is_back() {
     let parent = tempfile::tempdir().expect("temporary folder");
     let [home, away] = ["store", "away"].map(|name| parent.path().join(name));
