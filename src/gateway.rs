@@ -5,9 +5,14 @@
 mod tests;
 
 use bytes::Bytes;
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, maybe_done},
+};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::http::{Extensions, HeaderMap, Request, Response, header};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use hyper_util::client::legacy::connect::{HttpConnector, HttpInfo, capture_connection};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -16,9 +21,12 @@ use std::collections::VecDeque;
 use std::error::Error as _;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 use tokio::time::{sleep, timeout};
+use tower_service::Service;
 
 /// Time to open a TCP connection, divided among the addresses of the host.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -55,12 +63,48 @@ pub(crate) enum Error {
 #[derive(Clone)]
 pub(crate) struct BodyLost;
 
-type Http = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+type Http = Client<HttpsConnector<HttpConnector<Resolver>>, Full<Bytes>>;
+
+/// The system's addresses for a name, rotated once for each failure to connect. The connector itself moves on only from
+/// an address that takes no TCP connection, not from one that fails in the TLS handshake.
+#[derive(Clone, Default)]
+struct Resolver {
+    rotation: Arc<AtomicUsize>,
+}
+
+impl Resolver {
+    fn rotate(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let first = self.rotation.load(Relaxed) % addresses.len().max(1);
+        addresses.rotate_left(first);
+        addresses
+    }
+}
+
+impl Service<Name> for Resolver {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = std::io::Error;
+    type Future = BoxFuture<'static, std::io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        let resolver = self.clone();
+        async move {
+            Ok(resolver
+                .rotate(GaiResolver::new().call(name).await?.collect())
+                .into_iter())
+        }
+        .boxed()
+    }
+}
 
 /// A client with its connection pool. It runs on the caller's tokio runtime.
 pub(crate) struct Gateway {
     pooled: Http,
     unpooled: Http,
+    resolver: Resolver,
     /// Local addresses of the connections that have answered, oldest first.
     answered: Mutex<VecDeque<SocketAddr>>,
 }
@@ -81,7 +125,8 @@ impl Gateway {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let mut tcp = HttpConnector::new();
+        let resolver = Resolver::default();
+        let mut tcp = HttpConnector::new_with_resolver(resolver.clone());
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT));
@@ -105,6 +150,7 @@ impl Gateway {
         Ok(Self {
             pooled: builder.build(connector.clone()),
             unpooled: builder.pool_max_idle_per_host(0).build(connector),
+            resolver,
             answered: Mutex::default(),
         })
     }
@@ -115,12 +161,21 @@ impl Gateway {
         request: Request<Bytes>,
         deadline: Duration,
     ) -> Result<Response<Bytes>, Error> {
-        match self.attempt(&self.pooled, request.clone(), deadline).await {
+        let attempt = async |client| {
+            let rotation = self.resolver.rotation.load(Relaxed);
+            let result = self.attempt(client, request.clone(), deadline).await;
+            if matches!(result, Err(Error::Connect)) {
+                // Requests that failed side by side move on by one address together.
+                self.resolver.rotation.fetch_max(rotation + 1, Relaxed);
+            }
+            result
+        };
+        match attempt(&self.pooled).await {
             Err(Error::Connect) => sleep(RECONNECT_PAUSE).await,
             Err(Error::NotProcessed) => {}
             done => return done,
         }
-        self.attempt(&self.unpooled, request, deadline).await
+        attempt(&self.unpooled).await
     }
 
     async fn attempt(
@@ -130,7 +185,10 @@ impl Gateway {
         deadline: Duration,
     ) -> Result<Response<Bytes>, Error> {
         let mut connection = capture_connection(&mut request);
-        let mut response = pin!(client.request(request.map(Full::new)));
+        let mut response = pin!(maybe_done(client.request(request.map(Full::new))));
+        // A connection that is there at the first poll was idle in the pool, though it may never have been used.
+        _ = response.as_mut().now_or_never();
+        let was_idle = connection.connection_metadata().is_some();
         let expired = async {
             let connected = async { drop(connection.wait_for_connection_metadata().await) };
             if timeout(CONNECT + deadline, connected).await.is_err() {
@@ -143,11 +201,15 @@ impl Gateway {
             }
             Error::NoResponse
         };
-        let (mut head, body) = tokio::select! {
+        tokio::select! {
             biased;
-            response = &mut response => response.map_err(|error| self.classify(&error))?.into_parts(),
+            () = &mut response => {}
             error = expired => return Err(error),
-        };
+        }
+        let response = response.take_output().ok_or(Error::NoResponse)?;
+        let (mut head, body) = response
+            .map_err(|error| self.classify(&error, was_idle))?
+            .into_parts();
         if let Some(local) = local_address(&head.extensions) {
             let mut answered = self.answered();
             answered.retain(|other| *other != local);
@@ -170,14 +232,15 @@ impl Gateway {
         self.answered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn classify(&self, error: &legacy::Error) -> Error {
+    fn classify(&self, error: &legacy::Error, was_idle: bool) -> Error {
         let Some(connected) = error.connect_info() else {
             return Error::Connect;
         };
         let mut extras = Extensions::new();
         connected.get_extras(&mut extras);
         // A pooled connection that ends instead of answering was closed while the request was on its way.
-        let is_reused = local_address(&extras).is_some_and(|local| self.answered().contains(&local));
+        let is_reused =
+            was_idle || local_address(&extras).is_some_and(|local| self.answered().contains(&local));
         let not_processed = std::iter::successors(error.source(), |cause| (*cause).source()).any(|cause| {
             if let Some(error) = cause.downcast_ref::<h2::Error>() {
                 error.is_remote()

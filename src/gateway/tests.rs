@@ -46,6 +46,49 @@ async fn only_a_reused_connection_that_closes_is_retried() {
     }
 }
 
+#[tokio::test]
+async fn a_pooled_connection_that_has_never_answered_counts_as_reused() {
+    let (listener, request) = listen().await;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            read_request(&mut stream).await;
+            stream
+                .write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n")
+                .await
+                .unwrap();
+            let _ = stream.read_u8().await;
+        }
+    });
+    let gateway = Gateway::new(Options::default()).unwrap();
+    for _ in 0..4 {
+        assert_eq!(
+            gateway.post(request.clone(), PATIENCE).await.unwrap().status(),
+            202
+        );
+        gateway.answered().clear();
+        // Lets the connection return to the pool.
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn after_a_silent_tls_handshake_the_next_address_comes_first() {
+    let (silent, _) = listen().await;
+    let request = Request::post(format!("https://{}/", silent.local_addr().unwrap()));
+    let (gateway, request) = (
+        Gateway::new(Options::default()).unwrap(),
+        request.body(Bytes::new()).unwrap(),
+    );
+    let post = || gateway.post(request.clone(), Duration::ZERO);
+    assert!(matches!(
+        tokio::join!(post(), post()),
+        (Err(Error::Connect), Err(Error::Connect))
+    ));
+    let addresses = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    // Two attempts each.
+    assert_eq!(gateway.resolver.rotate(addresses.into())[0].port(), 3);
+}
+
 /// Serves one HTTP/2 connection, handing every request to `answer`.
 async fn serve_h2(listener: &TcpListener, answer: fn(h2::server::SendResponse<Bytes>)) {
     let stream = listener.accept().await.unwrap().0;

@@ -228,7 +228,11 @@ impl Pusher {
                     if let Some(forget) = self.unregistered.get() {
                         forget(notification);
                     }
-                    return count(&self.counts.unregistered);
+                    let total = self.counts.unregistered.fetch_add(1, Ordering::Relaxed) + 1;
+                    return tracing::info!(
+                        total,
+                        "skald: the push service no longer knows a device: its token is removed"
+                    );
                 }
                 Ok(Verdict::Failed { why, retry_after }) => (why, retry_after),
                 Err(error) => (format!("{error:#}"), None),
