@@ -39,7 +39,7 @@ impl<T: fmt::Display> fmt::Display for Safe<T> {
 const FLUSH: Duration = Duration::from_secs(1);
 
 static STDOUT: LazyLock<Queue> = LazyLock::new(|| {
-    let output: Box<dyn Write + Send> = match ON_STDERR.get() {
+    let output: Box<dyn std::os::fd::AsFd + Send> = match ON_STDERR.get() {
         Some(()) => Box::new(io::stderr()),
         None => Box::new(io::stdout()),
     };

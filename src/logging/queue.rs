@@ -1,6 +1,9 @@
 //! A bounded queue and a thread between the program and an output that may block.
 
-use std::io::{self, ErrorKind, Write};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -22,7 +25,7 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Starts the writer. Once the queue is empty again after a loss, it calls `report` with the number of lines lost.
-    pub(super) fn start(mut out: impl Write + Send + 'static, report: impl Fn(u64) + Send + 'static) -> Self {
+    pub(super) fn start(out: impl AsFd + Send + 'static, report: impl Fn(u64) + Send + 'static) -> Self {
         let (items, queued) = sync_channel(LINES_MAX);
         let queue = Self {
             items,
@@ -35,7 +38,7 @@ impl Queue {
                 for item in std::iter::once(first).chain(queued.try_iter()) {
                     match item {
                         Item::Line(line) => {
-                            last = out.write_all(&line).map_err(|error| error.kind());
+                            last = write_all(&out, &line).map_err(|errno| errno.kind());
                             lost.fetch_add(last.is_err().into(), Relaxed);
                         }
                         Item::Flush(done) => drop(done.send(last.map_err(io::Error::from))),
@@ -73,6 +76,19 @@ impl Queue {
     }
 }
 
+/// Waits for room also on an output that another process has made non-blocking.
+fn write_all(out: impl AsFd, mut line: &[u8]) -> Result<(), Errno> {
+    while !line.is_empty() {
+        match rustix::io::write(&out, line) {
+            Ok(written) => line = &line[written..],
+            Err(Errno::AGAIN) => _ = poll(&mut [PollFd::new(&out, PollFlags::OUT)], None),
+            Err(Errno::INTR) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -80,6 +96,7 @@ mod tests {
     #[test]
     fn a_full_pipe_blocks_nobody_and_the_loss_is_reported() {
         let (mut reader, writer) = io::pipe().unwrap();
+        rustix::io::ioctl_fionbio(&writer, true).unwrap();
         let (report, reports) = std::sync::mpsc::channel();
         let queue = Queue::start(writer, move |lost| report.send(lost).unwrap());
         (0..10_000).for_each(|_| queue.push(&[b'x'; 1000]));
@@ -87,7 +104,7 @@ mod tests {
         let lost = queue.lost();
         drop(queue);
         let written = io::copy(&mut reader, &mut io::sink()).unwrap() / 1000;
-        assert!(lost > 0);
+        assert!(lost > 0 && written >= LINES_MAX as u64);
         assert_eq!((written + lost, reports.iter().sum()), (10_000, lost));
     }
 }
