@@ -15,7 +15,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use drover_client::wire::error::Code;
 use drover_client::wire::id::GroupId;
 use drover_client::{
-    Client, Connection, Cursor, Endpoint, Event, Founding, Hello, Identity, InviteLink, RelayUrl,
+    Client, Connection, Cursor, Dialer, Endpoint, Event, Founding, Hello, Identity, InviteLink, RelayUrl,
     Reservation, SealedEnvelope, Subscription, Workspace, invites, joining,
 };
 use relay::Relay;
@@ -239,8 +239,7 @@ async fn publish(
     let mut draft = workspace.draft();
     change(&mut draft);
     let set = draft.sign(signer)?;
-    workspace
-        .publish(client, set)
+    Dialer::retry(async || workspace.publish(client, set.clone()).await)
         .await
         .context("publishing an access set")?;
     Ok(())
@@ -276,19 +275,23 @@ async fn invite(
         update_pub: [7; 32],
         bundles: vec![bundle],
     };
-    let issued = invites::create_invite(desk, issuer, &draft)
+    let issued = Dialer::retry(async || invites::create_invite(desk, issuer, &draft).await)
         .await
         .context("creating an invite")?;
-    let mut door = Connection::open(relay).await?;
-    let seat = Reservation::reserve(&mut door, issued.token, &issued.code, guest)
-        .await
-        .context("reserving")?;
-    let bundles = seat.bundles(&mut door, group).await?;
-    seat.commit(&mut door, group).await.context("committing")?;
-    Connection::connect(relay, guest, &Hello::groups([group]))
-        .await?
-        .close()
-        .await;
+    let mut nonce = drover_wire::id::Nonce(Default::default());
+    getrandom::fill(&mut nonce.0)?;
+    let bundles = Dialer::retry(async || {
+        let mut door = Connection::open(relay).await?;
+        let seat = Reservation::reserve_as(&mut door, issued.token, &issued.code, guest, nonce).await?;
+        Ok((seat.bundles(&mut door, group).await?, seat, door))
+    });
+    let (bundles, seat, door) = bundles.await.context("reserving")?;
+    door.close().await;
+    let committed = Dialer::retry(async || {
+        seat.commit(&mut Connection::open(relay).await?, group).await?;
+        Connection::connect(relay, guest, &Hello::groups([group])).await
+    });
+    committed.await.context("committing")?.close().await;
     Ok(bundles.first().map_or(0, |b| b.ct.len()))
 }
 

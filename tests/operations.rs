@@ -3,6 +3,8 @@
 
 #[path = "operations/commands.rs"]
 mod commands;
+#[path = "operations/interruptions.rs"]
+mod interruptions;
 #[path = "operations/mistakes.rs"]
 mod mistakes;
 #[path = "operations/proxies.rs"]

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use drover_wire::quic::Features;
+use drover_wire::weald::error::Class;
 use futures_util::future::{Either, select};
 use tokio::time::timeout;
 
@@ -90,19 +91,28 @@ impl Dialer {
         upgrade::explain(error, self.server_text())
     }
 
-    /// Opens a connection and drops it. For a command that should fail early, but not for a proxy's passing error page.
+    /// Runs `attempt`, and up to three times more while it fails in a way that may pass. For a command that should end if
+    /// the relay is down, but not for a proxy's passing error page. `attempt` must be safe to repeat.
     ///
     /// # Errors
-    /// The explained failure. Unless it is [final](Error::is_final) or a timeout, it is retried three times first.
-    pub async fn probe(&self) -> Result<(), String> {
+    /// The last failure, or at once a [final](Error::is_final) one or a refusal outside the class `retry`.
+    pub async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
         let (mut backoff, mut retries) = (Backoff::default(), 0..3);
-        while let Err(error) = self.dial(Features::NONE).await {
-            if error.is_final() || matches!(error, Error::Timeout) || retries.next().is_none() {
-                return Err(self.explain(&error));
+        let may_pass = |error: &Error| {
+            !error.is_final()
+                && error
+                    .refusal()
+                    .is_none_or(|refusal| refusal.class() == Class::Retry)
+        };
+        loop {
+            match attempt().await {
+                Err(error) if may_pass(&error) && retries.next().is_some() => {
+                    tokio::time::sleep(backoff.next(error.retry_after_s().map(|seconds| seconds.min(5))))
+                        .await;
+                }
+                result => return result,
             }
-            tokio::time::sleep(backoff.next(error.retry_after_s().map(|seconds| seconds.min(5)))).await;
         }
-        Ok(())
     }
 
     /// A copy with a memory of its own.

@@ -1,9 +1,12 @@
 //! Founding a workspace on a fresh relay with its bootstrap invite (docs/protocol/invites.md).
 
-use drover_wire::id::{GroupId, Hash, PublicKey, Token};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use drover_wire::id::{GroupId, Hash, Nonce, PublicKey, Token};
 
 use crate::access::{self, SetDraft, Workspace};
 use crate::connection::{Connection, Hello};
+use crate::dialer::Dialer;
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::joining::{InviteLink, Reservation, genesis_fingerprint, invite_record};
@@ -12,7 +15,7 @@ use crate::transport::Endpoint;
 /// Everything the founder decides. The whole takes one connection and has to end within ten minutes of the reservation.
 #[derive(Debug)]
 pub struct Founding {
-    endpoint: Endpoint,
+    dialer: Dialer,
     token: Token,
     code: String,
     fingerprint: Option<Hash>,
@@ -20,13 +23,15 @@ pub struct Founding {
     groups: Vec<GroupId>,
     members: Vec<PublicKey>,
     quorum: Option<(u8, Vec<PublicKey>)>,
+    /// What an attempt published without getting an answer.
+    unconfirmed: Mutex<Option<Workspace>>,
 }
 
 impl Founding {
     /// With the link and the code the relay printed, and the group that becomes the workspace's root.
     pub fn new(endpoint: impl Into<Endpoint>, link: &InviteLink, code: &str, root: GroupId) -> Self {
         Self {
-            endpoint: endpoint.into(),
+            dialer: Dialer::new(endpoint),
             token: link.token,
             code: code.to_owned(),
             fingerprint: None,
@@ -34,7 +39,15 @@ impl Founding {
             groups: Vec::new(),
             members: Vec::new(),
             quorum: None,
+            unconfirmed: Mutex::default(),
         }
+    }
+
+    /// Connects with this dialer, which can then [explain](Dialer::explain) a failure.
+    #[must_use]
+    pub fn dialer(mut self, dialer: Dialer) -> Self {
+        self.dialer = dialer;
+        self
     }
 
     /// The genesis fingerprint the operator read to the founder: a relay whose invite another key signed is left.
@@ -74,7 +87,20 @@ impl Founding {
     /// [`Error::SetConflict`] when the workspace was founded already; [`Error::Protocol`] when the fingerprint differs;
     /// connection failures.
     pub async fn found(&self, founder: &Identity, recovery: &PublicKey) -> Result<Workspace, Error> {
-        let mut connection = Connection::open(&self.endpoint).await?;
+        let unconfirmed = self.unconfirmed().clone();
+        if let Some(workspace) = unconfirmed {
+            let mut connection = Connection::open_with(&self.dialer).await?;
+            connection
+                .authenticate(founder, &Hello::groups([self.root]))
+                .await?;
+            let head = access::access_state(&mut connection).await?.head;
+            connection.close().await;
+            if head.is_some_and(|(_, digest)| digest == workspace.head().digest()) {
+                self.unconfirmed().take();
+                return Ok(workspace);
+            }
+        }
+        let mut connection = Connection::open_with(&self.dialer).await?;
         if let Some(expected) = self.fingerprint {
             let record = invite_record(&mut connection, self.token).await?;
             if record.is_none_or(|record| genesis_fingerprint(&record.issuer) != expected) {
@@ -83,7 +109,15 @@ impl Founding {
                 ));
             }
         }
-        Reservation::reserve(&mut connection, self.token, &self.code, founder).await?;
+        // The same in every attempt, so that a repeated one finds its own seat.
+        let mut nonce = Nonce(Default::default());
+        let mut hasher = blake3::Hasher::new_derive_key("drover founding nonce");
+        hasher
+            .update(&founder.seed())
+            .update(&self.token.0)
+            .finalize_xof()
+            .fill(&mut nonce.0);
+        Reservation::reserve_as(&mut connection, self.token, &self.code, founder, nonce).await?;
         let mut groups = vec![self.root];
         groups.extend(self.groups.iter().filter(|group| **group != self.root));
         connection.authenticate(founder, &Hello::groups(groups)).await?;
@@ -100,10 +134,16 @@ impl Founding {
         for member in &self.members {
             draft.add(member);
         }
-        let set = draft.sign(founder)?;
-        access::publish(&mut connection, &set, None).await?;
+        let workspace = Workspace::new(state.salt, draft.sign(founder)?);
+        *self.unconfirmed() = Some(workspace.clone());
+        access::publish(&mut connection, workspace.head(), None).await?;
+        self.unconfirmed().take();
         // The founding session stays limited, so the caller connects anew.
         connection.close().await;
-        Ok(Workspace::new(state.salt, set))
+        Ok(workspace)
+    }
+
+    fn unconfirmed(&self) -> MutexGuard<'_, Option<Workspace>> {
+        self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -138,17 +138,17 @@ impl DeviceArgs {
             )
         };
         let device = self.load(tls).map_err(hint)?;
-        // For when no relay knows this key.
-        let discard_new = || drop(is_new.then(|| fs::remove_file(&self.device)));
-        let reached = Dialer::new(device.endpoint.clone()).probe().await;
-        reached
-            .inspect_err(|_| discard_new())
-            .map_err(Failure::unavailable)?;
-        let client = device.connect(&invite).await.map_err(|error| {
-            if error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_)) {
-                discard_new();
+        let dialer = Dialer::new(device.endpoint.clone());
+        let client = device.connect(&dialer, &invite).await.map_err(|error| {
+            let is_refused = error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_));
+            // No relay knows this key.
+            if is_new && (is_refused || dialer.transport().is_none()) {
+                _ = fs::remove_file(&self.device);
             }
-            failure(error)
+            match error {
+                Error::Unavailable { .. } => Failure::unavailable(dialer.explain(&error)),
+                error => failure(error),
+            }
         })?;
         let bar = Progress::new(label);
         let transfer = Transfer::new(device.group)
@@ -159,25 +159,33 @@ impl DeviceArgs {
 }
 
 impl Device {
-    async fn connect(&self, invite: &[String]) -> Result<Client, Error> {
-        let mut founded = Ok(());
+    async fn connect(&self, dialer: &Dialer, invite: &[String]) -> Result<Client, Error> {
+        let mut refused = None;
         if let [link, code] = invite {
-            let founding = Founding::new(self.endpoint.clone(), &link.parse()?, code, self.group);
-            match founding
-                .found(&self.identity, &Identity::generate().public())
-                .await
-            {
+            let founding =
+                Founding::new(self.endpoint.clone(), &link.parse()?, code, self.group).dialer(dialer.clone());
+            let recovery = Identity::generate().public();
+            match Dialer::retry(async || founding.found(&self.identity, &recovery).await).await {
                 // An earlier run of the same command may have used the invite.
-                Err(error) if error.code() == Some(Code::SeatsExhausted) => founded = Err(error),
+                Err(error) if error.code() == Some(Code::SeatsExhausted) => refused = Some(error),
+                Err(Error::SetConflict { .. }) => {}
                 other => drop(other?),
             }
         }
-        // Fails at once where a `Client` would keep retrying.
-        let first = Connection::connect(&self.endpoint, &self.identity, &Hello::groups([self.group])).await;
-        let mut first = first.map_err(|error| founded.err().unwrap_or(error))?;
-        if !invite.is_empty() {
-            retention::publish_control(&mut first, &self.control()).await?;
-        }
+        // Fails where a `Client` would keep retrying.
+        let first = Dialer::retry(async || {
+            let mut first = Connection::open_with(dialer).await?;
+            first
+                .authenticate(&self.identity, &Hello::groups([self.group]))
+                .await?;
+            if !invite.is_empty() {
+                retention::publish_control(&mut first, &self.control()).await?;
+            }
+            Ok(first)
+        });
+        let first = first
+            .await
+            .map_err(|error| refused.filter(|_| error.refusal().is_some()).unwrap_or(error))?;
         first.close().await;
         Client::builder(self.endpoint.clone(), self.identity.clone())
             .groups([self.group])
@@ -241,7 +249,7 @@ pub(super) fn put(args: &DeviceArgs, file: &Path, out: &mut Output<'_>) -> Resul
         let (device, mut client, transfer) = args.connect("uploading").await?;
         let hash = transfer.upload(&mut client, file).await.map_err(failure)?;
         drop(transfer);
-        if !device.claim(&mut client, hash).await.map_err(failure)? {
+        if !Dialer::retry(async || device.claim(&mut client, hash).await).await.map_err(failure)? {
             let _ = writeln!(io::stderr(), "drover: this device cannot add to the group's manifest; the object expires unless a manifest names it");
         }
         client.close().await;

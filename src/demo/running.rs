@@ -2,9 +2,9 @@
 
 use super::{Sealer, invite, publish};
 use crate::output::Output;
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use drover_client::wire::id::GroupId;
-use drover_client::{Client, Cursor, Endpoint, Founding, Identity, RelayUrl, Tls, joining::pasted};
+use drover_client::{Client, Cursor, Dialer, Endpoint, Founding, Identity, RelayUrl, Tls, joining::pasted};
 use std::io::Write;
 use std::path::Path;
 
@@ -30,13 +30,13 @@ pub(super) async fn show(
     let [laptop, phone, recovery, group] = [(); 4].map(|()| Identity::generate());
     let group = GroupId(group.public().0);
 
-    drover_client::Dialer::new(relay.clone())
-        .probe()
-        .await
-        .map_err(anyhow::Error::msg)?;
-    let founding = Founding::new(relay.clone(), &link, &code, group);
-    let founded = founding.found(&laptop, &recovery.public()).await;
-    let mut workspace = founded.context("founding the workspace (an invite works only once)")?;
+    let dialer = Dialer::new(relay.clone());
+    let founding = Founding::new(relay.clone(), &link, &code, group).dialer(dialer.clone());
+    let founded = Dialer::retry(async || founding.found(&laptop, &recovery.public()).await).await;
+    let mut workspace = founded.map_err(|error| match error.refusal() {
+        Some(_) => anyhow!("founding the workspace (an invite works only once): {error}"),
+        None => anyhow!(dialer.explain(&error)),
+    })?;
     writeln!(out, "The laptop founded the workspace.")?;
 
     let mut sender = Client::builder(relay.clone(), laptop.clone())

@@ -10,10 +10,11 @@ use crate::options::{Options, Transport};
 use drover_client::Tls;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 pub(crate) use tls::unchecked_tls;
 use tls_stream::TlsStream;
@@ -137,12 +138,18 @@ impl Target {
         &self.authority
     }
 
-    /// Its address.
-    pub(crate) fn address(&self) -> io::Result<std::net::SocketAddr> {
-        let mut addresses = self.authority.to_socket_addrs()?;
-        addresses
-            .next()
-            .ok_or_else(|| io::Error::other("the relay has no address"))
+    /// Its address: of several, the first that takes a TCP connection. That is found out once.
+    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
+        static CHOSEN: Mutex<BTreeMap<String, SocketAddr>> = Mutex::new(BTreeMap::new());
+        if let Ok(address) = self.authority.parse() {
+            return Ok(address);
+        }
+        let mut chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(address) = chosen.get(&self.authority) {
+            return Ok(*address);
+        }
+        let address = first_to_answer(&Vec::from_iter(self.authority.to_socket_addrs()?))?;
+        Ok(*chosen.entry(self.authority.clone()).or_insert(address))
     }
 
     /// The path of the upgrade request.
@@ -157,7 +164,7 @@ impl Target {
             let link = quic::Quic::connect(self, address, features).doing("connect")?;
             return Ok(Link::Quic(Box::new(link)));
         }
-        self.secure(TcpStream::connect(address).doing("connect")?)
+        self.secure(TcpStream::connect_timeout(&address, SETUP_TIMEOUT).doing("connect")?)
     }
 
     /// A link over this TCP connection, with TLS if the relay has it.
@@ -191,6 +198,22 @@ impl Target {
             .map_or(&*self.authority, |(host, _)| host);
         host.trim_matches(['[', ']'])
     }
+}
+
+/// Gives each address 250 ms, and then each a longer time. If none answers, the first one's failure is left to its user.
+fn first_to_answer(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
+    let answering = [250, 3000]
+        .into_iter()
+        .filter(|_| addresses.len() > 1)
+        .find_map(|ms| {
+            addresses
+                .iter()
+                .find(|address| TcpStream::connect_timeout(address, Duration::from_millis(ms)).is_ok())
+        });
+    answering
+        .or(addresses.first())
+        .copied()
+        .ok_or_else(|| io::Error::other("the relay has no address"))
 }
 
 /// One connection's bytes.

@@ -1,0 +1,67 @@
+//! Commands whose connection to the relay breaks once, at every step in turn.
+
+use crate::assert_ends;
+use crate::relay::Relay;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::thread;
+
+/// Forwards to the relay, but drops its answer number `cut` with that connection. Returns its URL and the count of answers.
+fn cutting_proxy(relay: &Relay, cut: usize) -> (String, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("ws://{}", listener.local_addr().unwrap());
+    let (address, answers) = (relay.address(), Arc::new(AtomicUsize::new(0)));
+    let counted = answers.clone();
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let (mut relay, answers) = (TcpStream::connect(&address).unwrap(), counted.clone());
+            let (mut from, mut to) = (client.try_clone().unwrap(), relay.try_clone().unwrap());
+            thread::spawn(move || {
+                let _ = io::copy(&mut from, &mut to);
+                to.shutdown(Shutdown::Write)
+            });
+            thread::spawn(move || {
+                let mut answer = vec![0; 65_536];
+                while let Ok(length @ 1..) = relay.read(&mut answer)
+                    && answers.fetch_add(1, SeqCst) != cut
+                    && client.write_all(&answer[..length]).is_ok()
+                {}
+                client.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    (url, answers)
+}
+
+fn survives_every_cut(command: &str) {
+    let mut relay = Relay::start(&[]);
+    relay.set("DROVER_PUBLIC_URL", &format!("http://{}", relay.address()));
+    relay.kill_and_restart();
+    for cut in 0.. {
+        let banner = relay.command(&["workspace", "new", &format!("cut{cut}")]);
+        std::fs::write(relay.data.path().join("invite.log"), &banner).unwrap();
+        let invite = crate::relay::banner(&Vec::from_iter(banner.lines().map(String::from))).unwrap();
+        let (url, answers) = cutting_proxy(&relay, cut);
+        let command = command
+            .replace("URL", &url)
+            .replace("DEVICE", &format!("{cut}.json"))
+            .replace("INVITE", &format!("{} {}", invite.link, invite.code));
+        println!("answer {cut} is lost");
+        assert_ends(&mut relay.prepare(&Vec::from_iter(command.split(' '))), 0, "");
+        if answers.load(SeqCst) <= cut {
+            return assert!(cut > 8);
+        }
+    }
+}
+
+#[test]
+fn put() {
+    survives_every_cut("put blob.key --url URL --device DEVICE --invite INVITE");
+}
+
+#[test]
+fn demo() {
+    survives_every_cut("demo --relay URL --bootstrap-from-log invite.log");
+}
