@@ -93,6 +93,8 @@ async fn pipes_are_limited_in_number_message_size_and_rate() {
         "the burst is one second's worth"
     );
     ends[0].send(vec![0; 101]).await.unwrap();
+    let closed = format!("{:?}", soon(ends[0].receive()).await);
+    assert!(closed.contains("Some(1009)"), "{closed}");
     assert_closed(ends).await;
     spliced(&home, 3).await;
 }

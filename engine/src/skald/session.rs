@@ -252,9 +252,13 @@ impl Context<'_> {
             End::Evicted => (CloseReason::Evicted, 1000),
             End::Shutdown => (CloseReason::Shutdown, 1001),
         };
-        // A pipe gives no reason.
-        self.fx
-            .close_with(conn, how, reason, if session.is_pipe { 1000 } else { status });
+        // A pipe gives no reason for a refusal.
+        let status = if session.is_pipe && status != 1009 {
+            1000
+        } else {
+            status
+        };
+        self.fx.close_with(conn, how, reason, status);
         Some(session)
     }
 }
