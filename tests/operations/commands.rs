@@ -313,3 +313,22 @@ fn mistaken_scheme_trust_and_public_url_are_explained() {
     );
     assert_ends(put("wss").args(["--ca", &files[0]]), 69, &hint);
 }
+
+#[test]
+fn conform_accepts_the_high_numbers_of_a_restored_relay() {
+    let mut relay = Relay::start(&[]);
+    relay.command(&["export", "relay.tar"]);
+    relay.kill();
+    relay.command(&["import", "--replace", "relay.tar"]);
+    relay.restart();
+    let url = relay.url().to_string();
+    relay.command(&[
+        "conform",
+        &url,
+        "--only",
+        "send.seq",
+        "--invite",
+        &relay.link,
+        &relay.code,
+    ]);
+}

@@ -29,7 +29,8 @@ pub enum Stop {
 }
 
 /// Why a step fails at the relay's connection limit, which breaks no rule.
-pub(crate) const FULL: &str = "the relay is full or stopping (HTTP 503); check its connection limit";
+pub(crate) const FULL: &str =
+    "the relay is full, stopping, or down behind its proxy (HTTP 503); check it and its connection limit";
 
 pub(crate) fn fail<T>(why: impl Into<String>) -> Result<T, Stop> {
     Err(Stop::Failed(why.into()))
