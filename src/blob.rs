@@ -203,17 +203,26 @@ impl Media {
             objects_deleted: AtomicU64::new(0),
             uploads_aborted: AtomicU64::new(0),
         });
-        setup
-            .running
-            .directory
-            .attach_blobs(media.clone().for_shards(config));
+        setup.running.directory.attach_blobs(
+            media
+                .clone()
+                .for_shards(config, !setup.running.operator_key.is_shared),
+        );
         Ok(Box::new(setup.running.media.get_or_init(|| media).clone()))
     }
 
-    fn for_shards(self: Arc<Self>, config: &Config) -> Blobs {
+    fn for_shards(self: Arc<Self>, config: &Config, may_delete: bool) -> Blobs {
         let media = self.clone();
         let mut blobs = Blobs::new(move |job, completion| {
             let poster = media.clone();
+            // A copy of a running relay's store knows nothing of the objects that were uploaded or claimed since.
+            let job = match job {
+                Job::Delete(_) | Job::DeleteIdleParts(_) if !may_delete => {
+                    let failed = completion.mail(drover_storage::blob::Output::Failed);
+                    return poster.post(failed);
+                }
+                job => job,
+            };
             media
                 .objects
                 .submit(job, move |output| poster.post(completion.mail(output)));

@@ -108,7 +108,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            logging::complain(&failure);
+            logging::complain(format_args!("{failure}{}", failure.hint()));
             ExitCode::from(failure.code)
         }
     }

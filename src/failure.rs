@@ -16,6 +16,19 @@ impl Failure {
         i32::from(self.code)
     }
 
+    /// What to do about a cause that any path can have, and that is the sandbox's rather than the disk's.
+    pub(crate) fn hint(&self) -> &'static str {
+        match self
+            .message
+            .contains(&std::io::Error::from(rustix::io::Errno::ROFS).to_string())
+        {
+            true => {
+                "\nUnder systemd, add the folder to the unit's ReadWritePaths=; in a container, use a volume."
+            }
+            false => "",
+        }
+    }
+
     /// 1: it ran, and found something wrong.
     pub(crate) fn found(message: impl Into<String>) -> Self {
         Self {

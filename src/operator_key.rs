@@ -1,8 +1,8 @@
-//! `operator.key` in the data folder: made anew at every start, readable by the relay's own user only. Whoever can read
+//! `operator.key` in the data folder: made anew at a start, readable by the relay's own user only. Whoever can read
 //! the data folder may mint a workspace on the running relay; nobody else can, whatever the private listener is
 //! reachable from.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -13,11 +13,38 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(NAME)
 }
 
-/// Makes a key and puts it in place of the last one. Only the process that holds the store may do so.
+/// The key of a running relay.
+pub(crate) struct Held {
+    pub(crate) key: String,
+    /// Another relay, with another store, was already running on this data folder.
+    pub(crate) is_shared: bool,
+    /// Its shared lock tells the next relay so.
+    _file: File,
+}
+
+/// Makes a new key, unless a running relay uses the present one.
 ///
 /// # Errors
 /// When the folder can't be written, or the system gives no randomness.
-pub(crate) fn renew(data_dir: &Path) -> io::Result<String> {
+pub(crate) fn hold(data_dir: &Path) -> io::Result<Held> {
+    let is_shared =
+        File::open(path(data_dir)).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)));
+    let key = if is_shared {
+        read(data_dir)?
+    } else {
+        renew(data_dir)?
+    };
+    let file = File::open(path(data_dir))?;
+    // Not every file system has locks.
+    let _ = file.try_lock_shared();
+    Ok(Held {
+        key,
+        is_shared,
+        _file: file,
+    })
+}
+
+fn renew(data_dir: &Path) -> io::Result<String> {
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(io::Error::other)?;
     let key = blake3::Hash::from(random).to_hex().to_string();

@@ -32,6 +32,8 @@ pub(crate) struct Running {
     pub(crate) config: Config,
     /// The build's digest.
     pub(crate) digest: String,
+    /// Declared before the store, so that it is released first: a successor must not find it in use.
+    pub(crate) operator_key: crate::operator_key::Held,
     /// When it began to serve.
     pub(crate) started: SystemTime,
     /// `None` before it starts and once it drains.
@@ -73,6 +75,7 @@ impl Running {
     pub(crate) fn new(
         config: Config,
         digest: String,
+        operator_key: crate::operator_key::Held,
         store: Arc<dyn Store>,
         directory: Arc<Directory>,
         ringer: Option<Arc<Ringer>>,
@@ -80,6 +83,7 @@ impl Running {
         Self {
             config,
             digest,
+            operator_key,
             started: SystemTime::now(),
             relay: RwLock::new(None),
             services: OnceLock::new(),

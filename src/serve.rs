@@ -176,11 +176,22 @@ impl Server {
             listening => listening?,
         };
 
-        let key = operator_key::renew(&config.data_dir());
+        let key = operator_key::hold(&config.data_dir());
         let key =
             key.map_err(|error| Failure::unavailable(format!("operator.key in DROVER_DATA_DIR: {error}")))?;
+        if key.is_shared {
+            tracing::warn!(folder = %config.data_dir().display(),
+                "another relay is running on this DROVER_DATA_DIR: give each its own. This one deletes no media objects, since they may be the other's");
+        }
         let public = bound.local_addr();
-        let running = Arc::new(Running::new(config, digest, store, directory, ringer.clone()));
+        let running = Arc::new(Running::new(
+            config,
+            digest,
+            key,
+            store,
+            directory,
+            ringer.clone(),
+        ));
         let setup = Setup {
             running: &running,
             relay: &mut bound,
@@ -210,7 +221,7 @@ impl Server {
         }
         logging::flush();
         // Until here, who asks the private listener waits: whoever gets an answer finds the line above in the log.
-        let router = private::router(running.clone(), &key);
+        let router = private::router(running.clone(), &running.operator_key.key);
         let (end_surface, ended) = oneshot::channel();
         let surface = tokio::spawn(private::listener::serve(
             listener,

@@ -77,6 +77,7 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
         Ok(())
     });
     let saved = saved.map_err(store_failure)?;
+    warn_if_temporary(config, to);
     let damage = match saved.damage.is_empty() {
         true => String::new(),
         false => format!("damaged or missing in the old store:\n{}", listed(&saved.damage)),
@@ -92,6 +93,21 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
         how_to_start(to)
     ));
     Ok(())
+}
+
+/// Warns of a copy that will not outlive the relay's data.
+pub(crate) fn warn_if_temporary(config: &Config, copy: &Path) {
+    let kind = |path: &Path| rustix::fs::statfs(path).ok().map(|system| system.f_type);
+    // TMPFS_MAGIC and OVERLAYFS_SUPER_MAGIC.
+    let place = match kind(copy).filter(|copy| Some(*copy) != kind(&config.data_dir())) {
+        Some(0x0102_1994) => "in memory (tmpfs) and is lost at a restart",
+        Some(0x794c_7630) => "in the container's own file system and is lost with the container",
+        _ => return,
+    };
+    crate::logging::complain(format_args!(
+        "warning: {} is {place}: move it to a disk or a volume",
+        copy.display()
+    ));
 }
 
 /// A line for whoever has made a store in this folder.

@@ -60,6 +60,7 @@ pub(super) fn read_consistently<T>(
             data_dir.lock().map_err(failed)?;
             let folder = std::path::absolute(config.data_dir().join(SNAPSHOT)).map_err(failed)?;
             let _ = fs::remove_dir_all(&folder);
+            crate::serve::preflight::check_owner(&folder, rustix::fs::Access::WRITE_OK, 2)?;
             let read = snapshot(config, &folder).map(|store| reader(&store, Source::Frozen));
             let _ = fs::remove_dir_all(&folder);
             read

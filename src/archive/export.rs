@@ -54,7 +54,11 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
             return export.write(&mut File::create(path).map_err(unwritable)?);
         }
         // A link stays, and its target is replaced.
-        Location::File(path) => export.replace(&fs::canonicalize(path).unwrap_or_else(|_| path.clone()))?,
+        Location::File(path) => {
+            let bytes = export.replace(&fs::canonicalize(path).unwrap_or_else(|_| path.clone()))?;
+            crate::store_check::warn_if_temporary(config, path);
+            bytes
+        }
         Location::S3 { bucket, key } => {
             let mut staged = tempfile::tempfile().map_err(unwritable)?;
             let bytes = export.write_verified(&staged)?;

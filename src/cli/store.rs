@@ -89,11 +89,13 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     if existed || !Embedded::is_in(&folder) {
         return Err(Failure::output(format!(
             "the relay wrote the copy, but it is not visible at {}: the relay has its own view of the file system \
-             (PrivateTmp, a container). Choose a folder that both see, such as {}",
+             (PrivateTmp, a container). Choose a folder that both see: /var/lib/drover-snapshots/NAME with the supplied \
+             unit, or {}",
             folder.display(),
             config.data_dir().join("snapshots/NAME").display()
         )));
     }
+    store_check::warn_if_temporary(config, &folder);
     store_check::tell_snapshot(&copied, &folder, out)
 }
 

@@ -79,7 +79,7 @@ fn reload(config: &Config) {
     }
     tracing::info!(
         log_level = new.word(Key::LogLevel),
-        "SIGHUP: reloaded the log level"
+        "SIGHUP: reloaded the log level; changes to the environment need a restart"
     );
 }
 

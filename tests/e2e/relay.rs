@@ -259,20 +259,21 @@ impl Relay {
 
     /// A document of the private listener.
     pub(crate) fn private(&self, path: &str) -> String {
-        self.private_with(path, "")
+        self.private_with("GET", path, "")
     }
 
     /// The same for whoever has this token.
     pub(crate) fn private_as(&self, token: &str, path: &str) -> String {
-        self.private_with(path, &format!("Authorization: Bearer {token}\r\n"))
+        self.private_with("GET", path, &format!("Authorization: Bearer {token}\r\n"))
     }
 
-    fn private_with(&self, path: &str, header: &str) -> String {
+    /// Any request without a body.
+    pub(crate) fn private_with(&self, method: &str, path: &str, header: &str) -> String {
         use std::io::Write;
         let mut stream = std::net::TcpStream::connect(&self.private).unwrap();
         write!(
             stream,
-            "GET {path} HTTP/1.1\r\nHost: relay\r\n{header}Connection: close\r\n\r\n"
+            "{method} {path} HTTP/1.1\r\nHost: relay\r\n{header}Connection: close\r\n\r\n"
         )
         .unwrap();
         let mut answer = String::new();

@@ -283,3 +283,114 @@ fn a_clash_with_the_default_port_names_both_settings() {
         );
     }
 }
+
+#[test]
+fn a_copy_in_memory_gets_a_warning() {
+    let relay = Relay::start(&[]);
+    let kind = |path: &std::path::Path| rustix::fs::statfs(path).unwrap().f_type;
+    let memory = tempfile::tempdir_in("/dev/shm").ok();
+    let Some(memory) = memory.filter(|memory| kind(memory.path()) != kind(relay.data.path())) else {
+        return println!("skipped: needs /dev/shm, and the temporary directory on a disk");
+    };
+    let archive = memory.path().join("relay.tar");
+    assert_ends(relay.prepare(&["export"]).arg(archive), 0, "lost at a restart");
+}
+
+#[test]
+fn a_copy_started_beside_its_relay_leaves_its_key_and_objects_alone() {
+    let mut live = Relay::start(&[]);
+    live.set("DROVER_PUBLIC_URL", &format!("http://{}", live.address()));
+    live.kill_and_restart();
+    let url = live.url().to_string();
+    let put = |file| live.command(&["put", file, "--url", &url, "--invite", &live.link, &live.code]);
+    put("blob.key");
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("copy").display().to_string();
+    live.command(&["snapshot", &store]);
+    let unknown_to_the_copy = put("operator.key");
+
+    let copy = Relay::start_without_invite(&[
+        ("DROVER_DATA_DIR", live.data.path().to_str().unwrap()),
+        ("WEALD_RELAY_DATABASE_URL", &format!("file://{store}")),
+        ("WEALD_RELAY_GC_MIN_OBJECT_AGE_SECONDS", "0"),
+        ("WEALD_RELAY_OPERATOR_TOKEN", "token"),
+    ]);
+    assert!(copy.has_said("another relay is running on this DROVER_DATA_DIR"));
+    // The first passes after a restore delete nothing anyway.
+    for _ in 0..6 {
+        let answer = copy.private_with("POST", "/gc/sweep", "Authorization: Bearer token\r\n");
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    }
+    live.command(&["workspace", "list"]);
+    live.command(&["get", unknown_to_the_copy.trim(), "--url", &url]);
+}
+
+#[test]
+fn the_check_knows_what_stops_a_gateway_or_a_listener() {
+    let relay = Relay::start(&[("WEALD_RELAY_TLS", "dev")]);
+    for (name, value, code, said) in [
+        (
+            "DROVER_FEDERATION_EDGE_LISTEN",
+            "0.0.0.0:7791",
+            0,
+            "must be a loopback",
+        ),
+        (
+            "DROVER_FEDERATION_CA_FILE",
+            "missing.pem",
+            0,
+            "a gateway would not start",
+        ),
+        ("DROVER_DATA_DIR ", "data", 78, "has a blank"),
+    ] {
+        assert_ends(relay.prepare(&["--check-config"]).env(name, value), code, said);
+    }
+    relay.command(&["federation", "keygen", "main", "--key-file", "main.key"]);
+    let edge = relay.command(&["federation", "keygen", "edge", "--key-file", "edge.key"]);
+    let trust = [("DROVER_FEDERATION_TRUST_FILE", "trust.json")];
+    assert_ends(
+        relay
+            .prepare(&["federation", "trust", "add", "edge", edge.trim()])
+            .envs(trust),
+        0,
+        "",
+    );
+    let hub = [
+        ("DROVER_FEDERATION", "on"),
+        ("DROVER_FEDERATION_KEY_FILE", "main.key"),
+        ("DROVER_FEDERATION_LISTEN_QUIC", &relay.address()),
+    ];
+    assert_ends(
+        relay.prepare(&["--check-config"]).envs(trust).envs(hub),
+        78,
+        "where QUIC is on",
+    );
+    fs::write(relay.data.path().join("relay.toml"), "[Relay]\nshards = 1").unwrap();
+    assert_ends(
+        &mut relay.prepare(&["--check-config"]),
+        78,
+        "did you mean [relay]?",
+    );
+}
+
+#[test]
+fn a_key_in_the_push_url_is_not_printed() {
+    let mut relay = Relay::start(&[]);
+    relay.set("WEALD_RELAY_PUSH", "on");
+    relay.set("WEALD_RELAY_PUSH_URL", "https://push.example/v1/wake?key=hunter2");
+    let report = relay.command(&["--check-config"]);
+    assert!(report.contains("https://push.example/v1/wake") && !report.contains("hunter2"));
+    assert_ends(&mut relay.prepare(&["--check-config"]), 0, "has a query");
+}
+
+#[test]
+fn an_invite_to_localhost_gets_a_warning() {
+    let mut relay = Relay::start(&[]);
+    relay.kill();
+    let mut new = relay.prepare(&["workspace", "new", "other"]);
+    assert_ends(
+        new.env_remove("WEALD_RELAY_HOSTNAME"),
+        0,
+        "WEALD_RELAY_HOSTNAME is not set",
+    );
+}
