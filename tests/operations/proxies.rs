@@ -35,7 +35,10 @@ fn conform_through(command: &str, config: &str, trust: (&str, &str), relay_has_t
     let address = free_address();
     let host = address.replace("127.0.0.1", "localhost");
     let config = config
-        .replace("listen [::]:443 ssl;", "")
+        .lines()
+        .filter(|line| !line.contains("[::]:443") && !line.ends_with(" haproxy"))
+        .map(|line| format!("{line}\n"))
+        .collect::<String>()
         .replace("relay.example:443", &host)
         .replace("listen 443", &format!("listen {address}"))
         .replace("bind :443", &format!("bind {address}"))
