@@ -172,3 +172,23 @@ async fn json_keys_are_sorted() {
     ready.sort_all_objects();
     assert_eq!(served, ready.to_string());
 }
+
+#[tokio::test]
+async fn localhost_listens_on_all_its_addresses() {
+    use std::net::{ToSocketAddrs as _, UdpSocket};
+    let (mut relay, dialer) = start(&[]).await;
+    let port = dialer.address.port();
+    relay.set("WEALD_RELAY_LISTEN", &format!("localhost:{port}"));
+    relay.kill_and_restart();
+    for address in ("localhost", port).to_socket_addrs().unwrap() {
+        assert!(UdpSocket::bind(address).is_err(), "nobody listens on {address}");
+    }
+    dialer.session(Features::ALL).await.sync().await;
+    assert_eq!(
+        relay
+            .private("/metrics")
+            .matches("\ndrover_quic_connections{")
+            .count(),
+        1
+    );
+}

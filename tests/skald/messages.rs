@@ -156,6 +156,36 @@ async fn a_recipient_that_does_not_read_stalls_nobody_and_loses_nothing_stored()
 }
 
 #[tokio::test]
+async fn a_backlog_may_outlast_the_idle_timeout_only_while_it_drains() {
+    let settings = [
+        ("DROVER_SKALD_IDLE_TIMEOUT_SECS", "4"),
+        ("DROVER_SKALD_PING_INTERVAL_SECS", "1"),
+    ];
+    let mut home = Home::new(&settings).await;
+    let (mut slow, phone) = (home.socket(&home.a).await, home.a.public());
+    while !events(&mut home.agent).await.contains(&Event::PeerOffline(phone)) {
+        home.agent
+            .send(&live(numbered(&home.a, 0, 200_000)))
+            .await
+            .unwrap();
+    }
+    for _ in 0..7 {
+        for _ in 0..2 {
+            assert!(slow.frame().await.is_some());
+        }
+        home.pass_a_second().await;
+        assert!(home.agent.presence().await.unwrap().contains(&phone));
+    }
+    soon(async {
+        while home.agent.presence().await.unwrap().contains(&phone) {
+            let _ = futures_util::SinkExt::send(&mut slow.0, Ws::Ping(Default::default())).await;
+            home.pass_a_second().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn many_recipients_that_do_not_read_are_disconnected_before_they_fill_the_memory() {
     let (mut home, phones) = (Home::new(&[]).await, [(); 24].map(|()| Keys::generate()));
     for phone in &phones {

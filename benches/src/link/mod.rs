@@ -332,6 +332,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_address_that_does_not_answer_is_passed_over() -> io::Result<()> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let addresses = [([127, 0, 0, 1], 0).into(), listener.local_addr()?];
+        assert_eq!(first_to_answer(&addresses)?, addresses[1]);
+        Ok(())
+    }
+
+    #[test]
     fn urls() {
         let of = |url: &str| {
             let target = Target::parse(url).expect("a URL");
