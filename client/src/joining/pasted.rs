@@ -39,9 +39,30 @@ fn unwrap(text: &str) -> String {
         .to_owned()
 }
 
+/// The link inside one that a mail filter has put in its place: as a query parameter, or between `/__` and `__;`.
+fn redirected(text: &str) -> Option<String> {
+    if let Some((_, inner)) = text.split_once("/__") {
+        return Some(inner.split_once("__;")?.0.to_owned());
+    }
+    let parameter = text
+        .split(['?', '&'])
+        .find(|parameter| parameter.to_ascii_lowercase().contains("%2fjoin%2f"))?;
+    let mut pieces = parameter.split_once('=')?.1.split('%');
+    let first = pieces.next()?.to_owned();
+    pieces.try_fold(first, |decoded, piece| {
+        let (hex, rest) = piece.split_at_checked(2)?;
+        Some(format!(
+            "{decoded}{}{rest}",
+            char::from(u8::from_str_radix(hex, 16).ok()?)
+        ))
+    })
+}
+
 /// Parses a link, with or without its scheme, or a bare token.
 pub fn link(text: &str) -> Option<InviteLink> {
-    let text = unwrap(text);
+    let text = unwrap(text).replace("%20", "");
+    let text = redirected(&text).unwrap_or(text);
+    let text = text.rsplit("invitelink").next()?;
     // Markdown's `[label](link)` and Slack's `<link|label>`.
     let text = text.rsplit("](").next()?.split('|').next()?;
     let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -128,6 +149,18 @@ mod tests {
 
     const LINK: &str = "https://relay.example/join/0f112233445566778899aabbccddeeff";
     const CODE: &str = "28T5-CY4T-QKFF";
+
+    #[test]
+    fn a_link_is_found_behind_a_mail_filter_or_its_label() {
+        let encoded = LINK.replace(':', "%3A").replace('/', "%2F");
+        for form in [
+            format!("https://filter.example/?url={encoded}&data=05%7C02"),
+            format!("https://filter.example/v3/__{LINK}__;!!Ab-c$"),
+            format!("weald:   invite link  {LINK}%20"),
+        ] {
+            assert_eq!(link(&form), link(LINK), "{form}");
+        }
+    }
 
     #[test]
     fn decoration_and_line_breaks_change_nothing() {
