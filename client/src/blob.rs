@@ -25,8 +25,8 @@ use drover_wire::weald::error::Code;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::io::AsyncWriteExt as _;
 
 const UNEXPECTED: Error = Error::Protocol("unexpected BLOB answer");
@@ -88,6 +88,8 @@ pub async fn list(exchange: &mut impl Exchange, group: GroupId) -> Result<Vec<(H
     }
 }
 
+type ServerText = Arc<Mutex<Option<String>>>;
+
 /// Uploads and downloads objects of one group.
 #[derive(Clone)]
 pub struct Transfer {
@@ -95,6 +97,7 @@ pub struct Transfer {
     tls: Option<Tls>,
     retries: u32,
     on_progress: Arc<dyn Fn(u64, u64) + Send + Sync>,
+    server_text: ServerText,
 }
 
 impl Transfer {
@@ -105,7 +108,17 @@ impl Transfer {
             tls: None,
             retries: 8,
             on_progress: Arc::new(|_, _| {}),
+            server_text: ServerText::default(),
         }
+    }
+
+    /// The start of the body that came with the latest [`Error::Http`] of this transfer or a clone. It may come from a
+    /// proxy, so treat it as untrusted.
+    pub fn server_text(&self) -> Option<String> {
+        self.server_text
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// How the certificate behind an `https` URL is verified; `None` for the system's roots.
@@ -116,7 +129,7 @@ impl Transfer {
     }
 
     /// How many consecutive failures without progress are retried.
-    /// An address that refuses connections or TLS before the first byte is retried at most 3 times.
+    /// HTTP 400, 411 and 413, and an address that refuses connections or TLS before the first byte, are retried at most 3 times.
     #[must_use]
     pub fn retries(mut self, retries: u32) -> Self {
         self.retries = retries;
@@ -224,8 +237,10 @@ impl<'a> Attempts<'a> {
         }
         self.failures += 1;
         let is_transient = match error {
+            // These rarely pass, but a proxy may have sent them.
+            Error::Http(400 | 411 | 413) => self.failures <= 3,
             // An expired URL, an offset that another request has changed, or a proxy's page.
-            Error::Http(status) => !matches!(status, 400 | 411 | 413),
+            Error::Http(_) => true,
             Error::Tls(_) => reached > 0 || self.failures <= 3,
             // An address that refuses before the first byte is more likely wrong than restarting.
             Error::Io(ref cause) if reached == 0 && cause.kind() == std::io::ErrorKind::ConnectionRefused => {
@@ -302,7 +317,7 @@ impl<'a> Attempts<'a> {
 
     /// Sends what the server lacks of a range of the file. Returns whether the answer is surely the store's.
     async fn put(&self, url: &str, file: &Path, range: Range<u64>, total: u64) -> Result<bool, Error> {
-        let target = http::Target::new(url, self.transfer.tls.clone())?;
+        let target = http::Target::new(url, self.transfer)?;
         let length = range.end - range.start;
         let received = target.received(length).await?;
         if received == length {
@@ -333,17 +348,17 @@ impl<'a> Attempts<'a> {
             },
         };
         let mut done = tokio::fs::metadata(partial).await.map_or(0, |meta| meta.len());
-        let mut reply = http::Target::new(current, self.transfer.tls.clone())?
-            .get(done)
-            .await?;
+        let target = http::Target::new(current, self.transfer)?;
+        let mut reply = target.get(done).await?;
         match reply.status() {
+            200 if reply.is_foreign(done) => return Err(NOT_THE_STORE),
             200 => done = 0,
             206 => {}
-            416 => return Ok(true),
+            416 if done > 0 => return Ok(true),
             status => {
                 // The relay is asked again, and knows whether the object is gone.
                 url.take_if(|_| matches!(status, 403 | 404) && !reply.is_page());
-                return Err(Error::Http(status));
+                return Err(target.refusal(reply).await);
             }
         }
         let file = tokio::fs::File::options()

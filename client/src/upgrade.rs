@@ -17,8 +17,8 @@ use crate::slow_link::LastRead;
 use crate::transport::{self, Duplex, Endpoint, WebSocket};
 
 /// How much of a refusal's body is kept, and how long it is waited for.
-const BODY_BYTES_MAX: usize = 512;
-const BODY_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const BODY_BYTES_MAX: usize = 512;
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connects and upgrades. The text of a refusal is left in `server_text`, because [`Error::Unavailable`] has no field for it.
 pub(crate) async fn open(
@@ -73,7 +73,12 @@ async fn text(response: &Response, stream: Box<dyn Duplex>) -> Option<String> {
         .split("\r\n")
         .filter(|line| !is_chunked || usize::from_str_radix(line, 16).is_err())
         .collect();
-    Some(lines.join(" ").trim().replace(char::is_control, " ")).filter(|text| !text.is_empty())
+    one_line(&lines.join(" "))
+}
+
+/// A server's text without control characters; `None` if it is blank.
+pub(crate) fn one_line(text: &str) -> Option<String> {
+    Some(text.trim().replace(char::is_control, " ")).filter(|text| !text.is_empty())
 }
 
 /// A stream that goes back to its owner when a failed handshake drops it.

@@ -40,13 +40,21 @@ impl RelayUrl {
         self.quic
     }
 
-    /// The URL of the upgrade request. It omits a default port, because proxies match the `Host` header literally.
-    pub(crate) fn websocket(&self) -> String {
-        let (scheme, default) = if self.tls { ("wss", ":443") } else { ("ws", ":80") };
+    /// The `Host` header. It omits a default port, because proxies match it literally.
+    pub(crate) fn host_header(&self) -> String {
         let authority = self.authority();
+        authority
+            .strip_suffix(if self.tls { ":443" } else { ":80" })
+            .unwrap_or(&authority)
+            .to_owned()
+    }
+
+    /// The URL of the upgrade request.
+    pub(crate) fn websocket(&self) -> String {
         format!(
-            "{scheme}://{}{}",
-            authority.strip_suffix(default).unwrap_or(&authority),
+            "{}://{}{}",
+            if self.tls { "wss" } else { "ws" },
+            self.host_header(),
             self.path
         )
     }

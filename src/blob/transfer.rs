@@ -247,7 +247,7 @@ pub(super) fn put(args: &DeviceArgs, file: &Path, out: &mut Output<'_>) -> Resul
     }
     runtime()?.block_on(async {
         let (device, mut client, transfer) = args.connect("uploading").await?;
-        let hash = transfer.upload(&mut client, file).await.map_err(failure)?;
+        let hash = transfer.upload(&mut client, file).await.map_err(|error| explained(&transfer, error))?;
         drop(transfer);
         if !Dialer::retry(async || device.claim(&mut client, hash).await).await.map_err(failure)? {
             let _ = writeln!(io::stderr(), "drover: this device cannot add to the group's manifest; the object expires unless a manifest names it");
@@ -274,7 +274,7 @@ pub(super) fn get(
         client.close().await;
         downloaded.map_err(|error| match error {
             Error::File(cause) => Failure::output(format!("{}: {cause}", file.display())),
-            error => failure(error),
+            error => explained(&transfer, error),
         })
     })?;
     let bytes = bytes.ok_or_else(|| Failure::found("the group has no such object"))?;
@@ -284,6 +284,13 @@ pub(super) fn get(
 
 fn unusable(path: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::usage(format!("{}: {why}", path.display()))
+}
+
+fn explained(transfer: &Transfer, error: Error) -> Failure {
+    match (&error, transfer.server_text()) {
+        (Error::Http(_), Some(text)) => Failure::unavailable(format!("{error}: {text}")),
+        _ => failure(error),
+    }
 }
 
 fn failure(error: Error) -> Failure {

@@ -264,7 +264,15 @@ fn put_get_and_orphans() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxys_passing_page_is_retried_and_never_taken_for_the_stores_answer() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    const PAGES: [(u16, &str); 4] = [(200, ""), (200, "maintenance"), (302, ""), (404, "not here")];
+    const PAGES: [(u16, &str); 7] = [
+        (200, ""),
+        (200, "maintenance"),
+        (302, ""),
+        (400, ""),
+        (413, ""),
+        (416, ""),
+        (404, "not here"),
+    ];
     let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut site = Site::new(&[]).await;
     site.relay.set(
@@ -292,4 +300,5 @@ async fn a_proxys_passing_page_is_retried_and_never_taken_for_the_stores_answer(
         let hash = site.member.upload(&content).await.unwrap();
         assert_eq!(site.member.download(hash).await, Some(content));
     }
+    assert_eq!(site.member.transfer.server_text().as_deref(), Some("not here"));
 }

@@ -1,4 +1,4 @@
-//! Commands whose connection to the relay breaks once, at every step in turn.
+//! Commands whose connection to the relay breaks.
 
 use crate::assert_ends;
 use crate::relay::Relay;
@@ -64,4 +64,47 @@ fn put() {
 #[test]
 fn demo() {
     survives_every_cut("demo --relay URL --bootstrap-from-log invite.log");
+}
+
+#[test]
+fn a_portals_page_costs_a_download_no_progress() {
+    let portal = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut relay = Relay::start(&[]);
+    relay.set("DROVER_PUBLIC_URL", &format!("http://{}", relay.address()));
+    relay.kill_and_restart();
+    let url = relay.url().to_string();
+    let hash = relay.command(&[
+        "put",
+        "blob.key",
+        "--url",
+        &url,
+        "--invite",
+        &relay.link,
+        &relay.code,
+    ]);
+    let object = std::fs::read(relay.data.path().join("blob.key")).unwrap();
+    relay.set(
+        "DROVER_PUBLIC_URL",
+        &format!("http://{}", portal.local_addr().unwrap()),
+    );
+    relay.kill_and_restart();
+    let answers = [
+        [
+            b"HTTP/1.1 200 OK\r\nETag: x\r\nContent-Length: 32\r\n\r\n",
+            &object[..20],
+        ]
+        .concat(),
+        b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\n\r\nPlease log in".to_vec(),
+        [
+            b"HTTP/1.1 206 Partial Content\r\nContent-Length: 12\r\n\r\n",
+            &object[20..],
+        ]
+        .concat(),
+    ];
+    thread::spawn(move || {
+        for (answer, mut client) in answers.iter().zip(portal.incoming().flatten()) {
+            let _ = client.read(&mut [0; 4096]).and_then(|_| client.write_all(answer));
+        }
+    });
+    relay.command(&["get", hash.trim(), "copy"]);
 }

@@ -135,7 +135,12 @@ impl Target {
 
     /// The value of the Host header.
     pub(crate) fn authority(&self) -> &str {
-        &self.authority
+        let default = if self.transport == Transport::Ws {
+            ":80"
+        } else {
+            ":443"
+        };
+        self.authority.strip_suffix(default).unwrap_or(&self.authority)
     }
 
     /// Its address: of several, the first that takes a TCP connection. That is found out once.
@@ -350,5 +355,8 @@ mod tests {
         assert_eq!(of("wss://[::1]:7"), ("[::1]:7".into(), "/relay".into(), true));
         assert_eq!(of("https://h"), ("h:443".into(), "/relay".into(), true));
         assert!(Target::parse("h:1").is_err());
+        for (url, host) in [("wss://h", "h"), ("ws://h:80", "h"), ("ws://h:443", "h:443")] {
+            assert_eq!(Target::parse(url).expect("a URL").authority(), host);
+        }
     }
 }

@@ -1,10 +1,10 @@
 //! Requests to a signed URL, one connection each.
 
-use super::{NOT_THE_STORE, file_error};
+use super::{NOT_THE_STORE, ServerText, Transfer, file_error};
 use crate::error::Error;
 use crate::limits::CONNECT_TIMEOUT;
-use crate::tls::Tls;
 use crate::transport::{self, Endpoint};
+use crate::upgrade;
 use bytes::{Bytes, BytesMut};
 use futures_util::{TryStreamExt as _, stream};
 use http_body_util::{BodyExt as _, Empty, StreamBody};
@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use std::io::{self, ErrorKind, SeekFrom};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio::sync::Notify;
@@ -29,12 +29,12 @@ const BAD_URL: Error = Error::Protocol("unusable object URL");
 
 pub(super) struct Target {
     endpoint: Endpoint,
-    host: String,
     path: String,
+    server_text: ServerText,
 }
 
 impl Target {
-    pub(super) fn new(url: &str, tls: Option<Tls>) -> Result<Self, Error> {
+    pub(super) fn new(url: &str, transfer: &Transfer) -> Result<Self, Error> {
         let uri: Uri = url.parse().map_err(|_| BAD_URL)?;
         let host = uri.authority().ok_or(BAD_URL)?.to_string();
         let scheme = match uri.scheme_str() {
@@ -45,9 +45,9 @@ impl Target {
         Ok(Self {
             endpoint: Endpoint {
                 url: format!("{scheme}://{host}").parse()?,
-                tls,
+                tls: transfer.tls.clone(),
             },
-            host,
+            server_text: transfer.server_text.clone(),
             path: uri.path_and_query().ok_or(BAD_URL)?.to_string(),
         })
     }
@@ -68,7 +68,7 @@ impl Target {
         match reply.status() {
             200 => Ok(if reply.has_tag() { length } else { 0 }),
             308 => Ok(last.filter(|last| *last < length - 1).map_or(0, |last| last + 1)),
-            status => Err(Error::Http(status)),
+            _ => Err(self.refusal(reply).await),
         }
     }
 
@@ -108,7 +108,7 @@ impl Target {
         match reply.status() {
             200..300 if reply.is_page() || reply.length() > 0 => Err(NOT_THE_STORE),
             200..300 => Ok(reply.has_tag()),
-            status => Err(Error::Http(status)),
+            _ => Err(self.refusal(reply).await),
         }
     }
 
@@ -118,6 +118,15 @@ impl Target {
             request = request.header("range", format!("bytes={from}-"));
         }
         self.send(request, Empty::new(), &Notify::new()).await
+    }
+
+    /// The error for this answer. Its text is kept for [`Transfer::server_text`].
+    pub(super) async fn refusal(&self, mut reply: Reply) -> Error {
+        let body = timeout(upgrade::BODY_TIMEOUT, reply.chunk()).await;
+        let body = body.ok().and_then(Result::ok).flatten().unwrap_or_default();
+        let text = String::from_utf8_lossy(&body[..body.len().min(upgrade::BODY_BYTES_MAX)]);
+        *self.server_text.lock().unwrap_or_else(PoisonError::into_inner) = upgrade::one_line(&text);
+        Error::Http(reply.status())
     }
 
     /// Adds the address to a failure to connect, because the relay chose it and the caller has not seen it.
@@ -139,7 +148,7 @@ impl Target {
         B: Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
     {
         let request = request
-            .header("host", &self.host)
+            .header("host", self.endpoint.url.host_header())
             .body(body)
             .map_err(|_| BAD_URL)?;
         let stream = timeout(CONNECT_TIMEOUT, transport::connect(&self.endpoint))
@@ -177,6 +186,16 @@ impl Reply {
     pub(super) fn is_page(&self) -> bool {
         self.header("content-type")
             .is_some_and(|kind| kind.starts_with("text/html"))
+    }
+
+    /// Whether a 200 to a download from offset `from` cannot be the object.
+    pub(super) fn is_foreign(&self, from: u64) -> bool {
+        let is_too_short = self
+            .response
+            .size_hint()
+            .exact()
+            .is_some_and(|length| length < from);
+        self.header("etag").is_none() && (self.is_page() || is_too_short)
     }
 
     fn has_tag(&self) -> bool {

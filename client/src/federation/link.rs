@@ -96,7 +96,7 @@ impl Link {
     async fn websocket(endpoint: &Endpoint, server_text: &mut Option<String>) -> Result<Self, Error> {
         let uri = endpoint
             .url
-            .to_string()
+            .websocket()
             .parse()
             .map_err(|_| Error::Invalid("the hub's URL"))?;
         let request = ClientRequestBuilder::new(uri).with_sub_protocol(SUBPROTOCOL);
