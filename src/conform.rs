@@ -3,9 +3,11 @@
 use crate::cli::Failure;
 use crate::output::Output;
 use clap::{Args, ValueEnum};
+use drover_client::joining::invite_record;
 use drover_client::joining::pasted;
-use drover_client::{Endpoint, InviteLink, RelayUrl, Tls};
+use drover_client::{Connection, Endpoint, InviteLink, RelayUrl, Tls};
 use drover_vectors::{Error, Form, Invite, Options, PATIENCE, Target, conform};
+use drover_wire::id::Token;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -77,7 +79,7 @@ enum FormArg {
 
 /// Runs it, prints the table, and fails with 1 if a rule that counts is not kept, with 75 if the relay went away.
 pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failure> {
-    let options = options(args)?;
+    let mut options = options(args)?;
     // An invite is good for one run: what would lose its report is found out before it is redeemed.
     let json = create(args.json.as_deref())?;
     let junit = create(args.junit.as_deref())?;
@@ -85,6 +87,10 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
         .enable_all()
         .build()
         .map_err(|error| Failure::unavailable(format!("no runtime: {error}")))?;
+    if args.invite.is_empty() && options.invites.len() > 1 {
+        // Whatever goes wrong here, the run reports.
+        _ = runtime.block_on(keep_live_invites(&mut options));
+    }
     let report = match args.protocol {
         Some(Protocol::Skald { .. }) => runtime
             .block_on(drover_vectors::skald::conform(&options.target))
@@ -110,6 +116,26 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
         (Some(why), None) => Err(Failure::cut_short(why)),
         (Some(why), Some(failed)) => Err(Failure::cut_short(format!("{why}; {failed}"))),
     }
+}
+
+/// A log that was appended to also holds invites that are used up.
+async fn keep_live_invites(options: &mut Options) -> Result<(), drover_client::Error> {
+    let mut connection = Connection::open(&options.target.endpoint).await?;
+    let mut live = Vec::new();
+    for invite in options.invites.iter().rev() {
+        if live.len() < 2
+            && invite_record(&mut connection, Token(invite.token))
+                .await?
+                .is_some()
+        {
+            live.insert(0, invite.clone());
+        }
+    }
+    connection.close().await;
+    if !live.is_empty() {
+        options.invites = live;
+    }
+    Ok(())
 }
 
 /// A report's file, and its name for complaints.

@@ -332,3 +332,21 @@ fn conform_accepts_the_high_numbers_of_a_restored_relay() {
         &relay.code,
     ]);
 }
+
+#[test]
+fn conform_passes_over_the_used_invites_of_a_log() {
+    let relay = Relay::start(&[]);
+    let (url, mut log) = (relay.url().to_string(), String::new());
+    for name in ["one", "two"] {
+        log += &relay.command(&["workspace", "new", name]);
+        std::fs::write(relay.data.path().join("check.log"), &log).unwrap();
+        relay.command(&[
+            "conform",
+            &url,
+            "--only",
+            "send.seq",
+            "--bootstrap-from-log",
+            "check.log",
+        ]);
+    }
+}
