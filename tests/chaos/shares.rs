@@ -79,3 +79,16 @@ fn a_gateway_names_what_its_file_system_lacks() {
         );
     }
 }
+
+#[test]
+fn an_export_names_the_missing_locks_of_the_data_folder() {
+    let (faults, store) = (Faults::new(), tempfile::tempdir().unwrap());
+    faults.begin("lock ENOLCK in /share");
+    let database = format!("file://{}", store.path().display());
+    let relay = faults.start(&[
+        ("DROVER_DATA_DIR", "share"),
+        ("WEALD_RELAY_DATABASE_URL", &database),
+    ]);
+    let (code, said) = run(&relay, &[], "export relay.tar");
+    assert!(code == Some(69) && said.contains("has no file locks"), "{said}");
+}

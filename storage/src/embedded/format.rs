@@ -280,7 +280,9 @@ pub(super) fn remove_folder(folder: &Path) -> Result<(), OpenError> {
 pub(super) fn check_room(folder: &Path, bytes: u64) -> Result<(), OpenError> {
     match System::Plain.free_bytes(folder) {
         Some(free) if free < bytes => {
-            let full = format!("this takes {bytes} bytes, and the disk has {free} left");
+            let full = format!(
+                "this takes {bytes} bytes with the reserve that a store keeps free, and the disk has {free} left"
+            );
             Err(io(folder, std::io::Error::new(ErrorKind::StorageFull, full)))
         }
         _ => Ok(()),
