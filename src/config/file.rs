@@ -179,6 +179,29 @@ fn not_a_setting(table: &str, name: &str) -> String {
     let elsewhere = SECTIONS
         .iter()
         .find_map(|section| find(section, section.keys, name));
+    // `cert_file` under [relay] means `tls_cert_file`, not that of another table.
+    let here = || SECTIONS.iter().filter(|section| section.table == table);
+    let longer = here().find_map(|section| {
+        section
+            .keys
+            .iter()
+            .map(|key| section.short(*key))
+            .find(|short| short.ends_with(&format!("_{name}")))
+    });
+    let tables: Vec<_> = SECTIONS
+        .iter()
+        .filter(|section| find(section, section.keys, name).is_some())
+        .map(|section| format!("[{}]", section.table))
+        .collect();
+    if tables.len() > 1 || (longer.is_some() && !tables.is_empty()) {
+        let or_here = longer
+            .map(|short| format!("; or did you mean {short}?"))
+            .unwrap_or_default();
+        return format!(
+            "has {shown} in the wrong place: it belongs under {}{or_here}",
+            tables.join(" or ")
+        );
+    }
     let exact = elsewhere.or_else(|| keys().find(|key| key.name == name));
     let full = match (exact, table) {
         (Some(key), _) => key.name,

@@ -78,13 +78,20 @@ pub(crate) struct HostPort {
 }
 
 impl HostPort {
-    /// Whether only one socket could listen on both: the same port of the same host, or of all addresses of its family.
+    /// Whether only one socket could listen on both: the same port of the same host, or of all addresses of its
+    /// family. As a rule `[::]` includes IPv4.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let [ours, theirs] = [self, other].map(|it| it.host.trim_matches(['[', ']']));
         let is_local = |host: &str| ["localhost", "127.0.0.1", "::1", "0.0.0.0", "::"].contains(&host);
         let same = match (ours.parse::<IpAddr>(), theirs.parse::<IpAddr>()) {
             (Ok(ours), Ok(theirs)) => {
+                let is_dual_stack = |ip: IpAddr| {
+                    ip == std::net::Ipv6Addr::UNSPECIFIED
+                        && std::fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|only| only == b"0\n")
+                };
                 ours == theirs
+                    || is_dual_stack(ours)
+                    || is_dual_stack(theirs)
                     || (ours.is_ipv4() == theirs.is_ipv4()
                         && (ours.is_unspecified() || theirs.is_unspecified()))
             }
@@ -513,6 +520,11 @@ mod tests {
             assert_eq!(one.overlaps(&other), other.overlaps(&one));
             one.overlaps(&other)
         };
+        if let Ok(both) = std::net::TcpListener::bind("[::]:0") {
+            let is_taken =
+                std::net::TcpListener::bind(("127.0.0.1", both.local_addr().unwrap().port())).is_err();
+            assert_eq!(overlap("[::]:9", "127.0.0.1:9"), is_taken);
+        }
         for (one, other) in [
             ("127.0.0.1:9", "127.0.0.1:9"),
             ("0.0.0.0:9", "127.0.0.1:9"),

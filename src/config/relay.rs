@@ -29,7 +29,7 @@ settings! {
     DbPoolSize "WEALD_RELAY_DB_POOL_SIZE": Kind::Number { min: 1, max: u32::MAX as u64, off: Off::Never }, Some("8"), Plain,
         "Reported in the readiness document as `db_pool.size`; the embedded store uses no connections.";
     StorageUrl "WEALD_RELAY_STORAGE_URL": Kind::Storage, None, Plain,
-        "Where encrypted blobs go: `file:///abs/path` or `s3://bucket[/prefix]`. Unset: `DROVER_DATA_DIR/blobs`.";
+        "Where encrypted blobs go: `file:///abs/path`, which must exist, or `s3://bucket[/prefix]`. Unset: `DROVER_DATA_DIR/blobs`.";
     RedisUrl "WEALD_RELAY_REDIS_URL": Kind::Text, None, SetNotPrinted,
         "Never contacted. It declares that several processes share the store, so it is refused with the embedded store.";
     Listen "WEALD_RELAY_LISTEN": Kind::HostPort, Some("0.0.0.0:8443"), Plain,

@@ -79,6 +79,21 @@ pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(),
         .copied()
         .filter(is_bound)
         .collect();
+    let port = config
+        .variable("PORT")
+        .and_then(|port| port.parse().ok())
+        .filter(|_| config.on(Key::Skald) && !config.is_set(Key::SkaldListen));
+    if let Some(skald) = port.map(|port| super::HostPort {
+        host: "0.0.0.0".into(),
+        port,
+    }) && skald != *config.address(Key::Listen)
+        && let Some(other) = keys.iter().find(|key| config.address(**key).overlaps(&skald))
+    {
+        return Err(ConfigError::of_name(
+            "PORT",
+            &format!("must be another port than that of {}", other.name),
+        ));
+    }
     for (at, &key) in keys.iter().enumerate() {
         if let Some(other) = keys[..at]
             .iter()

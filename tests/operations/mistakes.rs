@@ -365,12 +365,22 @@ fn the_check_knows_what_stops_a_gateway_or_a_listener() {
         78,
         "where QUIC is on",
     );
-    fs::write(relay.data.path().join("relay.toml"), "[Relay]\nshards = 1").unwrap();
+    let port = relay.private_address().replace("127.0.0.1:", "");
     assert_ends(
-        &mut relay.prepare(&["--check-config"]),
+        relay
+            .prepare(&["serve", "--check-config"])
+            .envs([("DROVER_SKALD", "on"), ("PORT", &port)]),
         78,
-        "did you mean [relay]?",
+        "PORT must be another",
     );
+    for (toml, hint) in [
+        ("[Relay]\nshards = 1", "did you mean [relay]?"),
+        ("[relay]\ncert_file = 'c'", "did you mean tls_cert_file?"),
+        ("[relay]\nca_file = 'c'", "[scylla] or [federation]"),
+    ] {
+        fs::write(relay.data.path().join("relay.toml"), toml).unwrap();
+        assert_ends(&mut relay.prepare(&["--check-config"]), 78, hint);
+    }
 }
 
 #[test]

@@ -43,9 +43,18 @@ pub(crate) fn bind_further(listen: &str, first: SocketAddr, shards: usize) -> Ve
 
 /// The other addresses of a name, with the port of `first`.
 pub(crate) fn further(listen: &str, first: SocketAddr) -> impl Iterator<Item = SocketAddr> {
-    let all = listen.to_socket_addrs().into_iter().flatten();
+    let all = resolve(listen).into_iter().flatten();
     all.filter(move |address| address.ip() != first.ip())
         .map(move |address| (address.ip(), first.port()).into())
+}
+
+/// Also takes brackets around an IPv4 address, and an IPv6 zone by name.
+fn resolve(listen: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    let (host, port) = listen.rsplit_once(':').unwrap_or_default();
+    let port: u16 = port
+        .parse()
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "invalid socket address"))?;
+    (host.trim_matches(['[', ']']), port).to_socket_addrs()
 }
 
 fn bind_patiently<T>(
@@ -72,7 +81,7 @@ fn bind_once<T>(listen: &str, open: impl Fn(SocketAddr) -> io::Result<T>) -> Res
         source,
     };
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for address in listen.to_socket_addrs().map_err(failed)? {
+    for address in resolve(listen).map_err(failed)? {
         match open(address) {
             Ok(bound) => return Ok(bound),
             Err(error) => last = error,
@@ -202,6 +211,7 @@ mod tests {
         let other = TcpListener::bind("127.0.0.1:0").unwrap();
         assert!(bind(&other.local_addr().unwrap().to_string(), 2).is_err());
         assert!(bind("no address", 1).is_err());
+        assert!(bind("[127.0.0.1]:0", 1).is_ok());
     }
 
     #[test]
