@@ -205,13 +205,15 @@ impl Ringer {
                 }
             };
             tokio::select! {
-                () = self.sooner.notified() => {}
-                () = timer => {}
+                // A pause that was asked for applies before the next wake is taken.
+                biased;
                 Some(answer) = under_way.join_next() => match answer.unwrap_or(Answer::None) {
                     Answer::Gone(realm, handle) => forget(realm, handle),
                     Answer::Pause(pause) => paused_until = paused_until.max(Instant::now() + pause),
                     Answer::Taken | Answer::Refused | Answer::None => {}
                 },
+                () = self.sooner.notified() => {}
+                () = timer => {}
             }
         }
     }
