@@ -107,19 +107,31 @@ pub fn code(text: &str) -> Option<String> {
     )
 }
 
-/// Every link that is followed by a code in a relay's output, which may be UTF-8 or UTF-16.
+/// Every link that is followed by a code in a relay's output, which may be UTF-8, UTF-16 or both, and newest first.
 pub fn in_log(bytes: &[u8]) -> Vec<(InviteLink, String)> {
     // A container runtime's JSON log escapes the line ends.
     let text = drover_wire::text_file::decode(bytes)
+        .replace('\0', "")
         .replace("\\r", "")
         .replace("\\n", "\n");
     let text = without_colours(&text.replace("\\u001b", "\x1b"));
+    let invites = in_order(&text);
+    match invites.is_empty() {
+        true => in_order(&Vec::from_iter(text.lines().rev()).join("\n")),
+        false => invites,
+    }
+}
+
+fn in_order(text: &str) -> Vec<(InviteLink, String)> {
     let (mut invites, mut last_link) = (Vec::new(), None);
-    for (at, _) in text.match_indices('i') {
+    for (at, _) in text.match_indices(['i', 'g']) {
         if let Some(rest) = after_label(&text[at..], "invitelink") {
             last_link = wrapped(rest, link);
         } else if let Some(rest) = after_label(&text[at..], "invitecode") {
             invites.extend(last_link.take().zip(wrapped(rest, code)));
+        } else if after_label(&text[at..], "genesiskey").is_some() {
+            // The last line of a banner: a code behind it belongs to another link.
+            last_link = None;
         }
     }
     invites
@@ -160,6 +172,25 @@ mod tests {
         ] {
             assert_eq!(link(&form), link(LINK), "{form}");
         }
+    }
+
+    #[test]
+    fn a_log_may_be_reversed_or_change_its_encoding() {
+        let banner = |link: &str, code| {
+            format!("weald: invite link {link}\nweald: invite code {code}\nweald: genesis key 00\n")
+        };
+        let log = banner(&LINK.replace("0f", "ab"), "AAAA-BBBB-CCCC") + &banner(LINK, CODE);
+        let invites = in_log(log.as_bytes());
+        assert_eq!(invites.len(), 2);
+        assert_eq!(
+            in_log(Vec::from_iter(log.lines().rev()).join("\n").as_bytes()),
+            invites
+        );
+        let appended = b"{}\n"
+            .iter()
+            .copied()
+            .chain(log.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(in_log(&Vec::from_iter(appended)), invites);
     }
 
     #[test]
