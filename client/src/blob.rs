@@ -112,7 +112,7 @@ impl Transfer {
         }
     }
 
-    /// The start of the body that came with the latest [`Error::Http`] of this transfer or a clone. It may come from a
+    /// The start of the response body, if the latest request of this transfer or a clone was refused. It may come from a
     /// proxy, so treat it as untrusted.
     pub fn server_text(&self) -> Option<String> {
         self.server_text
@@ -351,7 +351,7 @@ impl<'a> Attempts<'a> {
         let target = http::Target::new(current, self.transfer)?;
         let mut reply = target.get(done).await?;
         match reply.status() {
-            200 if reply.is_foreign(done) => return Err(NOT_THE_STORE),
+            200 if reply.is_foreign(done) => return Err(target.refusal(reply).await),
             200 => done = 0,
             206 => {}
             416 if done > 0 => return Ok(true),

@@ -288,7 +288,7 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> Failure {
 
 fn explained(transfer: &Transfer, error: Error) -> Failure {
     match (&error, transfer.server_text()) {
-        (Error::Http(_), Some(text)) => Failure::unavailable(format!("{error}: {text}")),
+        (Error::Http(_) | Error::Protocol(_), Some(text)) => Failure::unavailable(format!("{error}: {text}")),
         _ => failure(error),
     }
 }

@@ -282,7 +282,8 @@ async fn a_proxys_passing_page_is_retried_and_never_taken_for_the_stores_answer(
     site.restart().await;
     let relay = site.relay.address();
     tokio::spawn(async move {
-        for (status, body) in PAGES.into_iter().flat_map(|page| [page; 2]) {
+        let passing = PAGES.into_iter().flat_map(|page| [(page, true); 2]);
+        for ((status, body), passes) in passing.chain([(PAGES[1], false), (PAGES[6], false)]) {
             let (mut client, _) = proxy.accept().await.unwrap();
             client.read_u8().await.unwrap();
             let page = format!(
@@ -290,6 +291,11 @@ async fn a_proxys_passing_page_is_retried_and_never_taken_for_the_stores_answer(
                 body.len()
             );
             client.write_all(page.as_bytes()).await.unwrap();
+            if !passes {
+                // Closing with the request unread would reset the connection.
+                let _ = client.read_to_end(&mut Vec::new()).await;
+                continue;
+            }
             let (mut retry, _) = proxy.accept().await.unwrap();
             let mut relay = tokio::net::TcpStream::connect(&relay).await.unwrap();
             let _ = tokio::io::copy_bidirectional(&mut retry, &mut relay).await;
@@ -300,5 +306,9 @@ async fn a_proxys_passing_page_is_retried_and_never_taken_for_the_stores_answer(
         let hash = site.member.upload(&content).await.unwrap();
         assert_eq!(site.member.download(hash).await, Some(content));
     }
-    assert_eq!(site.member.transfer.server_text().as_deref(), Some("not here"));
+    site.member.transfer = site.member.transfer.retries(0);
+    for text in ["maintenance", "not here"] {
+        assert!(site.member.upload(b"refused").await.is_err());
+        assert_eq!(site.member.transfer.server_text().as_deref(), Some(text));
+    }
 }

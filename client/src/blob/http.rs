@@ -106,7 +106,7 @@ impl Target {
         }
         let reply = self.send(request, StreamBody::new(frames), &moved).await?;
         match reply.status() {
-            200..300 if reply.is_page() || reply.length() > 0 => Err(NOT_THE_STORE),
+            200..300 if reply.is_page() || reply.length() > 0 => Err(self.refusal(reply).await),
             200..300 => Ok(reply.has_tag()),
             _ => Err(self.refusal(reply).await),
         }
@@ -120,13 +120,16 @@ impl Target {
         self.send(request, Empty::new(), &Notify::new()).await
     }
 
-    /// The error for this answer. Its text is kept for [`Transfer::server_text`].
+    /// The error for an answer that is not the one wanted. Its text is kept for [`Transfer::server_text`].
     pub(super) async fn refusal(&self, mut reply: Reply) -> Error {
         let body = timeout(upgrade::BODY_TIMEOUT, reply.chunk()).await;
         let body = body.ok().and_then(Result::ok).flatten().unwrap_or_default();
         let text = String::from_utf8_lossy(&body[..body.len().min(upgrade::BODY_BYTES_MAX)]);
         *self.server_text.lock().unwrap_or_else(PoisonError::into_inner) = upgrade::one_line(&text);
-        Error::Http(reply.status())
+        match reply.status() {
+            200..300 => NOT_THE_STORE,
+            status => Error::Http(status),
+        }
     }
 
     /// Adds the address to a failure to connect, because the relay chose it and the caller has not seen it.
@@ -147,6 +150,10 @@ impl Target {
     where
         B: Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
     {
+        self.server_text
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
         let request = request
             .header("host", self.endpoint.url.host_header())
             .body(body)
