@@ -29,8 +29,8 @@ impl Command {
         crate::limits::raise();
         crate::limits::avoid_huge_pages();
         match self {
-            Self::Export(args) => export::run(&context.config()?, args, out),
-            Self::Import(args) => import::run(&context.config()?, args, out),
+            Self::Export(args) => export::run(&context.config_with_warnings()?, args, out),
+            Self::Import(args) => import::run(&context.config_with_warnings()?, args, out),
         }
     }
 }

@@ -66,7 +66,9 @@ impl Command {
         match self {
             Self::Put { file, device } => transfer::put(&device, &file, out),
             Self::Get { hash, file, device } => transfer::get(&device, hash, file, out),
-            Self::Blob(Maintenance::Orphans { delete }) => orphans::run(&context.config()?, delete, out),
+            Self::Blob(Maintenance::Orphans { delete }) => {
+                orphans::run(&context.config_with_warnings()?, delete, out)
+            }
         }
     }
 }

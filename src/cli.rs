@@ -66,6 +66,15 @@ impl Context<'_> {
     pub(crate) fn config(&self) -> Result<Config, Failure> {
         Ok(Config::load(self.environment, self.file)?)
     }
+
+    /// The same for a command on the relay's data. Prints the warnings that a start would log.
+    pub(crate) fn config_with_warnings(&self) -> Result<Config, Failure> {
+        let config = self.config()?;
+        for warning in config.warnings(false) {
+            logging::complain(format_args!("warning: {warning}"));
+        }
+        Ok(config)
+    }
 }
 
 /// A relay server for sealed (end-to-end encrypted) traffic.

@@ -215,13 +215,22 @@ impl Config {
             .filter_map(move |((_, name), values)| Some((name.as_str(), &values.get(key.name)?.0)))
     }
 
+    /// For whoever prints invites, if they would name `localhost`.
+    pub(crate) fn hostname_warning(&self) -> Option<&'static str> {
+        (!self.is_stated(Key::Hostname)).then_some(
+            "WEALD_RELAY_HOSTNAME is not set: invitations point to localhost (systemd ignores the first line of an \
+             environment file that starts with a byte order mark)",
+        )
+    }
+
     /// What is accepted but probably not meant.
     pub(crate) fn warnings(&self, serves_weald: bool) -> Vec<String> {
         let mut warnings = self.warnings.clone();
-        if serves_weald && !self.is_stated(Key::Hostname) {
-            warnings.push("WEALD_RELAY_HOSTNAME is not set: invitations point to localhost (systemd ignores the first line of an \
-                 environment file that starts with a byte order mark)".to_owned());
-        }
+        warnings.extend(
+            self.hostname_warning()
+                .filter(|_| serves_weald)
+                .map(str::to_owned),
+        );
         if self.push_register_url().is_some_and(|url| url.contains('?'))
             && !self.is_stated(Key::PushRegisterUrl)
         {

@@ -1,6 +1,7 @@
 //! Why a command failed, and its exit code. The codes are those of sysexits, which init systems branch on.
 
 use crate::config::ConfigError;
+use rustix::io::Errno;
 
 /// Why the program ends without having done what it was asked.
 #[derive(Debug, thiserror::Error)]
@@ -16,16 +17,17 @@ impl Failure {
         i32::from(self.code)
     }
 
-    /// What to do about a cause that any path can have, and that is the sandbox's rather than the disk's.
+    /// What to do about a cause that any path or listener can have, and that lies in how the program is run.
     pub(crate) fn hint(&self) -> &'static str {
-        match self
-            .message
-            .contains(&std::io::Error::from(rustix::io::Errno::ROFS).to_string())
-        {
-            true => {
-                "\nUnder systemd, add the folder to the unit's ReadWritePaths=; in a container, use a volume."
-            }
-            false => "",
+        let says = |errno: Errno| self.message.contains(&std::io::Error::from(errno).to_string());
+        if says(Errno::ROFS) {
+            "\nUnder systemd, add the folder to the unit's ReadWritePaths=; in a container, use a volume."
+        } else if says(Errno::ACCESS) && self.message.contains("cannot listen") {
+            "\nPorts below 1024 need CAP_NET_BIND_SERVICE, which the supplied systemd unit grants."
+        } else if says(Errno::ADDRNOTAVAIL) && self.message.contains("cannot listen") {
+            "\nThis machine does not have that address. Behind NAT, listen on 0.0.0.0."
+        } else {
+            ""
         }
     }
 

@@ -50,7 +50,7 @@ pub(crate) enum Action {
 
 impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
-        let config = context.config()?;
+        let config = context.config_with_warnings()?;
         let Self::Workspace(command) = self;
         let named = |name: &str| workspace::realm(name).map_err(Failure::usage);
         match command {
@@ -76,7 +76,7 @@ fn new_workspace(config: &Config, name: &str, out: &mut Output<'_>) -> Result<()
             refuse_beside_a_relay(config)?;
             // An invite into a store that no relay will ever open is of no use: its maker should see where it is.
             let _ = writeln!(std::io::stderr(), "drover: {}", stopped_store(config, is_new));
-            for warning in config.warnings(true) {
+            if let Some(warning) = config.hostname_warning() {
                 crate::logging::complain(format_args!("warning: {warning}"));
             }
             let minted = workspace::mint_stopped(

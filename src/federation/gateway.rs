@@ -33,6 +33,9 @@ const LINGER: Duration = Duration::from_secs(5);
 
 pub(super) fn run(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     logging::install_on_stderr(config);
+    for warning in config.warnings(false) {
+        tracing::warn!("{warning}");
+    }
     let runtime = serve::runtime()?;
     let ended = runtime.block_on(gateway(config, agents));
     // A read of stdin cannot be cancelled.

@@ -1,11 +1,12 @@
 //! Checks before the store is opened, shared by the start and `--check-config`.
 
-use crate::config::{Config, Key, Storage, other_listeners};
+use crate::config::{Config, HostPort, Key, Storage, other_listeners};
 use crate::failure::Failure;
 use drover_storage::Store;
 use drover_storage::embedded::Embedded;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
+use rustix::net::{self, AddressFamily, SocketType};
 use std::net::ToSocketAddrs as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -23,7 +24,7 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     }
     crate::quic::check_ports(config)?;
     warnings.extend(crate::federation::gateway_faults(config));
-    warnings.extend(unresolved(config));
+    warnings.extend(unbindable(config));
     // Only a warning: the service may run as another user than this check.
     warnings.extend(check_owners(config).err().map(|failure| failure.message));
     let key_file = config
@@ -54,18 +55,36 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     Ok(warnings)
 }
 
-/// Listeners whose name has no address. Only a warning: the service may run where it has one.
-fn unresolved(config: &Config) -> impl Iterator<Item = String> {
+/// Listeners that this user could not bind here. Only a warning: the service may run elsewhere, or with more rights.
+fn unbindable(config: &Config) -> impl Iterator<Item = String> {
     config.listeners().filter_map(|key| {
         let address = config.address(key);
-        let error = (address.host.trim_matches(['[', ']']), address.port)
-            .to_socket_addrs()
-            .err()?;
-        Some(format!(
-            "{}: the start would fail to look up {address}: {error}",
-            key.name
-        ))
+        let failure = Failure::unavailable(format!(
+            "cannot listen on {address}: {}",
+            try_bind(address).err()?
+        ));
+        Some(format!("{}: {failure}{}", key.name, failure.hint()))
     })
+}
+
+/// Binds without listening, which disturbs no relay. A port in use is probably the running relay's.
+fn try_bind(address: &HostPort) -> std::io::Result<()> {
+    let mut result = Ok(());
+    for address in (address.host.trim_matches(['[', ']']), address.port).to_socket_addrs()? {
+        let family = if address.is_ipv4() {
+            AddressFamily::INET
+        } else {
+            AddressFamily::INET6
+        };
+        result = net::socket(family, SocketType::STREAM, None).and_then(|socket| {
+            net::sockopt::set_socket_reuseaddr(&socket, true)?;
+            net::bind(&socket, &address)
+        });
+        if matches!(result, Ok(()) | Err(Errno::ADDRINUSE)) {
+            return Ok(());
+        }
+    }
+    Ok(result?)
 }
 
 fn lacks_directory_sync(folder: &Path) -> Option<String> {

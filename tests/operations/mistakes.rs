@@ -341,6 +341,12 @@ fn the_check_knows_what_stops_a_gateway_or_a_listener() {
             0,
             "a gateway would not start",
         ),
+        (
+            "WEALD_RELAY_LISTEN",
+            "192.0.2.1:8443",
+            0,
+            "does not have that address",
+        ),
         ("DROVER_DATA_DIR ", "data", 78, "has a blank"),
     ] {
         assert_ends(relay.prepare(&["--check-config"]).env(name, value), code, said);
@@ -403,4 +409,15 @@ fn an_invite_to_localhost_gets_a_warning() {
         0,
         "WEALD_RELAY_HOSTNAME is not set",
     );
+}
+
+#[test]
+fn commands_warn_of_a_folder_that_is_used_literally() {
+    let mut relay = Relay::start(&[("DROVER_DATA_DIR", "data")]);
+    relay.kill();
+    fs::rename(relay.data.path().join("data"), relay.data.path().join("'data'")).unwrap();
+    relay.set("DROVER_DATA_DIR", "'data'");
+    for command in [&["verify"][..], &["workspace", "list"], &["export", "relay.tar"]] {
+        assert_ends(&mut relay.prepare(command), 0, "is used literally");
+    }
 }
