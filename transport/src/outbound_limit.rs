@@ -4,12 +4,13 @@
 //! | --- | --- |
 //! | up to an eighth | stored messages are read a whole batch ahead |
 //! | above that | they are read a page at a time, as the socket takes them; QUIC buffers little beyond what is in flight |
-//! | above half | a connection that holds more than an equal share of the other half gets nothing new |
+//! | above half | a connection that holds more than an equal share of the other half gets nothing new, and a page is that share |
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// What a connection with an empty queue may always read ahead.
-const PAGE_BYTES: usize = 512 << 10;
+/// What a connection with an empty queue may read ahead. Above half of the limit it is its share, within this range.
+const PAGE_BYTES_MAX: usize = 512 << 10;
+const PAGE_BYTES_MIN: usize = 16 << 10;
 
 pub(crate) struct OutboundLimit {
     bytes_max: usize,
@@ -58,10 +59,21 @@ impl OutboundLimit {
     }
 
     /// Replaces the connection's reservation. See [`drover_engine::Effects::reserve`].
-    pub(crate) fn reserve(&self, holding: &mut Holding, queued: usize, wanted: usize) -> usize {
-        let granted = match self.used.load(Relaxed).saturating_add(wanted) <= self.bytes_max / 8 {
+    pub(crate) fn reserve(
+        &self,
+        holding: &mut Holding,
+        queued: usize,
+        wanted: usize,
+        connections: impl FnOnce() -> u64,
+    ) -> usize {
+        let (used, half) = (self.used.load(Relaxed), self.bytes_max / 2);
+        let page = match used > half {
+            true => (half / connections().max(1) as usize).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX),
+            false => PAGE_BYTES_MAX,
+        };
+        let granted = match used.saturating_add(wanted) <= self.bytes_max / 8 {
             true => wanted.min(u32::MAX as usize),
-            false if queued < PAGE_BYTES / 2 => wanted.min(PAGE_BYTES),
+            false if queued < page / 2 => wanted.min(page),
             false => 0,
         };
         self.set(&mut holding.reserved, granted);
@@ -91,10 +103,11 @@ mod tests {
             assert!(holding.queued >= 50_000);
         }
         assert!(limit.used.load(Relaxed) <= 10_000_000 + 100 * MESSAGE);
-        assert_eq!(limit.reserve(&mut all[0], 1 << 20, 1 << 20), 0);
-        assert_eq!(limit.reserve(&mut all[1], 0, 1 << 20), PAGE_BYTES);
+        assert_eq!(limit.reserve(&mut all[0], 1 << 20, 1 << 20, || 100), 0);
+        assert_eq!(limit.reserve(&mut all[1], 0, 1 << 20, || 100), 50_000);
+        assert_eq!(limit.reserve(&mut all[1], 0, 1 << 20, || 2), PAGE_BYTES_MAX);
         all.iter_mut().for_each(|holding| limit.release(holding));
         assert_eq!(limit.used.load(Relaxed), 0);
-        assert_eq!(limit.reserve(&mut all[0], 0, 1 << 20), 1 << 20);
+        assert_eq!(limit.reserve(&mut all[0], 0, 1 << 20, || 100), 1 << 20);
     }
 }

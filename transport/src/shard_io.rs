@@ -487,7 +487,7 @@ impl<D: Driver> Effects for ShardIo<D> {
         let queued = conn.queued();
         self.shared
             .outbound_limit
-            .reserve(&mut conn.holding, queued, bytes)
+            .reserve(&mut conn.holding, queued, bytes, || self.shared.connections())
     }
 
     fn watch_room(&mut self, id: ConnId) {
