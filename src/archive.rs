@@ -7,6 +7,8 @@ mod manifest;
 mod reader;
 mod writer;
 
+pub(crate) use database::remove_abandoned_snapshots;
+
 use crate::cli::Context;
 use crate::failure::Failure;
 use crate::output::Output;

@@ -44,7 +44,7 @@ pub(crate) struct Running {
     stopping: AtomicBool,
     pub(crate) store: Arc<dyn Store>,
     /// A copy of the store is being made.
-    copying: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) copying: Arc<tokio::sync::Mutex<()>>,
     pub(crate) directory: Arc<Directory>,
     /// With push on.
     pub(crate) ringer: Option<Arc<Ringer>>,

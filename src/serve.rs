@@ -201,6 +201,9 @@ impl Server {
         };
         let mut services = setup.attach_all()?;
         services.push(reload::start(&running.config, bound.public_certificates())?);
+        tokio::spawn(crate::archive::remove_abandoned_snapshots(Arc::downgrade(
+            &running,
+        )));
         let relay = bound.start();
         running.set_relay(
             relay.map_err(|error| Failure::unavailable(format!("cannot start a shard: {error}")))?,

@@ -4,6 +4,7 @@ use crate::cli::remote::{ask_patiently_as_operator, refuse_a_stray_store, unexpe
 use crate::config::Config;
 use crate::database::{cluster, open_keyspace, read_keyspace};
 use crate::failure::Failure;
+use crate::running::Running;
 use crate::serve::{open_embedded, store_failure};
 use drover_storage::Store;
 use drover_storage::archive::{Contents, Source, contents};
@@ -11,11 +12,12 @@ use drover_storage::embedded::{Embedded, OpenError};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The snapshot of a running relay's store during an export, in the data directory.
 const SNAPSHOT: &str = "export.tmp";
+const ABANDONED_CHECK: Duration = Duration::from_secs(5);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// The store, opened for reading.
@@ -66,6 +68,26 @@ pub(super) fn read_consistently<T>(
             let _ = fs::remove_dir_all(&folder);
             read
         }
+    }
+}
+
+/// Runs in the relay: removes the snapshot of an export that was interrupted.
+pub(crate) async fn remove_abandoned_snapshots(running: Weak<Running>) {
+    while let Some(running) = running.upgrade() {
+        let (data_dir, idle) = (running.config.data_dir(), running.copying.clone());
+        drop(running);
+        let remove = move || {
+            let folder = data_dir.join(SNAPSHOT);
+            if folder.exists()
+                && let Ok(exports) = File::open(data_dir)
+                && exports.try_lock().is_ok()
+                && let Ok(_idle) = idle.try_lock()
+            {
+                let _ = fs::remove_dir_all(folder);
+            }
+        };
+        let _ = tokio::task::spawn_blocking(remove).await;
+        tokio::time::sleep(ABANDONED_CHECK).await;
     }
 }
 

@@ -70,7 +70,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     // The relay's working directory is another one.
     let folder =
         std::path::absolute(folder).map_err(|error| Failure::usage(format!("{folder:?}: {error}")))?;
-    let existed = Embedded::is_in(&folder);
+    let existed = Embedded::is_complete(&folder);
     let copied = match serve::open_embedded(config)? {
         Err(OpenError::Locked(_)) => {
             let body = serde_json::json!({ "folder": folder }).to_string();
@@ -86,7 +86,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
             store_check::snapshot(&store, &folder).map_err(serve::store_failure)?
         }
     };
-    if existed || !Embedded::is_in(&folder) {
+    if existed || !Embedded::is_complete(&folder) {
         return Err(Failure::output(format!(
             "the relay wrote the copy, but it is not visible at {}: the relay has its own view of the file system \
              (PrivateTmp, a container). Choose a folder that both see: /var/lib/drover-snapshots/NAME with the supplied \

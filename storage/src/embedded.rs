@@ -90,6 +90,11 @@ impl Embedded {
         format::is_store(folder).unwrap_or(false) || format::is_within_store(folder).unwrap_or(false)
     }
 
+    /// Whether `folder` is a store whose creation or copying has finished.
+    pub fn is_complete(folder: &Path) -> bool {
+        folder.join(format::FORMAT).is_file()
+    }
+
     /// Opens or creates the store in `folder`.
     ///
     /// # Errors

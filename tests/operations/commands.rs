@@ -350,3 +350,16 @@ fn conform_passes_over_the_used_invites_of_a_log() {
         ]);
     }
 }
+
+#[test]
+fn interrupted_copies_can_be_repeated_and_leave_nothing_behind() {
+    let relay = Relay::start(&[]);
+    let [snapshot, export] = ["copy", "export.tmp"].map(|name| relay.data.path().join(name));
+    for folder in [&snapshot, &export] {
+        std::fs::create_dir_all(folder.with_extension("new").join("log")).unwrap();
+        std::fs::write(folder.with_extension("new").join("CREATING"), "copy").unwrap();
+        std::fs::rename(folder.with_extension("new"), folder).unwrap();
+    }
+    crate::until(|| !export.exists());
+    assert!(relay.command(&["snapshot", "copy"]).starts_with("copied"));
+}

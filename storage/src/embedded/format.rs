@@ -21,7 +21,7 @@ pub(super) const VERSION: u32 = 2;
 /// The database's folder in the control store's.
 pub(super) const DB: &str = "db";
 const LOCK: &str = "LOCK";
-const FORMAT: &str = "FORMAT";
+pub(super) const FORMAT: &str = "FORMAT";
 const CREATING: &str = "CREATING";
 const FIRST_LINE: &str = "drover store";
 /// In [`CREATING`] while a copy is made: what is there of it is not all, and must not be taken for a store that is new.
