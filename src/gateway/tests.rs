@@ -17,21 +17,26 @@ async fn read_request(stream: &mut TcpStream) {
     while stream.read_u8().await.unwrap() != b'$' {}
 }
 
+/// Answers the first request of each connection, and closes it at the second.
+async fn answer_once(listener: TcpListener) {
+    while let Ok((mut stream, _)) = listener.accept().await {
+        tokio::spawn(async move {
+            read_request(&mut stream).await;
+            stream
+                .write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n")
+                .await
+                .unwrap();
+            let _ = stream.read_u8().await;
+        });
+    }
+}
+
 #[tokio::test]
 async fn only_a_reused_connection_that_closes_is_retried() {
     let (listener, request) = listen().await;
     tokio::spawn(async move {
         read_request(&mut listener.accept().await.unwrap().0).await;
-        while let Ok((mut stream, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                read_request(&mut stream).await;
-                stream
-                    .write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n")
-                    .await
-                    .unwrap();
-                let _ = stream.read_u8().await;
-            });
-        }
+        answer_once(listener).await;
     });
     let gateway = Gateway::new(Options::default()).unwrap();
     assert_eq!(
@@ -49,16 +54,7 @@ async fn only_a_reused_connection_that_closes_is_retried() {
 #[tokio::test]
 async fn a_pooled_connection_that_has_never_answered_counts_as_reused() {
     let (listener, request) = listen().await;
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            read_request(&mut stream).await;
-            stream
-                .write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n")
-                .await
-                .unwrap();
-            let _ = stream.read_u8().await;
-        }
-    });
+    tokio::spawn(answer_once(listener));
     let gateway = Gateway::new(Options::default()).unwrap();
     for _ in 0..4 {
         assert_eq!(

@@ -36,13 +36,32 @@ fn archives_and_keys_are_written_without_directory_sync() {
 }
 
 #[test]
-fn a_blob_folder_without_directory_sync_is_named_at_the_start() {
+fn a_blob_folder_without_directory_sync_is_named_and_takes_no_object() {
     let faults = Faults::new();
     let mut relay = with_share(&faults);
+    relay.set("DROVER_PUBLIC_URL", &format!("http://{}", relay.address()));
+    relay.kill_and_restart();
+    let url = relay.url().to_string();
+    relay.command(&[
+        "put",
+        "blob.key",
+        "--url",
+        &url,
+        "--invite",
+        &relay.link,
+        &relay.code,
+    ]);
+    relay.command(&["export", "relay.tar"]);
     let share = relay.data.path().join("share");
     relay.set("WEALD_RELAY_STORAGE_URL", &format!("file://{}", share.display()));
     relay.kill_and_restart();
     assert!(relay.has_said("refuses uploads: this file system cannot sync a directory"));
+    relay.kill();
+    let (code, said) = run(&relay, &[], "import --replace relay.tar");
+    assert!(
+        code == Some(69) && said.contains("cannot sync a directory"),
+        "{said}"
+    );
     let (code, said) = run(&relay, &[], "--check-config");
     assert!(
         code == Some(0) && said.contains("cannot sync a directory"),

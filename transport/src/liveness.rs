@@ -33,6 +33,8 @@ const BACKLOG_BYTES_MIN: usize = 16 << 10;
 #[derive(Default)]
 pub(crate) struct Liveness {
     heard_ms: u64,
+    /// When its kernel, or its proxy's, was last known to acknowledge.
+    acked_ms: u64,
     written_ms: u64,
     probe_from_ms: u64,
     /// What the kernel held unsent at the last sample, plus what was written since.
@@ -58,7 +60,8 @@ impl Liveness {
 
     /// When to look at a write: once the peer may be dead, and before the kernel gives up on a closed window.
     fn next_check_ms(&self, now_ms: u64, dead_after_ms: u64) -> u64 {
-        (self.heard_ms + dead_after_ms).clamp(now_ms + dead_after_ms / 6, now_ms + dead_after_ms / 2)
+        (self.heard_ms.max(self.acked_ms) + dead_after_ms)
+            .clamp(now_ms + dead_after_ms / 6, now_ms + dead_after_ms / 2)
     }
 
     pub(crate) fn heard(&mut self, now_ms: u64) {
@@ -177,9 +180,7 @@ impl<D: Driver> ShardIo<D> {
             return None;
         }
         life.watching = state.is_unanswered || state.unsent > 0;
-        if !life.watching {
-            life.heard_ms = life.heard_ms.max(now_ms.saturating_sub(state.silent_ms));
-        }
+        life.acked_ms = now_ms.saturating_sub(state.silent_ms);
         life.watching.then(|| life.next_check_ms(now_ms, dead_after_ms))
     }
 
