@@ -23,7 +23,7 @@ use crate::limits::{ANSWER_TIMEOUT, CONNECT_GROUPS_MAX, INBOX_BYTES_MAX, INBOX_F
 use crate::recon::{Next, Reconciled, Reconciler};
 use crate::slow_link::upload_time;
 use crate::store::Store;
-use crate::transport::{self, Endpoint, Socket};
+use crate::transport::{Endpoint, Socket};
 
 /// What CONNECT says.
 #[derive(Clone, Debug)]
@@ -137,6 +137,7 @@ pub fn encode(frame: &Frame<'_>) -> Bytes {
 /// One connection to a relay. End it with [`Connection::close`]: dropping a QUIC connection discards unsent frames.
 pub struct Connection {
     socket: Socket,
+    dialer: Dialer,
     /// The granted features, if the transport is QUIC.
     quic: Option<Features>,
     info: Option<SessionInfo>,
@@ -180,6 +181,7 @@ impl Connection {
         let (socket, quic) = dialer.dial(features).await?;
         Ok(Self {
             socket,
+            dialer: dialer.clone(),
             quic,
             info: None,
             inbox: VecDeque::new(),
@@ -312,7 +314,7 @@ impl Connection {
 
     async fn next(&mut self) -> Result<Incoming, Error> {
         loop {
-            if let Some(bytes) = transport::payload(self.socket.next().await)? {
+            if let Some(bytes) = self.dialer.payload(self.socket.next().await)? {
                 return Ok(Incoming(bytes));
             }
         }

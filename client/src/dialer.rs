@@ -2,12 +2,14 @@
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use drover_wire::quic::Features;
 use drover_wire::weald::error::Class;
 use futures_util::future::{Either, select};
 use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::{self, Message};
 
 use crate::backoff::Backoff;
 use crate::error::Error;
@@ -17,6 +19,9 @@ use crate::{quic, upgrade};
 
 /// How long QUIC may still take once WebSocket has failed. The relay is probably down, which UDP does not report.
 const QUIC_GRACE: Duration = Duration::from_secs(2);
+
+/// How long a relay may take to restart.
+const RESTART: Duration = Duration::from_secs(10);
 
 /// What carries a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,8 +85,8 @@ impl Dialer {
         }
     }
 
-    /// The start of the response body, if the latest attempt ended in [`Error::Unavailable`]. It may come from a proxy
-    /// or a captive portal, so treat it as untrusted. Control characters are replaced by spaces.
+    /// The start of the response body, if the latest attempt ended in [`Error::Unavailable`], or the code and reason
+    /// of an [`Error::Closed`]. It may come from a proxy or a captive portal, so treat it as untrusted. Control characters are replaced by spaces.
     pub fn server_text(&self) -> Option<String> {
         self.memory().server_text.clone()
     }
@@ -91,8 +96,8 @@ impl Dialer {
         upgrade::explain(error, self.server_text())
     }
 
-    /// Runs `attempt`, and up to three times more while it fails in a way that may pass. For a command that should end if
-    /// the relay is down, but not for a proxy's passing error page. `attempt` must be safe to repeat.
+    /// Repeats `attempt` while it fails in a way that may pass: three times, and for 10 s while a server says that it is unavailable. For a command
+    /// that should end if the relay is down, but not while it restarts behind a proxy. `attempt` must be safe to repeat.
     ///
     /// # Errors
     /// The last failure, or at once a [final](Error::is_final) one or a refusal outside the class `retry`.
@@ -104,15 +109,32 @@ impl Dialer {
                     .refusal()
                     .is_none_or(|refusal| refusal.class() == Class::Retry)
         };
+        let began = Instant::now();
+        let is_restarting = |error: &Error| {
+            error.is_transient()
+                && matches!(error, Error::Unavailable { .. } | Error::Refused(_))
+                && began.elapsed() < RESTART
+        };
         loop {
             match attempt().await {
-                Err(error) if may_pass(&error) && retries.next().is_some() => {
+                Err(error) if may_pass(&error) && (retries.next().is_some() || is_restarting(&error)) => {
                     tokio::time::sleep(backoff.next(error.retry_after_s().map(|seconds| seconds.min(5))))
                         .await;
                 }
                 result => return result,
             }
         }
+    }
+
+    /// [`transport::payload`] for one of its connections. Keeps what a Close says.
+    pub(crate) fn payload(
+        &self,
+        message: Option<Result<Message, tungstenite::Error>>,
+    ) -> Result<Option<Bytes>, Error> {
+        if let Some(Ok(Message::Close(Some(close)))) = &message {
+            self.memory().server_text = upgrade::one_line(&format!("code {} {}", close.code, close.reason));
+        }
+        transport::payload(message)
     }
 
     /// A copy with a memory of its own.

@@ -89,7 +89,7 @@ pub(crate) fn tls_error(reason: String) -> Error {
         return Error::Tls(reason);
     };
     Error::Tls(format!(
-        "the server's certificate is not trusted ({cause}): name it or its authority with --ca FILE"
+        "the server's certificate is not trusted ({cause}): name it or its authority with --ca FILE, or for a gateway in DROVER_FEDERATION_CA_FILE"
     ))
 }
 

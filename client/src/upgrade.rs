@@ -53,7 +53,7 @@ pub(crate) async fn open(
 }
 
 /// A failure for people to read.
-pub(crate) fn explain(error: &Error, server_text: Option<String>) -> String {
+pub(crate) fn explain(error: impl std::fmt::Display, server_text: Option<String>) -> String {
     server_text.map_or_else(|| error.to_string(), |text| format!("{error}: {text}"))
 }
 

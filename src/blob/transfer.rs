@@ -146,7 +146,9 @@ impl DeviceArgs {
                 _ = fs::remove_file(&self.device);
             }
             match error {
-                Error::Unavailable { .. } => Failure::unavailable(dialer.explain(&error)),
+                Error::Unavailable { .. } | Error::Closed { .. } => {
+                    Failure::unavailable(dialer.explain(&error))
+                }
                 error => failure(error),
             }
         })?;

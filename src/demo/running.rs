@@ -1,9 +1,11 @@
 //! `drover demo --relay`: two devices on a relay that is already running (docs/quickstart.md).
 
 use super::{Sealer, invite, publish};
+use crate::failure::Failure;
 use crate::output::Output;
 use anyhow::{Context, anyhow};
 use drover_client::wire::id::GroupId;
+use drover_client::wire::weald::error::Code;
 use drover_client::{Client, Cursor, Dialer, Endpoint, Founding, Identity, RelayUrl, Tls, joining::pasted};
 use std::io::Write;
 use std::path::Path;
@@ -33,9 +35,11 @@ pub(super) async fn show(
     let dialer = Dialer::new(relay.clone());
     let founding = Founding::new(relay.clone(), &link, &code, group).dialer(dialer.clone());
     let founded = Dialer::retry(async || founding.found(&laptop, &recovery.public()).await).await;
-    let mut workspace = founded.map_err(|error| match error.refusal() {
-        Some(_) => anyhow!("founding the workspace (an invite works only once): {error}"),
-        None => anyhow!(dialer.explain(&error)),
+    let mut workspace = founded.map_err(|error| match error.code() {
+        Some(Code::SeatsExhausted) => anyhow!(Failure::usage(format!(
+            "{error}: the invite is used, expired or from another relay; `drover workspace new NAME` prints a new one"
+        ))),
+        _ => anyhow!(dialer.explain(&error)),
     })?;
     writeln!(out, "The laptop founded the workspace.")?;
 

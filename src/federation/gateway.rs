@@ -249,7 +249,6 @@ async fn collect_events(api: &Api) {
             Event::Disconnected(reason) if *reason == last_reason => continue,
             Event::Disconnected(reason) => {
                 last_reason.clone_from(reason);
-                let reason = reason.replace("--ca FILE", Key::FederationCaFile.name);
                 tracing::warn!(%reason, "not connected to the hub");
             }
             Event::Ignored(id) => {

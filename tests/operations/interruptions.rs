@@ -108,3 +108,30 @@ fn a_portals_page_costs_a_download_no_progress() {
     });
     relay.command(&["get", hash.trim(), "copy"]);
 }
+
+#[test]
+fn demo_explains_a_used_invite_and_a_proxys_close() {
+    use tokio_tungstenite::tungstenite::{self, protocol::CloseFrame};
+    let relay = Relay::start(&[]);
+    std::fs::write(
+        relay.data.path().join("invite.log"),
+        relay.command(&["workspace", "new", "demo"]),
+    )
+    .unwrap();
+    let demo = |url: &str| relay.prepare(&["demo", "--relay", url, "--bootstrap-from-log", "invite.log"]);
+    assert_ends(&mut demo(&relay.url().to_string()), 0, "");
+    assert_ends(&mut demo(&relay.url().to_string()), 64, "used, expired");
+
+    let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("ws://{}", proxy.local_addr().unwrap());
+    thread::spawn(move || {
+        for mut client in proxy.incoming().flatten().flat_map(tungstenite::accept) {
+            let _ = client.close(Some(CloseFrame {
+                code: 1011.into(),
+                reason: "no back end".into(),
+            }));
+            while client.read().is_ok() {}
+        }
+    });
+    assert_ends(&mut demo(&url), 69, "code 1011 no back end");
+}

@@ -24,7 +24,7 @@ use crate::limits::{
 use crate::session::{Done, Leave, Session};
 use crate::slow_link::upload_time;
 use crate::store::Store;
-use crate::transport::{self, Socket};
+use crate::transport::Socket;
 
 /// A connection that lived this long was a good one: the next wait is short.
 const PROVEN_AFTER: Duration = Duration::from_secs(10);
@@ -223,7 +223,7 @@ impl Driver {
                 message = stream.next(), if pause.is_none() => {
                     let now = Instant::now();
                     vigil.heard(now);
-                    match transport::payload(message) {
+                    match self.dialer.payload(message) {
                         Ok(None) => {}
                         Ok(Some(bytes)) => match self.session.receive(&Incoming(bytes), now) {
                             Ok(()) => {}

@@ -71,8 +71,8 @@ impl Attempt {
                 Err(reason) => return drop(report.send(Incoming::Ended(close::NORMAL, reason)).await),
             };
             let serve = async {
-                let error = pump(&mut link, &report, &mut to_send).await;
-                _ = report.send(ended(&error)).await;
+                let ended = pump(&mut link, &report, &mut to_send).await;
+                _ = report.send(ended).await;
                 std::future::pending().await
             };
             let code = tokio::select! {
@@ -102,11 +102,12 @@ impl Attempt {
     }
 }
 
-fn ended(error: &crate::Error) -> Incoming {
+fn ended(error: &crate::Error, server_text: Option<String>) -> Incoming {
     match error {
-        crate::Error::Closed { code: Some(code) } => {
-            Incoming::Ended(close::NORMAL, format!("the hub closed with code {code}"))
-        }
+        crate::Error::Closed { code: Some(code) } => Incoming::Ended(
+            close::NORMAL,
+            crate::upgrade::explain(format!("the hub closed with code {code}"), server_text),
+        ),
         crate::Error::Protocol(_) => Incoming::Ended(close::PROTOCOL, error.to_string()),
         _ => Incoming::Ended(close::NORMAL, error.to_string()),
     }
@@ -117,13 +118,14 @@ async fn pump(
     link: &mut Link,
     report: &mpsc::Sender<Incoming>,
     to_send: &mut mpsc::Receiver<Vec<String>>,
-) -> crate::Error {
+) -> Incoming {
     _ = report.send(Incoming::Dialed).await;
     let read = async {
+        let mut text = None;
         loop {
-            match link.reader.receive().await {
+            match link.reader.receive(&mut text).await {
                 Ok(frame) => _ = report.send(Incoming::Frame(frame)).await,
-                Err(error) => return error,
+                Err(error) => return ended(&error, text),
             }
         }
     };
@@ -132,11 +134,11 @@ async fn pump(
             && link.writer.send(frames).await.is_ok()
         {}
         sleep(CLOSE_TIMEOUT).await;
-        crate::Error::Lost
+        ended(&crate::Error::Lost, None)
     };
     tokio::select! {
-        error = read => error,
-        error = write => error,
+        ended = read => ended,
+        ended = write => ended,
     }
 }
 

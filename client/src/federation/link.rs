@@ -138,7 +138,7 @@ impl Link {
     /// # Errors
     /// [`Error::Closed`] with the hub's close code, or a network error.
     pub async fn receive(&mut self) -> Result<Bytes, Error> {
-        self.reader.receive().await
+        self.reader.receive(&mut None).await
     }
 
     /// Closes with a code, after what was sent.
@@ -162,13 +162,17 @@ impl Link {
 }
 
 impl Reader {
-    pub(super) async fn receive(&mut self) -> Result<Bytes, Error> {
+    /// The reason of a Close is left in `server_text`.
+    pub(super) async fn receive(&mut self, server_text: &mut Option<String>) -> Result<Bytes, Error> {
         match self {
             Self::WebSocket(stream) => loop {
                 match stream.next().await.ok_or(Error::Closed { code: None })?? {
                     Message::Text(text) => return Ok(text.into()),
                     Message::Binary(_) => return Err(Error::Protocol("binary message")),
                     Message::Close(frame) => {
+                        *server_text = frame
+                            .as_ref()
+                            .and_then(|frame| crate::upgrade::one_line(&frame.reason));
                         return Err(Error::Closed {
                             code: frame.map(|frame| frame.code.into()),
                         });

@@ -97,7 +97,7 @@ pub fn code(text: &str) -> Option<String> {
             '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{fe63}' | '\u{ff0d}' | '\u{fffd}'
         )
     };
-    let symbols = canonical_code(&unwrap(text).replace(is_dash, ""))?;
+    let symbols = canonical_code(&unwrap(text).rsplit("invitecode").next()?.replace(is_dash, ""))?;
     Some(
         symbols
             .chunks(4)
@@ -172,6 +172,10 @@ mod tests {
         ] {
             assert_eq!(link(&form), link(LINK), "{form}");
         }
+        assert_eq!(
+            code(&format!("weald:   invite code  {CODE}")).as_deref(),
+            Some(CODE)
+        );
     }
 
     #[test]
