@@ -80,7 +80,10 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
     warn_if_temporary(config, to);
     let damage = match saved.damage.is_empty() {
         true => String::new(),
-        false => format!("damaged or missing in the old store:\n{}", listed(&saved.damage)),
+        false => format!(
+            "damaged or missing in the old store:\n{}a stretch that is unreadable or missing counts as one commit below, and may have held many\n",
+            listed(&saved.damage)
+        ),
     };
     let _ = out.print(&format!(
         "{damage}saved {} records into {}; {} commits were damaged, wholly or in part\nnew envelopes are numbered far \

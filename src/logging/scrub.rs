@@ -72,8 +72,22 @@ fn next_safe(line: &[u8], from: usize, safe: &[String]) -> Option<Range<usize>> 
         let here = safe.iter().map(|text| text.as_bytes());
         let fits =
             here.filter(|text| !text.is_empty() && line[at..].starts_with(text) && ends(at + text.len()));
-        fits.map(<[u8]>::len).max().map(|len| at..at + len)
+        let end = at + fits.map(<[u8]>::len).max()?;
+        Some(at..end + segment_name(&line[end..]))
     })
+}
+
+/// The length of `/log/NUMBER` at the start of what follows a folder. It would count as a key.
+fn segment_name(rest: &[u8]) -> usize {
+    match rest
+        .strip_prefix(b"/log/")
+        .and_then(|name| name.split_at_checked(16))
+    {
+        Some((number, [b'.', ..])) if number.iter().all(u8::is_ascii_hexdigit) => {
+            "/log/".len() + number.len()
+        }
+        _ => 0,
+    }
 }
 
 fn scrub_piece(piece: &[u8], out: &mut Vec<u8>) {
@@ -249,6 +263,13 @@ mod tests {
     }
 
     /// W13.59: the four patterns with planted secrets.
+    #[test]
+    fn a_segment_of_the_store_keeps_its_name() {
+        let line = b"file=/srv/store/log/00000000000000a1.seg";
+        assert_eq!(scrub(line, &["/srv/store".into()]), line);
+        assert_ne!(scrub(line, &[]), line);
+    }
+
     #[test]
     fn planted_secrets_become_the_marker() {
         for (line, want) in [
