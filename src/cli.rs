@@ -85,7 +85,7 @@ struct Cli {
     #[arg(long, value_name = "PATH", global = true)]
     config: Option<PathBuf>,
     /// Check the settings and print each with its source, without starting
-    #[arg(long, global = true)]
+    #[arg(long)]
     check_config: bool,
     /// Print name and version
     #[arg(long, short = 'V')]

@@ -111,9 +111,7 @@ impl Dialer {
         };
         let began = Instant::now();
         let is_restarting = |error: &Error| {
-            error.is_transient()
-                && matches!(error, Error::Unavailable { .. } | Error::Refused(_))
-                && began.elapsed() < RESTART
+            matches!(error, Error::Unavailable { .. } | Error::Refused(_)) && began.elapsed() < RESTART
         };
         loop {
             match attempt().await {

@@ -23,6 +23,7 @@ name is in lower case, without its prefix and the table's name: `DROVER_SKALD_LI
 variable of the protocol's original server. It is read only while the protocol is on.
 
 `drover --check-config` checks the settings and the certificate, and prints each value and its source, without secrets.
+It checks what `drover serve` would start: for a hub or TrueSeal that runs alone, set its switch to `on` for the check.
 An unknown name or a bad value exits with 78 and a line that names the setting.
 
 - Words are case-sensitive, except `unlimited`. Numbers are plain decimals. Durations have units: `500ms`, `1h30m`.

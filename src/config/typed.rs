@@ -97,15 +97,16 @@ fn clean(kind: Kind, text: &str, source: Source) -> Result<String, String> {
         let path = text.strip_prefix("file://").unwrap_or(text);
         let is_local = matches!(kind, Kind::Path) || path != text;
         if is_local
-            && (path.starts_with(['~', '$'])
+            && (path.starts_with(['~', '$', '`'])
                 || path.starts_with("/~/")
                 || path.contains("/$")
+                || path.contains("/`")
                 || path.contains("${")
                 // A specifier of systemd, such as %S, which only unit files expand.
                 || matches!(path.as_bytes(), [b'%', letter, b'/', ..] if letter.is_ascii_alphabetic()))
         {
             return Err(
-                "holds ~, a $VARIABLE or a %specifier, which is not expanded: write the full path".to_owned(),
+                "holds ~, a $VARIABLE, a `command` or a %specifier, which is not expanded: write the full path".to_owned(),
             );
         }
         if QUOTES
@@ -159,6 +160,7 @@ mod tests {
     fn ambiguous_values_are_refused_with_the_cause() {
         for (key, text, cause) in [
             (Key::DataDir, "~/relay", "not expanded"),
+            (Key::DataDir, "`pwd`/data", "not expanded"),
             (Key::DataDir, "%S/drover", "not expanded"),
             (Key::TlsKeyFile, "$HOME/key", "not expanded"),
             (Key::DatabaseUrl, "file:///${HOME}/x", "not expanded"),

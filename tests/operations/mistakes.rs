@@ -374,7 +374,7 @@ fn the_check_knows_what_stops_a_gateway_or_a_listener() {
     let port = relay.private_address().replace("127.0.0.1:", "");
     assert_ends(
         relay
-            .prepare(&["serve", "--check-config"])
+            .prepare(&["--check-config"])
             .envs([("DROVER_SKALD", "on"), ("PORT", &port)]),
         78,
         "PORT must be another",
