@@ -116,8 +116,7 @@ impl Dialer {
         loop {
             match attempt().await {
                 Err(error) if may_pass(&error) && (retries.next().is_some() || is_restarting(&error)) => {
-                    tokio::time::sleep(backoff.next(error.retry_after_s().map(|seconds| seconds.min(5))))
-                        .await;
+                    tokio::time::sleep(backoff.next(error.retry_after_s()).min(RESTART / 2)).await;
                 }
                 result => return result,
             }

@@ -24,11 +24,12 @@ variable of the protocol's original server. It is read only while the protocol i
 
 `drover --check-config` checks the settings and the certificate, and prints each value and its source, without secrets.
 It checks what `drover serve` would start: for a hub or TrueSeal that runs alone, set its switch to `on` for the check.
+Run it as the relay's user. What may differ where the service runs, such as an address that cannot be bound, is only a warning.
 An unknown name or a bad value exits with 78 and a line that names the setting.
 
 - Words are case-sensitive, except `unlimited`. Numbers are plain decimals. Durations have units: `500ms`, `1h30m`.
 - Surrounding quotes, blanks and carriage returns are removed, and so is a trailing `#` or `;` comment. After an unquoted path
-  or token a comment is ambiguous, and is refused.
+  or token a comment is ambiguous, and is refused. So is a comment in place of a value.
 - `~` and `$HOME` are not expanded, and are refused in paths.
 - If data already exists under the uncleaned name, that name stays in use, with a warning.
 ";

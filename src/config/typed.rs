@@ -75,17 +75,26 @@ fn unquote(text: &str) -> Option<&str> {
 
 fn clean(kind: Kind, text: &str, source: Source) -> Result<String, String> {
     let is_path = matches!(kind, Kind::Path | Kind::Database | Kind::Storage);
+    let is_after_blank = text.starts_with([' ', '\t']);
     let mut text = trim(text);
     // TOML has its own quotes and comments.
     if source == Source::Environment {
-        if let Some(inside) = unquote(text) {
+        // A token may begin with one of these signs.
+        if text
+            .strip_prefix(['#', ';'])
+            .is_some_and(|rest| is_after_blank || is_path || rest.starts_with([' ', '\t']))
+        {
+            return Err("holds only a comment: give it a value, or remove the line".to_owned());
+        } else if let Some(inside) = unquote(text) {
             text = inside;
         } else if let Some(at) = [" #", "\t#", " ;", "\t;"]
             .iter()
             .filter_map(|sign| text.find(sign))
             .min()
         {
-            if is_path || matches!(kind, Kind::Text) {
+            // A list may have been written with semicolons.
+            let is_list = matches!(kind, Kind::Checked(..)) && trim(&text[at..]).starts_with(';');
+            if is_path || is_list || matches!(kind, Kind::Text) {
                 return Err(
                     "seems to end in a comment: move it to its own line, or quote the value".to_owned(),
                 );
@@ -161,6 +170,9 @@ mod tests {
         for (key, text, cause) in [
             (Key::DataDir, "~/relay", "not expanded"),
             (Key::DataDir, "`pwd`/data", "not expanded"),
+            (Key::DataDir, "# default", "only a comment"),
+            (Key::OperatorToken, " #set me", "only a comment"),
+            (Key::ProxyProtocolFrom, "10.0.0.1 ; 10.0.0.2", "comment"),
             (Key::DataDir, "%S/drover", "not expanded"),
             (Key::TlsKeyFile, "$HOME/key", "not expanded"),
             (Key::DatabaseUrl, "file:///${HOME}/x", "not expanded"),

@@ -25,8 +25,14 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     crate::quic::check_ports(config)?;
     warnings.extend(crate::federation::gateway_faults(config));
     warnings.extend(unbindable(config));
-    // Only a warning: the service may run as another user than this check.
-    warnings.extend(check_owners(config).err().map(|failure| failure.message));
+    // If the folder belongs to a third user, that is probably the service, and this check runs as somebody else.
+    let owner = config.data_dir().metadata().map_or(0, |folder| folder.uid());
+    match check_owners(config) {
+        Err(failure) if ![0, rustix::process::geteuid().as_raw()].contains(&owner) => {
+            warnings.push(failure.message)
+        }
+        checked => checked?,
+    }
     let key_file = config
         .text(Key::TrueSealKeypairPath)
         .filter(|_| config.on(Key::TrueSeal));

@@ -75,6 +75,7 @@ fn a_data_folder_of_root_is_refused_naming_the_owner() {
             &["export", "a.tar"][..],
             &["workspace", "list"],
             &["verify"],
+            &["--check-config"],
             &["snapshot", "copy"],
         ] {
             assert_ends(relay.prepare(command).uid(65534), 78, "is owned by root");
@@ -90,6 +91,7 @@ fn a_data_folder_of_root_is_refused_naming_the_owner() {
         assert_ends(
             relay
                 .prepare(&["--check-config"])
+                .env("DROVER_DATA_DIR", "new")
                 .env("DROVER_TRUESEAL_KEYPAIR_PATH", folder.path().join("key"))
                 .uid(65534),
             0,
