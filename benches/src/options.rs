@@ -243,7 +243,7 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', value_parser = at_least_one)]
     pub(crate) workspaces: Vec<usize>,
 
-    /// What to measure; a list (cluster, hosted) [default: cluster all; hosted the mixed traffic alone]
+    /// What to measure; a list (cluster, hosted, peers) [default: all; hosted the mixed traffic alone]
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) parts: Vec<Part>,
 
@@ -376,6 +376,9 @@ impl Options {
             .find(|part| part.scenario() != self.scenario.name)
         {
             return usage(&format!("--parts names a part of {}", part.scenario()));
+        }
+        if self.rate.is_some() && self.parts.contains(&Part::Fanout) {
+            return usage("--parts fanout is saturated; --rate is for fanout-paced");
         }
         if !self.is_spawned() {
             let varies_relay = !self.vary.is_empty() && self.scenario.name != "link";
@@ -517,6 +520,8 @@ pub(crate) mod tests {
             "media --spawn --until-p99 0",
             "media --spawn --seconds 0",
             "ingest --spawn --parts send",
+            "peers --spawn --parts send",
+            "peers --spawn --parts fanout --rate 5",
             "ingest --spawn --lease 2",
             "cluster --spawn",
             "cluster --spawn --env WEALD_RELAY_DATABASE_URL=scylla://h/in_use",

@@ -321,6 +321,19 @@ fn peers_are_measured_where_they_are_installed() {
     }
 }
 
+#[test]
+fn one_kind_of_work_is_measured_over_tls_beside_redis_with_and_without_it() {
+    let report = measured("peers --spawn --parts fanout --transports wss --connections 2 --window 2");
+    assert_eq!(rows(&report, "fanout")[0]["settings"]["transport"], "wss");
+    assert!(rows(&report, "ingest").is_empty() && rows(&report, "media").is_empty());
+    if Command::new("redis-server").arg("--version").output().is_err() {
+        return eprintln!("skipped: redis-server is not installed");
+    }
+    for row in ["redis-pubsub", "redis-pubsub-tls"] {
+        assert!(figure(rows(&report, row)[0], "ops") > 0.0, "{row}");
+    }
+}
+
 /// A bench that is told to end takes its relay with it, and what that has stored.
 #[test]
 fn an_interrupted_bench_leaves_nothing_behind() {

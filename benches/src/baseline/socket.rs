@@ -1,13 +1,13 @@
 //! A socket of a baseline, on either side.
 
 use crate::error::{Doing, Error};
-use mio::net::TcpStream;
-use mio::{Interest, Poll, Token};
+use crate::link::Link;
+use mio::Poll;
 use std::io::{self, Read, Write};
 
 /// A socket and what could not be written yet.
 pub(crate) struct Socket {
-    stream: TcpStream,
+    stream: Link,
     pub(crate) out: Vec<u8>,
     /// Bytes of a message that is not whole.
     partial: usize,
@@ -17,15 +17,12 @@ impl Socket {
     /// Watched by `poll` under this number.
     pub(crate) fn new(poll: &Poll, stream: std::net::TcpStream, number: usize) -> Result<Self, Error> {
         stream.set_nodelay(true).doing("set TCP_NODELAY")?;
-        stream.set_nonblocking(true).doing("make a socket non-blocking")?;
-        let mut stream = TcpStream::from_std(stream);
-        poll.registry()
-            .register(
-                &mut stream,
-                Token(number),
-                Interest::READABLE | Interest::WRITABLE,
-            )
-            .doing("watch a socket")?;
+        Self::over(poll, Link::Plain(stream), number)
+    }
+
+    /// The same over any link.
+    pub(crate) fn over(poll: &Poll, mut stream: Link, number: usize) -> Result<Self, Error> {
+        stream.register(poll, number)?;
         Ok(Self {
             stream,
             out: Vec::new(),
@@ -42,6 +39,11 @@ impl Socket {
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(Some(0)),
             Err(error) => Err(error).doing("receive"),
         }
+    }
+
+    /// See [`Link::short_read_is_last`].
+    pub(crate) fn short_read_is_last(&self) -> bool {
+        self.stream.short_read_is_last()
     }
 
     /// Whole messages in `count` more bytes.
@@ -62,6 +64,9 @@ impl Socket {
             }
         }
         self.out.drain(..written);
-        Ok(())
+        match self.stream.flush() {
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error).doing("send"),
+            _ => Ok(()),
+        }
     }
 }

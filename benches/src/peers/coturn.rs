@@ -8,7 +8,7 @@ use crate::options::Options;
 pub(crate) fn start(args: &Options) -> Result<Option<Server>, Error> {
     let arguments = "-n --no-auth --no-cli --no-tls --no-dtls --allow-loopback-peers --listening-ip 127.0.0.1 \
                      --relay-ip 127.0.0.1 --log-file stdout --pidfile ./pid --userdb ./users --listening-port";
-    let server = Server::start(args, "turnserver", &arguments.split(' ').collect::<Vec<_>>())?;
+    let server = Server::start(args, "turnserver", &arguments.split(' ').collect::<Vec<_>>(), &[])?;
     if server.is_none() {
         tell!("NOT MEASURED: coturn; there is no turnserver here (Debian: apt-get install coturn)");
     }

@@ -4,12 +4,12 @@ use super::server::Server;
 use crate::baseline::Socket;
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, Pacer, latencies};
+use crate::link::Target;
 use crate::measure::{Run, Window, lateness};
 use crate::options::Options;
 use crate::process::Process;
 use mio::{Events, Poll, Token};
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,15 +26,21 @@ pub(super) enum Work {
     PubSub,
 }
 
-/// Starts a server that syncs every write before it answers. Returns `None` if Redis is not installed.
-pub(super) fn start(args: &Options) -> Result<Option<Server>, Error> {
-    let durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
-    let unlimited = ["--client-output-buffer-limit", "pubsub", "0", "0", "0"];
-    Server::start(
-        args,
-        "redis-server",
-        &[&durable[..], &unlimited, &["--bind", "127.0.0.1", "--port"]].concat(),
-    )
+/// Starts a server that syncs every write before it answers. Returns `None` if Redis is not installed, or was built
+/// without the TLS that is asked for.
+pub(super) fn start(args: &Options, has_tls: bool) -> Result<Option<Server>, Error> {
+    let mut arguments = vec!["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
+    arguments.extend("--client-output-buffer-limit pubsub 0 0 0 --bind 127.0.0.1 --port".split(' '));
+    let mut files = Vec::new();
+    if has_tls {
+        let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()])
+            .map_err(|error| Error::Unexpected(format!("no certificate for Redis: {error}")))?;
+        files.push(("cert.pem", identity.cert.pem()));
+        files.push(("key.pem", identity.signing_key.serialize_pem()));
+        let tls = "0 --tls-cert-file cert.pem --tls-key-file key.pem --tls-auth-clients no --tls-port";
+        arguments.extend(tls.split(' '));
+    }
+    Server::start(args, "redis-server", &arguments, &files)
 }
 
 fn command(parts: &[&[u8]]) -> Vec<u8> {
@@ -78,6 +84,7 @@ struct Client {
 /// Runs the work.
 pub(super) fn measure(
     server: &Server,
+    has_tls: bool,
     args: &Options,
     work: Work,
     connections: usize,
@@ -88,9 +95,13 @@ pub(super) fn measure(
         .map(|n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
         .collect();
     let poll = Poll::new().doing("make an epoll instance")?;
+    let scheme = if has_tls { "wss" } else { "ws" };
+    let target = Target::parse(&format!("{scheme}://{}", server.address))?;
     let mut all = Vec::with_capacity(connections);
     for number in 0..connections {
-        let mut stream = TcpStream::connect(server.address).doing("connect to redis-server")?;
+        let mut stream = target.connect()?;
+        // Completes a TLS handshake while the link still blocks.
+        stream.flush().doing("connect to redis-server")?;
         let request = match work {
             Work::Streams { streams } => {
                 let stream = format!("group-{:04}", number % streams);
@@ -106,7 +117,7 @@ pub(super) fn measure(
             }
         };
         all.push(Connection {
-            socket: Socket::new(&poll, stream, number)?,
+            socket: Socket::over(&poll, stream, number)?,
             in_flight: InFlight::default(),
             request,
             lines: 0,
@@ -195,12 +206,14 @@ impl Client {
         let connection = &mut self.connections[number];
         while let Some(count) = connection.socket.read(&mut self.buffer)? {
             let bytes = &self.buffer[..count];
-            if count == 0 || bytes.first() == Some(&b'-') {
+            let is_subscriber = matches!(self.work, Work::PubSub) && number > 0;
+            // Elsewhere than at the start of an answer, a minus is part of an id or a message.
+            if count == 0 || (!is_subscriber && connection.lines == 0 && bytes[0] == b'-') {
                 let what = String::from_utf8_lossy(bytes).into_owned();
                 return Err(Error::Unexpected(format!("redis-server answered {what:?}")));
             }
             let finished = match self.work {
-                Work::PubSub if number > 0 => connection.socket.messages(count, self.message_bytes),
+                _ if is_subscriber => connection.socket.messages(count, self.message_bytes),
                 // A number is one line; a stream's new id is two, its length and itself.
                 work => {
                     let lines = connection.lines + bytes.iter().filter(|b| **b == b'\n').count();
@@ -225,7 +238,7 @@ impl Client {
             if counts {
                 self.done += finished as u64;
             }
-            if count < READ_BYTES {
+            if count < READ_BYTES && connection.socket.short_read_is_last() {
                 break;
             }
         }

@@ -21,8 +21,13 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts `program` with `arguments` followed by a port, and waits until it accepts TCP connections. Returns `None`
-    /// if it is not installed.
-    pub(crate) fn start(args: &Options, program: &str, arguments: &[&str]) -> Result<Option<Self>, Error> {
+    /// if it is not installed, or exits instead. `files` are the names and contents of what its directory holds.
+    pub(crate) fn start(
+        args: &Options,
+        program: &str,
+        arguments: &[&str],
+        files: &[(&str, String)],
+    ) -> Result<Option<Self>, Error> {
         let Ok(output) = Command::new(program).arg("--version").output() else {
             return Ok(None);
         };
@@ -32,6 +37,9 @@ impl Server {
             .find(|word| word.contains('.') && word.starts_with(char::is_numeric));
         let dir = tempfile::tempdir_in(args.dir.clone().unwrap_or_else(std::env::temp_dir))
             .doing("make a temporary directory")?;
+        for (name, content) in files {
+            std::fs::write(dir.path().join(name), content).doing("write the other server's files")?;
+        }
         let address: SocketAddr = spawn::free_address()?.parse().expect("a socket address");
         let child = Command::new(program)
             .args(arguments)
@@ -43,7 +51,7 @@ impl Server {
             .spawn()
             .doing("start the other server")?;
         children::remember(child.id(), Some(dir.path()));
-        let server = Self {
+        let mut server = Self {
             child,
             address,
             version: version.unwrap_or("(unknown version)").to_owned(),
@@ -51,6 +59,10 @@ impl Server {
         };
         let deadline = Instant::now() + START_TIMEOUT;
         while TcpStream::connect(address).is_err() {
+            if !matches!(server.child.try_wait(), Ok(None)) {
+                tell!("{program} exited at its start");
+                return Ok(None);
+            }
             if Instant::now() > deadline {
                 return Err(Error::Unexpected(format!("{program} does not listen")));
             }

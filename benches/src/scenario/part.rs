@@ -26,6 +26,14 @@ pub(crate) enum Part {
     Flood,
     /// hosted: chat latency while a workspace of --envelopes is deleted
     Delete,
+    /// peers: durable SENDs, beside Redis streams
+    Ingest,
+    /// peers: saturated fan-out, beside Redis pub/sub
+    Fanout,
+    /// peers: fan-out at --rate, beside Redis pub/sub
+    FanoutPaced,
+    /// peers: calls, beside coturn
+    Media,
 }
 
 impl Part {
@@ -33,6 +41,7 @@ impl Part {
     pub(crate) fn scenario(self) -> &'static str {
         match self {
             Self::Console | Self::Pages | Self::Flood | Self::Delete => "hosted",
+            Self::Ingest | Self::Fanout | Self::FanoutPaced | Self::Media => "peers",
             _ => "cluster",
         }
     }

@@ -1,5 +1,6 @@
 //! The list of scenarios. A new one is a file in this folder and an entry in [`SCENARIOS`].
 
+use super::part::Part;
 use super::{
     access, drop, fanout, history, hosted, hostile, idle, ingest, join, media, open, recon, replay,
     transports,
@@ -114,16 +115,22 @@ impl Scenario {
                 ..self
             }],
             "peers" => {
-                let beside = |name, baselines| Self {
-                    baselines,
-                    default_transports: &[],
-                    ..named(name)
+                let beside = |part: Part, name, baselines| {
+                    part.is_selected(args).then(|| Self {
+                        baselines,
+                        default_transports: &[],
+                        ..named(name)
+                    })
                 };
-                let mut parts = vec![beside("ingest", peers::ingest)];
-                parts.extend(args.rate.is_none().then(|| beside("fanout", peers::fanout)));
-                parts.push(beside("fanout-paced", |args| peers::fanout(&paced(args))));
-                parts.push(beside("media", media::coturn));
-                parts
+                let parts = [
+                    beside(Part::Ingest, "ingest", peers::ingest),
+                    beside(Part::Fanout, "fanout", peers::fanout).filter(|_| args.rate.is_none()),
+                    beside(Part::FanoutPaced, "fanout-paced", |args| {
+                        peers::fanout(&paced(args))
+                    }),
+                    beside(Part::Media, "media", media::coturn),
+                ];
+                parts.into_iter().flatten().collect()
             }
             _ => vec![self],
         }
@@ -352,8 +359,11 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         nothing,
         &[
             ("ingest", "redis-streams"),
+            ("ingest", "redis-streams-tls"),
             ("fanout", "redis-pubsub"),
+            ("fanout", "redis-pubsub-tls"),
             ("fanout-paced", "redis-pubsub-paced"),
+            ("fanout-paced", "redis-pubsub-paced-tls"),
             ("media", "coturn"),
         ],
     )
