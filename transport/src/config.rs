@@ -107,6 +107,11 @@ pub struct ConnectionPolicy {
     /// An existing folder for what listeners keep across restarts: the key of QUIC's stateless resets. Set it before adding
     /// them. Without it, that key changes with the TLS key.
     pub state_dir: Option<PathBuf>,
+    /// How long a shard that is busy with calls may hold a recipient's MEDIA frames, so that several leave together. 0
+    /// holds none.
+    pub media_hold_ms: u64,
+    /// The outgoing frames per second from which it does. Only tests change it.
+    pub(crate) media_hold_from_per_s: u64,
     /// Silence after which a peer counts as dead. Only tests change it.
     pub(crate) dead_after_ms: u64,
 }
@@ -119,6 +124,8 @@ impl Default for ConnectionPolicy {
             outbound_bytes_max: 512 << 20,
             transfer_bytes_per_s: 64 << 20,
             state_dir: None,
+            media_hold_ms: 5,
+            media_hold_from_per_s: crate::shard::hold::HOLD_FROM_PER_S,
             dead_after_ms: crate::limits::timeouts::DEAD_AFTER_MS,
         }
     }

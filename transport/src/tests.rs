@@ -1,6 +1,7 @@
 //! The shard loop through real sockets, with the engine's [fake](crate::shard::fake) behind it.
 
 mod front_ends;
+mod media;
 mod policy;
 mod tls;
 

@@ -14,6 +14,7 @@ use crate::metrics::connections::Meters;
 use crate::metrics::{Metrics, position};
 use crate::shard::connection::{Conn, Migrating, Phase};
 use crate::shard::forward::PeerEffect;
+use crate::shard::hold::MediaHold;
 use crate::shard::mailbox::ShardEvent;
 use crate::shard::shared::Shared;
 use crate::shard::slab::Slab;
@@ -49,6 +50,7 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) conns: Slab<Conn<D::Socket>>,
     pub(crate) meters: Meters,
     pub(crate) timers: Timers,
+    pub(crate) hold: MediaHold,
     pub(crate) now: Now,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) shared: Arc<Shared>,
@@ -57,7 +59,7 @@ pub(crate) struct ShardIo<D: Driver> {
     /// Messages received in this turn, which set the next batching delay. Outgoing messages do not count: they are
     /// already batched, and a replay to one reader must not be slowed down by its message count.
     pub(crate) turn_messages: u64,
-    /// MEDIA frames queued in this turn. Each costs a separate write unless a turn batches several.
+    /// MEDIA frames sent in this turn, held or not.
     pub(crate) turn_media: u64,
     /// The relay is stopping, and the engine has been told.
     pub(crate) draining: bool,
@@ -105,6 +107,7 @@ impl<D: Driver> ShardIo<D> {
             conns: Slab::new(),
             meters: Meters::default(),
             timers: Timers::default(),
+            hold: MediaHold::new(shared.policy.media_hold_ms, shared.policy.media_hold_from_per_s),
             now,
             metrics,
             shared,
@@ -184,6 +187,7 @@ impl<D: Driver> ShardIo<D> {
 
     /// Writes until the socket blocks, then queues the resulting events.
     pub(crate) fn flush(&mut self, id: ConnId) {
+        self.release_media(id);
         let mut flushes = Vec::with_capacity(1);
         flushes.extend(self.begin_flush(id));
         self.flush_each(&mut flushes);
@@ -194,6 +198,8 @@ impl<D: Driver> ShardIo<D> {
         let mut flushes = mem::take(&mut self.flushes);
         let mut dirty = mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
+            // While it is still marked, so that it is not listed again.
+            self.release_media(id);
             if let Some(conn) = self.conns.get_mut(id) {
                 conn.dirty = false;
                 flushes.extend(self.begin_flush(id));
@@ -317,6 +323,7 @@ impl<D: Driver> ShardIo<D> {
     /// Removes a connection from the table, the memory totals and the socket gauge.
     pub(crate) fn remove(&mut self, id: ConnId) -> Option<Box<Conn<D::Socket>>> {
         let mut conn = self.conns.remove(id)?;
+        self.hold.take(id);
         self.meters.remove(id);
         self.shared.outbound_limit.release(&mut conn.usage);
         self.preauth_bytes -= conn.preauth_bytes;
@@ -339,6 +346,10 @@ impl<D: Driver> ShardIo<D> {
 
     /// Starts a close that the engine requested. If the protocol gives no `code`, the framing chooses one.
     fn begin_close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: Option<u16>) {
+        match how {
+            CloseHow::Evict => drop(self.hold.take(id)),
+            _ => self.release_media(id),
+        }
         let Some(conn) = self.open(id) else { return };
         if how == CloseHow::Evict {
             conn.outbox.clear(true);
@@ -368,6 +379,7 @@ impl<D: Driver> ShardIo<D> {
 
     /// Starts a graceful close: writes the queued output, then `last`, and discards all further input.
     pub(crate) fn close_after_flush(&mut self, id: ConnId, last: Option<Bytes>) {
+        self.release_media(id);
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
@@ -454,40 +466,14 @@ impl<D: Driver> Effects for ShardIo<D> {
     }
 
     fn datagram(&mut self, id: ConnId, message: &Bytes) -> bool {
+        self.release_media(id);
         self.channel(id)
             .and_then(|channel| self.channel_datagram(channel, id, message))
             .is_some()
     }
 
     fn media(&mut self, id: ConnId, message: &Bytes) {
-        if let Some(shed) = self
-            .channel(id)
-            .and_then(|channel| self.channel_media(channel, id, message))
-        {
-            self.turn_media += 1;
-            return self.metrics.media_shed.add(shed as u64);
-        }
-        let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.is_open()) else {
-            return;
-        };
-        if !conn.outbox.carries_media() {
-            self.sockets.keep_unsent_short(conn.socket);
-        }
-        let message = if conn.blocked {
-            // It may stay queued for long, so copy it instead of keeping the whole read buffer alive.
-            self.metrics.copied_bytes.add(message.len() as u64);
-            Bytes::copy_from_slice(message)
-        } else {
-            message.clone()
-        };
-        let shed = conn.outbox.push_media(self.now.mono_ms, message);
-        if !conn.dirty {
-            conn.dirty = true;
-            self.dirty.push(id);
-        }
-        self.turn_media += 1;
-        self.metrics.media_shed.add(shed as u64);
-        self.metrics.messages_out.add(1);
+        self.send_media(id, message);
     }
 
     fn reserve(&mut self, id: ConnId, bytes: usize) -> usize {

@@ -102,6 +102,12 @@ impl Shard {
                 CloseReason::Protocol,
                 code.parse().unwrap(),
             ),
+            // Sends each word as a MEDIA frame.
+            ("media", words) => {
+                for word in words.split(' ') {
+                    fx.media(conn, &framed(word.as_bytes()).bytes);
+                }
+            }
             ("noop", _) => {}
             ("refuse", _) => return Flow::Refused,
             ("activity", _) => {

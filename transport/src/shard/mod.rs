@@ -6,6 +6,7 @@
 //! | [`turn`], [`schedule`], [`timers`] | one turn of the loop; fairness between connections; deadlines |
 //! | [`accept`], [`input`], [`write`](mod@write) | from a new socket to an open connection; from socket to engine; from outbox to socket |
 //! | [`effects`], [`liveness`] | the engine's effects on connections and the store; finding dead peers |
+//! | [`media`], [`hold`] | a MEDIA frame's way to its recipient; which frames wait for others under load |
 //! | [`connection`], [`slab`], [`migration`], [`inspect`] | one connection; the table of all; moving one to another shard; ranking them for the operator |
 //! | [`sockets`], [`channels`] | what carries a connection's bytes; the events and output of multiplexers |
 //! | [`cluster`], [`forward`] | a node's views and lease; connections and calls that cross to other nodes |
@@ -19,10 +20,12 @@ pub(crate) mod effects;
 #[cfg(test)]
 pub(crate) mod fake;
 pub(crate) mod forward;
+pub(crate) mod hold;
 pub(crate) mod input;
 pub(crate) mod inspect;
 pub(crate) mod liveness;
 pub(crate) mod mailbox;
+mod media;
 pub(crate) mod migration;
 pub(crate) mod offload;
 pub(crate) mod schedule;

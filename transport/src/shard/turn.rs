@@ -4,8 +4,8 @@
 //!
 //! In order, a turn checks the node's lease, reads the mailbox, serves input left over from the last turn, handles new
 //! input from sockets and multiplexers, accepts connections, serves the queues of expensive connections
-//! ([`super::schedule`]), fires timers and flushes. Under load, a *batching delay* before the next turn lets more input
-//! collect.
+//! ([`super::schedule`]), fires timers, releases held media that is due, and flushes. Under load, a *batching delay*
+//! before the next turn lets more input collect.
 
 use crate::clock::{self, Batching};
 use crate::driver::chunk::Chunk;
@@ -184,6 +184,7 @@ impl<D: Driver> Turn<D> {
         let next = [
             self.shard.next_wake_ms(),
             self.io.timers.next_ms(),
+            self.io.hold.next_ms(),
             self.io.keep_alive_ms,
             self.cluster.as_ref().and_then(|cluster| cluster.lapse_ms),
             self.io
@@ -398,6 +399,7 @@ impl<D: Driver> Turn<D> {
                 _ => {}
             }
         }
+        self.io.release_due_media();
         if self.io.keep_alive_ms.is_some_and(|at_ms| at_ms <= now.mono_ms) {
             self.io.keep_alive();
         }

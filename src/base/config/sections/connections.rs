@@ -1,5 +1,5 @@
-//! Settings for the connections of all protocols: proxies that send a PROXY header, the ping interval, the limit on
-//! queued output, and the rate of blob transfers.
+//! Settings for the connections of all protocols: proxies that send a PROXY header, the ping interval, the holding
+//! of media, the limit on queued output, and the rate of blob transfers.
 
 use crate::base::config::table::*;
 use drover_transport::ConnectionPolicy;
@@ -12,6 +12,8 @@ settings! {
         "TCP proxies in front of the relay. Client connections from these addresses must begin with a PROXY protocol header (version 1 or 2). From any other address the header is refused.";
     PingInterval "DROVER_PING_INTERVAL": Kind::Duration, Some("45s"), Plain,
         "An authenticated WebSocket that was sent nothing for this long is pinged. Keep it below your proxy's idle timeout.";
+    MediaHoldMs "DROVER_MEDIA_HOLD_MS": Kind::Number { min: 0, max: 50, off: Off::Never }, Some("5"), Plain,
+        "How long a shard that sends over 40 000 MEDIA frames a second may hold a recipient's frames, so that several share one write or packet. 0 holds none.";
     OutboundMib "DROVER_OUTBOUND_MIB": Kind::Number { min: 1, max: 1 << 20, off: Off::Never }, Some("512"), Plain,
         "Limit on messages queued for all clients together, in MiB. See [memory](operations.md#memory).";
     TransferMibPerS "DROVER_TRANSFER_MIB_PER_S": Kind::Number { min: 0, max: 1 << 20, off: Off::Never }, Some("64"), Plain,
@@ -25,6 +27,7 @@ pub(crate) fn policy(config: &Config) -> ConnectionPolicy {
         .text(Key::ProxyProtocolFrom)
         .and_then(|text| Network::list(text).ok())
         .unwrap_or_default();
+    policy.media_hold_ms = config.number(Key::MediaHoldMs);
     policy.ping_interval_ms = config.duration(Key::PingInterval).as_millis().max(1) as u64;
     policy.outbound_bytes_max = usize::try_from(config.number(Key::OutboundMib) << 20).unwrap_or(usize::MAX);
     policy.transfer_bytes_per_s = config.number(Key::TransferMibPerS) << 20;

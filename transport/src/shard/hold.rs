@@ -1,0 +1,220 @@
+//! Decides which MEDIA frames wait, so that several leave in one write or packet. It has no I/O and no clock.
+//!
+//! A write costs the kernel far more than a frame's bytes do, and the frames of a call's senders arrive a few milliseconds
+//! apart. A longer turn ([`crate::clock::Batching`]) would delay every message, and would cut between a recipient's frames
+//! at arbitrary times. So each recipient has a deadline of its own, which its first frame starts.
+
+use bytes::Bytes;
+use drover_engine::ConnId;
+use hashbrown::HashMap;
+use std::collections::VecDeque;
+use std::mem;
+
+/// Outgoing frames per second from which a shard holds them: about 40 % of a core if each has a write of its own. It
+/// stops again at three quarters of that.
+pub(crate) const HOLD_FROM_PER_S: u64 = 40_000;
+/// Sampling interval of that rate: long enough that one key frame for a large call does not count as load.
+const WINDOW_MS: u64 = 100;
+/// Frames held for one recipient. More would save little, and each keeps a read buffer alive.
+const FRAMES_MAX: usize = 8;
+
+/// The frames that one shard holds. Times are monotonic milliseconds.
+pub(crate) struct MediaHold {
+    budget_ms: u64,
+    from_per_s: u64,
+    window_began_ms: u64,
+    window_frames: u64,
+    is_loaded: bool,
+    /// Those that were recently sent frames under load.
+    recipients: HashMap<ConnId, Recipient>,
+    /// Earliest first. An entry stays if its frames leave early.
+    deadlines: VecDeque<(u64, ConnId)>,
+}
+
+#[derive(Default)]
+struct Recipient {
+    last_frame_ms: Option<u64>,
+    /// Its frames are held until then, because two came within one budget. In a call of two they never do, and waiting
+    /// would gain nothing.
+    gains_until_ms: u64,
+    due_ms: u64,
+    frames: Vec<Bytes>,
+}
+
+impl MediaHold {
+    /// Holds a frame for at most `budget_ms`, from a rate of `from_per_s` on. A budget of 0 holds nothing.
+    pub(crate) fn new(budget_ms: u64, from_per_s: u64) -> Self {
+        Self {
+            budget_ms,
+            from_per_s,
+            window_began_ms: 0,
+            window_frames: 0,
+            is_loaded: from_per_s == 0,
+            recipients: HashMap::new(),
+            deadlines: VecDeque::new(),
+        }
+    }
+
+    /// Returns whether the frame is held. If not, the caller sends those of [`Self::take`], and then this one.
+    pub(crate) fn offer(&mut self, id: ConnId, frame: &Bytes, now_ms: u64) -> bool {
+        self.count(now_ms);
+        if !self.is_loaded || self.budget_ms == 0 {
+            return false;
+        }
+        let recipient = self.recipients.entry(id).or_default();
+        let due_ms = now_ms.saturating_add(self.budget_ms);
+        let last_ms = recipient.last_frame_ms.replace(now_ms);
+        if last_ms.is_some_and(|last_ms| now_ms - last_ms <= self.budget_ms) {
+            recipient.gains_until_ms = due_ms.saturating_add(WINDOW_MS);
+        }
+        if now_ms >= recipient.gains_until_ms || recipient.frames.len() == FRAMES_MAX {
+            return false;
+        }
+        if recipient.frames.is_empty() {
+            recipient.due_ms = due_ms;
+            self.deadlines.push_back((due_ms, id));
+        }
+        recipient.frames.push(frame.clone());
+        true
+    }
+
+    fn count(&mut self, now_ms: u64) {
+        let elapsed_ms = now_ms - self.window_began_ms;
+        if elapsed_ms >= WINDOW_MS {
+            let per_s = mem::take(&mut self.window_frames) * 1_000 / elapsed_ms;
+            self.is_loaded = per_s >= self.from_per_s / 4 * if self.is_loaded { 3 } else { 4 };
+            let began_ms = mem::replace(&mut self.window_began_ms, now_ms);
+            self.recipients.retain(|_, recipient| {
+                !recipient.frames.is_empty() || recipient.last_frame_ms >= Some(began_ms)
+            });
+        }
+        self.window_frames += 1;
+    }
+
+    /// Takes a recipient's frames, oldest first.
+    #[inline]
+    pub(crate) fn take(&mut self, id: ConnId) -> Vec<Bytes> {
+        if self.deadlines.is_empty() {
+            return Vec::new();
+        }
+        let recipient = self.recipients.get_mut(&id);
+        recipient.map_or_else(Vec::new, |recipient| mem::take(&mut recipient.frames))
+    }
+
+    /// The earliest time at which frames may be due.
+    pub(crate) fn next_ms(&self) -> Option<u64> {
+        self.deadlines.front().map(|(due_ms, _)| *due_ms)
+    }
+
+    /// Takes the frames of one recipient whose budget is spent.
+    pub(crate) fn take_due(&mut self, now_ms: u64) -> Option<(ConnId, Vec<Bytes>)> {
+        while let Some((_, id)) = self.deadlines.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
+            if let Some(recipient) = self.recipients.get_mut(&id)
+                && recipient.due_ms <= now_ms
+                && !recipient.frames.is_empty()
+            {
+                return Some((id, mem::take(&mut recipient.frames)));
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::ops::Range;
+
+    const BUDGET_MS: u64 = 5;
+
+    fn conn(slot: u64) -> ConnId {
+        ConnId {
+            slot: slot as u32,
+            generation: 0,
+        }
+    }
+
+    /// Runs calls whose senders take turns within each 20 ms, one turn of the loop per millisecond. Returns the frames
+    /// per write and the longest wait. Each recipient must get its frames in order.
+    fn run(hold: &mut MediaHold, calls: u64, size: u64, times_ms: Range<u64>) -> (f64, u64) {
+        let (mut frames, mut writes, mut longest_ms) = (0, 0, 0);
+        let mut newest = HashMap::new();
+        for now_ms in times_ms {
+            let mut write = |id, written: Vec<Bytes>| {
+                writes += 1;
+                for frame in written {
+                    let sent_ms = u64::from_be_bytes(frame[..].try_into().unwrap());
+                    assert!(newest.insert(id, sent_ms) < Some(sent_ms));
+                    longest_ms = longest_ms.max(now_ms - sent_ms);
+                    frames += 1;
+                }
+            };
+            let frame = Bytes::copy_from_slice(&now_ms.to_be_bytes());
+            for call in (0..calls).filter(|call| (now_ms + call) % (20 / size) == 0) {
+                let sender = (now_ms + call) / (20 / size) % size;
+                for place in (0..size).filter(|place| *place != sender) {
+                    let id = conn(call * size + place);
+                    if !hold.offer(id, &frame, now_ms) {
+                        write(id, [hold.take(id), vec![frame.clone()]].concat());
+                    }
+                }
+            }
+            while let Some((id, held)) = hold.take_due(now_ms) {
+                write(id, held);
+            }
+        }
+        (f64::from(frames) / f64::from(writes), longest_ms)
+    }
+
+    /// 80 calls of five, 80 000 frames a second, for 300 ms.
+    fn loaded(budget_ms: u64) -> MediaHold {
+        let mut hold = MediaHold::new(budget_ms, HOLD_FROM_PER_S);
+        run(&mut hold, 80, 5, 0..300);
+        hold
+    }
+
+    #[test]
+    fn under_load_frames_share_writes_and_wait_no_longer_than_the_budget() {
+        let (per_write, longest_ms) = run(&mut loaded(BUDGET_MS), 80, 5, 300..600);
+        assert!(per_write > 1.9, "{per_write}");
+        assert_eq!(longest_ms, BUDGET_MS);
+    }
+
+    #[test]
+    fn nothing_is_held_at_a_light_load_in_calls_of_two_or_without_a_budget() {
+        for (budget_ms, calls, size) in [(BUDGET_MS, 35, 5), (BUDGET_MS, 800, 2), (0, 80, 5)] {
+            let mut hold = MediaHold::new(budget_ms, HOLD_FROM_PER_S);
+            assert_eq!(run(&mut hold, calls, size, 0..400), (1.0, 0), "{calls} calls");
+            assert_eq!(hold.next_ms(), None);
+        }
+    }
+
+    #[test]
+    fn holding_ends_with_the_load_and_its_recipients_are_forgotten() {
+        let mut hold = loaded(BUDGET_MS);
+        assert_eq!(
+            run(&mut hold, 35, 5, 300..600).1,
+            BUDGET_MS,
+            "just below the threshold"
+        );
+        run(&mut hold, 20, 5, 600..900);
+        assert_eq!(run(&mut hold, 20, 5, 900..1_000), (1.0, 0));
+        assert!(hold.recipients.is_empty() && hold.next_ms().is_none());
+
+        let mut hold = loaded(BUDGET_MS);
+        run(&mut hold, 0, 5, 300..5_000);
+        assert_eq!(run(&mut hold, 1, 5, 5_000..5_050), (1.0, 0), "after a silence");
+    }
+
+    #[test]
+    fn frames_that_leave_early_take_their_deadline_along() {
+        let (mut hold, id, frame) = (MediaHold::new(BUDGET_MS, 0), conn(1), Bytes::new());
+        assert!(!hold.offer(id, &frame, 10), "nothing is known of its frames yet");
+        assert!((0..FRAMES_MAX).all(|_| hold.offer(id, &frame, 10)));
+        assert!(!hold.offer(id, &frame, 11));
+        assert_eq!(hold.take(id).len(), FRAMES_MAX);
+        assert!(hold.offer(id, &frame, 12));
+        assert_eq!((hold.take_due(16), hold.next_ms()), (None, Some(17)));
+        assert_eq!(hold.take_due(17), Some((id, vec![frame])));
+    }
+}

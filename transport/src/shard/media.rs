@@ -1,0 +1,63 @@
+//! The way of a MEDIA frame from the engine to its recipient's outbox or channel. Under load it first waits in the shard's
+//! [`MediaHold`](super::hold::MediaHold). Whatever else is sent to the recipient takes the held frames along, ahead of it.
+
+use super::effects::ShardIo;
+use crate::driver::Driver;
+use bytes::Bytes;
+use drover_engine::ConnId;
+
+impl<D: Driver> ShardIo<D> {
+    /// Holds or queues a frame.
+    pub(crate) fn send_media(&mut self, id: ConnId, message: &Bytes) {
+        let Some(conn) = self.conns.get(id).filter(|conn| conn.is_open()) else {
+            return;
+        };
+        self.turn_media += 1;
+        // A client of another node has its permit there, and its frames are held there.
+        if conn.permit.is_none() || !self.hold.offer(id, message, self.now.mono_ms) {
+            self.release_media(id);
+            self.queue_media(id, message.clone());
+        }
+    }
+
+    /// Queues the frames that are held for a connection.
+    #[inline]
+    pub(crate) fn release_media(&mut self, id: ConnId) {
+        for message in self.hold.take(id) {
+            self.queue_media(id, message);
+        }
+    }
+
+    /// Queues the frames whose budget is spent.
+    pub(crate) fn release_due_media(&mut self) {
+        while let Some((id, messages)) = self.hold.take_due(self.now.mono_ms) {
+            for message in messages {
+                self.queue_media(id, message);
+            }
+        }
+    }
+
+    fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
+        if let Some(shed) = self
+            .channel(id)
+            .and_then(|channel| self.channel_media(channel, id, &message))
+        {
+            return self.metrics.media_shed.add(shed as u64);
+        }
+        let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.is_open()) else {
+            return;
+        };
+        if !conn.outbox.carries_media() {
+            self.sockets.keep_unsent_short(conn.socket);
+        }
+        if conn.blocked {
+            // It may stay queued for long, so copy it instead of keeping the whole read buffer alive.
+            self.metrics.copied_bytes.add(message.len() as u64);
+            message = Bytes::copy_from_slice(&message);
+        }
+        let shed = conn.outbox.push_media(self.now.mono_ms, message);
+        self.mark_dirty(id);
+        self.metrics.media_shed.add(shed as u64);
+        self.metrics.messages_out.add(1);
+    }
+}

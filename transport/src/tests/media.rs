@@ -1,0 +1,61 @@
+//! Held MEDIA frames in the loop. The shard counts as loaded from the start. A recipient's first frame is never held.
+
+use super::*;
+
+/// A budget that no test outlasts.
+const HOUR_MS: u64 = 3_600_000;
+
+fn served(budget_ms: u64) -> Served {
+    Served::bound(
+        |_, _| {},
+        |config| {
+            let mut bound = public(config, "127.0.0.1:0");
+            bound.policy().media_hold_ms = budget_ms;
+            bound.policy().media_hold_from_per_s = 0;
+            bound
+        },
+    )
+}
+
+/// A client for which the frames `b` and `c` are held.
+fn waiting(served: &Served) -> Client {
+    let mut client = served.client();
+    // The frames that share the first one's turn leave with it.
+    say(&mut client, "media a");
+    assert_eq!(receive(&mut client), "a");
+    say(&mut client, "media b c");
+    client
+}
+
+#[test]
+fn another_message_is_not_delayed_and_follows_the_held_frames() {
+    let served = served(HOUR_MS);
+    for (said, answer) in [("echo", "echo"), ("close", "bye")] {
+        let mut client = waiting(&served);
+        say(&mut client, said);
+        for expected in ["b", "c", answer] {
+            assert_eq!(receive(&mut client), expected);
+        }
+    }
+}
+
+#[test]
+fn an_evicted_connection_gets_none_of_its_held_frames() {
+    let served = served(HOUR_MS);
+    let mut client = waiting(&served);
+    served.until(|m| m.messages_in == 2);
+    say(&mut client, "evict");
+    closed(&mut client);
+}
+
+#[test]
+fn the_loop_wakes_for_frames_that_are_due() {
+    let served = served(50);
+    let mut client = waiting(&served);
+    for expected in ["b", "c"] {
+        assert_eq!(receive(&mut client), expected);
+    }
+    // By now its frames are known to come close together, however slow the machine is.
+    say(&mut client, "media d");
+    assert_eq!(receive(&mut client), "d");
+}
