@@ -35,12 +35,6 @@ impl Chunk {
     pub(crate) fn take(&mut self, bytes: usize) -> BytesMut {
         self.buffer.split_to(bytes)
     }
-
-    /// Copies `bytes` into the buffer and splits them off.
-    pub(crate) fn copy(&mut self, bytes: &[u8]) -> BytesMut {
-        self.space_for(bytes.len())[..bytes.len()].copy_from_slice(bytes);
-        self.take(bytes.len())
-    }
 }
 
 #[cfg(test)]
@@ -59,6 +53,5 @@ mod tests {
             assert!(piece.iter().all(|byte| *byte == n as u8));
         }
         assert!(chunk.space().len() >= READ_BYTES_MIN);
-        assert_eq!(&chunk.copy(b"abc")[..], b"abc");
     }
 }

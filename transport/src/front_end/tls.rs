@@ -7,17 +7,20 @@
 //! | [`folder`] | a folder of certificates, one per host name |
 //! | [`resolver`] | the choice of a certificate by server name; ACME challenges |
 //! | [`dev`] | the self-signed development certificate |
-//! | [`session`] | one connection's records, without I/O |
+//! | [`session`] | one connection's handshake and buffers, without I/O |
+//! | [`records`] | its records after the handshake |
 //! | [`key_log`] | secrets for Wireshark |
 
 pub(crate) mod dev;
 mod folder;
 mod identity;
 pub(crate) mod key_log;
+mod records;
 mod resolver;
 mod session;
 mod source;
 
+pub(crate) use records::{RECORD_BYTES, RECORD_OVERHEAD};
 pub use resolver::ChallengeAnswer;
-pub(crate) use session::{RECORD_BYTES, Step, TlsSession};
+pub(crate) use session::{Step, TlsSession};
 pub use source::Certificates;

@@ -324,7 +324,7 @@ impl<D: Driver> Turn<D> {
                 return;
             }
             let was_established = tls.is_established();
-            let opened = tls.open(&mut cipher, &mut self.plain);
+            let opened = tls.open(&mut cipher);
             if tls.is_established() && !was_established {
                 self.io.metrics.tls_handshakes.add(1);
             }

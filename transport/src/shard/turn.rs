@@ -8,7 +8,6 @@
 //! before the next turn lets more input collect.
 
 use crate::clock::{self, Batching};
-use crate::driver::chunk::Chunk;
 use crate::driver::{Driver, Ready};
 use crate::front_end::accept::Listener;
 use crate::front_end::bound::FrontEnds;
@@ -71,8 +70,6 @@ pub(crate) struct Turn<D: Driver> {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) stop: Arc<Stop>,
     pub(crate) listeners: Vec<Listener>,
-    /// The buffer that TLS records are decrypted into.
-    pub(crate) plain: Chunk,
     pub(crate) schedule: Schedule,
     /// What the connection being served has used of its share in this turn.
     pub(crate) used: Share,
@@ -103,7 +100,6 @@ impl<D: Driver> Turn<D> {
             forwarder: None,
             stop,
             listeners,
-            plain: Chunk::default(),
             schedule: Schedule::new(),
             used: Share::default(),
             events: Vec::new(),

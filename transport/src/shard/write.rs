@@ -1,18 +1,20 @@
 //! The output path. In each round of a flush, a connection gets one vectored write, or one encryption and one write.
 //! Writes to many connections are batched into one driver call.
 //!
-//! Plain connections are written straight from the outbox; only adjacent small messages are copied into one buffer. With
-//! TLS or another framing, messages leave the outbox as they are converted, and the connection keeps what the socket did
-//! not take. A short write marks it *blocked* until it is writable again.
+//! Plain connections are written straight from the outbox; only adjacent small messages are copied into one buffer. TLS
+//! encrypts from the outbox into a buffer that the batch shares. With TLS or another framing, messages leave the outbox as
+//! they are converted, and the connection keeps what the socket did not take. A short write marks it *blocked* until it is
+//! writable again.
 
 use crate::driver::{Driver, Write};
+use crate::front_end::tls::{RECORD_BYTES, RECORD_OVERHEAD};
 use crate::shard::connection::Conn;
 use crate::shard::slab::Slab;
 use crate::shard::sockets::Socket;
 use drover_engine::ConnId;
-use drover_engine::core::outbox::Outbox;
 use std::io::{self, IoSlice};
 use std::mem;
+use std::ops::Range;
 
 /// Connections written to with one call of the driver.
 const BATCH_MAX: usize = 256;
@@ -20,20 +22,19 @@ const BATCH_MAX: usize = 256;
 const BATCH_SEALED_BYTES: usize = 128 << 10;
 /// Slices per vectored write.
 const SLICES_MAX: usize = 64;
-/// Plaintext encrypted at a time: four full records. This also bounds the ciphertext that is buffered after a short
-/// write.
-const SEAL_BYTES_MAX: usize = 4 * crate::front_end::tls::RECORD_BYTES;
-/// Where plaintext starts in its buffer. rustls copies it to five bytes past a page boundary, and on AMD Zen 3 glibc's
-/// `memcpy` is many times slower if the destination's page offset is just ahead of the source's.
-const PLAIN_OFFSET: usize = 2048 + 5;
+/// Bytes converted for one connection at a time: four full records. This also bounds what is buffered after a short write.
+const SEAL_BYTES_MAX: usize = 4 * (RECORD_BYTES + RECORD_OVERHEAD);
 /// The largest buffer that is kept for the next write.
 const REUSED_BYTES_MAX: usize = 16_384;
 
 /// A shard's reusable write buffers.
 #[derive(Default)]
 pub(crate) struct Scratch {
-    plain: Vec<u8>,
-    /// One buffer per connection of a batch, for ciphertext or coalesced small messages.
+    /// The ciphertext of one batch. It keeps its length, so that it is zeroed only once.
+    cipher: Vec<u8>,
+    /// For each connection of a batch, its part of `cipher`.
+    parts: Vec<Range<usize>>,
+    /// For each, what else is not written from its outbox: unsent bytes, reframed or coalesced messages.
     buffers: Vec<Vec<u8>>,
     outcomes: Vec<io::Result<usize>>,
 }
@@ -71,22 +72,25 @@ pub(crate) fn write<D: Driver>(
     scratch: &mut Scratch,
     copy_below: usize,
 ) -> usize {
-    let (mut copied, mut count) = (0, 0);
+    let (mut copied, mut sealed) = (0, 0);
     let mut buffers = mem::take(&mut scratch.buffers);
     buffers.resize_with(buffers.len().max(rest.len().min(BATCH_MAX)), Vec::new);
+    scratch.parts.clear();
     for (flush, buffer) in rest.iter_mut().zip(&mut buffers) {
-        let sealed = match conns.get_mut(flush.id) {
-            Some(conn) if !conn.blocked => {
-                seal(conn, &mut scratch.plain, buffer).map(|bytes| copied += bytes)
-            }
-            _ => Ok(()),
+        let from = sealed;
+        buffer.clear();
+        let converted = match conns.get_mut(flush.id) {
+            Some(conn) if !conn.blocked => convert(conn, buffer, &mut scratch.cipher, &mut sealed),
+            _ => Ok(0),
         };
-        flush.taken = sealed.map(|()| 0);
-        count += 1;
-        if copied >= BATCH_SEALED_BYTES {
+        copied += converted.as_ref().unwrap_or(&0);
+        flush.taken = converted.map(|_| 0);
+        scratch.parts.push(from..sealed);
+        if sealed.max(copied) >= BATCH_SEALED_BYTES {
             break;
         }
     }
+    let count = scratch.parts.len();
     let flushes = rest.split_off_mut(..count).unwrap_or_default();
 
     let mut slices = Vec::with_capacity(flushes.len());
@@ -100,8 +104,8 @@ pub(crate) fn write<D: Driver>(
         if conn.tls.is_none() && conn.framer.is_verbatim() {
             slices.extend(conn.outbox.pieces().take(SLICES_MAX).map(IoSlice::new));
             copied += coalesce_small(&mut slices, from, copy_below, buffer);
-        } else if !buffer.is_empty() {
-            slices.push(IoSlice::new(buffer));
+        } else if let converted @ [_, ..] = converted(&scratch.cipher, &scratch.parts[place], buffer) {
+            slices.push(IoSlice::new(converted));
         }
         let to = slices.len();
         if from < to
@@ -124,11 +128,12 @@ pub(crate) fn write<D: Driver>(
         };
         if let Ok(taken) = outcome {
             conn.blocked = taken < offered;
+            let converted = converted(&scratch.cipher, &scratch.parts[place], buffer);
             match &mut conn.tls {
                 None if conn.framer.is_verbatim() => conn.outbox.advance(taken),
                 _ if taken == offered => {}
-                None => conn.framer.put_unsent(&buffer[taken..]),
-                Some(tls) => tls.put_unsent(&buffer[taken..]),
+                None => conn.framer.put_unsent(&converted[taken..]),
+                Some(tls) => tls.put_unsent(&converted[taken..]),
             }
             flush.has_written |= taken > 0;
         }
@@ -142,28 +147,39 @@ pub(crate) fn write<D: Driver>(
     copied
 }
 
-/// Encrypts or reframes queued output into `cipher`, if the connection needs that, and removes it from the outbox.
-/// Returns the bytes consumed.
-fn seal<S>(conn: &mut Conn<S>, plain: &mut Vec<u8>, cipher: &mut Vec<u8>) -> Result<usize, Lost> {
-    cipher.clear();
-    if let Some(bytes) = conn.framer.convert(&mut conn.outbox, cipher, SEAL_BYTES_MAX) {
+/// Converts queued output, if the connection needs that, and removes it from the outbox: reframes it into `buffer`, or
+/// encrypts it into `cipher` from `sealed` on, which it advances. Returns the bytes copied.
+fn convert<S>(
+    conn: &mut Conn<S>,
+    buffer: &mut Vec<u8>,
+    cipher: &mut Vec<u8>,
+    sealed: &mut usize,
+) -> Result<usize, Lost> {
+    if let Some(bytes) = conn.framer.convert(&mut conn.outbox, buffer, SEAL_BYTES_MAX) {
         return Ok(bytes);
     }
-    let Some(tls) = &mut conn.tls else {
-        return Ok(0);
-    };
-    if tls.has_unsent() {
-        *cipher = tls.take_unsent();
-    } else if tls.is_established() && !conn.outbox.is_empty() {
-        let plain = gather(&conn.outbox, plain);
-        if tls.seal(plain, cipher).is_err() {
-            cipher.clear();
-            return Err(Lost);
+    match &mut conn.tls {
+        Some(tls) if tls.has_unsent() => *buffer = tls.take_unsent(),
+        Some(tls) if tls.is_established() && !conn.outbox.is_empty() => {
+            cipher.resize(BATCH_SEALED_BYTES + SEAL_BYTES_MAX, 0);
+            let wire = &mut cipher[*sealed..][..SEAL_BYTES_MAX];
+            let done = tls.seal(conn.outbox.pieces(), wire).map_err(|_| Lost)?;
+            conn.outbox.advance(done.plain);
+            *sealed += done.wire;
+            return Ok(done.copied);
         }
-        conn.outbox.advance(plain.len());
-        return Ok(plain.len());
+        _ => {}
     }
     Ok(0)
+}
+
+/// What [`convert`] made for one connection.
+fn converted<'a>(cipher: &'a [u8], part: &Range<usize>, buffer: &'a [u8]) -> &'a [u8] {
+    if part.is_empty() {
+        buffer
+    } else {
+        &cipher[part.clone()]
+    }
 }
 
 /// Coalesces each run of adjacent slices shorter than `copy_below`, from index `from` on, into one slice of `joined`.
@@ -202,18 +218,6 @@ fn coalesce_small<'a>(
     }
     slices.truncate(used);
     joined.len()
-}
-
-/// Copies queued output into one buffer, up to [`SEAL_BYTES_MAX`].
-fn gather<'a>(outbox: &Outbox, plain: &'a mut Vec<u8>) -> &'a [u8] {
-    plain.resize(PLAIN_OFFSET + SEAL_BYTES_MAX, 0);
-    let (plain, mut filled) = (&mut plain[PLAIN_OFFSET..], 0);
-    for piece in outbox.pieces().take(SLICES_MAX) {
-        let bytes = piece.len().min(SEAL_BYTES_MAX - filled);
-        plain[filled..][..bytes].copy_from_slice(&piece[..bytes]);
-        filled += bytes;
-    }
-    &plain[..filled]
 }
 
 #[cfg(test)]

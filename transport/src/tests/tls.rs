@@ -163,6 +163,16 @@ fn a_burst_of_handshakes_is_deferred() {
 }
 
 #[test]
+fn tls_1_2_is_refused_with_an_alert() {
+    let served = served();
+    let mut tcp = TcpStream::connect(served.address).unwrap();
+    let error = connection(&served, &[&rustls::version::TLS12])
+        .complete_io(&mut tcp)
+        .unwrap_err();
+    assert!(error.to_string().contains("ProtocolVersion"), "{error}");
+}
+
+#[test]
 fn plain_text_is_refused_with_an_alert() {
     let served = served();
     let mut tcp = TcpStream::connect(served.address).unwrap();

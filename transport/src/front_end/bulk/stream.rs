@@ -3,8 +3,7 @@
 //! [`Pacer`] allows.
 
 use super::pacer::{PIECE_BYTES, Pacer};
-use crate::driver::chunk::Chunk;
-use crate::front_end::tls::{Step, TlsSession};
+use crate::front_end::tls::{RECORD_BYTES, RECORD_OVERHEAD, Step, TlsSession};
 use bytes::{Buf as _, BytesMut};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -28,7 +27,6 @@ pub(super) struct Stream {
     plain: BytesMut,
     cipher_in: BytesMut,
     cipher_out: Vec<u8>,
-    chunk: Chunk,
     pub(super) pacer: Arc<Pacer>,
 }
 
@@ -48,7 +46,6 @@ impl Stream {
             plain,
             cipher_in: BytesMut::new(),
             cipher_out: Vec::new(),
-            chunk: Chunk::default(),
             pacer,
         })
     }
@@ -104,10 +101,10 @@ impl Read for Stream {
             let Some(tls) = &mut self.tls else {
                 return receive(&self.socket, buffer);
             };
-            // Releases the chunk for reuse.
+            // Frees the buffer that it was a part of.
             self.plain = BytesMut::new();
             match tls
-                .open(&mut self.cipher_in, &mut self.chunk)
+                .open(&mut self.cipher_in)
                 .map_err(|_| ErrorKind::ConnectionAborted)?
             {
                 Step::Plain(plain) => self.plain = plain,
@@ -140,10 +137,14 @@ impl Write for Stream {
         let Some(tls) = &mut self.tls else {
             return self.socket.write(bytes);
         };
-        self.cipher_out.clear();
-        tls.seal(bytes, &mut self.cipher_out)
+        self.socket.write_all(&tls.take_unsent())?;
+        let overhead = BUFFER_BYTES / RECORD_BYTES * RECORD_OVERHEAD;
+        self.cipher_out.resize(BUFFER_BYTES + overhead, 0);
+        let sealed = tls
+            .seal([bytes].into_iter(), &mut self.cipher_out)
             .map_err(|_| ErrorKind::ConnectionAborted)?;
-        self.socket.write_all(&self.cipher_out).map(|()| bytes.len())
+        self.socket.write_all(&self.cipher_out[..sealed.wire])?;
+        Ok(sealed.plain)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -366,7 +366,8 @@ fn server_config(resolver: Resolver) -> Result<ServerConfig, TlsError> {
         .with_cert_resolver(Arc::new(resolver));
     config.ignore_client_order = true;
     config.key_log = Arc::new(super::key_log::Secrets);
-    config.max_fragment_size = Some(super::session::FRAGMENT_BYTES);
+    // For `records`.
+    config.enable_secret_extraction = true;
     config.alpn_protocols = vec![b"http/1.1".to_vec(), ACME_ALPN.to_vec()];
     // One stateless ticket. It needs no server state, and since it follows the client's last handshake message, it
     // carries the ACK for which a client with Nagle's algorithm would otherwise wait 40 ms.
