@@ -360,13 +360,13 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     }
 
     /// A byte string.
-    #[inline]
+    #[inline(always)]
     pub fn bytes(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
         self.bytes_head(bytes.as_ref().len()).raw(bytes.as_ref())
     }
 
     /// The head of a byte string. The caller writes the content.
-    #[inline]
+    #[inline(always)]
     pub fn bytes_head(&mut self, len: usize) -> &mut Self {
         self.head(2, len as u64)
     }
@@ -416,7 +416,7 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     }
 
     /// Bytes that are encoded already.
-    #[inline]
+    #[inline(always)]
     pub fn raw(&mut self, encoded: &[u8]) -> &mut Self {
         let Ok(()) = self.0.writer_mut().write_all(encoded);
         self
@@ -429,6 +429,7 @@ fn written<T>(result: Result<T, minicbor::encode::Error<Infallible>>) {
 }
 
 /// Bytes of the shortest head that carries `argument`: 1, 2, 3, 5 or 9.
+#[inline]
 pub const fn head_len(argument: u64) -> usize {
     match argument {
         0..=23 => 1,
@@ -476,9 +477,23 @@ impl Deref for HeadBuf {
 
 /// # Panics
 /// If more than [`HeadBuf::CAPACITY`] bytes are written. That is a bug in the caller; no input can cause it.
+/// Appends to a vector. Unlike minicbor's own writer for one it is inlined, so that a head is a store instead of two calls.
+pub(crate) struct Appender<'a>(pub(crate) &'a mut Vec<u8>);
+
+impl Write for Appender<'_> {
+    type Error = Infallible;
+
+    #[inline(always)]
+    fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
 impl Write for HeadBuf {
     type Error = Infallible;
 
+    #[inline(always)]
     fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         let end = self.len + bytes.len();
         self.bytes[self.len..end].copy_from_slice(bytes);

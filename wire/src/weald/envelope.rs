@@ -2,7 +2,7 @@
 
 use minicbor::encode::Write;
 
-use crate::cbor::{HeadBuf, Reader, Writer, head_len};
+use crate::cbor::{Appender, HeadBuf, Reader, Writer, head_len};
 use crate::id::{GroupId, Hash};
 use crate::weald::error::Code;
 use crate::weald::frame::DecodeError;
@@ -76,6 +76,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// Bytes of the whole encoding.
+    #[inline]
     pub fn encoded_len(&self) -> usize {
         let integers = [
             u64::from(self.v),
@@ -100,7 +101,7 @@ impl<'a> Envelope<'a> {
 
     /// Appends the encoding up to and including the head of `ct`; `ct` itself follows unchanged.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
-        self.write_head(out);
+        self.write_head(Appender(out));
     }
 
     /// Appends the whole encoding.

@@ -1,14 +1,14 @@
 //! Encodes frames. Each has exactly one encoding, which is appended to the caller's buffer.
 
 use super::{Frame, Keys, Wake};
-use crate::cbor::Writer;
+use crate::cbor::{Appender, Writer};
 use crate::weald::error::Refusal;
 
 impl Frame<'_> {
     /// Appends the frame's only encoding to `out`. The caller keeps it under
     /// [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX).
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let w = &mut Writer::new(out);
+        let w = &mut Writer::new(Appender(out));
         w.array(2).uint(self.tag());
         match *self {
             Frame::Connect {
@@ -109,7 +109,7 @@ impl Frame<'_> {
 }
 
 impl Keys<'_> {
-    fn write(&self, w: &mut Writer<&mut Vec<u8>>) {
+    fn write(&self, w: &mut Writer<Appender<'_>>) {
         w.array(2);
         match *self {
             Keys::Publish { packages } => packages.write(w.uint(1u8)),
@@ -128,7 +128,7 @@ impl Keys<'_> {
 }
 
 impl Wake<'_> {
-    fn write(&self, w: &mut Writer<&mut Vec<u8>>) {
+    fn write(&self, w: &mut Writer<Appender<'_>>) {
         w.array(2);
         match *self {
             Wake::Register {
@@ -169,7 +169,7 @@ pub fn encode_refusal(refusal: &Refusal, out: &mut Vec<u8>) {
 pub fn push_head(envelope_bytes: usize, out: &mut Vec<u8>) {
     // Takes the tag from an empty PUSH, so that the number is defined in one place.
     let tag = Frame::Push { envelope: &[] }.tag();
-    Writer::new(out)
+    Writer::new(Appender(out))
         .array(2)
         .uint(tag)
         .array(1)

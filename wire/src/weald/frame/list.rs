@@ -2,7 +2,10 @@
 //!
 //! To send a list, build it in a [`List32Buf`] or [`BytesListBuf`] and let the frame borrow it.
 
+use std::convert::Infallible;
 use std::fmt;
+
+use minicbor::encode::Write;
 
 use crate::cbor::{Error, Reader, Writer};
 
@@ -48,7 +51,7 @@ impl<'a> List32<'a> {
         Ok(Self(&elements[..elements.len() - r.rest().len()]))
     }
 
-    pub(crate) fn write(&self, w: &mut Writer<&mut Vec<u8>>) {
+    pub(crate) fn write(&self, w: &mut Writer<impl Write<Error = Infallible>>) {
         w.array(self.len()).raw(self.0);
     }
 }
@@ -132,7 +135,7 @@ impl<'a> BytesList<'a> {
         })
     }
 
-    pub(super) fn write(&self, w: &mut Writer<&mut Vec<u8>>) {
+    pub(super) fn write(&self, w: &mut Writer<impl Write<Error = Infallible>>) {
         w.array(self.count).raw(self.body);
     }
 }
