@@ -65,7 +65,12 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
             ("passes", count),
             ("backfill_envelopes", batch_max as f64),
             ("stalls", stalls),
+            // Only the first pass may have to read the disk.
+            ("first_pass_per_s", warm.run.rate()),
         ];
+        let first_cpu_ms = warm.run.cpu_ms();
+        run.extra
+            .extend(first_cpu_ms.map(|ms| ("first_pass_cpu_ms_per_1000", ms)));
         runs.push(run);
     }
     let what = format!("replay of {} envelopes of {size_bytes} B by SUB", args.stored());
