@@ -141,11 +141,7 @@ impl Embedded {
         let (control_folder, log_folder) = (folder.join(CONTROL), folder.join(LOG));
         // Half the reserve: a DROP is recorded here before it frees space in the log, so it must work on a full disk.
         let control = Arc::new(FjallControl::open(&control_folder, &store, reserve_bytes / 2)?);
-        let options = Options {
-            segment_bytes,
-            reserve_bytes,
-            writers: 1,
-        };
+        let options = Options::new(segment_bytes, reserve_bytes);
         let disk = match Anchor::new(&log_folder) {
             // Opening the log reports that as damage.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => System::Plain,
@@ -230,7 +226,7 @@ impl crate::Store for Embedded {
         let count = parts.len();
         self.inner
             .log
-            .append(parts.into(), Box::new(move |result| done(vec![result; count])));
+            .append_parts(parts, Box::new(move |result| done(vec![result; count])));
     }
 
     fn head(&self, stream: Stream, done: Done<Option<u64>>) {
@@ -244,7 +240,7 @@ impl crate::Store for Embedded {
         };
         let mut part = Part::new(realm.clone(), generation);
         part.deletes.push(Delete::Range(old, 0..=head));
-        wait(|done| log.append(vec![part].into(), done))?;
+        wait(|done| log.append_parts(vec![part], done))?;
         self.inner.renames.renew(&*self.inner.control, stream)
     }
 

@@ -12,12 +12,14 @@
 //! | `index` | in-memory indexes, index files and lookups |
 //! | `ranges` | sets of sequence numbers |
 //! | `disk` | the file system interface |
+//! | `direct` | direct I/O during a flood of writes |
 //! | `synced` | each writer's last durable commit, recorded outside the segments |
 //! | `manifest` | the list of sealed segments, in the control store |
 //! | `manifest_store` | the interface to the database that holds the manifest |
 //! | `scan` | read-only inspection of a closed log, which detects lost commits |
 //! | `recover` | recovery at open |
 //! | `view` | the segments that readers see |
+//! | `writers` | the writers' queues, and the choice of a writer for each batch |
 //! | `committer` | the writer threads: group commit |
 //! | `reader` | finding and reading records |
 //! | `listing` | heads and listings of streams |
@@ -33,6 +35,7 @@
 
 mod committer;
 mod compact;
+mod direct;
 pub(crate) mod disk;
 mod erase;
 mod format;
@@ -55,11 +58,13 @@ mod synced;
 mod tests;
 pub(crate) mod verify;
 mod view;
+mod writers;
 
 use self::committer::{Committer, Open};
+use self::direct::Bypass;
 use self::disk::{Disk, DiskFile};
 pub(crate) use self::erase::LogEraser;
-use self::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind, batch_bytes};
+use self::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use self::index::SegmentVersion;
 use self::maintenance::{Maintenance, Task};
 pub(crate) use self::manifest::{PARTITION, mark_copied};
@@ -67,7 +72,8 @@ pub(crate) use self::manifest_store::ManifestStore;
 use self::reader::Reader;
 use self::synced::Synced;
 use self::view::Files;
-use crate::answer::{Responder, guarded};
+use self::writers::{Assignments, Request, Writer};
+use crate::answer::guarded;
 use crate::health::Health;
 use crate::log::{IndexEntry, Record};
 use crate::prometheus::Durations;
@@ -80,14 +86,12 @@ use std::io;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 /// Capacity of a writer's queue; further requests fail as not committed. Each shard has only a few in flight.
 pub(crate) const REQUESTS_MAX: usize = 4096;
-/// Further requests fail as not committed while a writer's queue holds more than this many bytes.
-const WAITING_BYTES_MAX: usize = 256 << 20;
 /// Capacity of the read queue; further reads are refused. A realm requests one page per subscriber that is catching up.
 const READS_MAX: usize = 4096;
 /// One preallocation takes at most 1/`PREALLOCATION_DIVISOR` of the free space above the reserve, unless the commit
@@ -95,6 +99,10 @@ const READS_MAX: usize = 4096;
 const PREALLOCATION_DIVISOR: u64 = 4;
 /// Reader threads.
 const READERS: usize = 2;
+/// Cores for each writer thread. One writer has the CPU for more than twice as many shards, but also waits for the disk.
+const CORES_PER_WRITER: usize = 2;
+/// The most writer threads. One thread seals the segments of all.
+const WRITER_THREADS_MAX: usize = 16;
 
 /// Settings of a log.
 #[derive(Clone, Copy, Debug)]
@@ -104,8 +112,26 @@ pub(crate) struct Options {
     /// Disk space to keep free. Below it, appends are refused. Deletions are accepted down to half of it, because they
     /// free space.
     pub(crate) reserve_bytes: u64,
-    /// Number of writer threads. Only the first is given batches.
+    /// Number of writer threads.
     pub(crate) writers: usize,
+    /// A writer passes batches on to the next while more than this many bytes wait for it.
+    pub(crate) spill_bytes: usize,
+    pub(crate) direct: direct::Limits,
+}
+
+impl Options {
+    /// The settings for this machine.
+    pub(crate) fn new(segment_bytes: u64, reserve_bytes: u64) -> Self {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            segment_bytes,
+            reserve_bytes,
+            writers: cores.div_ceil(CORES_PER_WRITER).min(WRITER_THREADS_MAX),
+            // The batches of about three saturated shards.
+            spill_bytes: 2 << 20,
+            direct: direct::Limits::default(),
+        }
+    }
 }
 
 /// What disk space is needed for, which decides how much must stay free.
@@ -140,27 +166,6 @@ impl From<Vec<Part>> for Batch {
     }
 }
 
-/// A queued batch with its completion callback.
-struct Request {
-    batch: Batch,
-    done: Responder<()>,
-    bytes: usize,
-}
-
-/// The request queue of one writer thread.
-struct Writer {
-    requests: WakeQueue<Request, Parked>,
-    waiting_bytes: AtomicUsize,
-    /// An open segment with this number or a lower one ends at the next request.
-    end_through: AtomicU64,
-}
-
-impl Writer {
-    fn release(&self, bytes: usize) {
-        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-    }
-}
-
 /// A queued read with its callback. Called with `None` if the queue is full, and then fails as not committed.
 type Job = Box<dyn FnOnce(Option<&Reader>) + Send>;
 
@@ -173,6 +178,10 @@ struct Core {
     view: Arc<view::Shared>,
     synced: Synced,
     writers: Vec<Writer>,
+    assignments: Mutex<Assignments>,
+    /// More than one writer has been used, in this run or an earlier one.
+    has_spilled: AtomicBool,
+    bypass: Arc<Bypass>,
     maintenance: Maintenance,
     jobs: WakeQueue<Job, Parked>,
     reader: Reader,
@@ -296,6 +305,7 @@ impl Core {
                 length: SEGMENT_HEAD as u64,
             },
             file,
+            direct: None,
             room,
             reserved,
             entries: 0,
@@ -347,13 +357,10 @@ impl SegmentLog {
             reader: Reader::new(view.clone()),
             view,
             synced: recovered.synced,
-            writers: (0..options.writers)
-                .map(|_| Writer {
-                    requests: WakeQueue::new(REQUESTS_MAX, [Parked::default()]),
-                    waiting_bytes: AtomicUsize::new(0),
-                    end_through: AtomicU64::new(0),
-                })
-                .collect(),
+            writers: (0..options.writers).map(|_| Writer::new()).collect(),
+            assignments: Mutex::default(),
+            has_spilled: AtomicBool::new(recovered.found[1..].iter().any(|lsn| *lsn > 0)),
+            bypass: Arc::new(Bypass::new(options.direct)),
             maintenance: Maintenance::new(options.writers),
             jobs: WakeQueue::new(READS_MAX, (0..READERS).map(|_| Parked::default())),
             health: Health::new(),
@@ -437,7 +444,7 @@ impl SegmentLog {
         if !core.files.disk.is_in_place() {
             return Some(crate::folder::MOVED);
         }
-        if core.health.is_stuck() {
+        if core.writers.iter().any(|writer| writer.progress.is_stuck()) {
             return Some("a commit is stuck");
         }
         if !core.has_room(Purpose::Records) {
@@ -478,6 +485,17 @@ impl SegmentLog {
             job(None);
         }
     }
+
+    /// Like [`Self::ask`], and counts the bytes of the records as read.
+    fn ask_records(
+        &self,
+        read: impl Fn(&Reader) -> Result<Vec<Record>, StoreError> + Send + 'static,
+        done: Done<Vec<Record>>,
+    ) {
+        let bypass = self.core.bypass.clone();
+        let count = move |records: &Vec<Record>| bypass.was_read(records.iter().map(|r| r.bytes.len()).sum());
+        self.ask(move |reader| read(reader).inspect(&count), done);
+    }
 }
 
 /// Reopens a recovered segment for appending, unless it is more than three quarters full.
@@ -494,6 +512,7 @@ fn reopen(core: &Core, number: u64) -> Option<Open> {
     Some(Open {
         of: hot.of,
         file: hot.file.clone(),
+        direct: None,
         room,
         reserved: reserved.ok()?,
         entries: hot.held.entries,
@@ -533,27 +552,16 @@ impl Drop for SegmentLog {
     }
 }
 
-impl Core {
-    fn append(&self, batch: Batch, done: Done<()>) {
-        let done = Responder::new(done);
-        let bytes = batch_bytes(&batch);
-        // Only the first writer is used: it commits the batches of all shards with one sync.
-        let writer = &self.writers[0];
-        if writer.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) > WAITING_BYTES_MAX {
-            writer.release(bytes);
-            return committer::refuse(done);
-        }
-        if let Err(request) = writer.requests.push(Request { batch, done, bytes }) {
-            writer.release(bytes);
-            committer::refuse(request.done);
-        }
-    }
-}
-
 /// These methods follow the contracts of [`crate::Store`].
 impl SegmentLog {
+    pub(crate) fn append_parts(&self, parts: Vec<Part>, done: Done<()>) {
+        let realms = parts.iter().map(|part| part.realm.clone()).collect();
+        self.core.append(Request::new(parts.into(), realms, done));
+    }
+
+    /// Appends a batch that belongs to no realm. With several writers it may overtake an unanswered one.
     pub(crate) fn append(&self, batch: Batch, done: Done<()>) {
-        self.core.append(batch, done);
+        self.core.append(Request::new(batch, Vec::new(), done));
     }
 
     pub(crate) fn head(&self, stream: Stream, done: Done<Option<u64>>) {
@@ -612,7 +620,7 @@ impl SegmentLog {
         bytes_max: usize,
         done: Done<Vec<Record>>,
     ) {
-        self.ask(
+        self.ask_records(
             move |reader| reader.read(stream, from, records_max, bytes_max),
             done,
         );
@@ -625,7 +633,7 @@ impl SegmentLog {
         bytes_max: usize,
         done: Done<Vec<Record>>,
     ) {
-        self.ask(move |reader| reader.read_seqs(stream, &seqs, bytes_max), done);
+        self.ask_records(move |reader| reader.read_seqs(stream, &seqs, bytes_max), done);
     }
 
     pub(crate) fn usage(&self, realm: RealmId, done: Done<u64>) {

@@ -1,5 +1,5 @@
-//! The writer thread. It does group commit: the requests that arrived during the last sync become one commit, of up to
-//! [`COMMIT_BYTES_MAX`], with one write and one sync. It moves on to a new segment when the open one is full or an
+//! A writer thread. It does group commit: the requests that arrived during the last sync become one commit, of up to
+//! [`COMMIT_BYTES_MAX`], with one sync. It moves on to a new segment when the open one is full or an
 //! erasure asks for that. Below the reserve of disk space it refuses batches that append, and below half of it all
 //! others too. After a failed write the requests are not committed and the next commit may succeed. After a failed sync
 //! their outcome is unknown, and all writes are refused until a restart.
@@ -7,14 +7,16 @@
 //! A commit becomes visible only once it is durable, and starts only after the previous one is. So only a segment's
 //! last commit can be torn.
 
+use super::direct;
 use super::disk::DiskFile;
-use super::format::{COMMIT_OVERHEAD, Encoder, SEGMENT_HEAD, batch_bytes};
+use super::format::{COMMIT_OVERHEAD, Encoder, SEGMENT_HEAD};
 use super::index::SegmentVersion;
-use super::maintenance::Task;
+use super::maintenance::{self, Task};
 use super::view::Hot;
-use super::{Core, Purpose, Request};
+use super::writers::{Request, refuse};
+use super::{Core, Purpose};
 use crate::StoreError;
-use crate::answer::{Responder, guarded};
+use crate::answer::guarded;
 use crate::segments::Batch;
 use std::io;
 use std::sync::Arc;
@@ -41,6 +43,7 @@ const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Open {
     pub(super) of: SegmentVersion,
     pub(super) file: Arc<dyn DiskFile>,
+    pub(super) direct: direct::Descriptor,
     /// Capacity in bytes.
     pub(super) room: u64,
     /// Bytes preallocated so far.
@@ -84,8 +87,10 @@ impl Committer {
                 bytes += next.bytes;
                 taken.push(next);
             }
+            let realms = taken.iter_mut().flat_map(|request| request.realms.drain(..));
+            let realms = realms.collect();
             self.commit(taken);
-            queue.release(bytes);
+            core.answered(self.writer, bytes, realms);
         }
         self.close();
     }
@@ -97,14 +102,17 @@ impl Committer {
         );
         // A full disk, and its recovery, are detected without a write. Deletions may still use half of the reserve.
         let is_full = !self.core.has_room(Purpose::Records);
-        for Request { batch, done, bytes } in requests {
+        let mut commit_bytes = COMMIT_OVERHEAD;
+        for Request {
+            batch, done, bytes, ..
+        } in requests
+        {
             let is_refused = is_full && !batch.appends.is_empty();
             if is_refused || self.core.health.has_failed() || bytes > BATCH_BYTES_MAX {
-                guarded("an answer to a commit", || {
-                    done.give(Err(StoreError::NotCommitted))
-                });
+                refuse(done);
                 continue;
             }
+            commit_bytes += bytes;
             batches.push(batch);
             answers.push(done);
         }
@@ -115,9 +123,9 @@ impl Committer {
             true if self.is_end_requested() => self.end_segment(is_full),
             true => Ok(()),
             false => {
-                self.core.health.begin();
-                let result = self.write(&batches, is_full);
-                self.core.health.end();
+                self.core.writers[self.writer].progress.begin();
+                let result = self.write(&batches, commit_bytes, is_full);
+                self.core.writers[self.writer].progress.end();
                 result
             }
         };
@@ -141,11 +149,10 @@ impl Committer {
         })
     }
 
-    /// Writes and syncs one commit, then makes it visible. If `is_full`, the disk has no space for records, and the
-    /// caller has already removed the batches that append.
-    fn write(&mut self, batches: &[Batch], is_full: bool) -> Result<(), StoreError> {
+    /// Writes and syncs one commit of at most `bytes`, then makes it visible. If `is_full`, the disk has no space for
+    /// records, and the caller has already removed the batches that append.
+    fn write(&mut self, batches: &[Batch], bytes: usize, is_full: bool) -> Result<(), StoreError> {
         let core = self.core.clone();
-        let bytes = COMMIT_OVERHEAD + batches.iter().map(batch_bytes).sum::<usize>();
         let purpose = match batches.iter().all(|batch| batch.appends.is_empty()) {
             true => Purpose::Deletions,
             false => Purpose::Records,
@@ -165,9 +172,13 @@ impl Committer {
         let lsn = core.next_lsn();
         let batches: Vec<&Batch> = batches.iter().collect();
         let (previous, salt) = (Some(self.last_lsn), open.of.salt);
+        self.encoder.reserve(bytes);
         let mut contents = self.encoder.encode(&batches, Vec::new(), salt, previous, lsn, at);
-        let length = at + self.encoder.bytes.len() as u64;
-        if let Err(error) = open.file.write_at(&self.encoder.bytes, at) {
+        let length = at + self.encoder.bytes().len() as u64;
+        if let Err(error) = core
+            .bypass
+            .write_at(&*open.file, &mut open.direct, self.encoder.bytes(), at)
+        {
             // Without its trailer the partial data does not parse as a commit. The next commit overwrites it.
             open.is_torn = true;
             open.end_at_size_limit(&error);
@@ -198,7 +209,7 @@ impl Committer {
             core.maintenance
                 .was_deleted(std::mem::take(&mut contents.deletes));
         }
-        match self.encoder.bytes.capacity() > 2 * COMMIT_BYTES_MAX {
+        match self.encoder.capacity() > 2 * COMMIT_BYTES_MAX {
             true => self.encoder = Encoder::default(),
             false => self.encoder.recycle(contents),
         }
@@ -273,12 +284,7 @@ impl Committer {
         let begun = Instant::now();
         core.maintenance.seal_failed.store(false, Ordering::Relaxed);
         loop {
-            let own = self.open.as_ref().map(|open| open.of.number);
-            let full: Vec<u64> = {
-                let view = core.view.read();
-                let numbers = view.hot.iter().map(|hot| hot.of.number);
-                numbers.filter(|number| Some(*number) != own).collect()
-            };
+            let full = maintenance::complete(core);
             if full.len() < HOT_MAX {
                 return Ok(());
             }
@@ -309,9 +315,4 @@ impl Committer {
 
 fn is_empty(batch: &Batch) -> bool {
     batch.appends.is_empty() && batch.deletes.is_empty() && batch.usage.is_empty()
-}
-
-/// Fails a request as not committed.
-pub(super) fn refuse(done: Responder<()>) {
-    done.give(Err(StoreError::NotCommitted));
 }

@@ -201,6 +201,8 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
             let (deletions, entries): (Vec<_>, Vec<_>) = rows.iter().partition(|(_, row)| row.is_deletion());
             let route = core.reader.current_route(stream)?;
             copy(core, stream, &route, &entries, &mut rewriter, &mut outputs)?;
+            // The copying may have paused to seal another writer's segment, with records that these deletions hide.
+            let route = core.reader.current_route(stream)?;
             let dropped = keep_deletions(core, stream, &route, &deletions, &numbers, &mut rewriter)?;
             if let (Some(floor), Some(dropped)) = (kind.floor(), dropped) {
                 let highest = floors.entry(floor).or_default();

@@ -1,11 +1,12 @@
 //! The log's file system interface. Tests substitute a disk that fails, fills up and loses unsynced writes.
 //!
-//! The real one uses blocking `pwrite` and `fdatasync`. A commit, which may hold many batches, is one write and one sync.
+//! The real one uses blocking `pwrite` and `fdatasync`. A commit, which may hold many batches, has one sync.
 
 use crate::folder::{self, Anchor};
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
@@ -47,6 +48,8 @@ pub(crate) trait DiskFile: Send + Sync {
     fn set_length(&self, bytes: u64) -> io::Result<()>;
     /// Extends the file with zeros to a length of `bytes`, and preallocates the space.
     fn reserve(&self, bytes: u64) -> io::Result<()>;
+    /// Opens the file again, for writes that bypass the page cache. Their offset, length and memory must be aligned.
+    fn direct(&self) -> io::Result<Arc<dyn DiskFile>>;
 }
 
 /// The real file system.
@@ -155,6 +158,15 @@ impl DiskFile for File {
             true => self.set_len(bytes),
             false => Ok(()),
         }
+    }
+
+    fn direct(&self) -> io::Result<Arc<dyn DiskFile>> {
+        // By descriptor, because its path may name another file by now.
+        let file = OpenOptions::new()
+            .write(true)
+            .custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed())
+            .open(format!("/proc/self/fd/{}", self.as_raw_fd()))?;
+        Ok(Arc::new(file))
     }
 }
 

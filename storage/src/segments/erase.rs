@@ -1,11 +1,12 @@
 //! Erasure removes every deleted record from the log's files, however little space that frees. A caller first has the
-//! open segment ended if it holds deletions, and then waits for a pass on the maintenance thread. The pass seals the
+//! open segments ended that may hold deleted records, and then waits for a pass on the maintenance thread. The pass seals the
 //! ended segments and compacts, one at a time, each segment that holds a deleted record or the deletions of a queue or
 //! inbox. That also removes emptied queues and inboxes. It fails if a segment's live records exceed [`compact::room`].
 
 use super::compact::{self, Stopped};
 use super::maintenance::{self, Task};
-use super::view::Sealed;
+use super::view::{Hot, Sealed};
+use super::writers::{Request, refuse};
 use super::{Batch, Core, SegmentLog};
 use crate::StoreError;
 use std::io;
@@ -32,20 +33,27 @@ impl LogEraser {
     /// Removes from the files what was deleted before this call. Blocks.
     pub(crate) fn erase(&self) -> Result<(), StoreError> {
         let core = &self.0;
-        // A deleted record in a hot segment has its deletion in a hot segment too, so ending those is enough.
-        let with_deletions: Vec<(u64, usize)> = {
+        // With one writer, a deleted record in a hot segment has its deletion in a hot segment too.
+        let has_spilled = core.has_spilled.load(Ordering::Relaxed);
+        let ends = |hot: &&Hot| !hot.held.deletes.is_empty() || (has_spilled && hot.held.entries > 0);
+        let ending: Vec<(u64, usize)> = {
             let view = core.view.read();
-            let hot = view.hot.iter().filter(|hot| !hot.held.deletes.is_empty());
+            let hot = view.hot.iter().filter(ends);
             hot.map(|hot| (hot.of.number, hot.writer)).collect()
         };
-        for &(number, writer) in &with_deletions {
-            core.writers[writer % core.writers.len()]
-                .end_through
-                .fetch_max(number, Ordering::Relaxed);
-        }
-        if !with_deletions.is_empty() {
+        for &(number, writer) in &ending {
+            // The segments of a writer that only an earlier run had are sealed anyway.
+            let Some(writer) = core.writers.get(writer) else {
+                continue;
+            };
+            writer.end_through.fetch_max(number, Ordering::Relaxed);
             self.wait(|waiter| {
-                core.append(Batch::default(), Box::new(move |result| _ = waiter.send(result)))
+                let request = Request::new(
+                    Batch::default(),
+                    Vec::new(),
+                    Box::new(move |result| _ = waiter.send(result)),
+                );
+                writer.push(request).unwrap_or_else(refuse);
             })?;
         }
         self.wait(|waiter| {
@@ -55,7 +63,7 @@ impl LogEraser {
         })?;
         let view = core.view.read();
         let is_open = |(number, _): &(u64, usize)| view.hot.iter().any(|hot| hot.of.number == *number);
-        match with_deletions.iter().any(is_open) {
+        match ending.iter().any(is_open) {
             true => Err(StoreError::NotCommitted),
             false => Ok(()),
         }

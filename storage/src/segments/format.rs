@@ -7,6 +7,7 @@
 //! A *run* is consecutive records of one stream. A *usage* is a realm's total bytes in its log budget after the commit. A
 //! *writer* is one of the threads that append commits, each to its own segment.
 
+use super::direct;
 use super::ranges::Ranges;
 use crate::RealmId;
 use crate::log::IndexEntry;
@@ -24,7 +25,7 @@ const END_MAGIC: u32 = u32::from_le_bytes(*b"END1");
 /// Length of a commit's head.
 const COMMIT_HEAD: usize = 48;
 /// Length of a commit's trailer.
-const COMMIT_END: usize = 16;
+pub(super) const COMMIT_END: usize = 16;
 /// Commits begin and end at multiples of this.
 const ALIGN: usize = 8;
 const RUN_HEAD: usize = 48;
@@ -208,8 +209,9 @@ pub(super) const COMMIT_OVERHEAD: usize = COMMIT_HEAD + COMMIT_END + ALIGN;
 /// Encodes commits, reusing its buffers.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
-    /// The last encoded commit.
-    pub(super) bytes: Vec<u8>,
+    /// The last encoded commit, from `start` on, which aligns it for a direct write.
+    buffer: Vec<u8>,
+    start: usize,
     /// Offset of the id in the last record, which is tried first for the next.
     id_at: usize,
     /// Buffers recycled from an earlier commit.
@@ -217,6 +219,23 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
+    /// The last encoded commit.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.buffer[self.start..]
+    }
+
+    /// Bytes of memory in its buffer.
+    pub(super) fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+
+    /// Makes room for a commit of up to `bytes`. A commit that outgrows the buffer loses its alignment.
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.start = 0;
+        self.buffer.clear();
+        self.buffer.reserve(direct::MEMORY_ALIGN + bytes);
+    }
+
     /// Encodes the batches as one commit for offset `at` of its segment. The segment must stay below 4 GiB. `deletes` are
     /// further deletions, given as ranges of sequence numbers. `previous` is the number of this writer's previous commit.
     pub(super) fn encode(
@@ -233,9 +252,11 @@ impl Encoder {
         contents.lsn = lsn;
         contents.previous = previous.filter(|_| back > 0);
         contents.deletes = deletes;
-        let out = &mut self.bytes;
+        let out = &mut self.buffer;
+        let start = direct::skip(out, at);
+        self.start = start;
         out.clear();
-        out.resize(COMMIT_HEAD, 0);
+        out.resize(start + COMMIT_HEAD, 0);
         let mut payload = 0;
         for batch in batches {
             let mut appends = &batch.appends[..];
@@ -305,12 +326,13 @@ impl Encoder {
             out.extend_from_slice(realm.0.as_bytes());
             contents.usage.push((realm.clone(), *bytes));
         }
-        let metadata_end = out.len();
+        let metadata_end = out.len() - start;
         for append in batches.iter().flat_map(|b| &b.appends) {
             out.extend_from_slice(&append.bytes);
         }
-        out.resize(out.len().next_multiple_of(ALIGN), 0);
-        let total = out.len() + COMMIT_END;
+        let total = (out.len() - start).next_multiple_of(ALIGN) + COMMIT_END;
+        out.resize(start + total, 0);
+        let out = &mut out[start..];
         let runs = contents.runs.len() as u32;
         let numbers = [
             COMMIT_MAGIC,
@@ -329,9 +351,10 @@ impl Encoder {
         out[40..48].copy_from_slice(&salt.to_le_bytes());
         let crc = crc32c::crc32c(&out[8..metadata_end]).to_le_bytes();
         out[4..8].copy_from_slice(&crc);
-        out.extend_from_slice(&END_MAGIC.to_le_bytes());
-        out.extend_from_slice(&crc);
-        out.extend_from_slice(&lsn.to_le_bytes());
+        let end = &mut out[total - COMMIT_END..];
+        end[..4].copy_from_slice(&END_MAGIC.to_le_bytes());
+        end[4..8].copy_from_slice(&crc);
+        end[8..].copy_from_slice(&lsn.to_le_bytes());
         let base = (at + metadata_end as u64) as u32;
         for entry in &mut contents.entries {
             entry.offset += base;
@@ -503,7 +526,7 @@ mod tests {
         let mut encoder = Encoder::default();
         let contents = encoder.encode(&[&batch, &batch], Vec::new(), 9, Some(3), 5, 16);
         let mut segment = vec![0; 16];
-        segment.extend_from_slice(&encoder.bytes);
+        segment.extend_from_slice(encoder.bytes());
         let commit = Commit::parse(&segment, 16, 9).expect("whole");
         assert_eq!(commit.contents, contents);
         assert_eq!(contents.previous, Some(3));

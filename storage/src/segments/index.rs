@@ -520,9 +520,19 @@ pub(super) fn write_paced(
     piece_bytes: usize,
     throttle: &dyn Fn(Instant),
 ) -> io::Result<()> {
+    write_with(disk, path, |file| {
+        disk::write_paced(file, bytes, 0, piece_bytes, throttle)
+    })
+}
+
+/// Like [`write()`], with a function that writes and syncs the file.
+pub(super) fn write_with(
+    disk: &dyn Disk,
+    path: &Path,
+    fill: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
+) -> io::Result<()> {
     let new = path.with_extension("idx.new");
-    let file = disk.create(&new)?;
-    disk::write_paced(&*file, bytes, 0, piece_bytes, throttle)?;
+    fill(&*disk.create(&new)?)?;
     disk.rename(&new, path)?;
     match path.parent() {
         Some(folder) => disk.sync_folder(folder),

@@ -10,7 +10,7 @@ use super::ranges::Ranges;
 use super::reader::within;
 use super::view::{Hot, Sealed};
 use super::{Core, Purpose};
-use super::{compact, erase};
+use super::{compact, direct, erase};
 use crate::StoreError;
 use crate::stream::Stream;
 use crate::wake_queue::{Parked, WakeQueue};
@@ -291,7 +291,7 @@ fn perform(core: &Arc<Core>, task: Task) -> bool {
 }
 
 /// The segments that are ready to be sealed: each writer's hot segments except its last.
-fn complete(core: &Core) -> Vec<u64> {
+pub(super) fn complete(core: &Core) -> Vec<u64> {
     let view = core.view.read();
     let has_later = |hot: &&Hot| {
         let mut others = view.hot.iter();
@@ -410,7 +410,17 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         index::encode_into(&mut bytes, &held, &of, &pause);
-        index::write_paced(&*core.files.disk, &path, &bytes, index::SYNC_BYTES, &pause).map_err(io)?;
+        let written = index::write_with(&*core.files.disk, &path, |file| {
+            let mut descriptor = None;
+            for (n, piece) in direct::align(&mut bytes).chunks(index::SYNC_BYTES).enumerate() {
+                let (began, at) = (Instant::now(), (n * index::SYNC_BYTES) as u64);
+                core.bypass.write_at(file, &mut descriptor, piece, at)?;
+                file.sync()?;
+                pause(began);
+            }
+            Ok(())
+        });
+        written.map_err(io)?;
         if bytes.capacity() > INDEX_BYTES_KEPT {
             *bytes = Vec::new();
         }
@@ -463,13 +473,14 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
 /// log is closing. When all cores are busy, a thread that never sleeps keeps its core for milliseconds and delays the
 /// others.
 fn throttle(core: &Core, began: Instant) {
-    let is_behind = core.view.read().hot.len() > THROTTLED_BACKLOG_MAX + core.writers.len();
+    let is_behind = complete(core).len() > THROTTLED_BACKLOG_MAX;
     if !is_behind && !core.closed() {
         thread::sleep(began.elapsed().min(THROTTLE_MAX));
     }
 }
 
-/// Bytes of the segment's records that were deleted while it was hot.
+/// Bytes of the segment's records that were deleted while it was hot. A deletion that another writer's segment has taken
+/// into its index file is counted only by the next start or erasure pass.
 fn dead_bytes(core: &Core, sealed: &Sealed, held: &MemoryIndex) -> u64 {
     let view = core.view.read();
     let deletes = view.hot.iter().flat_map(|hot| &hot.held.deletes);

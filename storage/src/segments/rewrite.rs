@@ -145,10 +145,10 @@ impl<'a> Rewriter<'a> {
             .encoder
             .encode(&[&batch], deletes, part.of.salt, None, (self.next_lsn)(), at);
         match self.throttle {
-            Some(throttle) => write_paced(&*part.file, &self.encoder.bytes, at, PIECE_BYTES, throttle)?,
-            None => part.file.write_at(&self.encoder.bytes, at)?,
+            Some(throttle) => write_paced(&*part.file, self.encoder.bytes(), at, PIECE_BYTES, throttle)?,
+            None => part.file.write_at(self.encoder.bytes(), at)?,
         }
-        part.of.length += self.encoder.bytes.len() as u64;
+        part.of.length += self.encoder.bytes().len() as u64;
         part.held.add(&contents);
         self.encoder.recycle(contents);
         Ok(())

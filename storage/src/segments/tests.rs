@@ -2,12 +2,14 @@
 
 mod crashes;
 mod damage;
+mod direct;
 mod erasure;
 mod failing;
 mod listing;
 mod sabotage;
 mod sim;
 mod world;
+mod writers;
 
 use self::sim::Sim;
 use super::{Options, SegmentLog};

@@ -22,9 +22,8 @@ fn streams() -> [Stream; 2] {
 
 fn options() -> Options {
     Options {
-        segment_bytes: 2_500,
-        reserve_bytes: 0,
         writers: 1,
+        ..Options::new(2_500, 0)
     }
 }
 

@@ -47,7 +47,7 @@ fn with_deletions(count: u64) -> Sim {
     sim
 }
 
-fn is_on_disk(sim: &Sim, bytes: &[u8]) -> bool {
+pub(super) fn is_on_disk(sim: &Sim, bytes: &[u8]) -> bool {
     sim.list(Path::new(FOLDER)).expect("lists").iter().any(|path| {
         // The next segment may be replaced meanwhile.
         let file = sim

@@ -66,7 +66,7 @@ impl Sabotage {
         let previous = commit.contents.previous;
         encoder.encode(&[&batch], deletes, head.salt, previous, lsn, end as u64);
         bytes.truncate(end);
-        bytes.extend_from_slice(&encoder.bytes);
+        bytes.extend_from_slice(encoder.bytes());
         sim.put(path, &bytes);
     }
 

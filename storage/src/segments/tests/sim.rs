@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-const SECTOR: usize = 512;
+pub(super) const SECTOR: usize = 512;
 
 /// Reproducible randomness.
 #[derive(Clone)]
@@ -93,6 +93,11 @@ pub(super) struct State {
     pub(super) sync_fails: bool,
     /// The next write stops halfway.
     pub(super) write_fails: bool,
+    /// The next write after this many fails in that way.
+    pub(super) writes_left: Option<u64>,
+    pub(super) direct: Direct,
+    /// Bytes of direct writes so far.
+    pub(super) direct_bytes: u64,
     /// Limit on the total size of all files, in bytes.
     pub(super) capacity: Option<u64>,
     /// Bytes read from files so far.
@@ -103,6 +108,15 @@ pub(super) struct State {
     pub(super) sabotage: Option<Sabotage>,
     /// The activity that made the last change.
     pub(super) work: Work,
+}
+
+/// What the disk does about direct I/O.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Direct {
+    #[default]
+    RefusesOpening,
+    RefusesWrites,
+    Works,
 }
 
 /// The log's activities, for counting where crashes hit.
@@ -168,6 +182,7 @@ impl Sim {
             names: state.durable_names.clone(),
             random: random.below(u64::MAX / 4),
             sabotage: state.sabotage,
+            direct: state.direct,
             ..State::default()
         };
         // Only a prefix of the unsynced directory changes survives.
@@ -284,7 +299,9 @@ impl Sim {
     }
 }
 
+#[derive(Clone)]
 struct Handle {
+    is_direct: bool,
     sim: Sim,
     number: u64,
     path: PathBuf,
@@ -302,7 +319,12 @@ impl Disk for Sim {
         drop(state);
         let sim = self.clone();
         let path = path.into();
-        Ok(Arc::new(Handle { sim, number, path }))
+        Ok(Arc::new(Handle {
+            is_direct: false,
+            sim,
+            number,
+            path,
+        }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -314,7 +336,12 @@ impl Disk for Sim {
         let number = number.ok_or(io::ErrorKind::NotFound)?;
         let sim = self.clone();
         let path = path.into();
-        Ok(Arc::new(Handle { sim, number, path }))
+        Ok(Arc::new(Handle {
+            is_direct: false,
+            sim,
+            number,
+            path,
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -370,7 +397,17 @@ impl DiskFile for Handle {
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         let mut state = self.sim.change(self.sim.work(&self.path, Work::Committing))?;
-        let fails = std::mem::take(&mut state.write_fails);
+        if self.is_direct {
+            let is_aligned = [at as usize, bytes.len(), bytes.as_ptr().addr()]
+                .iter()
+                .all(|n| n % SECTOR == 0);
+            if !is_aligned || state.direct == Direct::RefusesWrites {
+                return Err(io::ErrorKind::InvalidInput.into());
+            }
+            state.direct_bytes += bytes.len() as u64;
+        }
+        let fails = std::mem::take(&mut state.write_fails) || state.writes_left == Some(0);
+        state.writes_left = state.writes_left.and_then(|left| left.checked_sub(1));
         let written = if fails { &bytes[..bytes.len() / 2] } else { bytes };
         state.take(self.number, at + written.len() as u64)?;
         let change = Change::Write(at, written.to_vec());
@@ -394,6 +431,16 @@ impl DiskFile for Handle {
             file.durable = file.current.clone();
         }
         Ok(())
+    }
+
+    fn direct(&self) -> io::Result<Arc<dyn DiskFile>> {
+        match self.sim.state().direct {
+            Direct::RefusesOpening => Err(io::ErrorKind::InvalidInput.into()),
+            _ => Ok(Arc::new(Self {
+                is_direct: true,
+                ..self.clone()
+            })),
+        }
     }
 
     fn length(&self) -> io::Result<u64> {

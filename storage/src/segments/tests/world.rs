@@ -1,12 +1,13 @@
 //! Runs a log through restarts on the simulated disk, with a model of its content.
 
 use super::sabotage::Sabotage;
-use super::sim::{Random, Sim, Work};
+use super::sim::{Random, SECTOR, Sim, Work};
 use super::{FOLDER, STORE, open};
 use crate::contract::{realm, sample, wait};
 use crate::log::IndexEntry;
 use crate::segments::Batch;
 use crate::segments::compact::candidates;
+use crate::segments::direct::Limits;
 use crate::segments::tests::stream;
 use crate::segments::verify::verify;
 use crate::segments::{Options, SegmentLog, manifest};
@@ -29,9 +30,14 @@ pub(super) fn streams() -> Vec<Stream> {
 
 pub(super) fn small() -> Options {
     Options {
-        segment_bytes: 6_000,
-        reserve_bytes: 0,
         writers: 1,
+        // Every write that fills a sector is direct, if the disk allows it.
+        direct: Limits {
+            burst_bytes: 0,
+            write_bytes_min: 0,
+            page_bytes: SECTOR,
+        },
+        ..Options::new(6_000, 0)
     }
 }
 
@@ -233,10 +239,15 @@ pub(super) fn open_intact(sim: &Sim, what: &str) -> SegmentLog {
 /// Crashes a log repeatedly, under load and during maintenance. Panics if acknowledged data is lost or a batch is partly
 /// present.
 pub(super) fn crash_cycles(seed: u64, sabotage: Option<Sabotage>, tally: &mut Tally) {
+    let sim = Sim::new(seed);
+    sim.state().sabotage = sabotage;
+    crash_cycles_on(sim, seed, tally);
+}
+
+/// [`crash_cycles`] on this empty disk.
+pub(super) fn crash_cycles_on(mut sim: Sim, seed: u64, tally: &mut Tally) {
     const CRASH_CYCLES: u64 = 5;
     let mut random = Random(seed);
-    let mut sim = Sim::new(seed);
-    sim.state().sabotage = sabotage;
     SegmentLog::create(&sim, Path::new(FOLDER), &STORE).expect("creates");
     let mut model = Model::default();
     for life in 0..CRASH_CYCLES {

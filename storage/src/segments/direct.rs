@@ -1,0 +1,148 @@
+//! Direct I/O for a log that is flooded with writes, where filling the page cache costs more than all its other work.
+//!
+//! Only whole pages that a write alone fills bypass the cache. Its first and last page, which it shares with the commits
+//! before and after it, go through the cache like any other write. So the files need no padding, and no direct write
+//! touches an acknowledged byte. The caller's sync makes all three parts durable.
+
+use super::disk::DiskFile;
+use super::format::COMMIT_END;
+use std::io;
+use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::time::Instant;
+
+/// The memory of a direct write begins at a multiple of this many bytes, which suits every block size in use.
+pub(super) const MEMORY_ALIGN: usize = 4096;
+/// Writes up to this rate are no flood.
+const CACHED_BYTES_PER_S: f64 = (32 << 20) as f64;
+/// Each byte that is read lets this many into the cache, so that what readers keep up with stays there.
+const CACHED_PER_BYTE_READ: u64 = 2;
+
+/// When writes bypass the page cache.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// Bytes above [`CACHED_BYTES_PER_S`] after which a flood begins.
+    pub(crate) burst_bytes: u64,
+    /// Smaller writes never do, because a direct one is another wait for the disk.
+    pub(crate) write_bytes_min: usize,
+    /// The size of the cache's pages.
+    pub(crate) page_bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            burst_bytes: 64 << 20,
+            write_bytes_min: 64 << 10,
+            page_bytes: rustix::param::page_size(),
+        }
+    }
+}
+
+/// A file's second descriptor, for direct writes. It is opened by the first of them.
+pub(super) type Descriptor = Option<Arc<dyn DiskFile>>;
+
+/// Detects a flood with a leaky bucket, and writes accordingly.
+pub(super) struct Bypass {
+    limits: Limits,
+    /// The bucket's level in bytes, and when that was measured.
+    level: Mutex<(u64, Instant)>,
+}
+
+impl Bypass {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            level: Mutex::new((0, Instant::now())),
+        }
+    }
+
+    /// Counts bytes of records that were read.
+    pub(super) fn was_read(&self, bytes: usize) {
+        let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
+        level.0 = level.0.saturating_sub(bytes as u64 * CACHED_PER_BYTE_READ);
+    }
+
+    /// Counts a write, and returns whether it is part of a flood.
+    fn is_flood(&self, bytes: usize, now: Instant) -> bool {
+        let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
+        let leaked = (now.saturating_duration_since(level.1).as_secs_f64() * CACHED_BYTES_PER_S) as u64;
+        let filled = level.0.saturating_sub(leaked) + bytes as u64;
+        *level = (filled.min(2 * self.limits.burst_bytes), now);
+        filled > self.limits.burst_bytes
+    }
+
+    /// Like [`DiskFile::write_at`]. To bypass the cache, `bytes` must begin where [`skip`] says.
+    pub(super) fn write_at(
+        &self,
+        file: &dyn DiskFile,
+        direct: &mut Descriptor,
+        bytes: &[u8],
+        at: u64,
+    ) -> io::Result<()> {
+        let page = self.limits.page_bytes;
+        let head = (at.next_multiple_of(page as u64) - at) as usize;
+        // A commit's trailer is written last and in one piece, so that a failed write leaves no valid commit.
+        let pages = bytes.len().saturating_sub(head + COMMIT_END) / page * page;
+        if !self.is_flood(bytes.len(), Instant::now())
+            || pages < self.limits.write_bytes_min.max(page)
+            || skip(bytes, at) != 0
+        {
+            return file.write_at(bytes, at);
+        }
+        let direct = match direct {
+            Some(direct) => direct,
+            None => match file.direct() {
+                Ok(opened) => direct.insert(opened),
+                Err(error) => return fall_back(&error, file, bytes, at),
+            },
+        };
+        file.write_at(&bytes[..head], at)?;
+        match direct.write_at(&bytes[head..head + pages], at + head as u64) {
+            Ok(()) => file.write_at(&bytes[head + pages..], at + (head + pages) as u64),
+            // Some file systems refuse only the write, as for a block size above that of a page.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => fall_back(&error, file, bytes, at),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn fall_back(error: &io::Error, file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
+    static LOGGED: Once = Once::new();
+    LOGGED.call_once(|| tracing::info!(%error, "direct I/O was refused: the log uses the page cache"));
+    file.write_at(bytes, at)
+}
+
+/// How many bytes of `buffer` to leave unused, so that the rest can be written directly at offset `at`.
+pub(super) fn skip(buffer: &[u8], at: u64) -> usize {
+    (at as usize).wrapping_sub(buffer.as_ptr().addr()) % MEMORY_ALIGN
+}
+
+/// Moves the bytes within their buffer, so that they can be written directly at the start of a file.
+pub(super) fn align(buffer: &mut Vec<u8>) -> &[u8] {
+    let length = buffer.len();
+    buffer.reserve_exact(MEMORY_ALIGN);
+    let start = skip(buffer, 0);
+    buffer.resize(start + length, 0);
+    buffer.copy_within(..length, start);
+    &buffer[start..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn only_sustained_writes_that_nobody_reads_are_a_flood() {
+        let (bypass, began) = (Bypass::new(Limits::default()), Instant::now());
+        let writes = |mib: usize, at_s: u64| bypass.is_flood(mib << 20, began + Duration::from_secs(at_s));
+        assert!((0..100).all(|second| !writes(30, second)), "a steady rate");
+        assert!(!writes(60, 100), "a burst");
+        assert!(writes(60, 101) && writes(10_000, 102) && writes(1, 103));
+        assert!(!writes(1, 105), "it ends soon, however large it was");
+        for second in 110..120 {
+            assert!(!writes(60, second), "readers keep up");
+            bypass.was_read(30 << 20);
+        }
+    }
+}

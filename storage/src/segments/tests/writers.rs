@@ -1,0 +1,228 @@
+//! Several writers: the order of a realm's batches, crashes, and deletions of another writer's records.
+
+use super::erasure::is_on_disk;
+use super::sim::{Direct, Random, Sim};
+use super::world::{open_intact, seeds, small};
+use super::{FOLDER, STORE, open, stream};
+use crate::contract::{part, realm, sample, wait};
+use crate::segments::writers::Request;
+use crate::segments::{Options, SegmentLog, compact, maintenance};
+use crate::stream::{Delete, Kind, Part, Stream};
+use crate::{Done, StoreError};
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc;
+use std::time::Duration;
+
+const WRITERS: usize = 3;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn options() -> Options {
+    Options {
+        writers: WRITERS,
+        spill_bytes: 1000,
+        ..small()
+    }
+}
+
+fn new_log(sim: &Sim, options: Options) -> SegmentLog {
+    SegmentLog::create(sim, Path::new(FOLDER), &STORE).expect("creates");
+    open(sim, options).expect("opens")
+}
+
+/// Realm `n` has one stream.
+fn group(n: u8) -> Stream {
+    stream(Kind::ENVELOPES, n)
+}
+
+fn record(n: u8, seq: u64, length: usize) -> Part {
+    Part {
+        usage: Some(seq),
+        ..part(&format!("ws:{n}"), vec![sample(group(n), seq, length)], vec![])
+    }
+}
+
+fn deletion(n: u8, through: u64) -> Part {
+    part(
+        &format!("ws:{n}"),
+        vec![],
+        vec![Delete::Range(group(n), 0..=through)],
+    )
+}
+
+fn seqs(log: &SegmentLog, n: u8) -> Vec<u64> {
+    let records = wait(|done| log.read(group(n), 0, usize::MAX, usize::MAX, done));
+    records.expect("reads").iter().map(|record| record.seq).collect()
+}
+
+fn give_to(log: &SegmentLog, writer: usize, parts: Vec<Part>, done: Done<()>) {
+    log.core.has_spilled.fetch_or(writer > 0, Ordering::Relaxed);
+    let request = Request::new(parts.into(), Vec::new(), done);
+    assert!(log.core.writers[writer].push(request).is_ok());
+}
+
+fn commit(log: &SegmentLog, writer: usize, parts: Vec<Part>) {
+    wait(|done| give_to(log, writer, parts, done)).expect("commits");
+}
+
+fn end_segment(log: &SegmentLog, writer: usize) {
+    let through = log.core.next_number.load(Ordering::Relaxed) - 1;
+    log.core.writers[writer]
+        .end_through
+        .store(through, Ordering::Relaxed);
+    commit(log, writer, vec![]);
+}
+
+/// Appends a batch whose answer occupies its writer until the returned sender is dropped.
+fn occupy(log: &SegmentLog, parts: Vec<Part>) -> mpsc::Sender<()> {
+    let ((began, has_begun), (release, released)) = (mpsc::channel(), mpsc::channel());
+    let done = move |result| {
+        began.send(result).expect("heard");
+        _ = released.recv();
+    };
+    log.append_parts(parts, Box::new(done));
+    assert_eq!(has_begun.recv_timeout(TIMEOUT), Ok(Ok(())));
+    release
+}
+
+#[test]
+fn light_load_has_one_writer() {
+    let log = new_log(&Sim::new(1), options());
+    let busy = occupy(&log, vec![record(0, 1, 100)]);
+    log.append_parts(vec![record(1, 1, 100)], Box::new(drop));
+    drop(busy);
+    wait(|done| log.append_parts(vec![record(1, 2, 100)], done)).expect("commits");
+    assert!(log.core.view.read().hot.iter().all(|hot| hot.writer == 0));
+}
+
+#[test]
+fn other_realms_overtake_a_busy_writer_but_its_own_stay_in_order() {
+    let sim = Sim::new(1);
+    let log = new_log(&sim, options());
+    let (answer, answers) = mpsc::channel();
+    let append = |name: &'static str, parts| {
+        let answer = answer.clone();
+        log.append_parts(parts, Box::new(move |result| _ = answer.send((name, result))));
+    };
+    let next = || answers.recv_timeout(TIMEOUT).expect("an answer");
+    let first = occupy(&log, vec![record(0, 1, 2000)]);
+    let second = occupy(&log, vec![record(1, 1, 2000)]);
+    append("behind the first", vec![record(0, 2, 10)]);
+    append("free", vec![record(2, 1, 10)]);
+    assert_eq!(next(), ("free", Ok(())));
+    append("behind both", vec![record(0, 3, 10), record(1, 2, 10)]);
+    append("behind that", vec![record(0, 4, 10)]);
+    drop(first);
+    assert_eq!(next(), ("behind the first", Ok(())));
+    assert_eq!(seqs(&log, 0), [1, 2]);
+    // Closing completes them, although the other writers end at once.
+    log.core.closed.store(true, Ordering::Release);
+    drop(second);
+    drop(log);
+    assert_eq!(
+        [next(), next()],
+        [("behind both", Ok(())), ("behind that", Ok(()))]
+    );
+    let log = open_intact(&sim, "with one writer");
+    assert_eq!([0, 1, 2].map(|n| seqs(&log, n).len()), [4, 2, 1]);
+}
+
+/// Each batch of a realm goes to a random writer. It adds a record, and every fourth deletes all earlier ones.
+#[test]
+fn crashes_of_several_writers_lose_nothing() {
+    const REALMS: u8 = 4;
+    for seed in seeds(30) {
+        let (mut sim, mut random) = (Sim::new(seed), Random(seed));
+        sim.state().direct = Direct::Works;
+        let mut log = new_log(&sim, options());
+        let mut last = [0_u64; REALMS as usize];
+        for life in 0..4 {
+            sim.state().left = Some(random.below(600));
+            let (answer, answers) = mpsc::channel::<(u8, Result<(), StoreError>)>();
+            let mut append = |n: u8, seq: u64| {
+                let mut parts = vec![record(n, seq, random.below(1200) as usize)];
+                parts.extend(seq.is_multiple_of(4).then(|| deletion(n, seq - 1)));
+                let (answer, writer) = (answer.clone(), random.below(WRITERS as u64) as usize);
+                give_to(
+                    &log,
+                    writer,
+                    parts,
+                    Box::new(move |result| _ = answer.send((n, result))),
+                );
+            };
+            (0..REALMS).for_each(|n| append(n, last[usize::from(n)] + 1));
+            for _ in 0..REALMS {
+                while let (n, Ok(())) = answers.recv_timeout(TIMEOUT).expect("an answer") {
+                    last[usize::from(n)] += 1;
+                    append(n, last[usize::from(n)] + 1);
+                }
+            }
+            sim.state().left = Some(0);
+            drop(log);
+            sim = sim.crashed(&mut random);
+            let what = format!("seed {seed} life {life}");
+            drop(open_intact(&sim.killed(), &what));
+            log = open(&sim, options()).expect(&what);
+            for (n, last) in (0..).zip(&mut last) {
+                let found = wait(|done| log.usage(realm(&format!("ws:{n}")), done)).expect("reads");
+                assert!(found == *last || found == *last + 1, "{what}");
+                assert_eq!(
+                    seqs(&log, n),
+                    Vec::from_iter((found / 4 * 4).max(1)..=found),
+                    "{what}"
+                );
+                *last = found;
+            }
+        }
+    }
+}
+
+#[test]
+fn erasure_reaches_the_open_segment_of_another_writer() {
+    for restarts in [false, true] {
+        let sim = Sim::new(1);
+        let mut log = new_log(&sim, options());
+        commit(&log, 0, vec![record(0, 1, 100), record(1, 1, 100)]);
+        commit(&log, 1, vec![deletion(0, 1)]);
+        log.eraser().erase().expect("erases");
+        commit(&log, 0, vec![record(0, 2, 100)]);
+        commit(&log, 1, vec![deletion(0, 2)]);
+        end_segment(&log, 1);
+        if restarts {
+            drop(log);
+            log = open_intact(&sim, "with one writer");
+        }
+        log.eraser().erase().expect("erases");
+        let is_there = |n, seq| is_on_disk(&sim, &sample(group(n), seq, 100).bytes);
+        assert_eq!(
+            [is_there(0, 1), is_there(0, 2), is_there(1, 1)],
+            [false, false, true]
+        );
+    }
+}
+
+#[test]
+fn a_compaction_keeps_the_deletion_of_a_record_that_is_sealed_meanwhile() {
+    let options = Options {
+        segment_bytes: 1 << 20,
+        ..options()
+    };
+    let mut log = new_log(&Sim::new(1), options);
+    // This thread does the maintenance.
+    let core = log.core.clone();
+    core.tasks_closed.store(true, Ordering::Release);
+    core.maintenance.tasks.wake_all();
+    log.maintenance.take().expect("runs").join().expect("ends");
+    core.tasks_closed.store(false, Ordering::Release);
+    commit(&log, 1, vec![record(0, 1, 100)]);
+    // Large enough for a pause in the copying.
+    commit(&log, 0, vec![record(0, 2, 300_000), deletion(0, 1)]);
+    end_segment(&log, 0);
+    maintenance::run_urgent_tasks(&core);
+    end_segment(&log, 1);
+    let inputs = core.view.read().sealed.clone();
+    assert_eq!(inputs.len(), 1);
+    compact::compact(&core, &inputs).expect("compacts");
+    assert_eq!(core.view.read().sealed.len(), 2);
+    assert_eq!(seqs(&log, 0), [2]);
+}

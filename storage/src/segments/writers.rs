@@ -1,0 +1,179 @@
+//! The writers' queues, and the choice of a writer for each batch.
+//!
+//! The first writer takes every batch until [`super::Options::spill_bytes`] wait for it, so that all shards share one
+//! sync. Further batches spill to the second, and so on. While a realm has an unanswered batch, its next ones go to the
+//! same writer, which keeps them in order. A batch whose realms are at different writers is held until they no longer
+//! are, and so are the batches after it. A shard's batches are never held: it has one in flight for each realm.
+
+use super::format::batch_bytes;
+use super::{Batch, Core, REQUESTS_MAX};
+use crate::answer::{Responder, guarded};
+use crate::health::Health;
+use crate::wake_queue::{Parked, WakeQueue};
+use crate::{Done, RealmId, StoreError};
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::sync::PoisonError;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// Further requests fail as not committed while more than this many bytes wait for one writer, or are held.
+const WAITING_BYTES_MAX: usize = 256 << 20;
+
+/// A queued batch with its completion callback.
+pub(super) struct Request {
+    pub(super) batch: Batch,
+    /// The realm of each of its parts.
+    pub(super) realms: Vec<RealmId>,
+    pub(super) done: Responder<()>,
+    /// An upper bound on what it adds to a commit.
+    pub(super) bytes: usize,
+}
+
+impl Request {
+    pub(super) fn new(batch: Batch, realms: Vec<RealmId>, done: Done<()>) -> Self {
+        Self {
+            bytes: batch_bytes(&batch),
+            batch,
+            realms,
+            done: Responder::new(done),
+        }
+    }
+}
+
+/// Fails a request as not committed.
+pub(super) fn refuse(done: Responder<()>) {
+    guarded("an answer to a commit", || {
+        done.give(Err(StoreError::NotCommitted))
+    });
+}
+
+/// The request queue of one writer thread.
+pub(super) struct Writer {
+    pub(super) requests: WakeQueue<Request, Parked>,
+    /// Bytes of its unanswered requests.
+    waiting_bytes: AtomicUsize,
+    /// An open segment with this number or a lower one ends at the next request.
+    pub(super) end_through: AtomicU64,
+    /// Tells whether its commit is stuck.
+    pub(super) progress: Health,
+}
+
+impl Writer {
+    pub(super) fn new() -> Self {
+        Self {
+            requests: WakeQueue::new(REQUESTS_MAX, [Parked::default()]),
+            waiting_bytes: AtomicUsize::new(0),
+            end_through: AtomicU64::new(0),
+            progress: Health::new(),
+        }
+    }
+
+    /// Queues a request. If the queue is full, returns its callback.
+    pub(super) fn push(&self, request: Request) -> Result<(), Responder<()>> {
+        let bytes = request.bytes;
+        let pushed = match self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) > WAITING_BYTES_MAX {
+            true => Err(request.done),
+            false => self.requests.push(request).map_err(|request| request.done),
+        };
+        pushed.inspect_err(|_| _ = self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed))
+    }
+}
+
+/// Where the unanswered batches are. Unused if there is one writer.
+#[derive(Default)]
+pub(super) struct Assignments {
+    /// For each realm, its writer and the number of its parts there.
+    realms: HashMap<RealmId, (usize, usize)>,
+    held: VecDeque<Request>,
+    held_bytes: usize,
+}
+
+impl Assignments {
+    /// The writer that the batch's realms are at, or `otherwise`. `None` if they are at several.
+    fn writer_of(&self, request: &Request, otherwise: usize) -> Option<usize> {
+        let mut writers = request
+            .realms
+            .iter()
+            .filter_map(|realm| Some(self.realms.get(realm)?.0));
+        let first = writers.next().unwrap_or(otherwise);
+        writers.all(|writer| writer == first).then_some(first)
+    }
+
+    fn assign(&mut self, core: &Core, writer: usize, request: Request) -> Result<(), Responder<()>> {
+        if writer > 0 {
+            core.has_spilled.store(true, Ordering::Relaxed);
+        }
+        let realms = request.realms.clone();
+        core.writers[writer].push(request)?;
+        for realm in realms {
+            self.realms.entry(realm).or_insert((writer, 0)).1 += 1;
+        }
+        Ok(())
+    }
+
+    fn hold(&mut self, request: Request) -> Result<(), Responder<()>> {
+        if self.held.len() >= REQUESTS_MAX || self.held_bytes > WAITING_BYTES_MAX {
+            return Err(request.done);
+        }
+        self.held_bytes += request.bytes;
+        self.held.push_back(request);
+        Ok(())
+    }
+}
+
+impl Core {
+    pub(super) fn append(&self, request: Request) {
+        let queued = if let [writer] = &self.writers[..] {
+            writer.push(request)
+        } else {
+            let mut assignments = self.assignments.lock().unwrap_or_else(PoisonError::into_inner);
+            match assignments.writer_of(&request, self.free_writer()) {
+                Some(writer) if assignments.held.is_empty() => assignments.assign(self, writer, request),
+                _ => assignments.hold(request),
+            }
+        };
+        queued.unwrap_or_else(refuse);
+    }
+
+    /// The first writer with little to do, or else the one with the least.
+    fn free_writer(&self) -> usize {
+        // Each writer has an index in memory, which an import saves.
+        if self.is_importing.load(Ordering::Relaxed) {
+            return 0;
+        }
+        let waiting = |writer: &usize| self.writers[*writer].waiting_bytes.load(Ordering::Relaxed);
+        (0..self.writers.len())
+            .min_by_key(|writer| waiting(writer).max(self.options.spill_bytes))
+            .unwrap_or_default()
+    }
+
+    /// Notes that a writer has answered requests of this many bytes, with parts of these realms.
+    pub(super) fn answered(&self, writer: usize, bytes: usize, realms: Vec<RealmId>) {
+        self.writers[writer]
+            .waiting_bytes
+            .fetch_sub(bytes, Ordering::Relaxed);
+        if self.writers.len() == 1 {
+            return;
+        }
+        let mut assignments = self.assignments.lock().unwrap_or_else(PoisonError::into_inner);
+        for realm in realms {
+            if let Entry::Occupied(mut entry) = assignments.realms.entry(realm) {
+                entry.get_mut().1 -= 1;
+                if entry.get().1 == 0 {
+                    entry.remove();
+                }
+            }
+        }
+        let mut refused = Vec::new();
+        // An idle writer gets none of them, because it may have ended if the log is closing.
+        while let Some(next) = assignments.held.front()
+            && let Some(to) = assignments.writer_of(next, writer)
+            && let Some(request) = assignments.held.pop_front()
+        {
+            assignments.held_bytes -= request.bytes;
+            refused.extend(assignments.assign(self, to, request).err());
+        }
+        drop(assignments);
+        refused.into_iter().for_each(refuse);
+    }
+}
