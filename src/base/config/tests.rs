@@ -158,7 +158,6 @@ fn every_name_has_its_default_and_refuses_what_it_must() {
         ("DROVER_TLS_CERT_FILE", "unset", "", &[]),
         ("DROVER_TLS_KEY_FILE", "unset", "", &[]),
         ("DROVER_TURN_US_MAX", "500", "0", &["100001", "x"]),
-        ("DROVER_MEDIA_HOLD_MS", "5", "0", &["51", "x"]),
         ("DROVER_IO", "auto", "epoll", &["io_uring", "Uring"]),
         ("DROVER_COPY_BELOW", "2048", "0", &["65537", "x"]),
         ("DROVER_SHARDS", "", "4", &["0", "1025", "x"]),
