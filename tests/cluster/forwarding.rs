@@ -126,7 +126,6 @@ async fn live_call_and_media_frames_reach_everybody(nodes: &[Target; 3], team: &
             assert!(matches!(signal.frame(), Ok(Frame::Call { kind: heard, .. }) if heard == kind));
         }
     }
-    // The longer frame does not fit a datagram of the link.
     for (from, (seq, bytes)) in (0..3).flat_map(|from| [(from, (0, 80)), (from, (1, 1500))]) {
         let (stream, ct) = ([0, 0, 0, 1], vec![from as u8; bytes]);
         calls[from].send(stream, seq, &ct).await.unwrap();

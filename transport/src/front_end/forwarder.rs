@@ -16,6 +16,7 @@ use drover_wire::quic::Features;
 use std::any::Any;
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The part of the front end that all shards share.
 pub(crate) trait Peers: Send + Sync {
@@ -147,8 +148,11 @@ pub(crate) trait Forwarder: Send {
     /// Handles what was sent with [`Shards::post_to_forwarder`].
     fn posted(&mut self, message: Box<dyn Any + Send>, clients: &mut dyn Clients) -> Vec<PeerEvent>;
 
-    /// Sends everything that is queued. Called at least once per turn.
+    /// Sends what is queued, or holds it for a moment. Called at least once per turn.
     fn transmit(&mut self);
+
+    /// When it needs a turn to send what it holds.
+    fn due(&self) -> Option<Instant>;
 
     /// Its work since the last call, in units of one message. The loop derives the batching delay from it.
     fn take_work(&mut self) -> u64;

@@ -1,16 +1,18 @@
 //! The links between the nodes of a cluster (docs/cluster.md): QUIC connections on which both ends prove a key derived from
 //! the cluster's secret. Every node dials every member, and uses that connection for what it forwards and asks.
 //!
-//! QUIC runs on one thread of its own. Each shard exchanges one batch per turn with it.
+//! QUIC runs on one thread of its own. Each shard exchanges at most one batch per turn with it.
 //!
 //! | Module | Thread | Contents |
 //! | --- | --- | --- |
 //! | `record`, `keys` | | the encoding; keys and QUIC settings |
 //! | `state`, `pipe` | all | what the threads share; one forwarded connection's way between them |
+//! | `batch` | shard | when a busy node sends what it forwards |
 //! | `accepting`, `owning` | shard | a forwarded connection on the node that has its socket; on the node that serves it |
 //! | `network`, `streams`, `calls` | link | dialling and accepting links; their streams; calls between shards |
 
 mod accepting;
+mod batch;
 mod calls;
 mod keys;
 mod network;
@@ -187,13 +189,19 @@ impl Transport for LinkListener {
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let _ = socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let (address, mut multiplexer) = (socket.local_addr()?, 0);
+        // As for QUIC clients, a batch is worth twice the length of a turn.
+        let period_max = 2 * Duration::from_micros(relay.options.turn_us_max);
+        let batch = Arc::new(batch::Batch::new(period_max));
         for shard in 0..relay.shards() {
             relay.multiplexer(shard, |index| {
                 multiplexer = index;
                 owning::Owning::new(state.clone())
             });
-            relay.front_ends[shard].forwarder =
-                Some(Box::new(accepting::Accepting::new(state.clone(), shard)));
+            relay.front_ends[shard].forwarder = Some(Box::new(accepting::Accepting::new(
+                state.clone(),
+                batch.clone(),
+                shard,
+            )));
         }
         let inputs = network::Inputs {
             socket,

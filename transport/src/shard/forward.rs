@@ -25,6 +25,7 @@ use drover_engine::core::{Caller, CloseHow, CloseReason, Destination, Effects as
 use drover_engine::{ConnId, Event, Flow};
 use std::any::Any;
 use std::mem;
+use std::time::{Duration, Instant};
 
 /// An effect that concerns another node. The loop carries it out when the protocol's call has returned.
 pub(crate) enum PeerEffect {
@@ -149,6 +150,12 @@ impl<D: Driver> Turn<D> {
             forwarder.flushed(id, &mut self.io);
         }
         forwarder.transmit();
+    }
+
+    /// How long after `at` the forwarder needs a turn, if it does.
+    #[inline]
+    pub(crate) fn forwarder_due_in(&self, at: Instant) -> Option<Duration> {
+        Some(self.forwarder.as_ref()?.due()?.saturating_duration_since(at))
     }
 
     /// Has the protocol tell an open connection's client to try again, and closes it.

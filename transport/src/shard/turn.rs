@@ -159,6 +159,8 @@ impl<D: Driver> Turn<D> {
             return self.io.sockets.driver.wait(Duration::ZERO, Some(Duration::ZERO));
         }
         let timeout = self.timeout(clock::mono_ms(ended + delay));
+        let held = self.forwarder_due_in(ended + delay);
+        let timeout = timeout.into_iter().chain(held).min();
         if timeout != Some(Duration::ZERO) && self.mailbox.may_sleep() {
             let waited = self.io.sockets.driver.wait(delay, timeout);
             self.mailbox.awake();

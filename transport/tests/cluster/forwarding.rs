@@ -198,9 +198,9 @@ fn a_reset_ends_the_connection_on_the_owner() {
 #[test]
 fn media_arrives_whether_or_not_it_fits_a_datagram() {
     on_both(|mut client, _| {
-        for (command, size) in [("media 5 200", 200), ("media 5 1540", 1540)] {
-            client.send(command);
-            (0..5).for_each(|number| assert_eq!(client.bytes(), numbered(number, size)));
+        for (count, size) in [(5, 200), (5, 1540), (1, 7000)] {
+            client.send(format!("media {count} {size}"));
+            (0..count).for_each(|number| assert_eq!(client.bytes(), numbered(number, size)));
         }
     });
 }

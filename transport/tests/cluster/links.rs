@@ -3,31 +3,40 @@
 use crate::nodes::{LEASE, Node, SECRET, TIMEOUT, form, map, pair, until};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 const OTHER_SECRET: &str = "another secret, of the same length....";
 
-/// A UDP proxy for one peer of `node`. It passes nothing while the flag is set, and ends when the flag is dropped.
-fn proxy(node: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
-    let (socket, is_cut) = (
-        UdpSocket::bind("127.0.0.1:0").unwrap(),
-        Arc::new(AtomicBool::new(false)),
-    );
-    let (address, flag) = (socket.local_addr().unwrap(), Arc::downgrade(&is_cut));
+/// The way through a [`proxy`].
+#[derive(Default)]
+struct Path {
+    /// Packets of this size or more are lost.
+    lost_from_bytes: AtomicUsize,
+    /// The largest that has come from the node.
+    largest_bytes: AtomicUsize,
+}
+
+/// A UDP proxy for one peer of `node`. It ends when the path is dropped.
+fn proxy(node: SocketAddr) -> (SocketAddr, Arc<Path>) {
+    let (socket, path) = (UdpSocket::bind("127.0.0.1:0").unwrap(), Arc::<Path>::default());
+    path.lost_from_bytes.store(usize::MAX, Relaxed);
+    let (address, weak) = (socket.local_addr().unwrap(), Arc::downgrade(&path));
     socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
     std::thread::spawn(move || {
-        let (mut packet, mut peer) = ([0; 2048], node);
-        while let Some(is_cut) = flag.upgrade() {
+        let (mut packet, mut peer) = ([0; 1 << 16], node);
+        while let Some(path) = weak.upgrade() {
             if let Ok((length, from)) = socket.recv_from(&mut packet)
-                && !is_cut.load(Relaxed)
+                && length < path.lost_from_bytes.load(Relaxed)
             {
+                path.largest_bytes
+                    .fetch_max(if from == node { length } else { 0 }, Relaxed);
                 peer = if from == node { peer } else { from };
                 let _ = socket.send_to(&packet[..length], if from == node { peer } else { node });
             }
         }
     });
-    (address, is_cut)
+    (address, path)
 }
 
 /// Node 2 accepts the key of node 1, but signs with one that node 1 does not know. So each end has to refuse once.
@@ -62,17 +71,39 @@ fn every_secret_of_the_list_is_accepted() {
 #[test]
 fn a_silent_link_ends_its_connections_on_both_nodes_and_heals() {
     let [first, mut owner] = [1, 2].map(|id| Node::start(id, &[SECRET], Duration::from_secs(4), |_| {}));
-    let (address, is_cut) = proxy(owner.address.unwrap());
+    let (address, path) = proxy(owner.address.unwrap());
     owner.address = Some(address);
     form(&[&first, &owner]);
     let mut client = first.join();
-    is_cut.store(true, Relaxed);
+    path.lost_from_bytes.store(0, Relaxed);
     client.assert_stranded();
     owner.logged("closed");
     until(|| !first.host.reaches(owner.id) && first.link.metrics().links_lost > 0);
-    is_cut.store(false, Relaxed);
+    path.lost_from_bytes.store(usize::MAX, Relaxed);
     until(|| first.host.reaches(owner.id));
     first.join();
+}
+
+#[test]
+fn media_that_no_longer_fits_the_path_takes_the_stream() {
+    let (first, mut owner) = (Node::new(1), Node::new(2));
+    let (address, path) = proxy(owner.address.unwrap());
+    owner.address = Some(address);
+    form(&[&first, &owner]);
+    // The second probe is sent when the first, of 3800 bytes, has been acknowledged.
+    until(|| path.largest_bytes.load(Relaxed) > 4000);
+    let mut client = first.join();
+    path.lost_from_bytes.store(1500, Relaxed);
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        assert!(Instant::now() < deadline, "no frame arrives");
+        // The small packets that do arrive tell the owner which ones are lost.
+        client.send("media 1 3000");
+        client.send("echo");
+        if client.bytes().len() == 3000 {
+            break;
+        }
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A shard's clients that other nodes serve, and its calls. The socket, TLS, framing and keep-alive stay here.
 
 use super::CALL_BYTES_MAX;
+use super::batch::Batch;
 use super::pipe::Pipe;
 use super::record::{Frames, Record};
 use super::state::{Command, Notice, State, Writer, count};
@@ -15,6 +16,7 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// What the owner may send beyond what the client's socket has taken, and the same while outbound memory is short. To the
 /// owner it is what a socket's send buffer is to a local connection.
@@ -25,9 +27,6 @@ const STREAM_STEP_BYTES: u64 = 8 << 10;
 const ACTIVITY_PAUSE_MS: u64 = 50;
 /// A client's datagrams follow one of its messages on the stream for this long, since they may depend on it.
 const AFTER_MESSAGE_MS: u64 = 20;
-/// A forwarded message counts as this many further messages for the length of a turn. Alone in its turn, it costs a packet
-/// and two wake-ups.
-const MESSAGE_WEIGHT: u64 = 4;
 
 /// What waits for one of the client's further streams.
 #[derive(Default)]
@@ -117,15 +116,15 @@ impl Forwarded {
         }
     }
 
-    /// Applies the owner's effects. Returns how many there were, or `None` if one is malformed.
-    fn apply(&mut self, conn: ConnId, records: &Bytes, clients: &mut dyn Clients) -> Option<u64> {
+    /// Applies the owner's effects. `None` if one is malformed.
+    fn apply(&mut self, conn: ConnId, records: &Bytes, clients: &mut dyn Clients) -> Option<()> {
         // The cost of output is its length here, so that the outbox tells how many bytes are left.
         let outbound = |Frames(frames)| Outbound {
             bytes: records.slice_ref(frames),
             messages: messages(frames).count() as u32,
             cost: frames.len() as u32,
         };
-        let (mut rest, mut applied) = (&records[..], 0);
+        let mut rest = &records[..];
         while !rest.is_empty() {
             match Record::take(&mut rest).ok()? {
                 Record::Send { frames } => {
@@ -174,9 +173,8 @@ impl Forwarded {
                 Record::Failed { failure } => clients.fail(conn, failure),
                 _ => return None,
             }
-            applied += 1;
         }
-        Some(applied)
+        Some(())
     }
 
     fn on_stream(&mut self, conn: ConnId, number: StreamNumber, queued: Queued, clients: &mut dyn Clients) {
@@ -194,20 +192,29 @@ pub(super) struct Accepting {
     /// Connections that may have records to send.
     dirty: Vec<ConnId>,
     commands: Vec<Command>,
+    /// The messages and calls that these commands carry.
+    messages: u64,
+    batch: Arc<Batch>,
+    /// See [`Forwarder::due`].
+    due: Option<Instant>,
     /// For each call that a protocol has yet to answer, its link's stream and its id there.
     callers: HashMap<Caller, (Writer, u64)>,
     calls: u64,
+    /// Batches and calls that have arrived.
     work: u64,
 }
 
 impl Accepting {
-    pub(super) fn new(state: Arc<State>, shard: usize) -> Self {
+    pub(super) fn new(state: Arc<State>, batch: Arc<Batch>, shard: usize) -> Self {
         Self {
             state,
             shard,
             clients: Connections::default(),
             dirty: Vec::new(),
             commands: Vec::new(),
+            messages: 0,
+            batch,
+            due: None,
             callers: HashMap::new(),
             calls: 0,
             work: 0,
@@ -230,8 +237,13 @@ impl Accepting {
         };
         let (records, is_ended) = client.pipe.receive();
         let applied = client.apply(conn, &records, clients);
-        self.work += applied.unwrap_or(0).min(MESSAGE_WEIGHT);
         (is_ended || applied.is_none()) && clients.backlog(conn).is_some()
+    }
+}
+
+impl Drop for Accepting {
+    fn drop(&mut self) {
+        self.batch.send(&self.state);
     }
 }
 
@@ -263,7 +275,7 @@ impl Forwarder for Accepting {
     }
 
     fn event(&mut self, now_ms: u64, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow {
-        self.work += MESSAGE_WEIGHT;
+        self.messages += 1;
         let Some((client, commands)) = self.touch(conn) else {
             return Flow::Pause;
         };
@@ -336,7 +348,7 @@ impl Forwarder for Accepting {
     }
 
     fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
-        self.work += MESSAGE_WEIGHT;
+        self.messages += 1;
         self.commands.push(Command::Call(self.shard, ticket, to, request));
     }
 
@@ -357,6 +369,7 @@ impl Forwarder for Accepting {
     }
 
     fn posted(&mut self, message: Box<dyn Any + Send>, clients: &mut dyn Clients) -> Vec<PeerEvent> {
+        self.work += 1;
         let notices = message.downcast::<Vec<Notice>>().map(|notices| *notices);
         let handle = |notice| match notice {
             Notice::Readable(key) => {
@@ -377,7 +390,7 @@ impl Forwarder for Accepting {
                 request,
                 writer,
             } => {
-                (self.calls, self.work) = (self.calls + 1, self.work + MESSAGE_WEIGHT);
+                (self.calls, self.work) = (self.calls + 1, self.work + 1);
                 let caller = Caller(self.calls);
                 self.callers.insert(caller, (writer, id));
                 Some(PeerEvent::Called {
@@ -399,7 +412,20 @@ impl Forwarder for Accepting {
                 client.pipe.transmit(&mut self.commands);
             }
         }
-        self.state.submit(&mut self.commands);
+        if self.due.is_some() || !self.commands.is_empty() {
+            let (messages, has_begun) = (mem::take(&mut self.messages), self.due.is_some());
+            self.due = self.batch.add(
+                &self.state,
+                &mut self.commands,
+                messages,
+                has_begun,
+                Instant::now(),
+            );
+        }
+    }
+
+    fn due(&self) -> Option<Instant> {
+        self.due
     }
 
     fn take_work(&mut self) -> u64 {

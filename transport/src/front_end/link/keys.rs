@@ -5,7 +5,10 @@ use super::record::ALPN;
 use crate::front_end::quic::window_floor::Floor;
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{AckFrequencyConfig, ClientConfig, ServerConfig, TransportConfig};
+use quinn::{
+    AckFrequencyConfig, ClientConfig, ConfigError, EndpointConfig, MtuDiscoveryConfig, ServerConfig,
+    TransportConfig,
+};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature_with_raw_key};
@@ -33,7 +36,10 @@ const DATAGRAM_BUFFER_BYTES: usize = 4 << 20;
 const UNACKNOWLEDGED_PACKETS: u32 = 8;
 /// The smallest congestion window. It holds a turn's batch, and several times those packets, so that the link never waits for
 /// a delayed acknowledgement.
-const CONGESTION_WINDOW_BYTES_MIN: u64 = 64 << 10;
+const CONGESTION_WINDOW_BYTES_MIN: u64 = 32 * PACKET_BYTES_MAX as u64;
+/// The largest packet that a link probes for, since networks between servers often carry jumbo frames. The library writes ten
+/// packets at a time, which together must fit the 64 KiB of one UDP write.
+const PACKET_BYTES_MAX: u16 = 6400;
 
 /// The seed of a secret's key.
 pub(super) fn seed(secret: &str) -> [u8; 32] {
@@ -80,11 +86,20 @@ pub(super) fn configs(
     Ok((client, server))
 }
 
+/// The settings of the socket that all links share.
+pub(super) fn endpoint() -> Result<EndpointConfig, ConfigError> {
+    let mut config = EndpointConfig::default();
+    config.max_udp_payload_size(PACKET_BYTES_MAX)?;
+    Ok(config)
+}
+
 fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quinn::VarIntBoundsExceeded> {
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into());
     // The first unanswered keep-alive restarts the idle timer, so the two add up to half a lease.
     let keep_alive = lease / 16;
+    let mut discovery = MtuDiscoveryConfig::default();
+    discovery.upper_bound(PACKET_BYTES_MAX);
     let mut config = TransportConfig::default();
     config
         .keep_alive_interval(Some(keep_alive))
@@ -96,6 +111,7 @@ fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quin
             inner: Arc::new(CubicConfig::default()),
             bytes: CONGESTION_WINDOW_BYTES_MIN,
         }))
+        .mtu_discovery_config(Some(discovery))
         .send_window(SEND_WINDOW_BYTES)
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))

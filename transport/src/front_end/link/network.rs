@@ -1,9 +1,9 @@
 //! The link's thread: it carries out the shards' commands, keeps a link to every member, and accepts theirs.
 
 use super::calls::Calls;
-use super::keys::{HANDSHAKES_MAX, STREAMS_AT_FIRST};
+use super::keys::{self, HANDSHAKES_MAX, STREAMS_AT_FIRST};
 use super::owning::GuestNotice;
-use super::pipe::INDEX_BYTES;
+use super::pipe::{Datagrams, INDEX_BYTES};
 use super::record::{Record, Target};
 use super::state::{Command, Notice, Peer, RETRY_PAUSE, State, count, lock};
 use super::streams::{self, Reader};
@@ -87,7 +87,7 @@ pub(super) fn spawn(
             let (client, server) = inputs.configs;
             let tokio = Arc::new(quinn::TokioRuntime);
             let mut endpoint = Endpoint::new(
-                quinn::EndpointConfig::default(),
+                keys::endpoint().map_err(io::Error::other)?,
                 Some(server),
                 inputs.socket,
                 tokio,
@@ -138,7 +138,7 @@ impl Network {
                         if let Some(route) = inbox.route.get() {
                             datagram[..INDEX_BYTES].copy_from_slice(&route.index.to_be_bytes());
                             count(&self.state.counters.bytes_out, datagram.len());
-                            let _ = route.connection.send_datagram(datagram.into());
+                            route.datagrams.send(datagram.into());
                         }
                     }
                     Command::Call(shard, ticket, to, request) => {
@@ -441,6 +441,7 @@ fn new_peer(connection: &Connection) -> (Arc<Peer>, UnboundedReceiver<Bytes>) {
     let (control, written) = mpsc::unbounded_channel();
     let peer = Peer {
         connection: connection.clone(),
+        datagrams: Arc::new(Datagrams::new(connection.clone())),
         control,
         inboxes: Mutex::default(),
     };

@@ -71,7 +71,7 @@ impl Guest {
             let bytes = &start[..start.len() - rest.len()];
             match record {
                 Ok(Record::Message { .. } | Record::Ping { .. } | Record::Text | Record::Failed { .. }) => {
-                    input.push(bytes);
+                    input.push(bytes, rest.len());
                 }
                 Ok(Record::Datagram { .. }) => input.push_datagram(bytes),
                 Ok(Record::Activity) => input.due.activity = true,
@@ -105,7 +105,7 @@ pub(super) struct Owning {
     dirty: Vec<u64>,
     commands: Vec<Command>,
     now_ms: u64,
-    /// Connections that had input, and frames of media.
+    /// Batches that have arrived. The loop counts the messages in them.
     work: u64,
 }
 
@@ -146,7 +146,6 @@ impl Owning {
                 .put_unreliable(record, body_bytes, now_ms, &mut commands)
         });
         self.commands = commands;
-        self.work += 1;
         is_sent.map(|is_sent| !is_sent)
     }
 
@@ -183,6 +182,7 @@ impl Multiplexer for Owning {
     fn readable(&mut self, _: usize) {}
 
     fn posted(&mut self, message: Box<dyn Any + Send>) {
+        self.work += 1;
         let notices = message.downcast::<Vec<GuestNotice>>().map(|notices| *notices);
         for notice in notices.into_iter().flatten() {
             match notice {
@@ -190,7 +190,6 @@ impl Multiplexer for Owning {
                 GuestNotice::Readable(key) => {
                     self.with(key, Guest::receive);
                     self.ready.push_back(key);
-                    self.work += 1;
                 }
             }
         }

@@ -18,11 +18,39 @@ const BACKLOG_BYTES_MAX: usize = 2 << 20;
 /// After a record that was too large for a datagram, the next ones follow it on the stream for this long, to keep their order.
 const STREAM_FOR_MS: u64 = 1_000;
 
+/// Sends the datagrams of one link.
+pub(super) struct Datagrams {
+    connection: quinn::Connection,
+    /// What fitted when it was last measured. The shards read it without taking the connection's lock.
+    bytes_max: AtomicUsize,
+}
+
+impl Datagrams {
+    pub(super) fn new(connection: quinn::Connection) -> Self {
+        Self {
+            connection,
+            bytes_max: AtomicUsize::new(0),
+        }
+    }
+
+    /// Follows the path's MTU, which grows after the handshake and can shrink at any time.
+    pub(super) fn measure(&self) {
+        let bytes_max = self.connection.max_datagram_size().unwrap_or(0);
+        self.bytes_max.store(bytes_max, Relaxed);
+    }
+
+    /// One that no longer fits is lost, and the next of its size take the stream.
+    pub(super) fn send(&self, datagram: Bytes) {
+        if self.connection.send_datagram(datagram).is_err() {
+            self.measure();
+        }
+    }
+}
+
 /// How to send datagrams for a stream.
 pub(super) struct Route {
-    pub(super) connection: quinn::Connection,
+    pub(super) datagrams: Arc<Datagrams>,
     pub(super) index: u64,
-    pub(super) datagram_bytes_max: usize,
 }
 
 /// The records that have arrived for a connection. They wait here and not in a shard's mailbox, so that they keep their
@@ -140,7 +168,7 @@ impl Pipe {
             .inbox
             .route
             .get()
-            .is_none_or(|route| bytes > route.datagram_bytes_max)
+            .is_none_or(|route| bytes > route.datagrams.bytes_max.load(Relaxed))
         {
             self.use_stream_until(now_ms + STREAM_FOR_MS);
         }

@@ -1,6 +1,6 @@
 //! What the shards, the link's thread and the program share, and the messages between them.
 
-use super::pipe::Inbox;
+use super::pipe::{Datagrams, Inbox};
 use super::record::Target;
 use crate::front_end::forwarder::Forwarding;
 use bytes::Bytes;
@@ -80,6 +80,7 @@ pub(super) fn count(counter: &AtomicU64, amount: usize) {
 /// One QUIC connection between two nodes.
 pub(super) struct Peer {
     pub(super) connection: quinn::Connection,
+    pub(super) datagrams: Arc<Datagrams>,
     /// Its first stream.
     pub(super) control: Writer,
     /// Its forwarded connections, by the index of their stream.

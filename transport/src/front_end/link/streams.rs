@@ -11,8 +11,10 @@ use bytes::{Bytes, BytesMut};
 use drover_engine::core::{CallError, Destination};
 use drover_storage::cluster::Owner;
 use quinn::{RecvStream, SendStream};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{future, mem};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -21,6 +23,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Time for an owner to take or decline a connection. Only a shard that hangs needs it.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Packets' worth of a stream that are read at a time.
+const CHUNKS_MAX: usize = 16;
 
 /// Cuts a stream into records. Its buffer grows with the bytes received, never by a declared length.
 pub(super) struct Reader {
@@ -57,9 +61,22 @@ impl Reader {
             if let Some(length) = record::length(&self.buffer).ok()? {
                 return Some(length);
             }
-            let chunk = self.stream.read_chunk(usize::MAX, true).await.ok()??;
-            self.buffer.extend_from_slice(&chunk.bytes);
+            future::poll_fn(|context| self.poll_read(context)).await?;
         }
+    }
+
+    /// Appends what has arrived. The chunks are on the stack, so that an idle stream's task stays small.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Option<()>> {
+        let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
+        let Ok(Some(count)) = ready!(pin!(self.stream.read_chunks(&mut chunks)).poll(context)) else {
+            return Poll::Ready(None);
+        };
+        let chunks = &chunks[..count];
+        self.buffer.reserve(chunks.iter().map(Bytes::len).sum());
+        chunks
+            .iter()
+            .for_each(|chunk| self.buffer.extend_from_slice(chunk));
+        Poll::Ready(Some(()))
     }
 
     /// Takes bytes off the front. The rest moves to a new buffer, so that an idle stream holds no memory.
@@ -144,10 +161,10 @@ impl Stream {
             Side::Accepting => &counters.connections_out,
             Side::Owning => &counters.connections_in,
         };
+        peer.datagrams.measure();
         inbox.route.get_or_init(|| Route {
-            connection: peer.connection.clone(),
+            datagrams: peer.datagrams.clone(),
             index,
-            datagram_bytes_max: peer.connection.max_datagram_size().unwrap_or(0),
         });
         lock(&peer.inboxes).insert(index, inbox.clone());
         count(gauge, 1);

@@ -37,7 +37,9 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    pub(super) fn push(&mut self, record: &[u8]) {
+    /// Up to `further_bytes` follow at once.
+    pub(super) fn push(&mut self, record: &[u8], further_bytes: usize) {
+        self.records.reserve(record.len() + further_bytes);
         self.received += record.len() as u64;
         self.records.extend_from_slice(record);
     }
