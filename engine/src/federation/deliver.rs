@@ -105,6 +105,10 @@ impl Hub {
         }
         match state {
             State::Closing(code) if owed == 0 => self.close_now(conn, code, fx),
+            State::Closing(_) if run.full && self.stopping => {
+                self.close_soon(now, conn);
+                fx.watch_room(conn);
+            }
             _ if run.full => fx.watch_room(conn),
             _ => {}
         }

@@ -8,6 +8,8 @@ use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, 
 
 /// How long a closing connection may wait for its outstanding replies.
 const CLOSE_TIMEOUT_MS: u64 = 5000;
+/// How long a hub that moves to another node waits for an edge to make room for them. All other edges wait too.
+const HANDOVER_TIMEOUT_MS: u64 = 250;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum State {
@@ -281,6 +283,14 @@ impl Hub {
             session.state = State::Closing(code);
             (session.deadline_ms, session.ping_ms) = (now.mono_ms + CLOSE_TIMEOUT_MS, u64::MAX);
             self.writable.insert(conn);
+            self.arm(conn);
+        }
+    }
+
+    /// Shortens the wait for a closing connection that takes no output. Its edge submits again what was not answered.
+    pub(super) fn close_soon(&mut self, now: Now, conn: ConnId) {
+        if let Some(session) = self.sessions.get_mut(conn) {
+            session.deadline_ms = session.deadline_ms.min(now.mono_ms + HANDOVER_TIMEOUT_MS);
             self.arm(conn);
         }
     }

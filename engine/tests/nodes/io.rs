@@ -50,6 +50,8 @@ pub struct Client {
     pub unread: VecDeque<Bytes>,
     /// Its socket takes nothing, so what is sent to it is lost.
     pub is_stalled: bool,
+    /// Its outbox has no room.
+    pub is_full: bool,
 }
 
 impl Client {
@@ -63,6 +65,7 @@ impl Client {
             close_code: None,
             unread: VecDeque::new(),
             is_stalled: false,
+            is_full: false,
         }
     }
 
@@ -255,7 +258,8 @@ impl Io {
 
 impl Effects for Io {
     fn room(&mut self, conn: ConnId) -> Room {
-        self.client(conn).map_or(Room::NONE, |_| Room::ALL)
+        let client = self.client(conn).filter(|client| !client.is_full);
+        client.map_or(Room::NONE, |_| Room::ALL)
     }
 
     fn send(&mut self, conn: ConnId, mut out: Outbound) -> bool {

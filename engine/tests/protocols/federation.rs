@@ -152,6 +152,23 @@ fn a_handover_says_bye_after_the_commit_and_keeps_the_epoch_and_the_numbers() {
 }
 
 #[test]
+fn an_edge_that_does_not_read_holds_up_a_handover_only_briefly() {
+    let mut hub = Cluster::new();
+    let alpha = hub.edge(1, ALPHA);
+    hub.nodes.client(alpha).is_full = true;
+    hub.submit(alpha, 1);
+    hub.nodes.stop(0);
+    assert!(!hub.nodes.is_settled(0));
+    hub.nodes.pass(300);
+    assert!(hub.nodes.is_settled(0) && hub.nodes.closed(alpha) == Some(1001));
+
+    hub.nodes.assign(Slot::all(), 1);
+    let alpha = hub.edge(2, ALPHA);
+    hub.submit(alpha, 1);
+    assert_eq!(hub.events(alpha), ["welcome", "duplicate"]);
+}
+
+#[test]
 fn an_owner_that_is_fenced_or_dies_closes_with_1011_and_acknowledges_nothing_late() {
     let mut hub = Cluster::new();
     let (epoch, alpha) = (hub.epoch(0), hub.edge(2, ALPHA));
