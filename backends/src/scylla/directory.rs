@@ -22,7 +22,7 @@ use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
 /// Entries that an upgrade works on at once.
-const UPGRADE_ROWS: usize = 64;
+pub(super) const UPGRADE_ROWS: usize = 64;
 
 /// A row of `directory`. All null: the name is free. Cassandra counts null cells and warns of them, which is what sizes the
 /// windows of a listing; it would pass over deleted partitions without a bound.
@@ -215,6 +215,7 @@ impl Database {
     /// `pending` is the version that the commit sets, so this must succeed before any partition is stamped. It can be
     /// repeated.
     pub(super) async fn recover_directory(&self) -> Result<()> {
+        self.clear_names().await?;
         let is_indexed = |number| [DirectoryKind::Realm as i8, DirectoryKind::Group as i8].contains(&number);
         let mut owners = BTreeMap::<_, Vec<_>>::new();
         let rows = self.listed(|row| row.4.is_some() || is_indexed(row.0)).await?;

@@ -4,11 +4,13 @@
 //! the rows that have none, so a failure in between only costs time. These are plain writes: each row has one owner at
 //! a time, and a later owner's timestamps are higher.
 
+use super::directory::UPGRADE_ROWS;
 use super::schema::Query;
 use super::{Database, Result};
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::control::{DirectoryEntry, DirectoryKey, DirectoryKind, Names};
+use futures_util::future::try_join_all;
 
 /// The partition that lists an entry, if its kind is listed.
 fn list(kind: DirectoryKind, owner: &str) -> Option<(i8, &str)> {
@@ -37,6 +39,20 @@ impl Database {
         self.cql
             .write(&[Query::RemoveName.with((kind, list, &key.name, owner))])
             .await
+    }
+
+    /// Removes what an interrupted upgrade has listed, since the earlier release may have changed the directory after it.
+    /// Unlike a `TRUNCATE`, these deletions have a timestamp, so a late one does no harm.
+    pub(super) async fn clear_names(&self) -> Result<()> {
+        let mut rows = Vec::<(i8, String, Vec<u8>, String)>::new();
+        self.cql.each_row(Query::AllNames, |row| rows.push(row)).await?;
+        for rows in rows.chunks(UPGRADE_ROWS) {
+            let removals = rows
+                .iter()
+                .map(|row| async move { self.cql.write(&[Query::RemoveName.with(row)]).await });
+            try_join_all(removals).await?;
+        }
+        Ok(())
     }
 
     /// [`drover_storage::Store::names`].

@@ -125,6 +125,7 @@ statements! {
     SetEntry "UPDATE $.directory SET owner = ?, value = ?, pending = ?, pending_value = ?, \
               version = ?, slot = ?, tenure = ? WHERE kind = ? AND name = ? IF version = ? AND owner = ?"
     Names "SELECT name, owner, value FROM $.names WHERE kind = ? AND realm = ?"
+    AllNames "SELECT kind, realm, name, owner FROM $.names WHERE token(kind, realm) > ? AND token(kind, realm) <= ?"
     PutName "INSERT INTO $.names (kind, realm, name, owner, value) VALUES (?, ?, ?, ?, ?)"
     RemoveName "DELETE FROM $.names WHERE kind = ? AND realm = ? AND name = ? AND owner = ?"
 

@@ -517,9 +517,13 @@ fn the_upgrade_resolves_and_indexes_the_entries_of_schema_2() {
              VALUES ('{name}', 0x00{key:x}, 0x01, 7, 1)"
         )
     });
-    let version = ["UPDATE $.meta SET version = 2 WHERE id = 0 IF EXISTS".to_owned()];
+    // An interrupted upgrade has listed a group that the earlier release removed afterwards.
+    let others = [
+        "INSERT INTO $.names (kind, realm, name, owner, value) VALUES (2, 'd', 0x01, 'd', 0x01)",
+        "UPDATE $.meta SET version = 2 WHERE id = 0 IF EXISTS",
+    ];
     keyspace
-        .queries(&[&entries[..], &records, &version].concat())
+        .queries(&[&entries[..], &records, &others.map(String::from)].concat())
         .unwrap();
     let store = keyspace.open();
     assert_eq!(
@@ -531,6 +535,10 @@ fn the_upgrade_resolves_and_indexes_the_entries_of_schema_2() {
     assert_eq!(
         ["a", "b", "c"].map(|name| is_founded(&store, name, name)),
         [true, true, false]
+    );
+    assert_eq!(
+        wait(|done| store.names(Names::GroupsOf(realm("d")), done)),
+        Ok(vec![])
     );
     // The process that upgraded reads the index too, and no longer the whole directory.
     assert!(keyspace.execute("DELETE FROM $.names WHERE kind = 2 AND realm = 'a'"));
