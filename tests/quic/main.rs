@@ -7,4 +7,5 @@ mod operation;
 mod panic;
 mod peer;
 mod session;
+mod steering;
 mod streams;

@@ -134,7 +134,7 @@ async fn every_feature_set_works_after_a_move_between_shards() {
         assert_eq!(peer.ask(&Frame::Bye { reason: &[] }).await.0, "BYE");
         assert_eq!(close_code(&peer.quic).await, CloseCode::Bye);
     }
-    assert!(count(&relay, "packets_forwarded") > 0);
+    assert!(relay.metric("weald_relay_connections_migrated_total") > 0);
     until("closed links are forgotten", || {
         relay.metric("drover_quic_connections{profile=\"default\"}") == 1
     })
@@ -240,7 +240,7 @@ async fn there_is_no_early_data() {
     assert!(resumed.peer_identity().is_some());
 }
 
-/// The kernel hands the new port's packets to any shard. The session, its streams and its budget go on.
+/// The session, its streams and its budget go on.
 #[tokio::test]
 async fn a_client_may_change_its_port() {
     let (_relay, dialer) = start(&[

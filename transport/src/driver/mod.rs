@@ -9,12 +9,14 @@
 //!
 //! A stream socket is held as a `TcpStream` whatever its family. Options that only TCP has are ignored for the others.
 //!
+//! `uring` also receives and sends UDP packets. The others report readiness, and the socket's owner makes the calls.
+//!
 //! Until [`Driver::mark_authenticated`], a socket is read in small amounts and may migrate to another shard. A connection
 //! migrates during its authentication, and is marked on the shard where it stays. A socket's events carry its `slot`, the
 //! connection's index in the shard's table; the slots of the receive pool are unrelated.
 //!
 //! [`choice`] selects the driver, [`chunk`] is the shared read buffer, `locked` retries ring creation at the locked-memory
-//! limit, and [`tcp_state`] queries the kernel about a TCP peer.
+//! limit, [`tcp_state`] queries the kernel about a TCP peer, and [`steer`] spreads a UDP port's packets over the shards.
 //!
 //! The store's log does not use these drivers; docs/io_uring.md says why.
 
@@ -23,6 +25,7 @@ pub(crate) mod chunk;
 pub(crate) mod epoll;
 #[cfg(target_os = "linux")]
 mod locked;
+pub(crate) mod steer;
 pub(crate) mod tcp_state;
 #[cfg(target_os = "linux")]
 pub(crate) mod tokio_uring;
@@ -33,7 +36,7 @@ use bytes::BytesMut;
 use drover_storage::wake_queue::Wake;
 use std::io::{self, IoSlice};
 use std::net::{SocketAddr, TcpStream};
-use std::os::fd::{OwnedFd, RawFd};
+use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 /// An I/O event.
@@ -45,6 +48,13 @@ pub(crate) enum Ready {
     Readable {
         /// The token that it was registered with.
         token: u32,
+    },
+    /// A socket given to [`Driver::watch_packets`] has received packets.
+    Packets {
+        /// The token that it was registered with.
+        token: u32,
+        /// To be dropped before the next event, so that its buffer is reused.
+        burst: Burst,
     },
     /// Bytes were received.
     Received {
@@ -80,6 +90,22 @@ pub(crate) struct Write<S> {
     pub(crate) to: usize,
 }
 
+/// One UDP packet, or several of one sender that GRO has joined.
+#[derive(Debug)]
+pub(crate) struct Burst {
+    pub(crate) meta: quinn_udp::RecvMeta,
+    pub(crate) data: BytesMut,
+}
+
+/// A UDP socket, and packets for one destination.
+pub(crate) type Outgoing<'a> = (BorrowedFd<'a>, quinn_udp::Transmit<'a>);
+
+/// Sends to many destinations with one system call.
+pub(crate) trait PacketSender {
+    /// Sends in order and without blocking. Appends the results to `outcomes`.
+    fn send_packets(&mut self, sends: &[Outgoing<'_>], outcomes: &mut Vec<io::Result<usize>>);
+}
+
 /// One shard's socket I/O. It is created and used on the shard's thread. Only [`Driver::wait`] blocks.
 pub(crate) trait Driver: Sized {
     /// A handle to a connected socket that the driver owns. Valid until [`Driver::close`] or [`Driver::release`].
@@ -105,6 +131,17 @@ pub(crate) trait Driver: Sized {
 
     /// Reports each time a listener or UDP socket becomes readable (edge-triggered), for the life of the driver.
     fn watch_readable(&mut self, descriptor: OwnedFd, token: u32) -> io::Result<()>;
+
+    /// Reports a bounded number of a UDP socket's packets per wait, for the life of the driver. A driver that cannot do
+    /// that reports readiness, like [`Driver::watch_readable`].
+    fn watch_packets(&mut self, socket: OwnedFd, token: u32) -> io::Result<()> {
+        self.watch_readable(socket, token)
+    }
+
+    /// `None` if each send costs this driver a system call anyway.
+    fn packet_sender(&mut self) -> Option<&mut dyn PacketSender> {
+        None
+    }
 
     /// Starts reporting the socket's events under `slot`, including bytes that have already arrived.
     fn watch(&mut self, socket: Self::Socket, slot: u32) -> io::Result<()>;

@@ -139,7 +139,7 @@ impl TokioUring {
 
 fn slot_of(ready: &Ready) -> Option<u32> {
     match ready {
-        Ready::Accept | Ready::Readable { .. } => None,
+        Ready::Accept | Ready::Packets { .. } | Ready::Readable { .. } => None,
         Ready::Received { slot, .. }
         | Ready::Ended { slot }
         | Ready::Lost { slot }

@@ -1,16 +1,17 @@
 //! The io_uring driver: multishot accept and receive, one pool of receive buffers (*slots*), registered files instead
 //! of process descriptors, and one submission for a whole batch of writes. [`ring`] wraps the kernel interface;
-//! [`probe`] tests whether it works here.
+//! [`probe`] tests whether it works here; [`packets`] adds UDP.
 //!
 //! An authenticated socket has a multishot receive. Any other receives one buffer at a time, as all do while paused
 //! sockets hold too much. Pausing a socket cancels its receive only once too much has arrived during the pause. Every
 //! operation carries a *tag*: its kind, and the socket's *key*, which is its index in this driver. The `slot` of an
 //! entry or an event is not a buffer, but the loop's number for the connection.
 
+mod packets;
 pub(crate) mod probe;
 mod ring;
 
-use crate::driver::{Buffers, Driver, Ready, Write};
+use crate::driver::{Buffers, Driver, PacketSender, Ready, Write};
 use bytes::BytesMut;
 use ring::{Done, File, Ring, Send, Sizes};
 use rustix::event::epoll;
@@ -27,6 +28,7 @@ const WAKE: u32 = 2;
 const RECEIVE: u32 = 3;
 const WRITABLE: u32 = 4;
 const READABLE: u32 = 5;
+const PACKETS: u32 = 6;
 
 /// Bytes received on a paused socket at which its receive is cancelled. Pauses are usually short, and cancelling and
 /// restarting costs more than buffering this much.
@@ -75,6 +77,8 @@ pub(crate) struct Uring {
     listener: Option<TcpListener>,
     /// See [`Driver::watch_readable`].
     watched: Vec<(OwnedFd, u32)>,
+    /// See [`Driver::watch_packets`].
+    udp: Vec<packets::UdpSocket>,
     waker: Arc<OwnedFd>,
     entries: Vec<Entry>,
     free: Vec<u32>,
@@ -130,6 +134,7 @@ impl Uring {
             ring,
             listener,
             watched: Vec::new(),
+            udp: Vec::new(),
             waker,
             entries: Vec::new(),
             free: Vec::new(),
@@ -310,12 +315,18 @@ impl Driver for Uring {
 
     fn wait(&mut self, delay: Duration, timeout: Option<Duration>) -> io::Result<()> {
         self.restart_starved();
-        self.ring.wait(delay, timeout)
+        match self.restart_packets() {
+            true => self.ring.wait(Duration::ZERO, timeout),
+            false => self.ring.wait(delay, timeout),
+        }
     }
 
     fn next(&mut self) -> Option<Ready> {
         loop {
-            let done = self.ring.next()?;
+            let Some(done) = self.ring.next() else {
+                self.receive_more_packets()?;
+                continue;
+            };
             let (what, key) = ((done.tag >> 32) as u32, done.tag as u32);
             let ready = match what {
                 ACCEPT => {
@@ -336,6 +347,7 @@ impl Driver for Uring {
                     }
                     Some(Ready::Readable { token: *token })
                 }
+                PACKETS => self.packets(key, done),
                 RECEIVE => self.received(key, done),
                 WRITABLE => self.writable(key),
                 _ => None,
@@ -410,6 +422,14 @@ impl Driver for Uring {
             .watch(&descriptor, tag(READABLE, self.watched.len() as u32));
         self.watched.push((descriptor, token));
         Ok(())
+    }
+
+    fn watch_packets(&mut self, socket: OwnedFd, token: u32) -> io::Result<()> {
+        self.add_udp(socket, token)
+    }
+
+    fn packet_sender(&mut self) -> Option<&mut dyn PacketSender> {
+        Some(self)
     }
 
     fn watch(&mut self, key: u32, slot: u32) -> io::Result<()> {

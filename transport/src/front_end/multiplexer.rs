@@ -6,6 +6,7 @@
 
 use super::accept::{Admitted, Context};
 use super::framing::{Failure, Framer, Item};
+use crate::driver::{Burst, PacketSender};
 use crate::limits::connections::Permit;
 use crate::metrics::connections::Carrier;
 use bytes::{Bytes, BytesMut};
@@ -81,11 +82,14 @@ pub(crate) struct Flushed {
 
 /// One shard's part of a front end with its own I/O. No method blocks, and those that take a channel ignore an unknown one.
 pub(crate) trait Multiplexer: Any + Send {
-    /// Its sockets, for the driver to watch. Called once, before the first turn.
+    /// Its UDP sockets, for the driver to watch. Called once, before the first turn.
     fn descriptors(&self) -> io::Result<Vec<OwnedFd>>;
 
     /// The socket with this index among its descriptors has become readable.
     fn readable(&mut self, index: usize);
+
+    /// The driver has received from that socket instead. [`Self::begin_turn`] follows.
+    fn received(&mut self, _index: usize, _burst: Burst) {}
 
     /// Handles a message from another thread. Events may follow.
     fn posted(&mut self, message: Box<dyn Any + Send>);
@@ -98,6 +102,11 @@ pub(crate) trait Multiplexer: Any + Send {
 
     /// Sends the output that its channels have accepted. Called at least once per turn.
     fn transmit(&mut self, context: &Context<'_>);
+
+    /// [`Self::transmit`], which may use the driver's batched sends.
+    fn transmit_through(&mut self, context: &Context<'_>, _sender: &mut dyn PacketSender) {
+        self.transmit(context);
+    }
 
     /// Its work since the last call, in units of one message. The loop derives the batching delay from it.
     fn take_work(&mut self) -> u64;

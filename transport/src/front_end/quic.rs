@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `listener`, `tuning`, `window_floor` | what the binary configures |
 //! | `udp`, `port` | one shard's socket and endpoint of a listener; admission of handshakes |
+//! | `ids` | connection ids, which steer packets to the connection's shard |
 //! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
 //! | `ecn`, `reset_key` | the fallback for paths that drop ECN-marked packets; the key of stateless resets |
@@ -17,6 +18,7 @@
 //! | `simulation` | a link on a simulated network, for tests and fuzzing |
 
 mod ecn;
+mod ids;
 mod link;
 mod links;
 mod listener;

@@ -41,7 +41,7 @@ const EVENTS_MAX: usize = 8_192;
 /// The driver's tokens for watched descriptors: listeners have the first block of this size, each multiplexer a further one.
 const TOKENS_PER_BLOCK: u32 = 1 << 10;
 
-/// Registers the listeners and the multiplexers' sockets with the driver, for readiness events.
+/// Registers the listeners and the multiplexers' sockets with the driver.
 pub(crate) fn watch_front_ends(driver: &mut impl Driver, front_ends: &FrontEnds) -> io::Result<()> {
     if front_ends.listeners.len() > TOKENS_PER_BLOCK as usize {
         return Err(io::Error::other("too many listeners"));
@@ -53,7 +53,7 @@ pub(crate) fn watch_front_ends(driver: &mut impl Driver, front_ends: &FrontEnds)
     }
     for (block, multiplexer) in (1..).zip(&front_ends.multiplexers) {
         for (token, descriptor) in (block * TOKENS_PER_BLOCK..).zip(multiplexer.descriptors()?) {
-            driver.watch_readable(descriptor, token)?;
+            driver.watch_packets(descriptor, token)?;
         }
     }
     Ok(())
@@ -240,6 +240,10 @@ impl<D: Driver> Turn<D> {
                     .iter_mut()
                     .for_each(|listener| listener.ready |= listener.acceptor.is_none()),
                 Ready::Readable { token } => self.readable(token),
+                Ready::Packets { token, burst } => {
+                    let (block, index) = (token / TOKENS_PER_BLOCK, token % TOKENS_PER_BLOCK);
+                    self.io.sockets.multiplexers[block as usize - 1].received(index as usize, burst);
+                }
                 Ready::Received { slot, data } => self.received(slot, data),
                 Ready::Ended { slot } => self.ended(slot),
                 Ready::Lost { slot } => self.lost(slot),
@@ -280,7 +284,10 @@ impl<D: Driver> Turn<D> {
         self.flush_forwarder();
         let (context, sockets, _) = self.io.split();
         for multiplexer in &mut sockets.multiplexers {
-            multiplexer.transmit(&context);
+            match sockets.driver.packet_sender() {
+                Some(sender) => multiplexer.transmit_through(&context, sender),
+                None => multiplexer.transmit(&context),
+            }
         }
     }
 

@@ -1,18 +1,22 @@
-//! A safe wrapper around one io_uring and its pool of receive slots. This module, its pool and
-//! [`crate::driver::tcp_state`] hold all unsafe code of the crate. Safety rests on these invariants:
+//! A safe wrapper around one io_uring and its pools of receive slots. This module with its children,
+//! [`crate::driver::tcp_state`] and [`crate::driver::steer`] hold all unsafe code of the crate. Safety rests on these
+//! invariants:
 //!
 //! - *Memory the kernel reads or writes during one call* (payloads to send and their headers, a descriptor's number) is
 //!   borrowed for a call that returns only when the kernel has completed every entry that uses it ([`Ring::send_each`],
-//!   [`Ring::register_file`]). Entries that were not submitted because the ring has failed are never submitted later: a
+//!   [`Ring::send_packets`], [`Ring::register_file`]). Entries that were not submitted because the ring has failed are never submitted later: a
 //!   failed ring is not entered again, and dropping a ring submits nothing. Nor can a panic leave such a call: it
 //!   aborts the process ([`AbortOnUnwind`]).
-//! - *Memory the kernel writes at any time* (the slots) belongs to the pool, is touched by nobody between its being
+//! - *Memory the kernel writes at any time* (the slots) belongs to a pool, is touched by nobody between its being
 //!   provided and the completion that names it, and outlives the pool's registration.
 //! - All other operations reference no memory, or only a static.
 
 #![allow(unsafe_code)]
 
 mod pool;
+mod udp;
+
+pub(super) use udp::PacketPool;
 
 use crate::driver::UNSENT_BYTES;
 use crate::driver::locked;
@@ -27,8 +31,15 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-/// The pool's buffer group ID.
+/// The buffer group ID of the stream sockets' pool.
 const POOL: u16 = 0;
+/// Size of its slots, and the smallest rest of one that is provided again.
+const SLOT_BYTES: usize = 16_384;
+const SPACE_BYTES_MIN: usize = 4_096;
+/// It can grow to one slot per so many files: that many sockets would have to receive in one turn to exhaust it.
+const FILES_PER_SLOT: usize = 8;
+/// A send completes at once, or fails.
+const SEND_FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
 /// An operation's `user_data`, which comes back with its completions.
 pub(super) type Tag = u64;
@@ -69,16 +80,18 @@ pub(super) struct Send {
     pub(super) to: usize,
 }
 
-/// An io_uring instance and its receive pool.
+/// An io_uring instance and its receive pools.
 pub(super) struct Ring {
-    // Dropped before the pool.
+    // Dropped before the pools.
     uring: IoUring,
-    pool: Pool,
+    /// By buffer group ID.
+    pools: Vec<Pool>,
     done: VecDeque<Done>,
     /// `io_uring_enter` failed, and it is unknown which entries are still queued.
     has_failed: bool,
-    /// Valid within [`Ring::send_each`] only.
+    /// Both are valid within one batch of sends only.
     headers: Vec<libc::msghdr>,
+    envelopes: Vec<udp::Envelope>,
     enter_flags: u32,
     sizes: Sizes,
 }
@@ -124,12 +137,7 @@ impl Ring {
             .setup_submit_all()
             .setup_cqsize(sizes.completions)
             .build(sizes.submissions)?;
-        let submitter = uring.submitter();
-        submitter.register_files_sparse(files)?;
-        let pool = Pool::new(files as usize)?;
-        // SAFETY: the address points to `pool.len()` entries, which live until the pool is unregistered: `Drop` does that
-        // before it frees them.
-        unsafe { submitter.register_buf_ring_with_flags(pool.address(), pool.len() as u16, POOL, 0) }?;
+        uring.submitter().register_files_sparse(files)?;
         let mut enter_flags = EnterFlags::EXT_ARG;
         if uring.params().is_feature_no_iowait() {
             // Waiting for sockets is idle time and must not be accounted as iowait.
@@ -137,15 +145,31 @@ impl Ring {
         }
         let mut ring = Self {
             uring,
-            pool,
+            pools: Vec::new(),
             done: VecDeque::new(),
             has_failed: false,
             headers: Vec::new(),
+            envelopes: Vec::new(),
             enter_flags: enter_flags.bits(),
             sizes,
         };
-        ring.pool.grow(SLOTS_MIN);
+        ring.add_pool(Pool::new(
+            files as usize / FILES_PER_SLOT,
+            SLOT_BYTES,
+            SPACE_BYTES_MIN,
+        )?)?;
+        ring.pools[usize::from(POOL)].grow(SLOTS_MIN);
         Ok(ring)
+    }
+
+    /// Registers a pool, and returns its buffer group ID.
+    fn add_pool(&mut self, pool: Pool) -> io::Result<u16> {
+        let (submitter, group) = (self.uring.submitter(), self.pools.len() as u16);
+        // SAFETY: the address points to `pool.len()` entries, which live until the pool is unregistered: `Drop` does that
+        // before it frees them.
+        unsafe { submitter.register_buf_ring_with_flags(pool.address(), pool.len() as u16, group, 0) }?;
+        self.pools.push(pool);
+        Ok(group)
     }
 
     /// Queues an entry. It must reference no borrowed memory unless [`Ring::call`] waits for it.
@@ -195,7 +219,7 @@ impl Ring {
     /// Submits the queued entries and collects completions for `gather`. If there are none by then, waits up to `timeout`
     /// for one.
     pub(super) fn wait(&mut self, gather: Duration, timeout: Option<Duration>) -> io::Result<()> {
-        self.pool.provide_spent();
+        self.pools.iter_mut().for_each(Pool::provide_spent);
         if !gather.is_zero() {
             // The kernel's `min_wait` is not used: on Linux 6.18 it sometimes kept sleeping although completions were
             // ready.
@@ -280,18 +304,18 @@ impl Ring {
     /// The bytes of a receive's completion.
     pub(super) fn received(&mut self, done: &Done) -> Option<BytesMut> {
         let slot = cqueue::buffer_select(done.flags)?;
-        Some(self.pool.take(slot, done.result.max(0) as usize))
+        Some(self.pools[usize::from(POOL)].take(slot, done.result.max(0) as usize))
     }
 
     /// The number of slots, and how often one got a new buffer.
     pub(super) fn slots(&self) -> (usize, u64) {
-        self.pool.counts()
+        self.pools[usize::from(POOL)].counts()
     }
 
     /// Doubles the pool, up to `most` slots.
     pub(super) fn grow_pool(&mut self, most: usize) {
-        let (slots, _) = self.pool.counts();
-        self.pool.grow((slots * 2).min(most.max(slots)));
+        let (slots, _) = self.slots();
+        self.pools[usize::from(POOL)].grow((slots * 2).min(most.max(slots)));
     }
 
     /// Starts a one-shot poll for writability.
@@ -387,6 +411,18 @@ impl Ring {
         slices: &[IoSlice<'_>],
         sent: &mut Vec<io::Result<usize>>,
     ) {
+        self.in_batches(sends, sent, |ring, batch, sent| {
+            ring.send_batch(batch, slices, sent)
+        });
+    }
+
+    /// Calls `send` with batches that fit in the submission queue, and with their places in `sent`.
+    fn in_batches<T>(
+        &mut self,
+        sends: &[T],
+        sent: &mut Vec<io::Result<usize>>,
+        mut send: impl FnMut(&mut Self, &[T], &mut [io::Result<usize>]),
+    ) {
         for batch in sends.chunks(self.sizes.submissions as usize / 2) {
             let first = sent.len();
             sent.extend(batch.iter().map(|_| Err(io::ErrorKind::BrokenPipe.into())));
@@ -395,7 +431,7 @@ impl Ring {
                 let _ = self.enter(0, None);
             }
             if !self.has_failed {
-                self.send_batch(batch, slices, &mut sent[first..]);
+                send(self, batch, &mut sent[first..]);
             }
         }
     }
@@ -407,7 +443,6 @@ impl Ring {
     }
 
     fn send_batch(&mut self, batch: &[Send], slices: &[IoSlice<'_>], sent: &mut [io::Result<usize>]) {
-        const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
         let no_way_out = AbortOnUnwind;
         self.headers.clear();
         // Reserved up front, so that no header moves once an entry points to it.
@@ -417,7 +452,7 @@ impl Ring {
             let file = Fixed(send.file.0);
             let entry = match &slices[send.from..send.to] {
                 [one] => opcode::Send::new(file, one.as_ptr(), one.len() as u32)
-                    .flags(FLAGS)
+                    .flags(SEND_FLAGS)
                     .build(),
                 many => {
                     // SAFETY: all zeros is a valid `msghdr`, with null pointers and zero lengths.
@@ -427,16 +462,24 @@ impl Ring {
                     header.msg_iovlen = many.len();
                     self.headers.push(header);
                     let header = self.headers.last().map_or(std::ptr::null(), std::ptr::from_ref);
-                    opcode::SendMsg::new(file, header).flags(FLAGS as u32).build()
+                    opcode::SendMsg::new(file, header)
+                        .flags(SEND_FLAGS as u32)
+                        .build()
                 }
             };
             let entry = entry.user_data(AWAITED | number as Tag);
             // SAFETY: the payloads and slices are borrowed, and the headers untouched, until this function returns, and
-            // the loop below waits for all completions. If the ring fails instead, unsubmitted entries are never
+            // `await_sends` waits for all completions. If the ring fails instead, unsubmitted entries are never
             // submitted, and submitted ones have finished: `MSG_DONTWAIT` forbids the kernel to defer them.
             let queued = unsafe { self.uring.submission().push(&entry) };
             left += usize::from(queued.is_ok());
         }
+        self.await_sends(left, sent);
+        mem::forget(no_way_out);
+    }
+
+    /// Submits `left` queued sends and collects their results. Returns early only if the ring fails.
+    fn await_sends(&mut self, mut left: usize, sent: &mut [io::Result<usize>]) {
         let mut seen = self.done.len();
         let mut want = 0;
         while left > 0 && self.enter(want, None).is_ok() {
@@ -456,7 +499,6 @@ impl Ring {
             seen = kept;
             want = 1;
         }
-        mem::forget(no_way_out);
     }
 }
 
@@ -476,9 +518,11 @@ impl Drop for Ring {
         // SAFETY: as in `enter`.
         let _ = unsafe { submitter.enter(0, 0, flags, Some(&args)) };
         let _ = submitter.unregister_files();
-        if submitter.unregister_buf_ring(POOL).is_err() {
-            // Not known to happen. The kernel may still write into the pool, so it is leaked.
-            mem::forget(mem::replace(&mut self.pool, Pool::none()));
+        for (group, pool) in (0..).zip(self.pools.drain(..)) {
+            if submitter.unregister_buf_ring(group).is_err() {
+                // Not known to happen. The kernel may still write into the pool, so it is leaked.
+                mem::forget(pool);
+            }
         }
     }
 }

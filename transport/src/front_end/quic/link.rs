@@ -4,6 +4,7 @@
 //! and sends the close code once the peer has acknowledged that.
 
 use super::ecn::EcnFallback;
+use super::links::LinkId;
 use super::listener::QuicListener;
 use super::output::Output;
 use super::qlog::Trace;
@@ -18,7 +19,8 @@ use drover_engine::ConnId;
 use drover_wire::quic::CloseCode;
 use quinn_proto::crypto::rustls::HandshakeData;
 use quinn_proto::{
-    Connection, ConnectionError, ConnectionEvent, Dir, Event, ReadError, StreamEvent, StreamId, Transmit,
+    Connection, ConnectionError, ConnectionEvent, Dir, EndpointEvent, Event, ReadError, StreamEvent,
+    StreamId, Transmit,
 };
 use std::mem;
 use std::net::SocketAddr;
@@ -89,6 +91,10 @@ pub(crate) struct Link {
     pub(super) web: Option<Box<WebTransport>>,
     /// The loop's connection. A link is not forgotten while it has one.
     pub(crate) conn: Option<ConnId>,
+    /// Its events for an endpoint, while it is open which one will issue its [ids](super::ids).
+    pub(super) withheld: Option<Vec<EndpointEvent>>,
+    /// Its stand-in, if that endpoint is not its home's.
+    pub(super) stand_in: Option<LinkId>,
     /// The address that the handshake validated.
     pub(super) peer: SocketAddr,
     /// Its number in reports and qlog file names.
@@ -159,6 +165,8 @@ impl Link {
             config,
             web: None,
             conn: None,
+            withheld: None,
+            stand_in: None,
             serial,
             began,
             trace: None,

@@ -1,13 +1,15 @@
 //! The QUIC connections of one shard.
 //!
-//! A connection's ids stay with the endpoint of its *home*, the shard that accepted it. The connection itself moves to its
-//! realm's shard, the *owner*. The home then forwards its packets, one batch per turn, and the owner sends on its own socket.
+//! A connection is accepted by its *home* shard, and moves to its realm's shard, the *owner*. There it gets
+//! [ids](super::ids) that bring its packets to the owner's socket. The home forwards those that still have the first id, one
+//! batch per turn. Where the kernel does not steer by id, all ids are the home's, and it forwards every packet.
 
 use super::link::Link;
 use super::port::Port;
 use super::stats::{Count, PathReport};
 use super::udp::Packet;
 use crate::clock;
+use crate::driver::PacketSender;
 use crate::front_end::multiplexer::ChannelId;
 use drover_wire::quic::CloseCode;
 use hashbrown::HashMap;
@@ -24,8 +26,14 @@ const FORWARDED_MAX: usize = 4096;
 const SENDS_MAX: usize = 8;
 /// Time per port and turn for starting handshakes.
 const ACCEPT_TIME: Duration = Duration::from_micros(500);
+/// Endpoint events that are withheld. A handshake causes two or three; with more, the home issues the ids after all.
+const WITHHELD_MAX: usize = 8;
+/// A packet of this size is part of a transfer or probes a path, and is answered at once.
+const LARGE_BYTES: usize = 1200;
+/// How long the answer to any other may wait for a datagram to travel with: one audio frame. Peers are promised 25 ms.
+const ANSWER_MS: u64 = 20;
 
-/// Names a QUIC connection on every shard.
+/// Names a QUIC connection on every shard, by its handle in its home's endpoint. A stand-in is named in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LinkId {
     pub(super) port: u16,
@@ -53,9 +61,9 @@ impl From<ChannelId> for LinkId {
 pub(crate) enum ShardMessage {
     /// To the home: a packet that the kernel gave to another shard's socket of this port.
     Packet(u16, Packet),
-    /// To the owner.
-    ForConnection(LinkId, ConnectionEvent),
-    /// To the home.
+    /// To the owner, with whether the answer may wait.
+    ForConnection(LinkId, ConnectionEvent, bool),
+    /// To the shard whose endpoint issues the ids.
     ForEndpoint(LinkId, EndpointEvent),
     /// To the home: the connection has a new owner.
     Moved(LinkId, u16),
@@ -65,7 +73,7 @@ impl ShardMessage {
     fn port(&self) -> usize {
         match self {
             Self::Packet(port, _) => (*port).into(),
-            Self::ForConnection(id, _) | Self::ForEndpoint(id, _) | Self::Moved(id, _) => id.port.into(),
+            Self::ForConnection(id, ..) | Self::ForEndpoint(id, _) | Self::Moved(id, _) => id.port.into(),
         }
     }
 }
@@ -76,6 +84,19 @@ struct Entry {
     timer_ms: Option<u64>,
     /// It is in `Links::dirty`.
     dirty: bool,
+    /// It last sent datagrams, in small packets. So more will follow soon, and no transfer waits for it.
+    is_in_call: bool,
+}
+
+impl Entry {
+    fn set_timer(&mut self, id: LinkId, timer_ms: Option<u64>, timers: &mut BTreeSet<(u64, LinkId)>) {
+        if timer_ms != self.timer_ms {
+            if let Some(at_ms) = mem::replace(&mut self.timer_ms, timer_ms) {
+                timers.remove(&(at_ms, id));
+            }
+            timers.extend(timer_ms.map(|at_ms| (at_ms, id)));
+        }
+    }
 }
 
 /// The QUIC connections of a shard.
@@ -91,7 +112,8 @@ pub(crate) struct Links {
     dirty: VecDeque<LinkId>,
     /// By shard: to be posted at the end of the turn.
     messages: Vec<Vec<ShardMessage>>,
-    pub(super) received: VecDeque<Packet>,
+    /// The time of this turn.
+    pub(super) now_ms: u64,
     receive_buffer: Vec<u8>,
     send_buffer: Vec<u8>,
 }
@@ -129,8 +151,22 @@ impl Links {
 
     /// Works on a link, which then sends at the end of the turn. A panic ends that link and nothing else.
     pub(crate) fn with<R>(&mut self, id: LinkId, work: impl FnOnce(&mut Link) -> R) -> Option<R> {
+        self.with_input(id, false, work)
+    }
+
+    /// [`Self::with`] for input. If it `may_wait`, a link in a call is not polled for packets until its next datagram,
+    /// which then carries the acknowledgement.
+    pub(super) fn with_input<R>(
+        &mut self,
+        id: LinkId,
+        may_wait: bool,
+        work: impl FnOnce(&mut Link) -> R,
+    ) -> Option<R> {
         let entry = self.entries.get_mut(&id).filter(|entry| !entry.link.broken)?;
-        if !mem::replace(&mut entry.dirty, true) {
+        if may_wait && entry.is_in_call && !entry.dirty {
+            let at_ms = entry.timer_ms.unwrap_or(u64::MAX).min(self.now_ms + ANSWER_MS);
+            entry.set_timer(id, Some(at_ms), &mut self.timers);
+        } else if !mem::replace(&mut entry.dirty, true) {
             self.dirty.push_back(id);
         }
         let result = catch_panic(|| work(&mut entry.link));
@@ -171,6 +207,7 @@ impl Links {
                 link,
                 timer_ms: None,
                 dirty: false,
+                is_in_call: false,
             },
         );
         self.ready.push_back(id);
@@ -187,19 +224,55 @@ impl Links {
     }
 
     /// Routes a released link's packets to its new shard.
-    pub(crate) fn moved(&mut self, id: LinkId, shard: usize) {
-        self.send_to_shard(id.home.into(), ShardMessage::Moved(id, shard as u16));
+    pub(crate) fn moved(&mut self, id: LinkId, link: &Link, shard: usize) {
+        for id in link.stand_in.into_iter().chain([id]) {
+            self.send_to_shard(id.home.into(), ShardMessage::Moved(id, shard as u16));
+        }
+    }
+
+    /// The link stays on this shard, whose endpoint issues its ids from now on.
+    pub(super) fn settle(&mut self, id: LinkId) {
+        let Some(events) = self.get(id).and_then(|link| link.withheld.take()) else {
+            return;
+        };
+        let port = usize::from(id.port);
+        if usize::from(id.home) != self.me
+            && let Some(handle) = self.with_port(port, Port::stand_in)
+        {
+            self.ports[port].add_route(handle, id);
+            let stand_in = self.id(port, handle);
+            self.with(id, |link| link.stand_in = Some(stand_in));
+        }
+        events.into_iter().for_each(|event| self.tell_endpoint(id, event));
+    }
+
+    fn tell_endpoint(&mut self, id: LinkId, event: EndpointEvent) {
+        let Some(link) = self.get(id) else { return };
+        if let Some(events) = link
+            .withheld
+            .as_mut()
+            .filter(|events| events.len() < WITHHELD_MAX)
+        {
+            return events.push(event);
+        }
+        let to = link.stand_in.unwrap_or(id);
+        for event in link.withheld.take().into_iter().flatten().chain([event]) {
+            self.send_to_shard(to.home.into(), ShardMessage::ForEndpoint(to, event));
+        }
     }
 
     /// Drops a link and its connection ids.
     pub(super) fn forget(&mut self, id: LinkId) {
         if let Some(mut link) = self.release(id) {
             let stats = self.ports[usize::from(id.port)].stats();
+            let stand_in = link.stand_in;
             catch_panic(move || stats.sample_last(&mut link));
-            self.send_to_shard(
-                id.home.into(),
-                ShardMessage::ForEndpoint(id, EndpointEvent::drained()),
-            );
+            for id in stand_in.into_iter().chain([id]) {
+                self.send_to_shard(
+                    id.home.into(),
+                    ShardMessage::ForEndpoint(id, EndpointEvent::drained()),
+                );
+            }
         }
     }
 
@@ -211,25 +284,25 @@ impl Links {
         }
     }
 
-    /// Fills `received` with one batch of a port. `false` if nothing was waiting.
+    /// Fills a port's `received` with one batch. `false` if nothing was waiting.
     pub(super) fn receive(&mut self, port: usize) -> bool {
         let port = &mut self.ports[port];
         let was_readable = port.readable;
-        port.readable = was_readable && port.udp.receive(&mut self.receive_buffer, &mut self.received);
+        port.readable = was_readable && port.udp.receive(&mut self.receive_buffer, &mut port.received);
         was_readable
     }
 
     /// Passes a packet to its connection, here or on another shard.
     pub(super) fn route(&mut self, now: Instant, port: usize, packet: Packet) {
         let home = self.ports[port].home_of(&packet);
+        let is_small = packet.data.len() < LARGE_BYTES;
         let (shard, message) = if home != self.me {
             (home, ShardMessage::Packet(port as u16, packet))
         } else if let Some((handle, event)) = self.with_port(port, |port| port.handle(now, packet)) {
-            let owner = self.ports[port]
-                .owners
-                .get(handle.0)
-                .map_or(home, |owner| (*owner).into());
-            (owner, ShardMessage::ForConnection(self.id(port, handle), event))
+            let Some(&(id, owner)) = self.ports[port].routes.get(handle.0) else {
+                return;
+            };
+            (owner.into(), ShardMessage::ForConnection(id, event, is_small))
         } else {
             return;
         };
@@ -266,8 +339,8 @@ impl Links {
         let port = message.port();
         match message {
             ShardMessage::Packet(_, packet) => self.route(Instant::now(), port, packet),
-            ShardMessage::ForConnection(id, event) => {
-                self.with(id, |link| link.handle(event));
+            ShardMessage::ForConnection(id, event, may_wait) => {
+                self.with_input(id, may_wait, |link| link.handle(event));
                 if self.ready.back() != Some(&id) {
                     self.ready.push_back(id);
                 }
@@ -275,13 +348,11 @@ impl Links {
             ShardMessage::ForEndpoint(id, event) => {
                 let handle = ConnectionHandle(id.handle as usize);
                 if let Some(event) = self.with_port(port, |port| port.endpoint.handle_event(handle, event)) {
-                    self.send_to_shard(
-                        self.ports[port].owners[handle.0].into(),
-                        ShardMessage::ForConnection(id, event),
-                    );
+                    let (id, owner) = self.ports[port].routes[handle.0];
+                    self.send_to_shard(owner.into(), ShardMessage::ForConnection(id, event, false));
                 }
             }
-            ShardMessage::Moved(id, owner) => self.ports[port].owners[id.handle as usize] = owner,
+            ShardMessage::Moved(id, owner) => self.ports[port].routes[id.handle as usize].1 = owner,
         }
     }
 
@@ -298,7 +369,9 @@ impl Links {
                 .certificates
                 .for_new_connection(clock::mono_ms(now));
             if let Some((handle, link)) = self.with_port(port, |port| port.accept(now, tls)) {
-                self.insert(self.id(port, handle), link);
+                let id = self.id(port, handle);
+                self.ports[port].add_route(handle, id);
+                self.insert(id, link);
             }
         }
     }
@@ -315,13 +388,20 @@ impl Links {
     }
 
     /// Ends the turn: sends packets, sets timers, and passes the notes for each other shard to `post`.
-    pub(crate) fn transmit(&mut self, mut post: impl FnMut(usize, Vec<ShardMessage>)) {
+    pub(crate) fn transmit(
+        &mut self,
+        mut sender: Option<&mut (dyn PacketSender + '_)>,
+        mut post: impl FnMut(usize, Vec<ShardMessage>),
+    ) {
         for _ in 0..self.dirty.len() {
             let Some(id) = self.dirty.pop_front() else { break };
-            if catch_panic(|| self.transmit_one(id)).is_none() {
+            if catch_panic(|| self.transmit_one(id, sender.as_deref_mut())).is_none() {
                 self.send_buffer.clear();
                 self.panicked(id);
             }
+        }
+        if let Some(sender) = sender {
+            self.ports.iter_mut().for_each(|port| port.send_batch(sender));
         }
         for (shard, messages) in self.messages.iter_mut().enumerate() {
             if !messages.is_empty() {
@@ -330,25 +410,33 @@ impl Links {
         }
     }
 
-    fn transmit_one(&mut self, id: LinkId) {
+    fn transmit_one(&mut self, id: LinkId, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         while let Some(event) = self.with(id, |link| link.quic.poll_endpoint_events()).flatten() {
             // The handle must stay taken until the link is forgotten.
             if !event.is_drained() {
-                self.send_to_shard(id.home.into(), ShardMessage::ForEndpoint(id, event));
+                self.tell_endpoint(id, event);
             }
         }
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.link.broken) else {
             return;
         };
-        let (link, port, now) = (&mut entry.link, &self.ports[usize::from(id.port)], Instant::now());
+        let (link, port, now) = (
+            &mut entry.link,
+            &mut self.ports[usize::from(id.port)],
+            Instant::now(),
+        );
         link.advance(now);
-        let mut sends = 0;
+        let (mut sends, mut bytes) = (0, 0);
         while sends < SENDS_MAX
             && let Some(transmit) = link.transmit(now, port.udp.segments_max(), &mut self.send_buffer)
         {
-            port.send(&transmit, &mut self.send_buffer);
-            sends += 1;
+            (sends, bytes) = (sends + 1, bytes + transmit.size);
+            match &mut sender {
+                Some(sender) => port.send_through(*sender, transmit, &mut self.send_buffer),
+                None => port.send(&transmit, &mut self.send_buffer),
+            }
         }
+        entry.is_in_call = mem::take(&mut link.output.has_datagram) && (1..LARGE_BYTES).contains(&bytes);
         entry.dirty = sends == SENDS_MAX;
         if entry.dirty {
             self.dirty.push_back(id);
@@ -358,12 +446,7 @@ impl Links {
         }
         port.stats().sample(link, now);
         let timer_ms = link.timeout().map(|at| clock::mono_ms(at) + 1);
-        if timer_ms != entry.timer_ms {
-            if let Some(at_ms) = mem::replace(&mut entry.timer_ms, timer_ms) {
-                self.timers.remove(&(at_ms, id));
-            }
-            self.timers.extend(timer_ms.map(|at_ms| (at_ms, id)));
-        }
+        entry.set_timer(id, timer_ms, &mut self.timers);
     }
 
     /// The shard ends: every peer is told to reconnect.

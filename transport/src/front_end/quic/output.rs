@@ -9,6 +9,7 @@ use drover_engine::core::outbox::{Outbound, Outbox, Room, cost};
 use drover_engine::core::streams::{Lane, StreamNumber, StreamQueue};
 use drover_wire::id::GroupId;
 use drover_wire::quic::{Features, StreamHeader, put_frame};
+use drover_wire::ws;
 use hashbrown::HashMap;
 use quinn_proto::{Connection, Dir, StreamId, VarInt, WriteError};
 use std::collections::VecDeque;
@@ -17,6 +18,8 @@ use std::sync::Arc;
 
 /// A chunk ends with the message that exceeds this.
 const CHUNK_BYTES: usize = 4096;
+/// The largest run of live messages that becomes one chunk.
+const RUN_BYTES_MAX: usize = 64 << 10;
 /// What the library may buffer beyond what is in flight, and the same while outbound memory is short.
 const BURST_BYTES: [u64; 2] = [1 << 20, 32 << 10];
 /// Stream priorities. Group streams have 0.
@@ -100,6 +103,30 @@ impl AsRef<[u8]> for FencedChunk {
     }
 }
 
+/// The last run of live messages, and the same as a chunk. All subscribers of a group get the same run in turn, and share
+/// that chunk until it is acknowledged.
+#[derive(Default)]
+pub(super) struct SharedChunk {
+    /// Kept so that no other run has its address.
+    run: Bytes,
+    chunk: Bytes,
+}
+
+impl SharedChunk {
+    fn of(&mut self, run: Bytes) -> Bytes {
+        if !std::ptr::eq(&run[..], &self.run[..]) {
+            let (mut chunk, mut rest) = (Vec::with_capacity(run.len()), &run[..]);
+            while !rest.is_empty() {
+                let (message, after) = rest.split_at(ws::message_len(rest));
+                put_frame(payload(message), &mut chunk);
+                rest = after;
+            }
+            (self.run, self.chunk) = (run, chunk.into());
+        }
+        self.chunk.clone()
+    }
+}
+
 /// One subscribed group. While its sender has no stream, it uses the control stream.
 struct Group {
     header: StreamHeader,
@@ -168,6 +195,8 @@ pub(crate) struct Output {
     pub(super) control: Sender,
     /// Media travels on a stream, so the library may buffer little more than it can send.
     pub(crate) carries_media: bool,
+    /// A datagram was queued since the link last sent.
+    pub(super) has_datagram: bool,
     send_window: u64,
     groups: HashMap<StreamNumber, Group>,
     /// Groups with something to write.
@@ -264,6 +293,7 @@ impl Output {
         lane: Lane,
         out: Outbound,
         outbox: &mut Outbox,
+        last: &mut SharedChunk,
     ) -> bool {
         let Some(group) = self.groups.get_mut(&stream) else {
             return outbox.push(out);
@@ -276,6 +306,11 @@ impl Output {
             return outbox.push(out);
         }
         group.activate(stream, &mut self.active);
+        let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
+        if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
+            group.sender.unsent = last.of(out.bytes);
+            return true;
+        }
         if lane == Lane::Essential && !group.queue.room(self.shared).is_half() {
             group.write(quic, &mut self.shared);
         }
@@ -319,13 +354,14 @@ impl Output {
     }
 
     /// Sends a message as a datagram if that was granted and it fits. Returns whether older ones were dropped for it.
-    pub(super) fn datagram(&self, quic: &mut Connection, message: &Bytes) -> Option<bool> {
+    pub(super) fn datagram(&mut self, quic: &mut Connection, message: &Bytes) -> Option<bool> {
         let frame = Some(payload(message)).filter(|frame| self.features.is_datagram(frame))?;
         let datagram = match self.session {
             Some(session) => webtransport::datagram(session, frame),
             // A copy: it may wait for long, and must not pin the buffer that it was read into.
             None => Bytes::copy_from_slice(frame),
         };
+        self.has_datagram = true;
         let drops = quic.datagrams().send_buffer_space() < datagram.len();
         quic.datagrams().send(datagram, true).ok().map(|()| drops)
     }
@@ -426,5 +462,32 @@ impl Output {
             .for_each(|sender| sender.reset(quic, session, code));
         self.groups.clear();
         self.shared = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use drover_engine::core::Inbound;
+
+    #[test]
+    fn a_run_is_framed_once_and_a_part_of_it_anew() {
+        let messages = [vec![1; 5], vec![2; 300], vec![3; 20_000]];
+        let heads = messages
+            .iter()
+            .map(|message| Inbound::from(Bytes::from(message.clone())).into_framed().0);
+        let run = Bytes::from(Vec::from_iter(heads).concat());
+        let framed = |count| {
+            let mut chunk = Vec::new();
+            messages[..count]
+                .iter()
+                .for_each(|message| put_frame(message, &mut chunk));
+            chunk
+        };
+        let mut last = SharedChunk::default();
+        let chunk = last.of(run.clone());
+        assert!(chunk == framed(3));
+        assert_eq!(last.of(run.clone()).as_ptr(), chunk.as_ptr());
+        assert!(last.of(run.slice(..7)) == framed(1));
     }
 }

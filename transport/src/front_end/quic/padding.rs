@@ -1,6 +1,8 @@
 //! Drops trailing padding from packets as they are decrypted. quinn-proto parses each padding byte as a frame, and a client's
-//! first packets and MTU probes would cost a fifth of the CPU time of its handshake.
+//! first packets and MTU probes would cost a fifth of the CPU time of its handshake. The same keys apply
+//! [`retire_first`] to the packets that they encrypt.
 
+use super::ids::retire_first;
 use quinn_proto::VarInt;
 use quinn_proto::coding::Codec as _;
 use rustls::crypto::CipherSuiteCommon;
@@ -13,11 +15,23 @@ use std::sync::LazyLock;
 const PING: u8 = 0x01;
 const ACK: u8 = 0x02;
 const ACK_ECN: u8 = 0x03;
+const RESET_STREAM: u8 = 0x04;
+const STOP_SENDING: u8 = 0x05;
 const CRYPTO: u8 = 0x06;
 /// STREAM with a length and without an offset.
 const FIRST_STREAM: u8 = 0x0a;
-const NEW_CONNECTION_ID: u8 = 0x18;
+const MAX_DATA: u8 = 0x10;
+const MAX_STREAM_DATA: u8 = 0x11;
+const MAX_STREAMS_BIDI: u8 = 0x12;
+const MAX_STREAMS_UNI: u8 = 0x13;
+const DATA_BLOCKED: u8 = 0x14;
+const STREAM_DATA_BLOCKED: u8 = 0x15;
+pub(super) const NEW_CONNECTION_ID: u8 = 0x18;
+const PATH_CHALLENGE: u8 = 0x1a;
+const PATH_RESPONSE: u8 = 0x1b;
+const HANDSHAKE_DONE: u8 = 0x1e;
 const IMMEDIATE_ACK: u8 = 0x1f;
+const ACK_FREQUENCY: u64 = 0xaf;
 
 /// `TLS13_AES_128_GCM_SHA256` with that behaviour. Over TCP it is unchanged.
 pub(crate) fn aes_128_gcm() -> SupportedCipherSuite {
@@ -34,7 +48,7 @@ pub(crate) fn aes_128_gcm() -> SupportedCipherSuite {
     SupportedCipherSuite::Tls13(&SUITE)
 }
 
-/// The payload without padding, if only frames of a handshake precede it. After an unknown frame, zeros may be data.
+/// The payload without padding, if only known frames precede it. After an unknown frame, zeros may be data.
 fn unpadded(payload: &[u8]) -> &[u8] {
     let mut rest = payload;
     while rest.last() == Some(&0)
@@ -50,14 +64,24 @@ fn unpadded(payload: &[u8]) -> &[u8] {
     }
 }
 
-/// What follows the first frame (RFC 9000, section 19).
-fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
-    let (&kind, mut rest) = bytes.split_first()?;
+/// What follows the first frame (RFC 9000, section 19). Known are those of a handshake, and all that quinn-proto writes
+/// ahead of NEW_CONNECTION_ID.
+pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
+    let mut rest = bytes;
     // Reads so many varints and returns the last.
     let mut varints =
         |count: u64| (0..count).try_fold(0, |_, _| Some(VarInt::decode(&mut rest).ok()?.into_inner()));
+    let kind = varints(1)?;
+    if kind == ACK_FREQUENCY {
+        return varints(4).map(|_| rest);
+    }
+    let kind = u8::try_from(kind).ok()?;
     let data_bytes = match kind {
-        PING | IMMEDIATE_ACK => 0,
+        PING | IMMEDIATE_ACK | HANDSHAKE_DONE => 0,
+        MAX_DATA | MAX_STREAMS_BIDI | MAX_STREAMS_UNI | DATA_BLOCKED => varints(1).map(|_| 0)?,
+        STOP_SENDING | MAX_STREAM_DATA | STREAM_DATA_BLOCKED => varints(2).map(|_| 0)?,
+        RESET_STREAM => varints(3).map(|_| 0)?,
+        PATH_CHALLENGE | PATH_RESPONSE => 8,
         ACK | ACK_ECN => {
             let ranges = varints(3)?;
             varints(1 + 2 * ranges + 3 * u64::from(kind == ACK_ECN)).map(|_| 0)?
@@ -90,6 +114,7 @@ impl Algorithm for Unpadded<&'static dyn Algorithm> {
 
 impl PacketKey for Unpadded<Box<dyn PacketKey>> {
     fn encrypt_in_place(&self, number: u64, header: &[u8], payload: &mut [u8]) -> Result<Tag, Error> {
+        retire_first(payload);
         self.0.encrypt_in_place(number, header, payload)
     }
 

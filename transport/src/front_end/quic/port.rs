@@ -1,17 +1,20 @@
 //! One shard's endpoint of a listener. It matches packets to connections and admits new handshakes.
 
+use super::ids::{self, ShardIds, shard_of};
 use super::link::Link;
+use super::links::LinkId;
 use super::listener::{Profile, QuicListener};
 use super::stats::{Count, Stats};
 use super::udp::{Packet, Udp};
 use super::webtransport;
+use crate::driver::PacketSender;
 use crate::limits::connections::Permit;
 use crate::limits::half_open::HalfOpenPermit;
 use aws_lc_rs::hmac;
 use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::{
-    ConnectionEvent, ConnectionHandle, ConnectionId, ConnectionIdGenerator, DatagramEvent, Endpoint,
-    EndpointConfig, Incoming, RandomConnectionIdGenerator, ServerConfig, Side, Transmit,
+    ConnectionEvent, ConnectionHandle, DatagramEvent, Endpoint, EndpointConfig, Incoming, ServerConfig, Side,
+    Transmit,
 };
 use std::collections::VecDeque;
 use std::io;
@@ -24,37 +27,9 @@ use std::time::{Duration, Instant};
 const UNVALIDATED_MAX: u64 = 128;
 /// Packets buffered for a handshake that waits for its turn. A post-quantum ClientHello takes two.
 const WAITING_BYTES_MAX: u64 = 8 << 10;
-const ID_BYTES: usize = 8;
-
-/// Generates random connection ids that name the shard whose endpoint knows them.
-#[derive(Clone, Copy)]
-struct ShardIds {
-    shard: usize,
-    shards: usize,
-}
-
-fn shard_of(id: &[u8], shards: usize) -> Option<usize> {
-    Some(usize::from(u16::from_be_bytes(*id.first_chunk()?)) % shards)
-}
-
-impl ConnectionIdGenerator for ShardIds {
-    fn generate_cid(&mut self) -> ConnectionId {
-        loop {
-            let id = RandomConnectionIdGenerator::new(ID_BYTES).generate_cid();
-            if shard_of(&id, self.shards) == Some(self.shard) {
-                return id;
-            }
-        }
-    }
-
-    fn cid_len(&self) -> usize {
-        ID_BYTES
-    }
-
-    fn cid_lifetime(&self) -> Option<Duration> {
-        None
-    }
-}
+/// A batch is sent when it has this many sends or bytes, so that the bytes are still cached.
+const BATCH_SENDS: usize = 128;
+const BATCH_BYTES: usize = 128 << 10;
 
 /// A shard's endpoint on one UDP port.
 pub(crate) struct Port {
@@ -63,9 +38,14 @@ pub(crate) struct Port {
     pub(super) udp: Udp,
     /// Packets may be waiting.
     pub(super) readable: bool,
+    /// Packets that are not routed yet.
+    pub(super) received: VecDeque<Packet>,
+    /// Sends that wait for [`Self::send_batch`], and their bytes back to back.
+    batch: Vec<Transmit>,
+    batch_bytes: Vec<u8>,
     pub(super) endpoint: Endpoint,
-    /// By connection handle: the shard that the connection lives on.
-    pub(super) owners: Vec<u16>,
+    /// By connection handle: the link, and the shard that it lives on.
+    pub(super) routes: Vec<(LinkId, u16)>,
     /// Admitted handshakes for which no TLS work was done yet.
     pub(super) waiting: VecDeque<(Incoming, HalfOpenPermit, Permit, Instant, u64)>,
     /// What `server` was made from.
@@ -105,7 +85,10 @@ impl Port {
             shard,
             udp,
             readable: true,
-            owners: Vec::new(),
+            received: VecDeque::new(),
+            batch: Vec::new(),
+            batch_bytes: Vec::new(),
+            routes: Vec::new(),
             waiting: VecDeque::new(),
             tls,
             server,
@@ -121,7 +104,7 @@ impl Port {
         &self.profile.stats[self.shard]
     }
 
-    /// The shard whose endpoint must see a packet. The kernel chooses by address, which changes only after the handshake.
+    /// The shard whose endpoint must see a packet. During the handshake the kernel chooses by address, which is fixed.
     pub(super) fn home_of(&self, packet: &Packet) -> usize {
         match packet.data.split_first() {
             Some((0..0x80, id)) => shard_of(id, self.profile.stats.len()).unwrap_or(self.shard),
@@ -131,17 +114,70 @@ impl Port {
 
     /// Sends and clears `buffer`. What the socket refuses is lost like any packet.
     pub(super) fn send(&self, transmit: &Transmit, buffer: &mut Vec<u8>) {
+        self.count_send(transmit, self.udp.send(transmit, buffer));
+        buffer.clear();
+    }
+
+    /// Like [`Self::send`], but the packets may wait for [`Self::send_batch`].
+    pub(super) fn send_through(
+        &mut self,
+        sender: &mut dyn PacketSender,
+        transmit: Transmit,
+        buffer: &mut Vec<u8>,
+    ) {
+        self.batch_bytes.extend_from_slice(&buffer[..transmit.size]);
+        self.batch.push(transmit);
+        buffer.clear();
+        if self.batch.len() >= BATCH_SENDS || self.batch_bytes.len() >= BATCH_BYTES {
+            self.send_batch(sender);
+        }
+    }
+
+    pub(super) fn send_batch(&mut self, sender: &mut dyn PacketSender) {
+        let mut rest = &self.batch_bytes[..];
+        let sends = Vec::from_iter(self.batch.iter().map(|transmit| {
+            let bytes = rest.split_off(..transmit.size).unwrap_or_default();
+            self.udp.outgoing(transmit, bytes)
+        }));
+        let mut outcomes = Vec::with_capacity(sends.len());
+        sender.send_packets(&sends, &mut outcomes);
+        for ((transmit, (_, sent)), outcome) in self.batch.iter().zip(&sends).zip(outcomes) {
+            let outcome = match outcome {
+                // A network device without GSO, for one. The plain call learns from that what to leave out.
+                Err(error) if matches!(error.raw_os_error(), Some(libc::EIO | libc::EINVAL)) => {
+                    self.udp.send(transmit, sent.contents)
+                }
+                outcome => outcome.map(drop),
+            };
+            self.count_send(transmit, outcome);
+        }
+        self.batch.clear();
+        self.batch_bytes.clear();
+    }
+
+    fn count_send(&self, transmit: &Transmit, outcome: io::Result<()>) {
         let packets = transmit
             .segment_size
             .map_or(1, |size| transmit.size.div_ceil(size)) as u64;
-        match self.udp.send(transmit, buffer) {
+        match outcome {
             Ok(()) => {
                 self.stats()[Count::PacketsSent].add(packets);
                 self.stats()[Count::BytesSent].add(transmit.size as u64);
             }
             Err(_) => self.stats()[Count::PacketsDropped].add(packets),
         }
-        buffer.clear();
+    }
+
+    /// The packets of `handle` are for this link, which lives on this shard.
+    pub(super) fn add_route(&mut self, handle: ConnectionHandle, id: LinkId) {
+        let route = (id, self.shard as u16);
+        self.routes.resize(self.routes.len().max(handle.0 + 1), route);
+        self.routes[handle.0] = route;
+    }
+
+    /// See [`ids::stand_in`].
+    pub(super) fn stand_in(&mut self) -> Option<ConnectionHandle> {
+        ids::stand_in(&mut self.endpoint, self.server.crypto.clone(), Instant::now())
     }
 
     /// Handles a packet. One that belongs to a connection is returned.
@@ -226,11 +262,10 @@ impl Port {
         let buffer = &mut Vec::new();
         match self.endpoint.accept(incoming, now, buffer, Some(server)) {
             Ok((handle, quic)) => {
-                self.owners.resize(self.owners.len().max(handle.0 + 1), 0);
-                self.owners[handle.0] = self.shard as u16;
                 let mut link = Link::new(quic, config.clone(), serial, began);
                 // The first datagram is not in quinn's count.
                 link.trace = trace.inspect(|trace| trace.received(bytes + link.quic.stats().udp_rx.bytes));
+                link.withheld = self.udp.is_steered.then(Vec::new);
                 (link.half_open, link.permit) = (Some(half_open), Some(counted));
                 Some((handle, link))
             }

@@ -4,8 +4,11 @@ use super::link::{self, Link};
 use super::links::{LinkId, Links, ShardMessage};
 use super::listener::Profile;
 use super::mapping::close_code;
+use super::output::SharedChunk;
 use super::stats::{Count, PathReport, Stats};
+use super::udp::Packet;
 use crate::clock;
+use crate::driver::{Burst, PacketSender};
 use crate::front_end::accept::Context;
 use crate::front_end::framing::{Framer, Item};
 use crate::front_end::multiplexer::{ChannelId, Event, Flushed, Input, Multiplexer};
@@ -59,6 +62,7 @@ pub(crate) struct Quic {
     /// Messages from another shard that are not applied yet.
     messages: vec::IntoIter<ShardMessage>,
     reading: Option<Reading>,
+    last_run: SharedChunk,
     work: u64,
 }
 
@@ -70,6 +74,7 @@ impl Quic {
             serving: None,
             messages: Default::default(),
             reading: None,
+            last_run: SharedChunk::default(),
             work: 0,
         }
     }
@@ -93,6 +98,15 @@ impl Quic {
         self.links.with(channel.into(), work)
     }
 
+    fn send(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>) {
+        self.last_run = SharedChunk::default();
+        self.links.transmit(sender, |shard, messages| {
+            context
+                .shards
+                .post(shard, self.index, Box::new(Posted::Messages(messages)))
+        });
+    }
+
     /// Takes one step through the turn's input: a packet, a port's new handshakes, or at last the timers. `false` when all
     /// is done.
     fn read(&mut self, now_ms: u64) -> bool {
@@ -103,9 +117,9 @@ impl Quic {
             self.work += FORWARDED_WEIGHT * links.forwarding() as u64;
             links.expire(now_ms);
             self.reading = None;
-        } else if !links.received.is_empty() {
+        } else if !links.ports[reading.port].received.is_empty() {
             // One burst at a time, so that datagrams and stream data reach the engine in the order they arrived.
-            while let Some(packet) = links.received.pop_front() {
+            while let Some(packet) = links.ports[reading.port].received.pop_front() {
                 let more = packet.more;
                 links.route(reading.at, reading.port, packet);
                 if !more {
@@ -113,7 +127,7 @@ impl Quic {
                 }
             }
         } else if reading.packets < PACKETS_MAX && links.receive(reading.port) {
-            reading.packets += links.received.len().max(1);
+            reading.packets += links.ports[reading.port].received.len().max(1);
             reading.at = Instant::now();
         } else {
             links.accept(reading.port);
@@ -126,7 +140,7 @@ impl Quic {
     fn link_event(&mut self, context: &Context<'_>) -> Option<Event> {
         loop {
             let id = self.serving.take().or_else(|| self.links.ready.pop_front())?;
-            let event = match self.links.with(id, |link| (link.poll(), link.conn)) {
+            let event = match self.links.with_input(id, true, |link| (link.poll(), link.conn)) {
                 Some((Some(input), conn)) => {
                     self.serving = Some(id);
                     match conn {
@@ -217,6 +231,10 @@ impl Multiplexer for Quic {
         self.links.ports[index].readable = true;
     }
 
+    fn received(&mut self, index: usize, burst: Burst) {
+        Packet::split(&burst.meta, &burst.data, &mut self.links.ports[index].received);
+    }
+
     fn posted(&mut self, message: Box<dyn Any + Send>) {
         match message.downcast::<Posted>().map(|posted| *posted) {
             Ok(Posted::Messages(messages)) => self.messages = messages.into_iter(),
@@ -234,6 +252,7 @@ impl Multiplexer for Quic {
     }
 
     fn next_event(&mut self, context: &Context<'_>) -> Option<Event> {
+        self.links.now_ms = context.now_ms;
         loop {
             if let Some(event) = self.link_event(context) {
                 return Some(event);
@@ -246,11 +265,11 @@ impl Multiplexer for Quic {
     }
 
     fn transmit(&mut self, context: &Context<'_>) {
-        self.links.transmit(|shard, messages| {
-            context
-                .shards
-                .post(shard, self.index, Box::new(Posted::Messages(messages)))
-        });
+        self.send(context, None);
+    }
+
+    fn transmit_through(&mut self, context: &Context<'_>, sender: &mut dyn PacketSender) {
+        self.send(context, Some(sender));
     }
 
     fn take_work(&mut self) -> u64 {
@@ -288,6 +307,7 @@ impl Multiplexer for Quic {
 
     fn authenticated(&mut self, channel: ChannelId) {
         self.with(channel, |link| link.half_open = None);
+        self.links.settle(channel.into());
     }
 
     fn set_paused(&mut self, channel: ChannelId, paused: bool) {
@@ -303,7 +323,7 @@ impl Multiplexer for Quic {
 
     fn release(&mut self, channel: ChannelId, shard: usize) -> Option<Box<dyn Any + Send>> {
         let link = self.links.release(channel.into())?;
-        self.links.moved(channel.into(), shard);
+        self.links.moved(channel.into(), &link, shard);
         Some(link)
     }
 
@@ -382,8 +402,9 @@ impl Multiplexer for Quic {
         out: Outbound,
         outbox: &mut Outbox,
     ) -> bool {
-        self.with(channel, |link| {
-            link.output.send(&mut link.quic, stream, lane, out, outbox)
+        self.links.with(channel.into(), |link| {
+            link.output
+                .send(&mut link.quic, stream, lane, out, outbox, &mut self.last_run)
         }) == Some(true)
     }
 

@@ -1,5 +1,6 @@
-//! One shard's UDP socket: batched receives with GRO, sends with GSO.
+//! One shard's UDP socket: batched receives with GRO, sends with GSO. A driver may do both in its place.
 
+use crate::driver::{Outgoing, steer};
 use bytes::BytesMut;
 use quinn_proto::{EcnCodepoint, Transmit};
 use quinn_udp::{RecvMeta, UdpSocketState};
@@ -7,6 +8,7 @@ use socket2::{Domain, Socket, Type};
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
 
 /// Requested size of each socket buffer, which all connections of the shard share. The kernel may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
@@ -29,10 +31,33 @@ pub(crate) struct Packet {
     pub(super) more: bool,
 }
 
+impl Packet {
+    /// Appends the packets of one receive. They are copied, so that one that is kept pins only itself.
+    pub(super) fn split(meta: &RecvMeta, data: &[u8], packets: &mut VecDeque<Self>) {
+        if (1..=PACKET_BYTES_MAX).contains(&meta.stride) {
+            packets.extend(
+                (1..)
+                    .zip(data[..meta.len].chunks(meta.stride))
+                    .map(|(n, data)| Self {
+                        from: meta.addr,
+                        to: meta.dst_ip,
+                        ecn: meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
+                        data: data.into(),
+                        more: n * meta.stride < meta.len,
+                    }),
+            );
+        }
+    }
+}
+
 /// A UDP socket with batched I/O.
 pub(super) struct Udp {
     pub(super) socket: UdpSocket,
     state: UdpSocketState,
+    /// It is bound to all addresses, so a send must name its source.
+    is_wildcard: bool,
+    /// The kernel chooses among the shards' sockets by connection id. Otherwise it does by the client's address.
+    pub(super) is_steered: bool,
 }
 
 impl Udp {
@@ -40,8 +65,18 @@ impl Udp {
     pub(super) fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Self>, SocketAddr)> {
         // Without SO_REUSEPORT this fails if the port is in use, and port 0 yields one that nobody shares.
         let address = UdpSocket::bind(address)?.local_addr()?;
-        let sockets: io::Result<_> = (0..shards).map(|_| Self::open(address)).collect();
-        Ok((sockets?, address))
+        let mut sockets = (0..shards)
+            .map(|_| Self::open(address))
+            .collect::<io::Result<Vec<_>>>()?;
+        if let [first, _, ..] = &sockets[..] {
+            match steer::by_prefix(&first.socket, shards as u32) {
+                Ok(()) => sockets.iter_mut().for_each(|udp| udp.is_steered = true),
+                Err(error) => {
+                    tracing::warn!(%error, "the kernel does not steer QUIC packets, so shards forward them")
+                }
+            }
+        }
+        Ok((sockets, address))
     }
 
     fn open(address: SocketAddr) -> io::Result<Self> {
@@ -54,6 +89,8 @@ impl Udp {
         Ok(Self {
             socket: socket.into(),
             state,
+            is_wildcard: address.ip().is_unspecified(),
+            is_steered: false,
         })
     }
 
@@ -70,25 +107,13 @@ impl Udp {
             Err(error) => return error.kind() != io::ErrorKind::WouldBlock,
         };
         for (meta, slice) in metas[..count].iter().zip(&slices) {
-            if (1..=PACKET_BYTES_MAX).contains(&meta.stride) {
-                // Copied, so that a packet that is kept pins only itself.
-                packets.extend(
-                    (1..)
-                        .zip(slice[..meta.len].chunks(meta.stride))
-                        .map(|(n, data)| Packet {
-                            from: meta.addr,
-                            to: meta.dst_ip,
-                            ecn: meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
-                            data: data.into(),
-                            more: n * meta.stride < meta.len,
-                        }),
-                );
-            }
+            Packet::split(meta, slice, packets);
         }
         count == BATCH.min(quinn_udp::BATCH_SIZE)
     }
 
-    pub(super) fn send(&self, transmit: &Transmit, buffer: &[u8]) -> io::Result<()> {
+    /// The send of the packets at the start of `buffer`.
+    pub(super) fn outgoing<'a>(&'a self, transmit: &Transmit, buffer: &'a [u8]) -> Outgoing<'a> {
         let transmit = quinn_udp::Transmit {
             destination: transmit.destination,
             ecn: transmit
@@ -96,9 +121,14 @@ impl Udp {
                 .and_then(|ecn| quinn_udp::EcnCodepoint::from_bits(ecn as u8)),
             contents: &buffer[..transmit.size],
             segment_size: transmit.segment_size,
-            src_ip: transmit.src_ip,
+            src_ip: transmit.src_ip.filter(|_| self.is_wildcard),
         };
-        self.state.try_send((&self.socket).into(), &transmit)
+        (self.socket.as_fd(), transmit)
+    }
+
+    pub(super) fn send(&self, transmit: &Transmit, buffer: &[u8]) -> io::Result<()> {
+        self.state
+            .try_send((&self.socket).into(), &self.outgoing(transmit, buffer).1)
     }
 
     /// Packets per send.

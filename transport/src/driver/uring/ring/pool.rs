@@ -12,10 +12,6 @@ use std::io;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Size of a slot's new buffer.
-const SLOT_BYTES: usize = 16_384;
-/// The unused rest of a slot is provided again until it is smaller than this.
-const SPACE_BYTES_MIN: usize = 4_096;
 /// Initial number of slots.
 pub(super) const SLOTS_MIN: usize = 64;
 /// The kernel's limit on the entries of a buffer ring.
@@ -31,13 +27,16 @@ pub(super) struct Pool {
     /// Slots whose rest is too small.
     spent: Vec<u16>,
     renewed: u64,
+    /// Size of a slot's new buffer.
+    slot_bytes: usize,
+    /// The unused rest of a slot is provided again until it is smaller than this.
+    space_bytes_min: usize,
 }
 
 impl Pool {
-    /// Creates a pool without slots for a ring of `files` files. It can grow to about one slot per eight files: that many
-    /// sockets would have to receive in one turn to exhaust it.
-    pub(super) fn new(files: usize) -> io::Result<Self> {
-        let entries = (files / 8).clamp(SLOTS_MIN, SLOTS_MAX).next_power_of_two();
+    /// Creates a pool without slots, which can grow to at least `slots`.
+    pub(super) fn new(slots: usize, slot_bytes: usize, space_bytes_min: usize) -> io::Result<Self> {
+        let entries = slots.clamp(SLOTS_MIN, SLOTS_MAX).next_power_of_two();
         let layout = Layout::array::<BufRingEntry>(entries)
             .and_then(|layout| layout.align_to(rustix::param::page_size()));
         let layout = layout.map_err(io::Error::other)?;
@@ -51,19 +50,9 @@ impl Pool {
             slots: Vec::new(),
             spent: Vec::new(),
             renewed: 0,
+            slot_bytes,
+            space_bytes_min,
         })
-    }
-
-    /// An empty placeholder, for replacing a pool that must be leaked.
-    pub(super) fn none() -> Self {
-        Self {
-            entries: NonNull::dangling(),
-            layout: Layout::new::<()>(),
-            tail: 0,
-            slots: Vec::new(),
-            spent: Vec::new(),
-            renewed: 0,
-        }
     }
 
     /// The address of the entries, for registering the buffer ring.
@@ -84,7 +73,7 @@ impl Pool {
     /// Grows to `slots` slots, or to the number of entries if that is smaller.
     pub(super) fn grow(&mut self, slots: usize) {
         while self.slots.len() < slots.min(self.len()) {
-            self.slots.push(BytesMut::with_capacity(SLOT_BYTES));
+            self.slots.push(BytesMut::with_capacity(self.slot_bytes));
             self.provide(self.slots.len() as u16 - 1);
         }
         self.publish();
@@ -123,7 +112,7 @@ impl Pool {
         // the slot's start. The kernel will not touch them again.
         unsafe { slot.set_len(bytes) };
         let data = slot.split();
-        if slot.capacity() < SPACE_BYTES_MIN {
+        if slot.capacity() < self.space_bytes_min {
             self.spent.push(number);
         } else {
             self.provide(number);
@@ -139,8 +128,8 @@ impl Pool {
         }
         while let Some(number) = self.spent.pop() {
             let slot = &mut self.slots[number as usize];
-            if !slot.try_reclaim(SLOT_BYTES) {
-                *slot = BytesMut::with_capacity(SLOT_BYTES);
+            if !slot.try_reclaim(self.slot_bytes) {
+                *slot = BytesMut::with_capacity(self.slot_bytes);
                 self.renewed += 1;
             }
             self.provide(number);
@@ -151,9 +140,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        if self.layout.size() > 0 {
-            // SAFETY: allocated by `new` with this layout, and not registered any more.
-            unsafe { alloc::dealloc(self.entries.as_ptr().cast(), self.layout) };
-        }
+        // SAFETY: allocated by `new` with this layout, and not registered any more.
+        unsafe { alloc::dealloc(self.entries.as_ptr().cast(), self.layout) };
     }
 }

@@ -84,6 +84,7 @@ impl World<'_> {
             lane,
             message(DATA, at, group.sent + 1),
             &mut self.outbox,
+            &mut Default::default(),
         ) {
             group.sent += 1;
             group

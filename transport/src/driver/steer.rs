@@ -1,0 +1,48 @@
+//! Has the kernel choose among the UDP sockets that share a port by the first bytes of a packet, instead of by its source.
+
+#![allow(unsafe_code)]
+
+use libc::{BPF_A, BPF_ABS, BPF_ALU, BPF_B, BPF_H, BPF_JMP, BPF_JSET, BPF_K, BPF_LD, BPF_MOD, BPF_RET};
+use std::io;
+use std::net::UdpSocket;
+use std::os::fd::AsRawFd;
+
+/// Applies to all `sockets` that are bound to the address of `socket`, numbered in the order of binding. A packet whose
+/// first bit is clear goes to the one that its second and third byte name, big-endian and modulo `sockets`. Any other is
+/// still placed by its source. This needs no privilege.
+pub(crate) fn by_prefix(socket: &UdpSocket, sockets: u32) -> io::Result<()> {
+    let step = |code: u32, k, skip_if_true| libc::sock_filter {
+        code: code as u16,
+        jt: skip_if_true,
+        jf: 0,
+        k,
+    };
+    // Classic BPF. Offsets count from the UDP payload.
+    let mut steps = [
+        step(BPF_LD | BPF_B | BPF_ABS, 0, 0),
+        step(BPF_JMP | BPF_JSET | BPF_K, 0x80, 3),
+        step(BPF_LD | BPF_H | BPF_ABS, 1, 0),
+        step(BPF_ALU | BPF_MOD | BPF_K, sockets, 0),
+        step(BPF_RET | BPF_A, 0, 0),
+        // No socket has this number, which leaves the choice to the kernel.
+        step(BPF_RET | BPF_K, u32::MAX, 0),
+    ];
+    let program = libc::sock_fprog {
+        len: steps.len() as u16,
+        filter: steps.as_mut_ptr(),
+    };
+    // SAFETY: the call reads `program` and the `len` steps that it points to, and keeps neither.
+    let result = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_ATTACH_REUSEPORT_CBPF,
+            (&raw const program).cast(),
+            size_of_val(&program) as libc::socklen_t,
+        )
+    };
+    match result {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}

@@ -1,0 +1,224 @@
+//! UDP on the ring: multishot receives into a pool per socket, and batched sends. Addresses and control messages are read
+//! and written as plain bytes, in the kernel's layout.
+
+use super::pool::Pool;
+use super::{AWAITED, AbortOnUnwind, Done, Ring, SEND_FLAGS, Tag};
+use crate::driver::{Burst, Outgoing};
+use bytes::Buf;
+use io_uring::types::{Fd, RecvMsgOut};
+use io_uring::{cqueue, opcode};
+use libc::{IPPROTO_IP, IPPROTO_IPV6, SOL_UDP, c_int};
+use quinn_udp::{EcnCodepoint, RecvMeta, Transmit};
+use socket2::SockAddr;
+use std::io::{self, IoSlice};
+use std::mem;
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+/// Room for the larger kind of address.
+const NAME_BYTES: usize = 32;
+/// Room for a packet's control messages: its segment size, local address and ECN mark.
+const CONTROL_BYTES: usize = 96;
+/// What precedes the payload in a slot: the kernel's header of four lengths, the address and the control messages.
+const HEAD_BYTES: usize = 16 + NAME_BYTES + CONTROL_BYTES;
+/// A slot holds the most that GRO joins. A small packet touches only its first page.
+const SLOT_BYTES: usize = HEAD_BYTES + (64 << 10);
+/// Slots per socket.
+const SLOTS: usize = 32;
+/// A control message has its length, level and type, then its data, and is padded to a word.
+const WORD: usize = size_of::<usize>();
+const CONTROL_HEAD_BYTES: usize = WORD + 2 * size_of::<c_int>();
+
+/// Tells a receive how to divide a slot.
+struct Layout(libc::msghdr);
+
+// SAFETY: its pointers are null, and it is never written to.
+unsafe impl Sync for Layout {}
+
+static LAYOUT: Layout = {
+    // SAFETY: all zeros is a valid `msghdr`, with null pointers and zero lengths.
+    let mut header: libc::msghdr = unsafe { mem::zeroed() };
+    header.msg_namelen = NAME_BYTES as _;
+    header.msg_controllen = CONTROL_BYTES as _;
+    Layout(header)
+};
+
+/// The buffer group ID of a UDP socket's pool.
+#[derive(Clone, Copy)]
+pub(in crate::driver::uring) struct PacketPool(u16);
+
+/// What the header of a send points to, besides the payload.
+pub(super) struct Envelope {
+    address: SockAddr,
+    control: [u8; CONTROL_BYTES],
+    control_bytes: usize,
+}
+
+impl Envelope {
+    fn of(transmit: &Transmit<'_>) -> Self {
+        let mut envelope = Self {
+            address: transmit.destination.into(),
+            control: [0; CONTROL_BYTES],
+            control_bytes: 0,
+        };
+        if let Some(ecn) = transmit.ecn {
+            let (level, kind) = match transmit.destination.ip().to_canonical() {
+                IpAddr::V4(_) => (IPPROTO_IP, libc::IP_TOS),
+                IpAddr::V6(_) => (IPPROTO_IPV6, libc::IPV6_TCLASS),
+            };
+            envelope.put(level, kind, &[&(ecn as c_int).to_ne_bytes()]);
+        }
+        // Some network drivers refuse to segment a single packet.
+        if let Some(size) = transmit
+            .segment_size
+            .filter(|size| *size < transmit.contents.len())
+        {
+            envelope.put(SOL_UDP, libc::UDP_SEGMENT, &[&(size as u16).to_ne_bytes()]);
+        }
+        // `in_pktinfo` and `in6_pktinfo`, with any interface.
+        match transmit.src_ip {
+            Some(IpAddr::V4(ip)) => {
+                envelope.put(IPPROTO_IP, libc::IP_PKTINFO, &[&[0; 4], &ip.octets(), &[0; 4]])
+            }
+            Some(IpAddr::V6(ip)) => envelope.put(IPPROTO_IPV6, libc::IPV6_PKTINFO, &[&ip.octets(), &[0; 4]]),
+            None => {}
+        }
+        envelope
+    }
+
+    /// Appends a control message.
+    #[inline]
+    fn put(&mut self, level: c_int, kind: c_int, fields: &[&[u8]]) {
+        let len = CONTROL_HEAD_BYTES + fields.iter().map(|field| field.len()).sum::<usize>();
+        let mut at = self.control_bytes;
+        let head: [&[u8]; 3] = [&len.to_ne_bytes(), &level.to_ne_bytes(), &kind.to_ne_bytes()];
+        for field in head.iter().chain(fields) {
+            self.control[at..at + field.len()].copy_from_slice(field);
+            at += field.len();
+        }
+        self.control_bytes += len.next_multiple_of(WORD);
+    }
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+/// Reads a `sockaddr_in` or a `sockaddr_in6`.
+fn address(name: &[u8]) -> Option<SocketAddr> {
+    let port = u16::from_be_bytes(field(name, 2)?);
+    match c_int::from(u16::from_ne_bytes(field(name, 0)?)) {
+        libc::AF_INET => Some((field::<4>(name, 4)?, port).into()),
+        libc::AF_INET6 => {
+            let [flow, scope] = [4, 24].map(|at| field(name, at).map(u32::from_ne_bytes));
+            Some(SocketAddrV6::new(field::<16>(name, 8)?.into(), port, flow?, scope?).into())
+        }
+        _ => None,
+    }
+}
+
+/// Reads the head of a filled slot.
+fn meta(slot: &[u8]) -> Option<RecvMeta> {
+    let message = RecvMsgOut::parse(slot, &LAYOUT.0).ok()?;
+    let len = message.payload_data().len();
+    let mut meta = RecvMeta {
+        addr: address(message.name_data())?,
+        len,
+        stride: len,
+        ecn: None,
+        dst_ip: None,
+    };
+    let mut control = message.control_data();
+    while let Some(len) = field(control, 0).map(usize::from_ne_bytes) {
+        let int = |at| field(control, at).map(c_int::from_ne_bytes);
+        let data = control.get(CONTROL_HEAD_BYTES..len)?;
+        match (int(WORD)?, int(WORD + size_of::<c_int>())?) {
+            (IPPROTO_IP, libc::IP_TOS) => meta.ecn = EcnCodepoint::from_bits(*data.first()?),
+            (IPPROTO_IPV6, libc::IPV6_TCLASS) => {
+                meta.ecn = EcnCodepoint::from_bits(int(CONTROL_HEAD_BYTES)? as u8);
+            }
+            (IPPROTO_IP, libc::IP_PKTINFO) => meta.dst_ip = Some(field::<4>(data, 8)?.into()),
+            (IPPROTO_IPV6, libc::IPV6_PKTINFO) => meta.dst_ip = Some(field::<16>(data, 0)?.into()),
+            (SOL_UDP, libc::UDP_GRO) => meta.stride = int(CONTROL_HEAD_BYTES)? as usize,
+            _ => {}
+        }
+        control = control.get(len.next_multiple_of(WORD)..).unwrap_or_default();
+    }
+    (!message.is_payload_truncated()).then_some(meta)
+}
+
+impl Ring {
+    /// Creates the pool of one UDP socket. With a pool of its own, a flooded socket starves no other.
+    pub(in crate::driver::uring) fn add_packet_pool(&mut self) -> io::Result<PacketPool> {
+        let group = self.add_pool(Pool::new(SLOTS, SLOT_BYTES, SLOT_BYTES)?)?;
+        self.pools[usize::from(group)].grow(SLOTS);
+        Ok(PacketPool(group))
+    }
+
+    /// Starts a multishot receive, with one completion per burst ([`Ring::burst`]). Each uses up a slot until the next wait
+    /// or [`Ring::receive_more`].
+    pub(in crate::driver::uring) fn receive_packets(&mut self, socket: &OwnedFd, pool: PacketPool, tag: Tag) {
+        let receive = opcode::RecvMsgMulti::new(Fd(socket.as_raw_fd()), &raw const LAYOUT.0, pool.0);
+        self.push(receive.build().user_data(tag));
+    }
+
+    /// Gives a pool its slots back, submits the queued entries and collects completions, without waiting.
+    pub(in crate::driver::uring) fn receive_more(&mut self, pool: PacketPool) {
+        self.pools[usize::from(pool.0)].provide_spent();
+        // The next wait reports a failure.
+        let _ = self.enter(0, None);
+    }
+
+    /// The packets of a receive's completion.
+    pub(in crate::driver::uring) fn burst(&mut self, pool: PacketPool, done: &Done) -> Option<Burst> {
+        let slot = cqueue::buffer_select(done.flags)?;
+        let mut data = self.pools[usize::from(pool.0)].take(slot, done.result.max(0) as usize);
+        let meta = meta(&data)?;
+        data.advance(HEAD_BYTES);
+        Some(Burst { meta, data })
+    }
+
+    /// Like [`Ring::send_each`], for UDP.
+    pub(in crate::driver::uring) fn send_packets(
+        &mut self,
+        sends: &[Outgoing<'_>],
+        sent: &mut Vec<io::Result<usize>>,
+    ) {
+        self.in_batches(sends, sent, Self::send_packet_batch);
+    }
+
+    fn send_packet_batch(&mut self, batch: &[Outgoing<'_>], sent: &mut [io::Result<usize>]) {
+        let payloads = Vec::from_iter(batch.iter().map(|(_, transmit)| IoSlice::new(transmit.contents)));
+        self.envelopes.clear();
+        self.envelopes
+            .extend(batch.iter().map(|(_, transmit)| Envelope::of(transmit)));
+        self.headers.clear();
+        self.headers
+            .extend(self.envelopes.iter().zip(&payloads).map(|(envelope, payload)| {
+                let mut header = LAYOUT.0;
+                header.msg_name = envelope.address.as_ptr().cast_mut().cast();
+                header.msg_namelen = envelope.address.len();
+                // An `IoSlice` has the layout of an `iovec`, by its documentation.
+                header.msg_iov = std::ptr::from_ref(payload).cast_mut().cast();
+                header.msg_iovlen = 1;
+                header.msg_control = envelope.control.as_ptr().cast_mut().cast();
+                header.msg_controllen = envelope.control_bytes as _;
+                header
+            }));
+        let no_way_out = AbortOnUnwind;
+        let mut left = 0;
+        for (number, ((socket, _), header)) in (0..).zip(batch.iter().zip(&self.headers)) {
+            let entry = opcode::SendMsg::new(Fd(socket.as_raw_fd()), header).flags(SEND_FLAGS as u32);
+            // SAFETY: as in `send_batch`. The sockets and contents are borrowed, and `payloads`, the envelopes and the
+            // headers untouched, until `await_sends` has returned.
+            let queued = unsafe {
+                self.uring
+                    .submission()
+                    .push(&entry.build().user_data(AWAITED | number))
+            };
+            left += usize::from(queued.is_ok());
+        }
+        self.await_sends(left, sent);
+        mem::forget(no_way_out);
+    }
+}
