@@ -324,7 +324,7 @@ pub(crate) struct SegmentLog {
 }
 
 impl SegmentLog {
-    /// Saves memory until the log is closed: a segment ends early if it holds many streams, and none is compacted. Small
+    /// Saves memory until the log is closed: a segment ends early if it holds many streams or records, and none is compacted. Small
     /// segments are merged after the next opening.
     pub(crate) fn begin_import(&self) {
         self.core.is_importing.store(true, Ordering::Relaxed);

@@ -31,6 +31,8 @@ const BATCH_BYTES_MAX: usize = 1 << 30;
 const ENTRIES_MAX: usize = 1 << 19;
 /// During an import it also ends at this many streams. Each takes about 500 bytes in that index.
 const IMPORTED_STREAMS_MAX: usize = 8192;
+/// And at this many records, once it is too large to be merged later.
+const IMPORTED_ENTRIES_MAX: usize = 1 << 15;
 /// On a full disk, a deletion ends the open segment if that holds records and has reached 1/`EARLY_END_DIVISOR` of the
 /// segment size, because only sealed segments can be compacted.
 const EARLY_END_DIVISOR: u64 = 16;
@@ -220,7 +222,11 @@ impl Committer {
     fn make_room(&mut self, bytes: u64, purpose: Purpose, is_full: bool) -> io::Result<()> {
         let core = self.core.clone();
         let is_crowded = core.is_importing.load(Ordering::Relaxed)
-            && (core.view.read().hot.last()).is_some_and(|hot| hot.held.order.len() >= IMPORTED_STREAMS_MAX);
+            && (core.view.read().hot.last()).is_some_and(|Hot { held, .. }| {
+                let is_large =
+                    held.record_bytes * super::compact::SMALL_DIVISOR >= core.options.segment_bytes;
+                held.order.len() >= IMPORTED_STREAMS_MAX || (is_large && held.entries >= IMPORTED_ENTRIES_MAX)
+            });
         let fits = |open: &Open| {
             let is_worth_it =
                 open.entries > 0 && open.of.length >= core.options.segment_bytes / EARLY_END_DIVISOR;
@@ -285,10 +291,15 @@ impl Committer {
         core.maintenance.seal_failed.store(false, Ordering::Relaxed);
         loop {
             let full = maintenance::complete(core);
-            if full.len() < HOT_MAX {
+            // An import keeps only one index waiting, unless sealing is very slow.
+            let is_frugal = core.is_importing.load(Ordering::Relaxed)
+                && begun.elapsed() < MAINTENANCE_TIMEOUT
+                && !core.maintenance.seal_failed.load(Ordering::Relaxed);
+            if full.is_empty() || (full.len() < HOT_MAX && !is_frugal) {
                 return Ok(());
             }
-            if core.maintenance.seal_failed.load(Ordering::Relaxed) || begun.elapsed() > MAINTENANCE_TIMEOUT {
+            let has_failed = core.maintenance.seal_failed.load(Ordering::Relaxed);
+            if full.len() >= HOT_MAX && (has_failed || begun.elapsed() > MAINTENANCE_TIMEOUT) {
                 return Err(io::Error::other("segments can't be sealed"));
             }
             // Retry those whose sealing failed earlier.

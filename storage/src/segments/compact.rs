@@ -36,7 +36,7 @@ const DEAD_DIVISOR: u64 = 2;
 const DEAD_DIVISOR_DISK_FULL: u64 = 8;
 /// Segments with less than 1/`SMALL_DIVISOR` of the segment size live are merged, in compactions of `SMALL_COUNT` or
 /// more inputs.
-const SMALL_DIVISOR: u64 = 4;
+pub(super) const SMALL_DIVISOR: u64 = 4;
 const SMALL_COUNT: usize = 4;
 /// The most segments that one compaction rewrites.
 const INPUTS_MAX: usize = 16;

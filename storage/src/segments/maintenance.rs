@@ -465,7 +465,10 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
         }
     }
     drop(view);
-    core.maintenance.recycle_memory_index(held);
+    // An import writes other streams to each segment.
+    if !core.is_importing.load(Ordering::Relaxed) {
+        core.maintenance.recycle_memory_index(held);
+    }
     Ok(())
 }
 
@@ -474,7 +477,7 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
 /// others.
 fn throttle(core: &Core, began: Instant) {
     let is_behind = complete(core).len() > THROTTLED_BACKLOG_MAX;
-    if !is_behind && !core.closed() {
+    if !is_behind && !core.closed() && !core.is_importing.load(Ordering::Relaxed) {
         thread::sleep(began.elapsed().min(THROTTLE_MAX));
     }
 }
