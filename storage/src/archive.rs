@@ -21,7 +21,8 @@ pub use load::{Loader, check, each_item};
 pub use state::State;
 
 use crate::control::DirectoryKind;
-use crate::stream::{Kind, Stream};
+use crate::stream::{Append, Delete, Kind, Part, Stream};
+use bytes::Bytes;
 use drover_wire::cbor::{Reader, Writer};
 use drover_wire::id::Hash;
 use std::io;
@@ -105,6 +106,31 @@ impl<'a> Item<'a> {
         }
         for string in strings {
             writer.bytes(string);
+        }
+    }
+
+    /// Adds a stream's record, which lies in `chunk`, or its head to a write. Ignores other items.
+    ///
+    /// # Panics
+    /// If a record does not lie in `chunk`.
+    pub fn add_to(self, part: &mut Part, chunk: &Bytes) {
+        match self {
+            Self::Record {
+                stream,
+                seq,
+                id,
+                budget_bytes,
+                bytes,
+            } => part.appends.push(Append {
+                stream,
+                seq,
+                id,
+                bytes: chunk.slice_ref(bytes),
+                budget_bytes,
+            }),
+            // Deleting a number raises the stream's head to it.
+            Self::Head(stream, seq) => part.deletes.push(Delete::Range(stream, seq..=seq)),
+            _ => {}
         }
     }
 

@@ -135,30 +135,13 @@ impl<'a> Target<'a> {
 
     /// Takes a stream's record or head, which lies in `chunk`, and ignores other items. [`Self::flush`] must follow.
     pub(super) fn push(&mut self, item: Item<'_>, chunk: &Bytes) -> Result<(), Problem> {
-        match item {
-            Item::Record {
-                stream,
-                seq,
-                id,
-                budget_bytes,
-                bytes,
-            } => {
-                if self.part_bytes >= WRITE_BYTES {
-                    self.flush(None)?;
-                }
-                self.part_bytes += size_of::<Append>() + bytes.len();
-                let bytes = chunk.slice_ref(bytes);
-                self.part.appends.push(Append {
-                    stream,
-                    seq,
-                    id,
-                    bytes,
-                    budget_bytes,
-                });
+        if let Item::Record { bytes, .. } = item {
+            if self.part_bytes >= WRITE_BYTES {
+                self.flush(None)?;
             }
-            Item::Head(stream, seq) => self.delete(stream, seq),
-            _ => {}
+            self.part_bytes += size_of::<Append>() + bytes.len();
         }
+        item.add_to(&mut self.part, chunk);
         Ok(())
     }
 

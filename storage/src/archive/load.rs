@@ -4,7 +4,7 @@
 
 use super::{Item, wait_io};
 use crate::control::{ControlBatch, DirectoryKey, Outcome, Write};
-use crate::stream::{Append, Delete, Part};
+use crate::stream::Part;
 use crate::{Generation, Partition, RealmId, Store};
 use bytes::Bytes;
 use drover_wire::cbor::Reader;
@@ -60,22 +60,7 @@ impl<'a> Loader<'a> {
         each_item(chunk, |item| {
             match item {
                 Item::FirstSeq(seq) => self.first_seq = seq,
-                Item::Record {
-                    stream,
-                    seq,
-                    id,
-                    budget_bytes,
-                    bytes,
-                } => {
-                    parts[0].appends.push(Append {
-                        stream,
-                        seq,
-                        id,
-                        bytes: chunk.slice_ref(bytes),
-                        budget_bytes,
-                    });
-                }
-                Item::Head(stream, seq) => parts[0].deletes.push(Delete::Range(stream, seq..=seq)),
+                Item::Record { .. } | Item::Head(..) => item.add_to(&mut parts[0], chunk),
                 Item::Usage(realm, bytes) => parts.push(Part {
                     usage: Some(bytes),
                     ..part(realm)
