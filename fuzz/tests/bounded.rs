@@ -86,4 +86,4 @@ macro_rules! tests {
     };
 }
 
-tests! { frame map_frame envelope access recon exchange join invite blob drop payload chain federation text websocket http quic quic_streams trueseal noise session weald_peer peer client store config skald link import cell }
+tests! { frame map_frame envelope access recon exchange join invite blob drop payload chain federation text websocket http quic quic_streams trueseal noise session weald_peer peer client store config skald link import cell state }

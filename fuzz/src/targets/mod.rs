@@ -59,6 +59,7 @@ targets! {
     link 8_000,
     import 300,
     cell 8_000,
+    state 4_000,
 }
 
 /// The target of this name.
