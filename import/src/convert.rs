@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::job::{Job, Options};
 use crate::report::Report;
 use crate::source::Progress;
-use crate::spool::{self, Spool};
+use crate::spool::{Chunks, Spool};
 use crate::{objects, source, weald};
 use drover_storage::blob::ObjectName;
 use std::fs::File;
@@ -44,7 +44,7 @@ fn recognise(file: &File) -> Result<Option<Format>> {
 
 /// A file that has passed every check.
 pub struct Converted {
-    chunks: File,
+    chunks: Chunks,
     /// The list of a backup's objects.
     objects: Option<File>,
     bytes: u64,
@@ -68,7 +68,7 @@ pub fn convert(
     let mut job = Job {
         options,
         progress,
-        spool: Spool::new(&options.scratch)?,
+        spool: Spool::new(options)?,
         report: Report::default(),
         object_bytes: 0,
     };
@@ -86,11 +86,11 @@ pub fn convert(
             ));
         }
     };
-    let (chunks, chunk_bytes) = job.spool.finish()?;
+    let chunks = job.spool.finish()?;
     Ok(Some(Converted {
+        bytes: chunks.bytes + job.object_bytes,
         chunks,
         objects,
-        bytes: chunk_bytes + job.object_bytes,
         report: job.report,
     }))
 }
@@ -109,7 +109,12 @@ impl Converted {
     /// The chunks, for [`drover_storage::archive::Loader`]. Each stream's records ascend, and a Weald workspace's control
     /// records and names follow its streams.
     pub fn chunks(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
-        spool::chunks(&self.chunks)
+        self.chunks.read()
+    }
+
+    /// The number and the total length of the [chunks](Self::chunks).
+    pub fn chunk_sizes(&self) -> (u64, u64) {
+        (self.chunks.count, self.chunks.bytes)
     }
 
     /// Visits each object's name, length and content. `file` is the one that was converted. Content that is not read costs

@@ -40,16 +40,34 @@ fn digits(cell: &[u8]) -> Option<&[u8]> {
     cell.strip_prefix(b"\\\\x")
 }
 
-/// Decodes lower-case hex into exactly `out`. It has no branch per digit, since most of a backup passes through it.
+/// Decodes lower-case hex into exactly `out`. Most of a backup passes through it, so it works on blocks and without
+/// branches, for which the compiler uses vector instructions.
 fn unhex(digits: &[u8], out: &mut [u8]) -> Option<()> {
-    let is_digit = |digit: u8| (digit.wrapping_sub(b'0') < 10) | (digit.wrapping_sub(b'a') < 6);
-    let value = |digit: u8| (digit & 15) + 9 * (digit >> 6);
-    let mut is_valid = digits.len() == 2 * out.len();
-    for (byte, &[high, low]) in out.iter_mut().zip(digits.as_chunks().0) {
-        is_valid &= is_digit(high) & is_digit(low);
-        *byte = value(high) << 4 | value(low);
+    fn block(digits: &[u8; 32], out: &mut [u8; 16], invalid: &mut [u8; 32]) {
+        for (invalid, digit) in invalid.iter_mut().zip(digits) {
+            let beyond = |first: u8, count: u8| digit.wrapping_sub(first).saturating_sub(count - 1);
+            *invalid |= beyond(b'0', 10).min(beyond(b'a', 6));
+        }
+        *out = std::array::from_fn(|at| {
+            let pair = u16::from_le_bytes([digits[2 * at], digits[2 * at + 1]]);
+            let values = (pair & 0x0f0f) + 9 * (pair >> 6 & 0x0101);
+            (values << 4 | values >> 8) as u8
+        });
     }
-    is_valid.then_some(())
+    if digits.len() != 2 * out.len() {
+        return None;
+    }
+    let ((blocks, rest), (out, out_rest), mut invalid) = (digits.as_chunks(), out.as_chunks_mut(), [0; 32]);
+    for (digits, out) in blocks.iter().zip(out) {
+        block(digits, out, &mut invalid);
+    }
+    if !rest.is_empty() {
+        let (mut digits, mut out) = ([b'0'; 32], [0; 16]);
+        digits[..rest.len()].copy_from_slice(rest);
+        block(&digits, &mut out, &mut invalid);
+        out_rest.copy_from_slice(&out[..out_rest.len()]);
+    }
+    (invalid == [0; 32]).then_some(())
 }
 
 /// A `bytea`.

@@ -1,9 +1,11 @@
 //! What a conversion is given, and what it fills.
 
 use crate::report::Report;
+use crate::scratch::Scratch;
 use crate::sort::Sorter;
 use crate::source::Progress;
 use crate::spool::Spool;
+use std::io;
 use std::path::PathBuf;
 
 /// The settings of the relay that takes the data.
@@ -12,6 +14,8 @@ use std::path::PathBuf;
 pub struct Options {
     /// A folder with room for about twice the converted data, objects aside.
     pub scratch: PathBuf,
+    /// Whether a relay may be serving from that disk. See [`Scratch`].
+    pub is_gentle: bool,
     /// The workspace of this name becomes the relay's first; without one, the oldest does.
     pub hostname: String,
     /// The media limit of a workspace that has none of its own.
@@ -25,10 +29,15 @@ impl Options {
     pub fn new(scratch: PathBuf) -> Self {
         Self {
             scratch,
+            is_gentle: false,
             hostname: String::new(),
             media_limit_bytes: None,
             handoff_recipient: None,
         }
+    }
+
+    pub(crate) fn scratch_file(&self) -> io::Result<Scratch> {
+        Scratch::new(&self.scratch, self.is_gentle)
     }
 }
 
@@ -43,6 +52,6 @@ pub(crate) struct Job<'a> {
 
 impl Job<'_> {
     pub(crate) fn sorter(&self) -> Sorter {
-        Sorter::new(&self.options.scratch)
+        Sorter::new(self.options)
     }
 }

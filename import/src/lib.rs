@@ -11,6 +11,7 @@
 //! | `sqlite` | the databases of Skald's and TrueSeal's relays |
 //! | `job`, `report`, `error` | what a conversion is given, what it tells the operator, and why it fails |
 //! | `source`, `sort`, `spool`, `objects` | reading a file; sorting rows; the converted items; a backup's objects |
+//! | `scratch` | the files that those are kept in |
 //! | [`sample`] | generated Weald data, for tests and measurements |
 
 mod convert;
@@ -20,6 +21,7 @@ mod job;
 mod objects;
 mod report;
 pub mod sample;
+mod scratch;
 mod sort;
 mod source;
 mod spool;
@@ -31,4 +33,5 @@ pub use convert::{Converted, convert};
 pub use error::Error;
 pub use job::Options;
 pub use report::Report;
+pub use scratch::Scratch;
 pub use source::Progress;

@@ -1,42 +1,56 @@
 //! An external merge sort of keys with values. Sorted runs go to one unnamed file, and are merged from there.
 
 use crate::error::Result;
+use crate::job::Options;
+use crate::scratch::Scratch;
 use crate::source::{BUFFER_BYTES, Section, read_framed, write_framed};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Seek as _};
+use std::io::{self, BufReader, BufWriter, Seek as _, Write as _};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 
-/// A run ends with the entry that takes it past this size. The buffers of a merge share as much.
-const RUN_BYTES: usize = if cfg!(test) { 256 } else { 8 << 20 };
+/// A run ends with the entry that takes its memory past this size. The buffers of a merge share as much.
+const RUN_BYTES: usize = if cfg!(test) { 256 } else { 4 << 20 };
 /// Runs that are merged at once. More take another pass.
 const MERGED_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// Sorted runs in a file.
-struct Runs(BufWriter<File>, Vec<Range<u64>>);
+struct Runs(BufWriter<Scratch>, Vec<Range<u64>>);
 
 impl Runs {
-    fn new(folder: &Path) -> io::Result<Self> {
-        let file = tempfile::tempfile_in(folder)?;
+    fn new(options: &Options) -> io::Result<Self> {
+        let file = options.scratch_file()?;
         Ok(Self(BufWriter::with_capacity(BUFFER_BYTES, file), Vec::new()))
     }
 
     fn end_run(&mut self) -> io::Result<()> {
         let start = self.1.last().map_or(0, |last| last.end);
-        self.1.push(start..self.0.stream_position()?);
+        self.0.flush()?;
+        self.1.push(start..self.file().stream_position()?);
         Ok(())
+    }
+
+    fn file(&self) -> &File {
+        self.0.get_ref().file()
     }
 }
 
+/// The start of a key. It decides most comparisons without a look at the key itself.
+fn prefix(key: &[u8]) -> u128 {
+    let padded = || std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
+    u128::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))
+}
+
+/// A key's [`prefix`], where the key starts and ends in the buffer, and where its value ends.
+type Entry = (u128, [u32; 3]);
+
 pub(crate) struct Sorter {
-    folder: PathBuf,
+    options: Options,
     /// Framed keys and values, as they are in a run.
     buffer: Vec<u8>,
-    /// Where each key starts and ends in the buffer, and where its value ends.
-    entries: Vec<[u32; 3]>,
+    entries: Vec<Entry>,
     runs: Option<Runs>,
     bytes: u64,
 }
@@ -45,9 +59,9 @@ pub(crate) struct Sorter {
 const FRAME: usize = 4;
 
 impl Sorter {
-    pub(crate) fn new(folder: &Path) -> Self {
+    pub(crate) fn new(options: &Options) -> Self {
         Self {
-            folder: folder.into(),
+            options: options.clone(),
             buffer: Vec::new(),
             entries: Vec::new(),
             runs: None,
@@ -61,10 +75,11 @@ impl Sorter {
         write_framed(&mut self.buffer, key)?;
         let key_end = self.buffer.len();
         write_framed(&mut self.buffer, value)?;
+        let places = [start + FRAME, key_end, self.buffer.len()].map(|at| at as u32);
         self.entries
-            .push([start + FRAME, key_end, self.buffer.len()].map(|at| at as u32));
+            .push((prefix(&self.buffer[start + FRAME..key_end]), places));
         self.bytes += (self.buffer.len() - start) as u64;
-        if self.buffer.len() >= RUN_BYTES {
+        if self.buffer.len() + self.entries.len() * size_of::<Entry>() >= RUN_BYTES {
             self.spill()
         } else {
             Ok(())
@@ -72,18 +87,20 @@ impl Sorter {
     }
 
     fn sort(&mut self) {
-        let key = |&[start, end, _]: &[u32; 3]| &self.buffer[start as usize..end as usize];
-        self.entries.sort_by(|a, b| key(a).cmp(key(b)));
+        let key = |[start, end, _]: [u32; 3]| (&self.buffer[start as usize..end as usize], start);
+        self.entries
+            .sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| key(a.1).cmp(&key(b.1))));
     }
 
     fn spill(&mut self) -> io::Result<()> {
         self.sort();
         let runs = match &mut self.runs {
             Some(runs) => runs,
-            none => none.insert(Runs::new(&self.folder)?),
+            none => none.insert(Runs::new(&self.options)?),
         };
-        for [start, _, end] in self.entries.drain(..) {
-            io::Write::write_all(&mut runs.0, &self.buffer[start as usize - FRAME..end as usize])?;
+        for (_, [start, _, end]) in self.entries.drain(..) {
+            runs.0
+                .write_all(&self.buffer[start as usize - FRAME..end as usize])?;
         }
         self.buffer.clear();
         runs.end_run()
@@ -100,16 +117,16 @@ impl Sorter {
         }
         let Some(mut runs) = self.runs.take() else {
             self.sort();
-            return self.entries.iter().try_for_each(|entry| {
-                let [start, key_end, end] = entry.map(|at| at as usize);
+            return self.entries.iter().try_for_each(|(_, places)| {
+                let [start, key_end, end] = places.map(|at| at as usize);
                 visit(&self.buffer[start..key_end], &self.buffer[key_end + FRAME..end])
             });
         };
         drop((self.buffer, self.entries));
         while runs.1.len() > MERGED_MAX {
-            let mut longer = Runs::new(&self.folder)?;
+            let mut longer = Runs::new(&self.options)?;
             for some in runs.1.chunks(MERGED_MAX) {
-                merge(runs.0.get_ref(), some, |key, value| {
+                merge(runs.file(), some, |key, value| {
                     write_framed(&mut longer.0, &[key])?;
                     Ok(write_framed(&mut longer.0, &[value])?)
                 })?;
@@ -118,7 +135,7 @@ impl Sorter {
             runs = longer;
         }
         let (mut done, mut shown) = (0, 0);
-        merge(runs.0.get_ref(), &runs.1, |key, value| {
+        merge(runs.file(), &runs.1, |key, value| {
             done += (2 * FRAME + key.len() + value.len()) as u64;
             if done - shown >= BUFFER_BYTES as u64 || done == self.bytes {
                 shown = done;
@@ -136,15 +153,17 @@ fn merge(file: &File, runs: &[Range<u64>], mut visit: impl FnMut(&[u8], &[u8]) -
         let mut reader = BufReader::with_capacity(RUN_BYTES / runs.len(), Section(file, run.clone()));
         let mut key = Vec::new();
         if read_framed(&mut reader, &mut key)? {
-            keys.push(Reverse((key, readers.len())));
+            keys.push(Reverse((prefix(&key), key, readers.len())));
             readers.push(reader);
         }
     }
     while let Some(mut least) = keys.peek_mut() {
-        let Reverse((key, run)) = &mut *least;
+        let Reverse((start, key, run)) = &mut *least;
         read_framed(&mut readers[*run], &mut value)?;
         visit(key, &value)?;
-        if !read_framed(&mut readers[*run], key)? {
+        if read_framed(&mut readers[*run], key)? {
+            *start = prefix(key);
+        } else {
             PeekMut::pop(least);
         }
     }
@@ -160,12 +179,13 @@ mod tests {
         for count in [0, 5, 40, 5000_u32] {
             let entry = |n: u32| {
                 (
-                    (n * 7919 % 101).to_string().into_bytes(),
+                    // Some keys differ only after their prefix, or in their length.
+                    [vec![0; n as usize % 3 * 8], vec![(n * 7919 % 101) as u8 / 4]].concat(),
                     n.to_be_bytes().repeat(n as usize % 4),
                 )
             };
             let mut entries = Vec::from_iter((0..count).map(entry));
-            let (mut sorter, mut sorted) = (Sorter::new(&std::env::temp_dir()), Vec::new());
+            let (mut sorter, mut sorted) = (Sorter::new(&Options::new(std::env::temp_dir())), Vec::new());
             for (key, value) in &entries {
                 sorter.push(&[key], &[value]).expect("has room");
             }

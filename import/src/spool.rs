@@ -1,69 +1,129 @@
-//! The converted items, as the chunks of an archive in an unnamed file.
+//! The converted items. They are written once, in any order, and a list of *extents* gives the order in which they are read
+//! as the chunks of an archive.
 
-use crate::source::{Section, read_framed, write_framed};
+use crate::job::Options;
+use crate::scratch::Scratch;
+use crate::source::{BUFFER_BYTES, Section};
 use drover_engine::core::import::Sink;
 use drover_storage::archive::Item;
-use std::fs::File;
-use std::io::{self, BufReader};
-use std::path::Path;
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 
-/// A chunk ends with the item that takes it past this size.
-const CHUNK_BYTES: usize = 2 << 20;
+/// A chunk ends with the extent that takes it past this size.
+const CHUNK_BYTES: u64 = 2 << 20;
+/// An extent ends with the item that takes it past this size.
+pub(crate) const EXTENT_BYTES: u64 = 64 << 10;
 
 pub(crate) struct Spool {
-    file: File,
-    chunk: Vec<u8>,
+    items: BufWriter<Scratch>,
     bytes: u64,
+    /// Where each extent starts and ends.
+    extents: BufWriter<Scratch>,
+    /// The last extent, which is not written yet.
+    open: Range<u64>,
+    chunks: u64,
+    last_chunk_bytes: u64,
+    encoded: Vec<u8>,
     /// The first failure to write.
     failure: Option<io::Error>,
 }
 
 impl Sink for Spool {
     fn item(&mut self, item: Item<'_>) {
-        item.write(&mut self.chunk);
-        self.flush(CHUNK_BYTES);
+        let mut encoded = std::mem::take(&mut self.encoded);
+        encoded.clear();
+        item.write(&mut encoded);
+        self.encoded(&encoded);
+        self.encoded = encoded;
     }
 }
 
 impl Spool {
-    pub(crate) fn new(folder: &Path) -> io::Result<Self> {
+    pub(crate) fn new(options: &Options) -> io::Result<Self> {
         Ok(Self {
-            file: tempfile::tempfile_in(folder)?,
-            chunk: Vec::new(),
+            items: BufWriter::with_capacity(BUFFER_BYTES, options.scratch_file()?),
             bytes: 0,
+            extents: BufWriter::new(options.scratch_file()?),
+            open: 0..0,
+            chunks: 0,
+            last_chunk_bytes: CHUNK_BYTES,
+            encoded: Vec::new(),
             failure: None,
         })
     }
 
     /// Adds an item that is encoded already.
     pub(crate) fn encoded(&mut self, item: &[u8]) {
-        self.chunk.extend_from_slice(item);
-        self.flush(CHUNK_BYTES);
+        let extent = self.keep(item);
+        self.list(extent);
     }
 
-    fn flush(&mut self, bytes_min: usize) {
-        if self.chunk.len() >= bytes_min {
-            if self.failure.is_none() {
-                self.failure = write_framed(&mut self.file, &[&self.chunk]).err();
-            }
-            self.bytes += self.chunk.len() as u64;
-            self.chunk.clear();
+    /// Writes an encoded item, and returns where it lies. It is left out unless that is [listed](Self::list).
+    pub(crate) fn keep(&mut self, item: &[u8]) -> Range<u64> {
+        if self.failure.is_none() {
+            self.failure = self.items.write_all(item).err();
         }
+        let start = self.bytes;
+        self.bytes += item.len() as u64;
+        start..self.bytes
     }
 
-    /// The complete file, for [`chunks`], and their length.
-    pub(crate) fn finish(mut self) -> io::Result<(File, u64)> {
-        self.flush(1);
-        self.failure.map_or(Ok((self.file, self.bytes)), Err)
+    /// Adds items that were kept.
+    pub(crate) fn list(&mut self, extent: Range<u64>) {
+        if self.open.end != extent.start || self.open.end - self.open.start >= EXTENT_BYTES {
+            self.end_extent();
+            self.open.start = extent.start;
+        }
+        self.open.end = extent.end;
+    }
+
+    fn end_extent(&mut self) {
+        let Range { start, end } = self.open;
+        if start == end || self.failure.is_some() {
+            return;
+        }
+        if self.last_chunk_bytes >= CHUNK_BYTES {
+            (self.chunks, self.last_chunk_bytes) = (self.chunks + 1, 0);
+        }
+        self.last_chunk_bytes += end - start;
+        let ends = [start, end].map(u64::to_be_bytes);
+        self.failure = self.extents.write_all(ends.as_flattened()).err();
+    }
+
+    pub(crate) fn finish(mut self) -> io::Result<Chunks> {
+        self.end_extent();
+        self.failure.map_or(Ok(()), Err)?;
+        Ok(Chunks {
+            items: self.items.into_inner()?,
+            extents: self.extents.into_inner()?,
+            count: self.chunks,
+            bytes: self.bytes,
+        })
     }
 }
 
-pub(crate) fn chunks(file: &File) -> impl Iterator<Item = io::Result<Vec<u8>>> {
-    let mut input = BufReader::new(Section(file, 0..u64::MAX));
-    std::iter::from_fn(move || {
-        let mut chunk = Vec::new();
-        read_framed(&mut input, &mut chunk)
-            .map(|is_read| is_read.then_some(chunk))
-            .transpose()
-    })
+/// A complete spool.
+pub(crate) struct Chunks {
+    items: Scratch,
+    extents: Scratch,
+    pub(crate) count: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Chunks {
+    pub(crate) fn read(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+        let mut extents = BufReader::new(Section(self.extents.file(), 0..u64::MAX));
+        (0..self.count).map(move |_| {
+            let mut chunk = Vec::with_capacity((CHUNK_BYTES + 2 * EXTENT_BYTES) as usize);
+            while (chunk.len() as u64) < CHUNK_BYTES && !extents.fill_buf()?.is_empty() {
+                let mut ends = [[0; 8]; 2];
+                extents.read_exact(ends.as_flattened_mut())?;
+                let ([start, end], at) = (ends.map(u64::from_be_bytes), chunk.len());
+                chunk.resize(at + (end - start) as usize, 0);
+                self.items.file().read_exact_at(&mut chunk[at..], start)?;
+            }
+            Ok(chunk)
+        })
+    }
 }

@@ -124,6 +124,41 @@ fn a_row_that_breaks_an_invariant_or_a_limit_is_named() {
     }
 }
 
+/// The rows of a group come newest first, so row 1 has the highest number.
+#[test]
+fn a_bad_number_among_consecutive_ones_is_named() {
+    for (from, to, expected) in [
+        ("\t4\t", "\t2\t", "row 3: it repeats the seq of another envelope"),
+        ("\t1\t17", "\t0\t17", "row 4: seq is not from 1"),
+        ("\t1\t17", "\t5\t17", "row 4: seq is not from 1"),
+    ] {
+        let edit = |table: &str, row: String| {
+            if table == "relay_envelope" {
+                row.replace(from, to)
+            } else {
+                row
+            }
+        };
+        refused(
+            dump(&Sample {
+                edit: &edit,
+                ..Sample::new(1, 4)
+            })
+            .as_bytes(),
+            expected,
+        );
+    }
+}
+
+#[test]
+fn two_rotations_in_one_millisecond_are_accepted() {
+    let row = format!("ws:t0.example\t\\\\x{}\t2024-03-01 00:00:00.000", "00".repeat(32));
+    let head = "recovery_key, attempted_at) FROM stdin;\n";
+    let file = dump(&Sample::new(1, 1)).replace(head, &format!("{head}{row}1+00\n{row}2+00\n"));
+    assert!(file.contains(&row));
+    assert_eq!(refusal(file.as_bytes()), None);
+}
+
 #[test]
 fn a_missing_row_is_noticed() {
     for (table, mark, expected) in [

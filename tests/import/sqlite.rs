@@ -82,6 +82,24 @@ fn import_killed(relay: &mut Relay, folder: &TempDir) -> String {
     said
 }
 
+/// An interrupted `import --add` recognises its file by the items.
+#[test]
+fn a_file_is_converted_to_the_same_items_each_time() {
+    let folder = tempfile::tempdir().unwrap();
+    drop(skald_database(&folder.path().join("db")));
+    let (file, options) = (
+        fs::File::open(folder.path().join("db")).unwrap(),
+        drover_import::Options::new(folder.path().into()),
+    );
+    let chunks = || {
+        let converted = drover_import::convert(&file, None, &options, &|_, _, _| {})
+            .unwrap()
+            .unwrap();
+        Vec::from_iter(converted.chunks().map(Result::unwrap))
+    };
+    assert!(chunks() == chunks() && chunks().len() == 1);
+}
+
 #[tokio::test]
 async fn skalds_pairings_and_queues_are_kept_and_half_a_commit_is_not() {
     let (mut relay, folder) = (

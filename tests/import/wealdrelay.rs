@@ -218,3 +218,39 @@ async fn rows_that_do_not_fit_in_memory_are_sorted_on_disk() {
         50
     );
 }
+
+/// More than a batch and a chunk, with both groups in each batch, and the newest envelopes in the first.
+#[test]
+fn envelopes_are_put_in_order_across_batches() {
+    use drover_storage::archive::{Item, each_item};
+
+    let sample = Sample {
+        ct_bytes: 20_000,
+        ..Sample::new(2, 60)
+    };
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(dump(&sample).as_bytes()).unwrap();
+    let mut options = drover_import::Options::new(std::env::temp_dir());
+    options.is_gentle = true;
+    let converted = drover_import::convert(&file, None, &options, &|_, _, _| {})
+        .unwrap()
+        .unwrap();
+    let chunks = Vec::from_iter(converted.chunks().map(Result::unwrap));
+    assert_eq!(converted.chunk_sizes(), (2, chunks.concat().len() as u64));
+    for tenant in [Tenant(0), Tenant(1)] {
+        let (ct, mut last) = (tenant.id("ct").repeat(sample.ct_bytes / 32), 0);
+        let check = |item: Item<'_>| {
+            if let Item::Record { stream, bytes, .. } = item
+                && (stream.kind, stream.key) == (drover_storage::stream::Kind::ENVELOPES, tenant.id("group"))
+            {
+                let mut expected = Vec::new();
+                last += 1;
+                tenant.envelope(last, &ct).encode(&mut expected);
+                assert!(bytes == expected);
+            }
+            Ok(())
+        };
+        each_item(&chunks.concat(), check).unwrap();
+        assert_eq!(last, 60);
+    }
+}

@@ -15,8 +15,8 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Writes the header and the agent. `window` is an unused pairing token and its expiry. `seed` is random and names
-    /// the queues. The idle time starts anew, because the agent may have been connected to the end.
+    /// Writes the header and the agent. `window` is an unused pairing token and its expiry. `seed` names the queues, and
+    /// no client knows it. The idle time starts anew, because the agent may have been connected to the end.
     pub fn new(
         sink: &mut dyn Sink,
         agent: PublicKey,

@@ -15,6 +15,7 @@ use drover_storage::control::{DirectoryKind, Write};
 use drover_storage::stream::{Kind, Stream};
 use drover_storage::{Partition, RealmId};
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Salt, Token, WrapTag};
+use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::invite::Record;
 use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy};
 
@@ -124,6 +125,20 @@ impl Chain {
     /// Replaces the active policy. Returns whether there was one.
     pub fn policy(&mut self, policy: Policy) -> bool {
         self.state.policy.replace(policy).is_some()
+    }
+}
+
+/// The item of an envelope, whose wire encoding is `encoded`. A group's numbers must ascend.
+pub fn envelope<'a>(envelope: &Envelope<'_>, encoded: &'a [u8]) -> Item<'a> {
+    Item::Record {
+        stream: Stream {
+            kind: Kind::ENVELOPES,
+            key: envelope.group.0,
+        },
+        seq: envelope.seq,
+        id: envelope.hash,
+        budget_bytes: envelope.ct.len() as u32,
+        bytes: encoded,
     }
 }
 
@@ -400,21 +415,6 @@ impl<'a> Workspace<'a> {
     /// A group.
     pub fn group(&mut self, group: &GroupId) {
         self.name(DirectoryKind::Group, &group.0, &[]);
-    }
-
-    /// An envelope in its wire encoding, which ends with `ct_bytes` of ciphertext. A group's numbers must ascend.
-    pub fn envelope(&mut self, group: &GroupId, seq: u64, hash: Hash, ct_bytes: u32, encoded: &[u8]) {
-        let stream = Stream {
-            kind: Kind::ENVELOPES,
-            key: group.0,
-        };
-        self.sink.item(Item::Record {
-            stream,
-            seq,
-            id: hash,
-            budget_bytes: ct_bytes,
-            bytes: encoded,
-        });
     }
 
     /// The highest number that a group has given, if that envelope is not stored. It follows the envelopes.

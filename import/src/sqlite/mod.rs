@@ -9,11 +9,12 @@ mod trueseal;
 
 use crate::error::{Error, Result};
 use crate::job::Job;
+use crate::scratch::Scratch;
 use crate::source::BUFFER_BYTES;
 use rusqlite::{Connection, OpenFlags};
 use scan::{damaged, has_table};
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write as _};
+use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -30,7 +31,9 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
         .tempdir_in(&job.options.scratch)?;
     // An absolute path cannot be taken for a URI.
     let copied = std::path::absolute(folder.path().join("db"))?;
-    copy(content, &copied)?;
+    let mut file = Scratch::of(File::create_new(&copied)?, job.options.is_gentle);
+    // Not random, because an interrupted `import --add` is continued only with the same items.
+    let seed = copy(content, &mut file)?;
     match path {
         Some(path) => copy_journals(path, folder.path(), job)?,
         None => job
@@ -53,7 +56,7 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
         has_table(&database, "inbox")?,
         version,
     ) {
-        (true, false, 0) => skald::convert(&database, job),
+        (true, false, 0) => skald::convert(&database, seed.into(), job),
         (false, true, 0 | 1) => trueseal::convert(&database, job),
         (true, false, _) | (false, true, _) => Err(Error::file(format!(
             "unknown schema version {version}: it is newer than this drover"
@@ -64,13 +67,16 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
     }
 }
 
-fn copy(from: &mut dyn Read, to: &Path) -> Result<()> {
-    let (mut to, mut buffer) = (File::create_new(to)?, vec![0; BUFFER_BYTES]);
+/// Returns the hash of what it has copied.
+fn copy(from: &mut dyn Read, to: &mut dyn Write) -> Result<blake3::Hash> {
+    let (mut hasher, mut buffer) = (blake3::Hasher::new(), vec![0; BUFFER_BYTES]);
     loop {
-        match from.read(&mut buffer).map_err(Error::input)? {
-            0 => return Ok(()),
-            read => to.write_all(&buffer[..read])?,
+        let read = from.read(&mut buffer).map_err(Error::input)?;
+        if read == 0 {
+            return Ok(hasher.finalize());
         }
+        hasher.update(&buffer[..read]);
+        to.write_all(&buffer[..read])?;
     }
 }
 
@@ -94,7 +100,10 @@ fn copy_journals(path: &Path, folder: &Path, job: &mut Job<'_>) -> Result<()> {
                 "its journal is of a commit to several databases, which neither relay makes",
             ));
         }
-        copy(&mut file, &folder.join(format!("db{suffix}")))?;
+        copy(
+            &mut file,
+            &mut File::create_new(folder.join(format!("db{suffix}")))?,
+        )?;
         job.report.note(format!("{} was read too", beside.display()));
     }
     Ok(())

@@ -147,13 +147,12 @@ struct Member {
     messages: u64,
 }
 
-pub(super) fn convert(database: &Connection, job: &mut Job<'_>) -> Result<()> {
+/// `seed` names the queues.
+pub(super) fn convert(database: &Connection, seed: [u8; 32], job: &mut Job<'_>) -> Result<()> {
     job.report.source = "a database of skald-relay-server".into();
     for what in ["namespaces", "phones", "messages"] {
         job.report.take(what, 0);
     }
-    let mut seed = [0; 32];
-    getrandom::fill(&mut seed).map_err(|error| io::Error::other(error.to_string()))?;
     let (progress, mut current, mut member) = (job.progress, None::<([u8; 32], Namespace)>, None::<Member>);
     sort(database, job)?.drain(
         |done, total| progress("converting", done, total),

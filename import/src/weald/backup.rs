@@ -80,7 +80,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
         {
             // The first line is the COPY statement, which names no columns.
             read_line(&mut member, &mut Vec::new()).map_err(Error::input)?;
-            rows.read(&mut member, table, None, &mut job.report)?;
+            rows.read(&mut member, table, None, job)?;
             if skip(&mut member, |_| true)? > 0 {
                 return Err(Error::file(format!(
                     "{name:?} goes on after the end of its table"

@@ -16,7 +16,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
             let table = TABLES.iter().find(|table| table.name == name);
             let positions = table.map(|table| positions(table, columns)).transpose()?;
             let positions = positions.filter(|positions| !positions.is_sorted());
-            rows.read(&mut input, name, positions.as_deref(), &mut job.report)?;
+            rows.read(&mut input, name, positions.as_deref(), job)?;
             is_complete = false;
         } else if line.starts_with("INSERT INTO public.relay_") {
             return Err(Error::file(

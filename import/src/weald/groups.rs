@@ -1,12 +1,12 @@
 //! Converts the rows of one group: its streams, wraps, retention chain and checkpoints.
 
+use super::envelopes::Span;
 use super::rows::Deferred;
 use super::schema::{Id, Place, Row};
 use crate::error::Result;
 use drover_engine::weald::import::{Chain, HANDSHAKE_BYTES_MAX, Workspace};
 use drover_storage::RealmId;
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature, WrapTag};
-use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy};
 use drover_wire::weald::wrap;
@@ -51,27 +51,22 @@ impl Group {
         Ok(group)
     }
 
-    pub(super) fn envelope(
-        &mut self,
-        place: Place,
-        encoded: &[u8],
-        out: &mut Deferred<'_, '_>,
-    ) -> Result<()> {
-        let envelope = Envelope::decode(encoded).map_err(|_| place.refuse("enc is neither 0 nor 1"))?;
+    /// `place` is the row of the span's first envelope.
+    pub(super) fn envelopes(&mut self, place: Place, span: Span, out: &mut Deferred<'_, '_>) -> Result<()> {
+        for (place, seq) in [(place, span.first_seq), (span.last_place, span.last_seq)] {
+            place.require(
+                (1..self.next_seq).contains(&seq),
+                "seq is not from 1 to below its group's next_seq",
+            )?;
+        }
         place.require(
-            (1..self.next_seq).contains(&envelope.seq),
-            "seq is not from 1 to below its group's next_seq",
+            span.first_seq > self.last_seq,
+            "it repeats the seq of another envelope of its group",
         )?;
-        self.last_seq = envelope.seq;
-        self.envelopes += 1;
-        self.log_bytes += envelope.ct.len() as u64;
-        Workspace::new(&self.realm, out).envelope(
-            &self.id,
-            envelope.seq,
-            envelope.hash,
-            envelope.ct.len() as u32,
-            encoded,
-        );
+        self.last_seq = span.last_seq;
+        self.envelopes += span.last_seq - span.first_seq + 1;
+        self.log_bytes += span.ct_bytes;
+        out.job.spool.list(span.extent);
         Ok(())
     }
 

@@ -5,11 +5,13 @@
 //! | `backup`, `manifest`, `dump` | find the tables in a file |
 //! | `schema` | the tables, and the cells of a row |
 //! | `rows` | sorts each row under its group, invite or workspace |
+//! | `envelopes` | converts the envelopes, of which only spans are sorted |
 //! | `groups`, `invites` | convert those; streams are final, and control records join the rows of their workspace |
 //! | `workspaces` | converts those |
 
 mod backup;
 mod dump;
+mod envelopes;
 mod groups;
 mod invites;
 mod manifest;
@@ -19,6 +21,7 @@ mod workspaces;
 
 use crate::error::Result;
 use crate::job::Job;
+use envelopes::Span;
 use groups::Group;
 use invites::Invite;
 use rows::{Deferred, Rows};
@@ -79,7 +82,9 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
                 (_, Id::Invite) => {
                     owner = Owner::Invite(Invite::new(&Row::split(place, payload)?, &mut out)?.into())
                 }
-                (Owner::Group(group), Id::Envelope) => group.envelope(place, payload, &mut out)?,
+                (Owner::Group(group), Id::Envelope) => {
+                    group.envelopes(place, Span::decode(payload), &mut out)?
+                }
                 (Owner::Group(group), _) => group.row(&Row::split(place, payload)?, &mut out)?,
                 (Owner::Invite(invite), _) => invite.row(&Row::split(place, payload)?, &mut out)?,
                 (Owner::None, Id::Attempt) => out.job.report.leave("attempts on unknown invites"),

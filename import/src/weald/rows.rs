@@ -1,23 +1,22 @@
 //! Reads the rows of a table, and sorts each under its owner: a group, an invite or a workspace.
 //!
 //! An entry's key is the owner's length and name, the table, and the columns that order its rows. Equal keys are rows that
-//! repeat a primary key. Its value is the row's [`Place`] and its text; for an envelope, the wire encoding, at half the size.
+//! repeat a primary key. Its value is the row's [`Place`] and its text; for envelopes, a span of them.
 
+use super::envelopes::Batch;
 use super::schema::{Id, Place, Row, TABLES, Table, Use};
 use crate::copy;
 use crate::error::{Error, Result};
 use crate::job::Job;
-use crate::report::Report;
 use crate::sort::Sorter;
+use crate::spool::Spool;
 use drover_engine::core::import::Sink;
 use drover_storage::RealmId;
 use drover_storage::archive::Item;
-use drover_wire::id::{GroupId, Hash};
-use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
-use std::io::{self, BufRead, Read as _};
+use std::io::{self, BufRead};
 
 /// The longest line. The largest row, a manifest that fills a frame, has 2.3 MiB.
-const LINE_BYTES_MAX: u64 = 4 << 20;
+const LINE_BYTES_MAX: usize = 4 << 20;
 /// A longer cell is represented by its hash in a key.
 const KEY_CELL_BYTES_MAX: usize = 80;
 /// The id of a workspace: `ws:` and a host name.
@@ -31,14 +30,23 @@ const ITEM: u8 = 255;
 /// Reads a line without its end. Returns false at the end of the input.
 pub(super) fn read_line(input: &mut dyn BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
     line.clear();
-    let read = input.take(LINE_BYTES_MAX).read_until(b'\n', line)?;
-    if line.pop_if(|last| *last == b'\n').is_none() && read as u64 == LINE_BYTES_MAX {
-        return Err(io::Error::other(format!(
-            "the line exceeds the limit of {LINE_BYTES_MAX} bytes"
-        )));
+    loop {
+        let buffered = input.fill_buf()?;
+        let end = memchr::memchr(b'\n', buffered);
+        let taken = end.unwrap_or(buffered.len());
+        if line.len() + taken >= LINE_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "the line exceeds the limit of {LINE_BYTES_MAX} bytes"
+            )));
+        }
+        line.extend_from_slice(&buffered[..taken]);
+        input.consume(taken + usize::from(end.is_some()));
+        if end.is_some() || taken == 0 {
+            let is_read = end.is_some() || !line.is_empty();
+            line.pop_if(|last| *last == b'\r');
+            return Ok(is_read);
+        }
     }
-    line.pop_if(|last| *last == b'\r');
-    Ok(read > 0)
 }
 
 /// The row's `workspace_id`. Any other name could collide with the partitions of another realm.
@@ -96,8 +104,9 @@ impl Rows {
         input: &mut dyn BufRead,
         name: &str,
         positions: Option<&[usize]>,
-        report: &mut Report,
+        job: &mut Job<'_>,
     ) -> Result<()> {
+        let (report, mut envelopes) = (&mut job.report, Batch::default());
         let table = TABLES.iter().find(|table| table.name == name);
         if table.is_some_and(|table| std::mem::replace(&mut self.is_read[table.id as usize], true)) {
             return Err(Error::file(format!("table {name} occurs twice")));
@@ -125,26 +134,45 @@ impl Rows {
                     if let Some(positions) = positions {
                         row.cells = positions.iter().map(|at| row.cells[*at]).collect();
                     }
-                    self.push(&row)?;
+                    if table.id != Id::Envelope {
+                        self.push(&row)?;
+                        continue;
+                    }
+                    self.claim(row.place, &envelopes.push(&row)?.0)?;
+                    if envelopes.is_full() {
+                        self.push_spans(&mut envelopes, &mut job.spool)?;
+                    }
                 }
             }
         }
-        Ok(())
+        self.push_spans(&mut envelopes, &mut job.spool)
+    }
+
+    /// Notes a name that no other row of the table may have.
+    fn claim(&mut self, place: Place, name: &[u8]) -> Result<()> {
+        owner_key(&mut self.key, place.id as u8, name);
+        Ok(self.owned.push(&[&self.key], &[&place.encode()])?)
+    }
+
+    fn push_spans(&mut self, envelopes: &mut Batch, spool: &mut Spool) -> Result<()> {
+        envelopes.drain(spool, |group, place, span| {
+            owner_key(&mut self.key, Id::Group as u8, group);
+            let key = [&self.key[..], &[place.id as u8], &span.first_seq.to_be_bytes()];
+            Ok(self
+                .owned
+                .push(&key, &[&place.encode(), span.encode().as_flattened()])?)
+        })
     }
 
     fn push(&mut self, row: &Row<'_>) -> Result<()> {
         let (table, place) = (row.place.id.table(), row.place.encode());
-        let key = &mut self.key;
-        let unique: Option<&[u8]> = match table.id {
-            Id::Envelope | Id::Handshake => Some(&row.fixed::<32>("hash")?),
-            Id::Wrap => Some(&row.fixed::<32>("tag")?),
-            Id::PushHandle => Some(&row.fixed::<16>("handle")?),
-            _ => None,
-        };
-        if let Some(name) = unique {
-            owner_key(key, table.id as u8, name);
-            self.owned.push(&[key], &[&place])?;
+        match table.id {
+            Id::Handshake => self.claim(row.place, &row.fixed::<32>("hash")?)?,
+            Id::Wrap => self.claim(row.place, &row.fixed::<32>("tag")?)?,
+            Id::PushHandle => self.claim(row.place, &row.fixed::<16>("handle")?)?,
+            _ => {}
         }
+        let key = &mut self.key;
         let sorter = match table.used {
             Use::Group => {
                 owner_key(key, Id::Group as u8, &row.fixed::<32>("group_id")?);
@@ -176,7 +204,7 @@ impl Rows {
         } else {
             table.id
         } as u8);
-        for column in table.order {
+        for &column in table.order {
             if let Some(column) = column.strip_prefix('#') {
                 key.extend(row.cast(column)?.to_be_bytes());
             } else if let Some(column) = column.strip_prefix('<') {
@@ -190,24 +218,11 @@ impl Rows {
             }
         }
         key.push(table.id as u8);
-        if table.id != Id::Envelope {
-            return Ok(sorter.push(&[key], &[&place, &row.cells.join(&b'\t')])?);
+        // Nothing identifies these rows: two attempts can be in the same millisecond.
+        if table.id == Id::Rotation {
+            key.extend(place);
         }
-        let envelope = Envelope {
-            v: row.number("v")?,
-            enc: row.number("enc")?,
-            group: GroupId(row.fixed("group_id")?),
-            epoch: row.cast("epoch")?,
-            seq: row.number("seq")?,
-            ts_ms: row.cast("ts")?,
-            hash: Hash(row.fixed("hash")?),
-            ct: &row.bytes("ct", CT_BYTES_MAX)?,
-        };
-        row.place.require(
-            envelope.content_hash() == envelope.hash,
-            "hash is not that of the envelope",
-        )?;
-        Ok(sorter.push(&[key], &[&place, &envelope.head(), envelope.ct])?)
+        Ok(sorter.push(&[key], &[&place, &row.cells.join(&b'\t')])?)
     }
 
     /// The rows of groups and invites, those of workspaces, and the first workspace.

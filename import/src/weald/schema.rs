@@ -186,6 +186,24 @@ impl Place {
     }
 }
 
+/// A column's name, or its position.
+pub(super) trait Column: Copy {
+    fn position(self, table: &Table) -> usize;
+}
+
+impl Column for usize {
+    fn position(self, _: &Table) -> usize {
+        self
+    }
+}
+
+impl Column for &str {
+    fn position(self, table: &Table) -> usize {
+        let at = table.columns.iter().position(|name| *name == self);
+        at.expect("a column of the table")
+    }
+}
+
 /// A row whose cells are in the order of its table's columns. A cell is parsed when it is asked for.
 pub(super) struct Row<'a> {
     pub(super) place: Place,
@@ -195,23 +213,29 @@ pub(super) struct Row<'a> {
 impl<'a> Row<'a> {
     pub(super) fn split(place: Place, line: &'a [u8]) -> Result<Self> {
         let count = place.id.table().columns.len();
-        let mut cells = Vec::with_capacity(count);
-        cells.extend(line.splitn(count, |byte| *byte == b'\t'));
-        match cells.len() == count && !cells[count - 1].contains(&b'\t') {
+        let (mut cells, mut start) = (Vec::with_capacity(count + 1), 0);
+        for end in memchr::memchr_iter(b'\t', line)
+            .chain([line.len()])
+            .take(count + 1)
+        {
+            cells.push(&line[start..end]);
+            start = end + 1;
+        }
+        match cells.len() == count {
             true => Ok(Self { place, cells }),
             false => Err(place.refuse(format_args!("it does not have {count} columns"))),
         }
     }
 
-    pub(super) fn cell(&self, column: &str) -> &'a [u8] {
-        let at = self
-            .place
-            .id
-            .table()
-            .columns
-            .iter()
-            .position(|name| *name == column);
-        self.cells[at.expect("a column of the table")]
+    pub(super) fn cell(&self, column: impl Column) -> &'a [u8] {
+        self.cells[column.position(self.place.id.table())]
+    }
+
+    #[cold]
+    fn refuse(&self, column: impl Column, cause: impl Display) -> Error {
+        let table = self.place.id.table();
+        let name = table.columns[column.position(table)];
+        self.place.refuse(format_args!("{name} {cause}"))
     }
 
     pub(super) fn is_set(&self, column: &str) -> bool {
@@ -219,21 +243,21 @@ impl<'a> Row<'a> {
     }
 
     /// Reads a column that may be null with one of the methods below.
-    pub(super) fn optional<T>(
+    pub(super) fn optional<'c, T>(
         &self,
-        column: &str,
-        read: impl Fn(&Self, &str) -> Result<T>,
+        column: &'c str,
+        read: impl Fn(&Self, &'c str) -> Result<T>,
     ) -> Result<Option<T>> {
         self.is_set(column).then(|| read(self, column)).transpose()
     }
 
     pub(super) fn parse<T>(
         &self,
-        column: &str,
+        column: impl Column,
         expected: impl Display,
         parse: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T> {
-        parse(self.cell(column)).ok_or_else(|| self.place.refuse(format_args!("{column} is not {expected}")))
+        parse(self.cell(column)).ok_or_else(|| self.refuse(column, format_args!("is not {expected}")))
     }
 
     pub(super) fn text(&self, column: &str) -> Result<String> {
@@ -245,28 +269,26 @@ impl<'a> Row<'a> {
     }
 
     /// A number that the old relay never cast.
-    pub(super) fn number<T: TryFrom<i64>>(&self, column: &str) -> Result<T> {
+    pub(super) fn number<T: TryFrom<i64>>(&self, column: impl Column) -> Result<T> {
         self.parse(column, "a number in its range", |cell| {
             copy::integer(cell)?.try_into().ok()
         })
     }
 
     /// An unsigned number that was cast to a signed column of 64 bits.
-    pub(super) fn cast(&self, column: &str) -> Result<u64> {
+    pub(super) fn cast(&self, column: impl Column) -> Result<u64> {
         self.number(column).map(i64::cast_unsigned)
     }
 
-    pub(super) fn bytes(&self, column: &str, bytes_max: usize) -> Result<Vec<u8>> {
+    pub(super) fn bytes(&self, column: impl Column, bytes_max: usize) -> Result<Vec<u8>> {
         let bytes = self.parse(column, "a byte string in hex", copy::bytes)?;
         match bytes.len() <= bytes_max {
             true => Ok(bytes),
-            false => Err(self
-                .place
-                .refuse(format_args!("{column} exceeds the limit of {bytes_max} bytes"))),
+            false => Err(self.refuse(column, format_args!("exceeds the limit of {bytes_max} bytes"))),
         }
     }
 
-    pub(super) fn fixed<const N: usize>(&self, column: &str) -> Result<[u8; N]> {
+    pub(super) fn fixed<const N: usize>(&self, column: impl Column) -> Result<[u8; N]> {
         self.parse(column, format_args!("{N} bytes in hex"), copy::fixed)
     }
 

@@ -209,7 +209,7 @@ impl Workspace {
                 report.take("wake handles", 1);
             }
             Id::Quota => {
-                let limit = row.optional("limit_bytes", Row::number::<u64>)?;
+                let limit = row.optional("limit_bytes", |row, column| row.number::<u64>(column))?;
                 if let Some(bytes) = limit.filter(|_| limit != job.options.media_limit_bytes) {
                     let verdict = match has_own_limits(report.relay_version()) {
                         true => {

@@ -5,18 +5,22 @@
 //! so that a repeated command skips the tenants that an interrupted one has added.
 
 use super::reader::Member;
-use super::source::{Source, scratch};
+use super::source::Source;
 use super::tenants::{Items, Sorter};
-use crate::base::config::Config;
+use super::{Location, foreign};
+use crate::base::config::{Config, Key};
 use crate::base::database::{self, Opened};
 use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::progress::Progress;
-use crate::cli::remote::{ask_patiently_as_operator, refuse_a_stray_default_store, unexpected};
+use crate::cli::remote::{
+    ask_patiently_as_operator, refuse_a_stray_default_store, refuse_beside_a_relay, unexpected,
+};
 use crate::protocols::weald::{blob, workspace};
 use crate::server::transfer::steps::{Action, Ended, Receiver, STEP_BYTES, Step};
 use crate::server::transfer::{Problem, Tenant, describe};
+use drover_import::Scratch;
 use drover_storage::RealmId;
 use drover_storage::blob::ObjectName;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -41,18 +45,21 @@ fn refused(message: String) -> Failure {
 
 pub(super) fn run(
     config: &Config,
-    source: &Source,
+    files: Vec<Location>,
     replaced: &[String],
     only_checks: bool,
     out: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let wanted: Result<BTreeSet<_>, _> = replaced.iter().map(|name| workspace::realm(name)).collect();
-    let (wanted, from) = (wanted.map_err(Failure::usage)?, source.last());
     // The relay's clients come first.
     let _ = rustix::process::setpriority_process(None, 10);
-    let mut sorter = Sorter::new(scratch(config).map_err(scratch_failure)?, wanted.clone());
+    let is_gentle = refuse_beside_a_relay(config).is_err();
+    let source = &Source::open(config, files, is_gentle)?;
+    let wanted: Result<BTreeSet<_>, _> = replaced.iter().map(|name| workspace::realm(name)).collect();
+    let (wanted, from) = (wanted.map_err(Failure::usage)?, source.last());
+    let scratch = Scratch::new(&foreign::scratch(config), is_gentle).map_err(scratch_failure)?;
+    let mut sorter = Sorter::new(scratch, wanted.clone());
     let (mut object_bytes, mut unwritten) = (HashMap::<String, u64>::new(), None);
-    source.verify(|member| {
+    source.verify(true, |member| {
         match member {
             Member::Chunk(chunk) if unwritten.is_none() => unwritten = sorter.add(&chunk).err(),
             Member::Chunk(_) => {}
@@ -107,7 +114,19 @@ pub(super) fn run(
     }
     report(&problems, "Nothing was added")?;
     let tenants = || sorter.tenants().filter(|items| !skipped.contains(&items.realm));
-    let counts = count(tenants());
+    let [workspaces, namespaces, inboxes] = count(tenants());
+    for (count, what, switch) in [
+        (namespaces, "namespace(s)", Key::Skald),
+        (inboxes, "inbox(es)", Key::TrueSeal),
+    ] {
+        if count > 0 && !config.on(switch) {
+            complain(format_args!(
+                "warning: {count} {what} will not be served until their protocol is turned on with {}",
+                switch.name()
+            ));
+        }
+    }
+    let counts = format!("{workspaces} workspace(s), {namespaces} namespace(s), {inboxes} inbox(es)");
     if only_checks {
         let _ = out.print(&format!(
             "{}{from} is intact, and can be added ({counts})\n",
@@ -169,7 +188,8 @@ fn owner(name: &ObjectName) -> &str {
     name.as_str().split('/').next().unwrap_or_default()
 }
 
-fn count(tenants: impl Iterator<Item = Items>) -> String {
+/// The numbers of workspaces, namespaces and inboxes.
+fn count(tenants: impl Iterator<Item = Items>) -> [u64; 3] {
     let (mut workspaces, mut namespaces, mut inboxes) = (0, 0, 0);
     for items in tenants {
         match Tenant::of(&items.realm) {
@@ -178,7 +198,7 @@ fn count(tenants: impl Iterator<Item = Items>) -> String {
             _ => inboxes += 1,
         }
     }
-    format!("{workspaces} workspace(s), {namespaces} namespace(s), {inboxes} inbox(es)")
+    [workspaces, namespaces, inboxes]
 }
 
 /// Fails if there is a problem: with 65 if it is a refusal, which `consequence` follows.

@@ -19,8 +19,14 @@ pub(super) struct Input {
 
 impl Input {
     /// `file` has the content of `from`.
-    pub(super) fn open(config: &Config, from: &Location, file: File) -> Result<Self, Failure> {
+    pub(super) fn open(
+        config: &Config,
+        from: &Location,
+        file: File,
+        is_gentle: bool,
+    ) -> Result<Self, Failure> {
         let mut options = Options::new(scratch(config));
+        options.is_gentle = is_gentle;
         options.hostname = config.hostname().into();
         options.media_limit_bytes = config
             .limit(Key::MaxStorageGb)
@@ -52,10 +58,11 @@ impl Input {
         Ok(Self { file, converted })
     }
 
-    /// As [`reader::read`].
+    /// As [`reader::read`]. Converted chunks are not read again unless it `needs_chunks`.
     pub(super) fn read(
         &self,
         label: &'static str,
+        needs_chunks: bool,
         mut visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> io::Result<Summary> {
         let Some(converted) = &self.converted else {
@@ -66,15 +73,17 @@ impl Input {
             done += bytes;
             progress.show(done, Some(converted.bytes()));
         };
+        let (chunks, chunk_bytes) = converted.chunk_sizes();
         let mut summary = Summary {
+            chunks,
+            chunk_bytes,
             relay_version: converted.report().relay_version().into(),
             ..Summary::default()
         };
-        for chunk in converted.chunks() {
+        for chunk in converted.chunks().take(if needs_chunks { usize::MAX } else { 0 }) {
             let chunk = chunk?;
             let bytes = chunk.len() as u64;
             visit(Member::Chunk(chunk.into()))?;
-            summary.chunks += 1;
             advance(bytes);
         }
         converted.objects(&self.file, |name, bytes, content| {

@@ -55,16 +55,14 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         Some(chain) => chain::newest(config, chain)?,
         None => args.file.into_iter().chain(args.from).collect(),
     };
-    let source = Source::open(config, files)?;
-    let from = source.last();
     if args.add || !args.replace_workspace.is_empty() {
-        return add::run(config, &source, &args.replace_workspace, args.check, out);
+        return add::run(config, files, &args.replace_workspace, args.check, out);
     }
-    let (mut store_bytes, mut added) = (0, Added::default());
-    let summary = source.verify(|member| {
-        match member {
-            Member::Chunk(chunk) => store_bytes += chunk.len() as u64,
-            Member::Object(name, bytes, _) => added.insert(&name, bytes),
+    let source = Source::open(config, files, false)?;
+    let (from, mut added) = (source.last(), Added::default());
+    let summary = source.verify(false, |member| {
+        if let Member::Object(name, bytes, _) = member {
+            added.insert(&name, bytes);
         }
         Ok(())
     })?;
@@ -93,7 +91,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
     }
     // The last object whose write was started.
     let mut last = None;
-    let check = || room::check_stores(config, store_bytes, added.bytes());
+    let check = || room::check_stores(config, summary.chunk_bytes, added.bytes());
     let replaced = replace(config, args.replace, check, |store| {
         let mut loader = Loader::new(store);
         source.read("importing", |member| match member {

@@ -28,6 +28,7 @@ pub(super) enum Member<'a> {
 #[derive(Default)]
 pub(super) struct Summary {
     pub(super) chunks: u64,
+    pub(super) chunk_bytes: u64,
     pub(super) objects: u64,
     pub(super) relay_version: String,
     pub(super) link: Link,
@@ -119,6 +120,7 @@ fn members(input: &mut dyn Read, mut visit: impl FnMut(Member<'_>) -> io::Result
                 )));
             }
             summary.chunks += 1;
+            summary.chunk_bytes += bytes;
             visit(Member::Chunk(chunk.into()))?;
         } else if let Some(object) = name.strip_prefix("blobs/").and_then(ObjectName::parse) {
             summary.objects += 1;

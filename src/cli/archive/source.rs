@@ -30,8 +30,8 @@ pub(super) struct Source {
 const LACKS_FULL: &str = "it is an increment: name its full archive first, and then each increment in order";
 
 impl Source {
-    /// Opens the files, and checks that several are a chain.
-    pub(super) fn open(config: &Config, locations: Vec<Location>) -> Result<Self, Failure> {
+    /// Opens the files, and checks that several are a chain. `is_gentle` is for the scratch files of a conversion.
+    pub(super) fn open(config: &Config, locations: Vec<Location>, is_gentle: bool) -> Result<Self, Failure> {
         let (is_chain, mut files) = (locations.len() > 1, Vec::new());
         let mut last: Option<(Location, Link)> = None;
         for from in locations {
@@ -54,7 +54,7 @@ impl Source {
                 }
                 last = Some((from.clone(), link));
             }
-            let input = Input::open(config, &from, file)?;
+            let input = Input::open(config, &from, file, is_gentle)?;
             files.push((from, input));
         }
         let state =
@@ -73,9 +73,13 @@ impl Source {
         self.files.iter().map(|(_, input)| input.report()).collect()
     }
 
-    /// The first reading, in which a failure is the fault of a file.
-    pub(super) fn verify(&self, visit: impl FnMut(Member<'_>) -> io::Result<()>) -> Result<Summary, Failure> {
-        self.each("verifying", visit)
+    /// The first reading, in which a failure is the fault of a file. Unless it `needs_chunks`, `visit` may not get them.
+    pub(super) fn verify(
+        &self,
+        needs_chunks: bool,
+        visit: impl FnMut(Member<'_>) -> io::Result<()>,
+    ) -> Result<Summary, Failure> {
+        self.each("verifying", needs_chunks, visit)
             .map_err(|(from, error)| unusable(from, &error))
     }
 
@@ -85,27 +89,35 @@ impl Source {
         label: &'static str,
         visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> io::Result<Summary> {
-        self.each(label, visit).map_err(|(_, error)| error)
+        self.each(label, true, visit).map_err(|(_, error)| error)
     }
 
     fn each(
         &self,
         label: &'static str,
+        needs_chunks: bool,
         mut visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> Result<Summary, (&Location, io::Error)> {
         let Some(state) = &self.last_state else {
             let (from, file) = &self.files[0];
-            return match file.read(label, visit).map_err(|error| (from, error))? {
+            return match file
+                .read(label, needs_chunks, visit)
+                .map_err(|error| (from, error))?
+            {
                 summary if summary.link.follows.is_some() => Err((from, io::Error::other(LACKS_FULL))),
                 summary => Ok(summary),
             };
         };
         let state = previous_state(state).map_err(|error| (self.last(), error))?;
         let (mut merge, mut all) = (Merge::new(state, ledger_prefixes), Summary::default());
-        let mut objects = 0;
+        let (mut objects, mut chunk_bytes) = (0, 0);
         for (from, file) in &self.files {
-            let read = file.read(label, |member| match member {
-                Member::Chunk(chunk) => visit(Member::Chunk(merge.chunk(&chunk)?.into())),
+            let read = file.read(label, true, |member| match member {
+                Member::Chunk(chunk) => {
+                    let wanted = merge.chunk(&chunk)?;
+                    chunk_bytes += wanted.len() as u64;
+                    visit(Member::Chunk(wanted.into()))
+                }
                 Member::Object(name, bytes, content) if merge.object(name.as_str(), bytes) => {
                     objects += 1;
                     visit(Member::Object(name, bytes, content))
@@ -117,6 +129,7 @@ impl Source {
             let summary = ended.map_err(|error| (from, error))?;
             all = Summary {
                 chunks: all.chunks + summary.chunks,
+                chunk_bytes,
                 objects,
                 ..summary
             };
@@ -132,7 +145,7 @@ impl Source {
 }
 
 /// An unnamed file.
-pub(super) fn scratch(config: &Config) -> io::Result<File> {
+fn scratch(config: &Config) -> io::Result<File> {
     tempfile::tempfile_in(super::foreign::scratch(config))
 }
 

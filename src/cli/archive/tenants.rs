@@ -5,13 +5,13 @@ use crate::server::transfer::{INBOX_FLOOR, Tenant, frames};
 use drover_engine::weald::removal::DELETING;
 use drover_engine::weald::transfer::{UNFINISHED, partition_named};
 use drover_engine::{skald, trueseal};
+use drover_import::Scratch;
 use drover_storage::RealmId;
 use drover_storage::archive::{Item, each_item};
 use drover_storage::control::DirectoryKind;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::trueseal::Key;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::FileExt as _;
 
@@ -46,7 +46,7 @@ pub(super) struct Items {
 }
 
 pub(super) struct Sorter {
-    file: BufWriter<File>,
+    file: BufWriter<Scratch>,
     bytes: u64,
     /// The only workspaces that are wanted, if there are any.
     wanted: BTreeSet<RealmId>,
@@ -72,7 +72,7 @@ fn extend(last: Option<&mut Extent>, next: Extent) -> Option<Extent> {
 }
 
 impl Sorter {
-    pub(super) fn new(scratch: File, wanted: BTreeSet<RealmId>) -> Self {
+    pub(super) fn new(scratch: Scratch, wanted: BTreeSet<RealmId>) -> Self {
         Self {
             file: BufWriter::with_capacity(256 << 10, scratch),
             bytes: 0,
@@ -251,7 +251,10 @@ impl Sorter {
     /// Appends an extent to `out`, as a frame.
     pub(super) fn read(&self, extent: Extent, out: &mut Vec<u8>) -> io::Result<()> {
         let mut chunk = vec![0; extent.bytes as usize];
-        self.file.get_ref().read_exact_at(&mut chunk, extent.offset)?;
+        self.file
+            .get_ref()
+            .file()
+            .read_exact_at(&mut chunk, extent.offset)?;
         frames::write(out, &chunk)
     }
 
