@@ -18,6 +18,8 @@ const ENVELOPES: usize = 1_000_000;
 const GROUPS: usize = 50;
 const SIZE_BYTES: usize = 256;
 const TENANT: &str = "tenant.example";
+/// The time for a new relay to finish its own first writes.
+const SETTLE: Duration = Duration::from_secs(1);
 
 /// Fills a workspace with `--envelopes`. Each run exports the relay, adds 1 % to every group, exports an increment, and adds
 /// the workspace to another relay.
@@ -99,7 +101,9 @@ fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<Run
     for (number, group) in groups.into_iter().enumerate() {
         net.add(bench.workspace.connect(&bench.target, number, group)?)?;
     }
-    steady::turn_for(&mut net, &mut load, RAMP)?;
+    // Otherwise the baseline would wait for the disk to write and free the files of the exports.
+    rustix::fs::sync();
+    steady::turn_for(&mut net, &mut load, RAMP.max(SETTLE))?;
     load.latencies.reset();
     steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;
     let alone_ms = load.take_latencies().value_at_quantile(0.99) as f64 / 1e6;
