@@ -15,8 +15,9 @@ use crate::base::output::Output;
 use crate::protocols::weald::inspect::{NO_SUCH, Question};
 use crate::protocols::weald::{blob, workspace};
 use drover_engine::weald::removal;
-use drover_storage::StoreError;
+use drover_engine::weald::transfer::UNFINISHED;
 use drover_storage::control::DirectoryKind;
+use drover_storage::{Partition, StoreError, wait};
 use serde_json::{Value, json};
 use std::io;
 
@@ -232,11 +233,14 @@ fn remove(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
             error.explain(&*store)
         ))
     };
-    if !store
-        .directory(DirectoryKind::Realm)
-        .map_err(failed)?
-        .iter()
-        .any(|entry| entry.realm == realm)
+    let main = Partition::main(realm.clone());
+    let mark = wait(|done| store.get(main, UNFINISHED.into(), done));
+    if !matches!(mark, Ok(Some(_)))
+        && !store
+            .directory(DirectoryKind::Realm)
+            .map_err(failed)?
+            .iter()
+            .any(|entry| entry.realm == realm)
     {
         return Err(Failure::usage("there is no workspace of that name"));
     }

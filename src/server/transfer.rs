@@ -7,12 +7,14 @@
 //! | --- | --- |
 //! | [`export`] | reading one workspace, or what has changed; the time of the last backup |
 //! | [`frames`] | chunks in a file |
+//! | [`incarnations`] | noticing workspaces that were deleted or replaced during an export |
 //! | [`steps`] | receiving tenants, and finishing those that a crash interrupted |
 //! | `target` | holding a realm and writing to it, slowly enough for the other tenants |
 //! | `workspace`, `queues` | checking and writing a workspace; a namespace or an inbox |
 
 pub(crate) mod export;
 pub(crate) mod frames;
+pub(crate) mod incarnations;
 mod queues;
 pub(crate) mod steps;
 mod target;

@@ -2,8 +2,8 @@
 
 use crate::tenants::*;
 use drover_client::trueseal::{Keypair, ReceiveSession};
+use drover_test_support::relay::Relay;
 use drover_wire::hex;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -218,53 +218,23 @@ async fn a_group_that_another_workspace_has_is_refused_by_name() {
     new.refuses(&["import", "--replace-workspace", "a", &archive], 65, &[&group]);
 }
 
-/// The relay is killed once it has begun to write: first a new workspace, then the same over itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workspace_is_whole_or_absent_after_kill_9() {
-    let (old, mut new) = (Site::embedded(), Site::start());
-    let team = Team::found(&old, "a").await;
-    let mut connection = team.connect(&old).await.unwrap();
-    for n in 0..30 {
-        team.send(&mut connection, &n.to_string(), 70_000).await;
-    }
-    let (log, archive) = (team.log(&old).await, old.path("a.tar"));
-    old.relay.command(&["export", "--workspace", "a", &archive]);
-    for how in ["--add", "--replace-workspace=a"] {
-        let mut command = new.relay.prepare(&["import", how, &archive]);
-        let mut import = command
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let is_writing = |site: &Site| {
-            let mut files = std::fs::read_dir(site.path("import.tmp"))
-                .into_iter()
-                .flatten()
-                .flatten();
-            files.any(|file| file.path().extension().is_some_and(|end| end == "whole"))
-        };
-        while !is_writing(&new) && import.try_wait().unwrap().is_none() {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        // Varies where the kill lands.
-        std::thread::sleep(Duration::from_millis(fastrand::u64(..60)));
-        new.relay.kill();
-        let has_finished = import.wait().unwrap().success();
-        new.relay.restart();
-        let is_listed = new
-            .relay
-            .prepare(&["workspace", "show", "a"])
-            .output()
-            .unwrap()
-            .status
-            .success();
-        match is_listed {
-            true => assert_eq!(team.log(&new).await, log),
-            false => assert!(how == "--add" && !has_finished && team.connect(&new).await.is_err()),
-        }
-        if !has_finished {
-            assert!(command.status().unwrap().success());
-        }
-        assert!(team.log(&new).await == log && !is_writing(&new));
+async fn tenants_of_a_protocol_that_is_off_are_added_with_a_warning() {
+    let old = Site::embedded();
+    Home::found(&old, "queued").await;
+    old.push(&Keypair::generate(), "one").await;
+    let (new, archive) = (Relay::start(&[]), old.path("all.tar"));
+    old.relay.command(&["export", &archive]);
+    let mut check = new.prepare(&["import", "--add", "--check", &archive]);
+    check.env("DROVER_SKALD", "on");
+    for (mut command, warnings) in [
+        (check, [false, true]),
+        (new.prepare(&["import", "--add", &archive]), [true; 2]),
+    ] {
+        let done = command.output().unwrap();
+        let said = String::from_utf8_lossy(&done.stderr);
+        let warned =
+            ["namespace(s)", "inbox(es)"].map(|what| said.contains(&format!("1 {what} will not be served")));
+        assert!(done.status.success() && warned == warnings, "{done:?}");
     }
 }

@@ -4,6 +4,7 @@
 mod adding;
 mod chains;
 mod increments;
+mod interrupted;
 mod refusals;
 #[cfg(feature = "sqlite")]
 mod sqlite;

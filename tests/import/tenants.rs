@@ -20,7 +20,7 @@ pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
 pub(crate) struct Site {
     pub(crate) relay: Relay,
     pub(crate) trueseal: RelayAddress,
-    _store: Option<TempDir>,
+    store: Option<TempDir>,
 }
 
 impl Site {
@@ -37,7 +37,7 @@ impl Site {
             ("WEALD_RELAY_HOSTNAME", "old.example"),
         ]);
         Self {
-            _store: Some(store),
+            store: Some(store),
             ..site
         }
     }
@@ -47,6 +47,11 @@ impl Site {
         let pid = rustix::process::Pid::from_child(&self.relay.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
         self.relay.child.wait().unwrap();
+    }
+
+    /// The folder of a store that [`Self::embedded`] has made.
+    pub(crate) fn store(&self) -> &std::path::Path {
+        self.store.as_ref().unwrap().path()
     }
 
     fn with(settings: &[(&str, &str)]) -> Self {
@@ -70,7 +75,7 @@ impl Site {
         let port = |address: &str| address.rsplit(':').next().unwrap().parse().unwrap();
         Self {
             relay: Relay::start(&[&usual, settings].concat()),
-            _store: None,
+            store: None,
             trueseal: RelayAddress {
                 key: key.public(),
                 host: "127.0.0.1".into(),

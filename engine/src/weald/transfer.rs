@@ -6,10 +6,11 @@ use super::directory::Directory;
 use super::drops::anchors_partition;
 use super::records::{self, WakeRow};
 use super::stored::Pending;
-use super::{RealmState, Weald};
+use super::tenant::{State, Terms};
+use super::{RealmState, Weald, removal};
 use crate::core::{Effects, Held, Placement};
 use drover_storage::archive::Selection;
-use drover_storage::control::{DirectoryEntry, DirectoryKey, DirectoryKind, Names};
+use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names};
 use drover_storage::stream::{Kind, Stream};
 use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::{GroupId, Token};
@@ -19,6 +20,8 @@ use std::sync::Arc;
 pub const UNFINISHED: &[u8] = b"importing";
 /// A record of the main partition: the lowest number for a new envelope, as 8 bytes big-endian.
 pub const FIRST_SEQ: &[u8] = b"first-seq";
+/// A record of the main partition, whose value is random and never changes.
+pub const SALT: &[u8] = records::SALT;
 
 /// The partition with the totals of its usage.
 pub const TOTALS_PART: &str = "\ttotals";
@@ -87,6 +90,21 @@ pub fn select(store: &dyn Store, realm: &RealmId) -> Result<Selection, StoreErro
 /// The streams of a group.
 pub fn streams_of(group: [u8; 32]) -> [Stream; 2] {
     [Kind::ENVELOPES, Kind::HANDSHAKES].map(|kind| Stream { kind, key: group })
+}
+
+/// The commit, in the main partition, that turns an unfinished workspace into one that is being deleted.
+pub fn abandonment(realm: &RealmId) -> ControlBatch {
+    let terms = Terms {
+        state: State::Deleting,
+        ..Terms::default()
+    };
+    let mut batch = removal::mark(realm);
+    // Without a salt, which it may not have yet, it would not be loaded.
+    batch.writes = vec![terms.record(), records::put_raw(SALT.to_vec(), vec![0; 32])];
+    batch
+        .writes
+        .extend([UNFINISHED, records::HANDOFF].map(|key| records::remove(key.to_vec())));
+    batch
 }
 
 /// Tells the directory of a workspace that was written with these names.

@@ -10,11 +10,13 @@ use crate::base::failure::Failure;
 use crate::cli::remote::{ask_patiently_as_operator, refuse_a_stray_store, unexpected};
 use crate::protocols::weald::inspect::NO_SUCH;
 use crate::server::snapshot::EXPORT_FOLDER;
+use crate::server::transfer::describe;
 use crate::server::transfer::export::{CHUNKS_FILE, PREVIOUS_FILE, STATE_FILE};
 use crate::server::transfer::frames::Frames;
-use drover_storage::Store;
+use crate::server::transfer::incarnations::Incarnations;
 use drover_storage::archive::Source;
 use drover_storage::embedded::{Embedded, OpenError};
+use drover_storage::{RealmId, Store, StoreError};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -56,25 +58,93 @@ pub(super) enum Records<'a> {
     NoSuchWorkspace,
 }
 
-/// The part of a store that a running relay is asked for.
-pub(super) struct Part<'a> {
-    pub(super) workspace: Option<&'a str>,
-    /// The encoding of the state that it follows.
-    pub(super) previous: &'a [u8],
+/// What must still hold when an export has read its last object.
+pub(super) enum Watch {
+    /// No relay was running.
+    Nothing,
+    /// These workspaces of a snapshot are not deleted.
+    Objects(Incarnations),
+    /// No workspace is deleted, replaced or added.
+    Everything(Incarnations),
 }
 
-/// Calls `reader` with the store. If a running relay has locked that, it gets the `part` that the relay has read, or
-/// without one a snapshot.
+impl Watch {
+    /// Fails if a workspace may be incomplete in the archive.
+    pub(super) fn check(
+        &self,
+        config: &Config,
+        workspace: Option<&RealmId>,
+        has_objects: bool,
+    ) -> Result<(), Failure> {
+        let before = match self {
+            Self::Objects(before) if has_objects && !before.is_empty() => before,
+            Self::Everything(before) => before,
+            _ => return Ok(()),
+        };
+        let now = match read(config)? {
+            Reading::Frozen(store) | Reading::Live(store) => {
+                Some(Incarnations::read(&*store, workspace).map_err(|error| unreadable(&*store, error))?)
+            }
+            Reading::Locked => ask_for_incarnations(config, workspace)?,
+        };
+        let found = now.as_ref().and_then(|now| match self {
+            Self::Objects(_) => before.deleted(now),
+            _ => before.changed(now),
+        });
+        found.map_or(Ok(()), |name| {
+            Err(Failure::unavailable(format!(
+                "{} was deleted or imported during the export, and could be incomplete in it. Export again",
+                describe(&RealmId(name.into()))
+            )))
+        })
+    }
+}
+
+fn unreadable(store: &dyn Store, error: StoreError) -> Failure {
+    Failure::unavailable(format!("cannot read the relay's data: {}", error.explain(store)))
+}
+
+/// The name that the relay's routes take.
+pub(super) fn name(realm: &RealmId) -> &str {
+    realm.0.strip_prefix("ws:").unwrap_or(&realm.0)
+}
+
+/// `None` from a relay of an earlier release, which deletes and replaces nothing while it runs.
+fn ask_for_incarnations(
+    config: &Config,
+    workspace: Option<&RealmId>,
+) -> Result<Option<Incarnations>, Failure> {
+    #[derive(serde::Deserialize)]
+    struct Answer {
+        incarnations: Incarnations,
+    }
+    let body = serde_json::json!({ "workspace": workspace.map(name), "incarnations": true }).to_string();
+    let answer = ask_patiently_as_operator(config, "POST", "/export", &body, SNAPSHOT_TIMEOUT)?;
+    match (answer.status, serde_json::from_str(&answer.body)) {
+        (200, Ok(Answer { incarnations })) => Ok(Some(incarnations)),
+        (404, _) => Ok(None),
+        _ => Err(unexpected(&answer)),
+    }
+}
+
+/// Calls `reader` with the store. If a running relay has locked that, and `previous` has the encoding of a state, it gets what
+/// the relay has read since that, and otherwise a snapshot.
 pub(super) fn read_consistently<T>(
     config: &Config,
-    part: Option<Part<'_>>,
+    workspace: Option<&RealmId>,
+    previous: Option<&[u8]>,
     reader: impl FnOnce(Records<'_>) -> T,
-) -> Result<T, Failure> {
+) -> Result<(T, Watch), Failure> {
     match read(config)? {
-        Reading::Frozen(store) => Ok(reader(Records::Store(&*store, Source::Frozen))),
+        Reading::Frozen(store) => Ok((reader(Records::Store(&*store, Source::Frozen)), Watch::Nothing)),
         Reading::Live(store) => {
             let scratch = tempfile::tempfile().map_err(failed)?;
-            Ok(reader(Records::Store(&*store, Source::Live(scratch))))
+            let before =
+                Incarnations::read(&*store, workspace).map_err(|error| unreadable(&*store, error))?;
+            Ok((
+                reader(Records::Store(&*store, Source::Live(scratch))),
+                Watch::Everything(before),
+            ))
         }
         Reading::Locked => {
             // One export at a time, so each can remove what a killed one left.
@@ -84,9 +154,20 @@ pub(super) fn read_consistently<T>(
             let folder = std::path::absolute(config.data_dir().join(EXPORT_FOLDER)).map_err(failed)?;
             let _ = fs::remove_dir_all(&folder);
             crate::server::preflight::check_owner(&folder, rustix::fs::Access::WRITE_OK, 2)?;
-            let read = match part {
-                Some(part) => read_part(config, &part, &folder).map(reader),
-                None => snapshot(config, &folder).map(|store| reader(Records::Store(&store, Source::Frozen))),
+            let read = match previous {
+                Some(previous) => {
+                    let watch =
+                        ask_for_incarnations(config, workspace)?.map_or(Watch::Nothing, Watch::Everything);
+                    read_part(config, workspace, previous, &folder).map(|records| (reader(records), watch))
+                }
+                None => snapshot(config, &folder).and_then(|store| {
+                    let before =
+                        Incarnations::with_objects(&store).map_err(|error| unreadable(&store, error))?;
+                    Ok((
+                        reader(Records::Store(&store, Source::Frozen)),
+                        Watch::Objects(before),
+                    ))
+                }),
             };
             let _ = fs::remove_dir_all(&folder);
             read
@@ -98,13 +179,18 @@ fn failed(error: io::Error) -> Failure {
     Failure::unavailable(format!("no scratch space for the export: {error}"))
 }
 
-fn read_part<'a>(config: &Config, part: &Part<'_>, folder: &Path) -> Result<Records<'a>, Failure> {
+fn read_part<'a>(
+    config: &Config,
+    workspace: Option<&RealmId>,
+    state: &[u8],
+    folder: &Path,
+) -> Result<Records<'a>, Failure> {
     let previous = config.data_dir().join(PREVIOUS_FILE);
     let _ = fs::remove_file(&previous);
-    fs::write(&previous, part.previous).map_err(failed)?;
+    fs::write(&previous, state).map_err(failed)?;
     // The relay must be able to read what root has written.
     fs::set_permissions(&previous, fs::Permissions::from_mode(0o644)).map_err(failed)?;
-    let body = serde_json::json!({ "workspace": part.workspace }).to_string();
+    let body = serde_json::json!({ "workspace": workspace.map(name) }).to_string();
     let answer = ask_patiently_as_operator(config, "POST", "/export", &body, SNAPSHOT_TIMEOUT);
     let _ = fs::remove_file(previous);
     let answer = answer?;

@@ -1,11 +1,11 @@
 //! `drover export`. The records are read before the objects, so the archive has every object that they claim, unless it
-//! is deleted meanwhile or `--database-only` is given.
+//! is collected meanwhile or `--database-only` is given. The export fails if a workspace could be incomplete.
 //!
 //! A file is written under a hidden name, read back and verified, and only then renamed, so a failed export never
 //! replaces a good one. An archive for S3 is verified in a temporary file before the upload. Output to a pipe or device
 //! is not verified.
 
-use super::database::{self, Part, Records};
+use super::database::{self, Records, name};
 use super::reader::{self, Member};
 use super::source::{fetch, unusable};
 use super::writer::Writer;
@@ -68,10 +68,6 @@ struct Previous {
     id: Option<String>,
     state: State,
     encoded: Vec<u8>,
-}
-
-fn name(realm: &RealmId) -> &str {
-    realm.0.strip_prefix("ws:").unwrap_or(&realm.0)
 }
 
 impl Previous {
@@ -293,15 +289,12 @@ impl Export<'_> {
         Ok(objects)
     }
 
-    /// The outer error is one of opening the stores.
+    /// The outer error is one of opening the stores, or a workspace that may be incomplete.
     fn members(&self, destination: &mut dyn Write) -> Result<io::Result<()>, Failure> {
         let mut archive = Writer::new(BufWriter::with_capacity(256 << 10, destination));
         let (previous, workspace) = (&self.previous, self.workspace.as_ref());
-        let part = (previous.id.is_some() || workspace.is_some()).then(|| Part {
-            workspace: workspace.map(name),
-            previous: &previous.encoded,
-        });
-        let (objects, state) = database::read_consistently(self.config, part, |records| {
+        let since = (previous.id.is_some() || workspace.is_some()).then_some(&previous.encoded[..]);
+        let (read, watch) = database::read_consistently(self.config, workspace, since, |records| {
             // Only once the store is found, because this creates the default blob folder.
             let objects = (!self.database_only)
                 .then(|| self.objects(&records))
@@ -318,13 +311,18 @@ impl Export<'_> {
                 .transpose()
                 .ok_or_else(|| Failure::usage("there is no workspace of that name"))?;
             Ok::<_, Failure>((objects, state))
-        })??;
-        Ok(state.and_then(|mut state| {
-            if let Some(objects) = objects {
-                self.add_objects(&objects, &mut state, &mut archive)?;
+        })?;
+        let (objects, state) = read?;
+        let state = state.and_then(|mut state| {
+            if let Some(objects) = &objects {
+                self.add_objects(objects, &mut state, &mut archive)?;
             }
-            archive.finish(previous.id.as_deref(), workspace.map(name), Some(&state))
-        }))
+            Ok(state)
+        });
+        if state.is_ok() {
+            watch.check(self.config, workspace, objects.is_some())?;
+        }
+        Ok(state.and_then(|state| archive.finish(previous.id.as_deref(), workspace.map(name), Some(&state))))
     }
 
     /// Adds the new objects, and notes all in `state`. Leaves out unfinished uploads, and objects that the collector

@@ -5,6 +5,7 @@ use crate::base::http::body::{Body, Refusal};
 use crate::protocols::weald::inspect::NO_SUCH;
 use crate::protocols::weald::workspace;
 use crate::server::running::Running;
+use crate::server::transfer::incarnations::Incarnations;
 use crate::server::transfer::steps::{self, Action, Ended, Receiver, Step};
 use crate::server::transfer::{Problem, Tenant, export};
 use axum::Json;
@@ -12,6 +13,8 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use drover_engine::weald::transfer::UNFINISHED;
+use drover_storage::{Partition, RealmId, wait};
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{self, StreamExt as _};
 use serde::Deserialize;
@@ -41,13 +44,21 @@ impl Adding {
     }
 }
 
-/// `{"workspace": …}`: reads the store, or one workspace, into the export's folder.
+/// `{"workspace": …}`: reads the store, or one workspace, into the export's folder. With `"incarnations": true`, only
+/// answers with its [`Incarnations`].
 pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> Result<Response, Refusal> {
-    let body = Body::parse(&body, &["workspace"])?;
+    let body = Body::parse(&body, &["workspace", "incarnations"])?;
     let name: Option<String> = body.optional("workspace", "a string")?;
     let realm = name.as_deref().map(workspace::realm).transpose();
     let realm = realm.map_err(|cause| body.refuse(cause))?;
     let running = surface.running.clone();
+    if body.optional("incarnations", "a boolean")? == Some(true) {
+        let read = tokio::task::spawn_blocking(move || Incarnations::read(&*running.store, realm.as_ref()));
+        return match read.await {
+            Ok(Ok(all)) => Ok(body.reply(json!({ "incarnations": all })).into_response()),
+            _ => Err((StatusCode::CONFLICT, "the store did not answer\n".into())),
+        };
+    }
     let Ok(permit) = running.copying.clone().try_lock_owned() else {
         return Err((StatusCode::CONFLICT, "a copy is being made\n".into()));
     };
@@ -143,7 +154,7 @@ fn with_receiver<T: Send + 'static>(
 }
 
 async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
-    if !matches!(step.action, Action::Add | Action::Wait) {
+    if !matches!(step.action, Action::Add | Action::Wait | Action::Abandon) {
         let ended = with_receiver(running, adding, move |receiver| receiver.run(&step)).await;
         return ended.map_or_else(|_| failed("the step ended early"), Some);
     }
@@ -180,6 +191,23 @@ async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
         all.remove(&realm);
     }
     outcome
+}
+
+/// If an import has left a workspace of this node unfinished, lists it as being deleted. Fails while one is writing it.
+pub(super) async fn abandon(surface: &Surface, realm: &RealmId) -> Result<(), Refusal> {
+    let (store, main) = (surface.running.store.clone(), Partition::main(realm.clone()));
+    let mark = tokio::task::spawn_blocking(move || wait(|done| store.get(main, UNFINISHED.into(), done)));
+    if matches!(mark.await, Ok(Ok(None))) {
+        return Ok(());
+    }
+    let step = Step::new(realm, Action::Abandon, &[]);
+    match here(surface.running.clone(), surface.adding.clone(), step).await {
+        Some(Ok(())) => Ok(()),
+        Some(Err(Problem::Failed(cause) | Problem::Refused(cause))) => {
+            Err((StatusCode::SERVICE_UNAVAILABLE, format!("{cause}\n")))
+        }
+        _ => Err((StatusCode::SERVICE_UNAVAILABLE, "no database\n".into())),
+    }
 }
 
 /// Finishes the workspaces whose import a crash interrupted, and from then on removes what killed commands leave.

@@ -164,6 +164,9 @@ async fn delete(
     if let Some(why) = surface.running.why_no_deletion() {
         return Err((StatusCode::CONFLICT, format!("{why}\n")));
     }
+    if let Ok(realm) = workspace::realm(&name) {
+        super::transfer::abandon(&surface, &realm).await?;
+    }
     Ok((
         StatusCode::ACCEPTED,
         order(&surface.running, &name, Order::Delete).await?,

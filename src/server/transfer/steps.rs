@@ -13,6 +13,7 @@ use crate::server::running::Running;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use drover_engine::weald::removal::is_placeholder;
+use drover_import::Scratch;
 use drover_storage::archive::Item;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind};
 use drover_storage::folder::sync_if_supported;
@@ -45,6 +46,9 @@ pub(crate) enum Action {
     Wait,
     /// From one owner to another: a placeholder gives up the groups in the data.
     Reclaim,
+    /// From the route that deletes a workspace: gives up one that is unfinished.
+    #[serde(skip)]
+    Abandon,
 }
 
 /// One step, as JSON in a request.
@@ -114,7 +118,7 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Runs a step. The caller must not run two `Add` steps of one realm at once.
+    /// Runs a step. The caller must not run two `Add` or `Abandon` steps of one realm at once.
     pub(crate) fn run(&self, step: &Step) -> Result<(), Problem> {
         if self.running.is_some_and(|running| !running.writes()) {
             return Err(Problem::Refused("the relay is read-only".into()));
@@ -139,6 +143,7 @@ impl<'a> Receiver<'a> {
                 sync_if_supported(&self.folder)?;
                 self.add_workspace(target, &whole, step.replace)
             }
+            (Action::Abandon, Some(Tenant::Workspace)) => workspace::abandon(target),
             (Action::Add, Some(Tenant::Namespace)) => {
                 queues::add_namespace(target, &self.frames(step, data)?)
             }
@@ -209,9 +214,10 @@ impl<'a> Receiver<'a> {
             }
         };
         let unheld = Target::new(self.store, self.running, target.realm.clone())?;
+        let is_gentle = target.pauses > 0;
         let added = workspace::add(target, &Frames::File(File::open(path)?), replaces, &reclaim);
         if added.is_ok() || workspace::mark(&unheld) == Ok(None) {
-            fs::remove_file(path)?;
+            remove(path, is_gentle)?;
         }
         added
     }
@@ -269,9 +275,18 @@ pub(in crate::server) fn remove_abandoned(data_dir: &Path) {
         if path.extension().is_some_and(|end| end == "part")
             && matches!(idle, Ok(Ok(idle)) if idle > ABANDONED)
         {
-            let _ = fs::remove_file(path);
+            let _ = remove(&path, true);
         }
     }
+}
+
+/// Removes a file. Its blocks are freed afterwards, so a crash cannot leave a part of it.
+fn remove(path: &Path, is_gentle: bool) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    fs::remove_file(path)?;
+    sync_if_supported(&path.with_file_name("."))?;
+    drop(Scratch::of(file, is_gentle));
+    Ok(())
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {

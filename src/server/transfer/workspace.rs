@@ -11,7 +11,7 @@ use bytes::Bytes;
 use drover_engine::weald::bootstrap::{FIRST_WORKSPACE, realm_key};
 use drover_engine::weald::removal::{DELETING, is_placeholder};
 use drover_engine::weald::transfer::{
-    FIRST_SEQ, TOTALS_PART, UNFINISHED, announce, partition_named, select, streams_of,
+    FIRST_SEQ, TOTALS_PART, UNFINISHED, abandonment, announce, partition_named, select, streams_of,
 };
 use drover_storage::archive::Item;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Write};
@@ -200,6 +200,18 @@ pub(super) fn add(
         }
     }
     written
+}
+
+/// If the workspace is unfinished, lists it as being deleted.
+pub(super) fn abandon(mut target: Target<'_>) -> Result<(), Problem> {
+    let Some(running) = mark(&target)?.and(target.running) else {
+        return Ok(());
+    };
+    target.hold(Tenant::Workspace)?;
+    target.commit(target.main(), abandonment(&target.realm))?;
+    select(target.store, &target.realm)
+        .and_then(|all| announce(&running.directory, target.store, &target.realm, &all.names))
+        .map_err(|error| target.failed(error))
 }
 
 fn put(key: &[u8], value: Option<&[u8]>) -> Write {

@@ -1,0 +1,93 @@
+//! Notices the workspaces that were deleted, replaced or added while an export read them. An export reads a workspace's parts
+//! at different times, so it could hold some of one incarnation and some of another, or none.
+
+use drover_engine::weald::blob::ledger_prefixes;
+use drover_engine::weald::bootstrap::realm_key;
+use drover_engine::weald::removal::DELETING;
+use drover_engine::weald::transfer::{FIRST_SEQ, SALT};
+use drover_storage::control::Names;
+use drover_storage::{Partition, RealmId, Store, StoreError, wait};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// What only the creation, import or deletion of a workspace changes.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Incarnation {
+    /// A hash of its salt.
+    created: String,
+    /// A hash of the number that each import raises.
+    imported: Option<String>,
+    deleting: bool,
+}
+
+/// The listed workspaces, by the name of their realm.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Incarnations(BTreeMap<String, Incarnation>);
+
+impl Incarnations {
+    /// Those of all workspaces, or of one. Blocks.
+    pub(crate) fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Self, StoreError> {
+        let entries = match workspace {
+            Some(realm) => Vec::from_iter(
+                wait(|done| store.lookup(vec![realm_key(realm)], done))?
+                    .pop()
+                    .flatten(),
+            ),
+            None => wait(|done| store.names(Names::Realms, done))?,
+        };
+        let mut all = BTreeMap::new();
+        for entry in entries {
+            let hash = |key: &[u8]| {
+                let value = wait(|done| store.get(Partition::main(entry.realm.clone()), key.into(), done))?;
+                Ok::<_, StoreError>(value.map(|value| blake3::hash(&value).to_hex()[..16].to_owned()))
+            };
+            let incarnation = Incarnation {
+                created: hash(SALT)?.unwrap_or_default(),
+                imported: hash(FIRST_SEQ)?,
+                deleting: entry.value == DELETING,
+            };
+            all.insert(entry.realm.0.to_string(), incarnation);
+        }
+        Ok(Self(all))
+    }
+
+    /// Those in a snapshot that have objects. Their records are from one moment, but a deletion can still take the objects.
+    pub(crate) fn with_objects(snapshot: &dyn Store) -> Result<Self, StoreError> {
+        let mut kept = BTreeMap::new();
+        for (name, incarnation) in Self::read(snapshot, None)?.0 {
+            let (main, mut has_objects) = (Partition::main(RealmId(name.as_str().into())), false);
+            for prefix in ledger_prefixes(&main) {
+                let page = wait(|done| snapshot.scan(main.clone(), prefix.to_vec(), 1, done))?;
+                has_objects |= page.first().is_some_and(|(key, _)| key.starts_with(prefix));
+            }
+            if has_objects && !incarnation.deleting {
+                kept.insert(name, incarnation);
+            }
+        }
+        Ok(Self(kept))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// One of these whose deletion has begun by the time of `later`.
+    pub(crate) fn deleted<'a>(&'a self, later: &Self) -> Option<&'a str> {
+        let is_gone = |(name, was): &(&String, &Incarnation)| {
+            (later.0.get(*name)).is_none_or(|is| is.deleting || is.created != was.created)
+        };
+        self.0.iter().find(is_gone).map(|(name, _)| &**name)
+    }
+
+    /// A workspace that was deleted, replaced or added by the time of `later`. One that is merely new does not count: it was
+    /// whole from its first commit.
+    pub(crate) fn changed<'a>(&'a self, later: &'a Self) -> Option<&'a str> {
+        let known = self
+            .0
+            .iter()
+            .filter(|(name, was)| later.0.get(*name) != Some(*was));
+        let new = later.0.iter().filter(|(name, _)| !self.0.contains_key(*name));
+        let new = new.filter(|(_, is)| is.deleting || is.imported.is_some());
+        known.chain(new).next().map(|(name, _)| &**name)
+    }
+}

@@ -1,0 +1,165 @@
+//! Imports that do not finish, and exports whose workspaces change meanwhile.
+
+use crate::tenants::*;
+use drover_engine::weald::bootstrap::realm_key;
+use drover_engine::weald::transfer::{SALT, UNFINISHED};
+use drover_import::sample::Sample;
+use drover_storage::control::{ControlBatch, Write};
+use drover_storage::embedded::Embedded;
+use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
+use std::io::Read as _;
+use std::process::Stdio;
+use std::time::Duration;
+
+/// The relay is killed once it has written a part: first a new workspace, then the same over itself.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workspace_is_whole_or_absent_after_kill_9() {
+    let (old, mut new) = (Site::embedded(), Site::start());
+    let team = Team::found(&old, "a").await;
+    let mut connection = team.connect(&old).await.unwrap();
+    for n in 0..30 {
+        team.send(&mut connection, &n.to_string(), 70_000).await;
+    }
+    let (log, archive) = (team.log(&old).await, old.path("a.tar"));
+    old.relay.command(&["export", "--workspace", "a", &archive]);
+    for how in ["--add", "--replace-workspace=a"] {
+        let syncs = |site: &Site| site.relay.metric("drover_store_sync_seconds_count");
+        let before = syncs(&new);
+        let mut command = new.relay.prepare(&["import", how, &archive]);
+        let mut import = command
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let is_writing = |site: &Site| {
+            let mut files = std::fs::read_dir(site.path("import.tmp"))
+                .into_iter()
+                .flatten()
+                .flatten();
+            files.any(|file| file.path().extension().is_some_and(|end| end == "whole"))
+        };
+        // A database has no such count, so there the kill comes at the first write.
+        let has_written = |site: &Site| site.relay.database.is_some() || syncs(site) >= before + 5;
+        while !(is_writing(&new) && has_written(&new)) && import.try_wait().unwrap().is_none() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        new.relay.kill();
+        let has_finished = import.wait().unwrap().success();
+        new.relay.restart();
+        let is_listed = new
+            .relay
+            .prepare(&["workspace", "show", "a"])
+            .output()
+            .unwrap()
+            .status
+            .success();
+        match is_listed {
+            true => assert_eq!(team.log(&new).await, log),
+            false => assert!(how == "--add" && !has_finished && team.connect(&new).await.is_err()),
+        }
+        if !has_finished {
+            assert!(command.status().unwrap().success());
+        }
+        assert!(team.log(&new).await == log && !is_writing(&new));
+    }
+}
+
+/// Deletes a workspace of the running relay, and waits until it is gone.
+async fn delete(site: &Site, name: &str) {
+    site.relay.command(&["workspace", "delete", name, "--yes"]);
+    let mut show = site.relay.prepare(&["workspace", "show", name]);
+    soon(async {
+        while !String::from_utf8_lossy(&show.output().unwrap().stderr).contains("no workspace") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+}
+
+/// The store is put in the state that a node finds when it takes over from one that was killed during an import.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unfinished_workspace_can_be_deleted() {
+    let mut site = Site::embedded();
+    let (team, archive) = (Team::found(&site, "a").await, site.path("a.tar"));
+    team.say(&site, "a secret of a").await;
+    let log = team.log(&site).await;
+    site.relay.command(&["export", "--workspace", "a", &archive]);
+    for is_running in [true, false] {
+        let object = put_object(&site, "a", 1);
+        site.stop();
+        let (store, realm) = (Embedded::open(site.store()).unwrap(), RealmId("ws:a".into()));
+        let writes = [(UNFINISHED, Some(bytes::Bytes::new())), (SALT, None)];
+        let batch = ControlBatch {
+            writes: writes
+                .map(|(key, value)| Write {
+                    key: key.into(),
+                    value,
+                })
+                .into(),
+            directory: vec![(realm_key(&realm), None)],
+            ..ControlBatch::default()
+        };
+        wait(|done| store.commit(Partition::main(realm), Generation::FIRST, batch, done)).unwrap();
+        drop(store);
+        if !is_running {
+            site.relay.command(&["workspace", "remove", "a", "--yes"]);
+        }
+        site.relay.restart();
+        if is_running {
+            delete(&site, "a").await;
+        }
+        site.relay.command(&["export", &site.path("all.tar")]);
+        let all = String::from_utf8_lossy(&std::fs::read(site.path("all.tar")).unwrap()).into_owned();
+        assert!(!all.contains("ws:a") && !all.contains("a secret of a") && !has_file(&site, &object));
+        site.relay.command(&["import", "--add", &archive]);
+        assert_eq!(team.log(&site).await, log);
+    }
+}
+
+/// Each export is held in the middle of an object, by a pipe that nobody reads.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_fails_if_a_workspace_could_be_incomplete_in_it() {
+    let site = Site::embedded();
+    let [old, empty, piped] = ["old.tar", "empty.tar", "piped.tar"].map(|name| site.path(name));
+    site.relay.command(&["export", &empty]);
+    std::fs::write(&old, crate::wealdrelay::backup(&Sample::new(2, 3))).unwrap();
+    site.relay.command(&["import", "--add", &old]);
+    std::fs::write(site.path(&put_object(&site, "t0.example", 1)), vec![1; 4 << 20]).unwrap();
+    let (one, since) = (["--workspace", "t0.example"], ["--since", &empty]);
+    for (options, change, fails) in [
+        (&one[..], "replace t1.example", false),
+        (&one, "replace t0.example", true),
+        (&since, "new t2.example", false),
+        (&[], "delete t1.example", true),
+        (&since, "replace t1.example", true),
+        (&since, "delete t0.example", true),
+    ] {
+        let mut command = site.relay.prepare(&[&["export", "-"][..], options].concat());
+        let mut export = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut start = [0];
+        export.stdout.as_mut().unwrap().read_exact(&mut start).unwrap();
+        let (action, name) = change.split_once(' ').unwrap();
+        match action {
+            "replace" => drop(site.relay.command(&["import", "--replace-workspace", name, &old])),
+            "new" => drop(site.relay.command(&["workspace", "new", name])),
+            _ => delete(&site, name).await,
+        }
+        let done = export.wait_with_output().unwrap();
+        let said = String::from_utf8_lossy(&done.stderr);
+        if fails {
+            let cause = format!("workspace {name} was deleted or imported during the export");
+            assert!(
+                done.status.code() == Some(69) && said.contains(&cause),
+                "{change}: {said}"
+            );
+            std::fs::write(&piped, [&start[..], &done.stdout].concat()).unwrap();
+            site.refuses(&["import", "--check", &piped], 65, &["manifest.json is missing"]);
+        } else {
+            assert!(done.status.success(), "{change}: {said}");
+        }
+    }
+}
