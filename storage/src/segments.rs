@@ -25,6 +25,7 @@
 //! | `listing` | heads and listings of streams |
 //! | `maintenance` | the background thread: preallocation, sealing, scheduling of compactions |
 //! | `compact` | reclaiming the space of deleted records |
+//! | `release` | freeing the files of replaced segments |
 //! | `erase` | removing every deleted record from the files |
 //! | `rewrite` | writing the segments of a compaction or import |
 //! | `snapshot` | point-in-time copies of a log in use |
@@ -48,6 +49,7 @@ mod manifest_store;
 mod ranges;
 mod reader;
 mod recover;
+mod release;
 pub(crate) mod renames;
 mod rewrite;
 pub(crate) mod salvage;

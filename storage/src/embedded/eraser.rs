@@ -93,7 +93,10 @@ fn pass(parts: &Mutex<Parts>) -> Result<(), StoreError> {
         return Err(StoreError::NotCommitted);
     }
     let group = parts.control.rewrite(parts.rewritten_at).map_err(|error| {
-        tracing::error!(%error, "deleted records could not be erased from the control store");
+        match error.kind() {
+            io::ErrorKind::ResourceBusy => tracing::info!(reason = %error, "erasure is put off"),
+            _ => tracing::error!(%error, "deleted records could not be erased from the control store"),
+        }
         StoreError::NotCommitted
     })?;
     parts.rewritten_at = Some(group);

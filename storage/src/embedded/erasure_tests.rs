@@ -1,6 +1,6 @@
 //! Erasure from the files of a whole store.
 
-use super::{CONTROL, Embedded, format};
+use super::{CONTROL, Embedded, LOG, format};
 use crate::contract::{outcomes, part, queue, realm, sample, wait};
 use crate::control::{ControlBatch, Outcome, Write};
 use crate::stream::Delete;
@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
+use tracing::span;
 
 fn open(folder: &Path) -> Embedded {
     Embedded::open_with(folder, 0, 64 << 10).expect("opens")
@@ -126,6 +127,51 @@ fn commits_during_a_rewrite_are_kept() {
     }
 }
 
+/// Panics when an error is logged.
+struct NoErrors;
+
+impl tracing::Subscriber for NoErrors {
+    fn event(&self, event: &tracing::Event<'_>) {
+        assert_ne!(*event.metadata().level(), tracing::Level::ERROR, "{event:?}");
+    }
+    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
+        true
+    }
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
+#[test]
+fn a_replaced_segment_is_cut_down_unless_a_snapshot_or_a_hard_link_has_it() {
+    for holder in ["nobody", "snapshot", "link"] {
+        let folder = tempfile::tempdir().expect("temporary folder");
+        let path = folder.path().join("store");
+        let store = open(&path);
+        deleted_data(&store, &path);
+        let entries = fs::read_dir(path.join(LOG)).expect("lists").flatten();
+        let segments = entries.map(|entry| entry.path());
+        let first = segments.filter(|it| it.extension() == Some("seg".as_ref())).min();
+        let first = first.expect("has a segment");
+        let file = File::open(&first).expect("opens");
+        let _snapshot = (holder == "snapshot").then(|| store.snapshot().expect("is open"));
+        if holder == "link" {
+            fs::hard_link(&first, folder.path().join("link")).expect("links");
+        }
+        let _ = store.erase();
+        let is_empty = file.metadata().expect("is open").len() == 0;
+        assert_eq!(
+            (first.exists(), is_empty),
+            (false, holder == "nobody"),
+            "{holder}"
+        );
+    }
+}
+
 #[test]
 fn a_rewrite_waits_for_a_snapshot_and_skips_an_unchanged_database() {
     let folder = tempfile::tempdir().expect("temporary folder");
@@ -136,7 +182,8 @@ fn a_rewrite_waits_for_a_snapshot_and_skips_an_unchanged_database() {
     let store = open(&path);
     let data = deleted_data(&store, &path);
     let snapshot = store.snapshot().expect("is open");
-    assert_eq!(store.erase(), Err(StoreError::NotCommitted));
+    let erased = tracing::subscriber::with_default(NoErrors, || store.erase());
+    assert_eq!(erased, Err(StoreError::NotCommitted));
     assert_eq!(
         snapshot.copy(&folder.path().join("copy")).expect("copies").damage,
         []

@@ -98,7 +98,10 @@ fn last_group(tables: &Tables, store: &[u8; 16]) -> io::Result<u64> {
 fn refuse_during_snapshot(tables: &Tables) -> io::Result<()> {
     match Arc::strong_count(&tables.opening) {
         1 => Ok(()),
-        _ => Err(io::Error::other("a snapshot of the store is being copied")),
+        _ => Err(io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            "a snapshot of the store is being copied",
+        )),
     }
 }
 

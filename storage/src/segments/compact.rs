@@ -338,7 +338,7 @@ fn pause(core: &Arc<Core>, began: Instant) -> Result<(), Stopped> {
     }
 }
 
-fn throttle(core: &Arc<Core>, began: Instant) {
+pub(super) fn throttle(core: &Arc<Core>, began: Instant) {
     let pause = (began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
     maintenance::run_urgent_tasks(core);
     if !core.tasks_closed() {

@@ -6,7 +6,7 @@ use crate::folder::{self, Anchor};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
@@ -50,6 +50,10 @@ pub(crate) trait DiskFile: Send + Sync {
     fn reserve(&self, bytes: u64) -> io::Result<()>;
     /// Opens the file again, for writes that bypass the page cache. Their offset, length and memory must be aligned.
     fn direct(&self) -> io::Result<Arc<dyn DiskFile>>;
+    /// Whether the file is known to have no name left, not even a hard link.
+    fn is_unlinked(&self) -> bool {
+        false
+    }
 }
 
 /// The real file system.
@@ -145,6 +149,10 @@ impl DiskFile for File {
 
     fn set_length(&self, bytes: u64) -> io::Result<()> {
         self.set_len(bytes)
+    }
+
+    fn is_unlinked(&self) -> bool {
+        self.metadata().is_ok_and(|file| file.nlink() == 0)
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {

@@ -141,13 +141,15 @@ fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreErro
             return Err(Stopped::Closed);
         }
         let sealed = core.view.read().sealed.clone();
-        let Some(segment) = sealed.iter().find(|segment| segment.of.number == number) else {
+        let Some(segment) = sealed.iter().find(|it| it.of.number == number).cloned() else {
             continue;
         };
+        drop(sealed);
         result = result.and(match segment.live_bytes() <= compact::room(core) {
-            true => compact::compact(core, std::slice::from_ref(segment)),
+            true => compact::compact(core, std::slice::from_ref(&segment)),
             false => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
         });
+        super::release::release(core, vec![segment]);
     }
     maintenance::run_compaction(core);
     result

@@ -10,7 +10,7 @@ use super::ranges::Ranges;
 use super::reader::within;
 use super::view::{Hot, Sealed};
 use super::{Core, Purpose};
-use super::{compact, direct, erase};
+use super::{compact, direct, erase, release};
 use crate::StoreError;
 use crate::stream::Stream;
 use crate::wake_queue::{Parked, WakeQueue};
@@ -357,6 +357,7 @@ pub(super) fn run_compaction(core: &Arc<Core>) {
                 return;
             }
         }
+        release::release(core, inputs);
     }
 }
 
@@ -453,7 +454,9 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     }
     change.commit(&*core.control)?;
 
-    let sealed = Arc::new(Sealed::new(of, summary, core.files.clone()));
+    let mut sealed = Sealed::new(of, summary, core.files.clone());
+    sealed.hot_file = Some(Arc::downgrade(&file));
+    let sealed = Arc::new(sealed);
     sealed
         .dead_bytes
         .store(dead_bytes(core, &sealed, &held), Ordering::Relaxed);

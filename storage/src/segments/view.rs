@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 /// Limit on cached open files of sealed segments. The transport keeps up to 512 descriptors from clients, and fjall
 /// caches up to 128.
@@ -41,6 +41,8 @@ pub(super) struct Sealed {
     pub(super) of: SegmentVersion,
     pub(super) summary: Summary,
     files: Arc<Files>,
+    /// The file that it had while it was hot. Reads and snapshots from that time may still hold it.
+    pub(super) hot_file: Option<Weak<dyn DiskFile>>,
     /// Bytes of deleted records counted so far. An empty record counts as one byte.
     pub(super) dead_bytes: AtomicU64,
     /// The numbers counted in `dead_bytes`. Trims of a queue overlap, and must not count twice.
@@ -59,6 +61,7 @@ impl Sealed {
             of,
             summary,
             files,
+            hot_file: None,
             dead_bytes: AtomicU64::new(0),
             counted: Mutex::default(),
             compaction_failed: AtomicBool::new(false),
