@@ -15,6 +15,12 @@ pub(crate) trait Service: Send + Sync {
     /// Called once the shards are running.
     fn started(&self, _relay: &Relay) {}
 
+    /// Applies its limits from the settings that SIGHUP has read. Returns those that it could not change, with a warning
+    /// for each.
+    fn reconfigure(&self, _relay: &Relay, _config: &Config) -> Vec<Key> {
+        Vec::new()
+    }
+
     /// Whether `/readyz` may succeed.
     fn is_ready(&self) -> bool {
         true
@@ -61,6 +67,13 @@ impl Setup<'_> {
     pub(crate) fn listen(&mut self, transport: impl Transport) -> Result<SocketAddr, Failure> {
         self.relay.listen(transport).map_err(bind_failure)
     }
+}
+
+/// Returns `key`, with a warning, if its limit on connections could not be raised.
+pub(crate) fn unraised(key: Key, outcome: Result<(), u64>) -> Option<Key> {
+    let most = outcome.err()?;
+    tracing::warn!("SIGHUP: {} needs a restart to rise above {most}", key.name);
+    Some(key)
 }
 
 /// 78 for an unusable certificate, otherwise 69.

@@ -7,7 +7,7 @@ use crate::base::config::sections::skald as settings;
 use crate::base::config::{Config, ConfigError, Key};
 use crate::base::failure::Failure;
 use crate::base::random;
-use crate::protocols::service::{Service, Setup};
+use crate::protocols::service::{Service, Setup, unraised};
 use drover_engine::core::Counter;
 use drover_engine::skald::{self, Metrics, PROTOCOL, Skald};
 use drover_storage::prometheus;
@@ -22,6 +22,8 @@ const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
 struct SkaldService {
     shards: Vec<Arc<Metrics>>,
     pusher: Arc<Pusher>,
+    policy: Arc<gate::Policy>,
+    limit: Arc<ConnectionLimit>,
 }
 
 /// Checks the credentials of the push services.
@@ -56,9 +58,11 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     });
 
     let listen = settings::listen_address(config)?;
+    let policy = gate::policy(config, listen.is_some());
+    let limit = ConnectionLimit::new(config.limit(Key::SkaldMaxConnections));
     let route = Route {
-        gate: Some(gate::gate(config, listen.is_some())),
-        limit: Some(ConnectionLimit::new(config.limit(Key::SkaldMaxConnections))),
+        gate: Some(policy.clone().gate()),
+        limit: Some(limit.clone()),
         ..Route::new(PATH, PROTOCOL)
     };
     let pipes = config.on(Key::SkaldPipe).then(|| Route {
@@ -80,7 +84,12 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         }
     };
     tracing::info!(%address, "skald listening");
-    Ok(Box::new(SkaldService { shards, pusher }))
+    Ok(Box::new(SkaldService {
+        shards,
+        pusher,
+        policy,
+        limit,
+    }))
 }
 
 impl Service for SkaldService {
@@ -95,6 +104,17 @@ impl Service for SkaldService {
             );
             post(shard, mail);
         });
+    }
+
+    fn reconfigure(&self, relay: &Relay, config: &Config) -> Vec<Key> {
+        let engine = Arc::new(settings::engine_config(config));
+        for shard in 0..self.shards.len() {
+            relay.post(shard, skald::reconfigure(engine.clone()));
+        }
+        self.policy
+            .set_per_minute(config.number(Key::SkaldIpNewConnPerMin));
+        let key = Key::SkaldMaxConnections;
+        Vec::from_iter(unraised(key, relay.set_ceiling(&self.limit, config.limit(key))))
     }
 
     fn is_busy(&self) -> bool {

@@ -10,19 +10,20 @@ use crate::base::http::listener;
 use crate::base::http::listener::listen_http;
 use crate::base::logging::Safe;
 use crate::base::member::Member;
-use crate::protocols::service::{Service, Setup};
+use crate::protocols::service::{Service, Setup, unraised};
+use arc_swap::ArcSwapOption;
 use axum::Router;
 use axum::http::{StatusCode, header};
 use drover_engine::trueseal::{self, Metrics, StoreLimit, TrueSeal};
 use drover_storage::prometheus::Page;
 use drover_storage::stream::Kind;
 use drover_storage::{Store, StoreError, wait};
-use drover_transport::{ConnectionLimit, FramedListener, noise};
+use drover_transport::{ConnectionLimit, FramedListener, Relay, noise};
 use drover_wire::trueseal::accept::Responder;
 use drover_wire::trueseal::{Port, assigned};
 use rustix::net::{self, AddressFamily, SocketType};
 use std::net::{Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -32,6 +33,9 @@ const PAGE: usize = 4096;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Attached {
+    first_seq: u64,
+    store_limit: Mutex<Option<StoreLimit>>,
+    min_free_bytes: Arc<ArcSwapOption<u64>>,
     /// One per shard.
     metrics: Arc<[Arc<Metrics>]>,
     /// Of the receive port and the push port.
@@ -53,14 +57,22 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     if let Some(warning) = key_file::overridden(config, &keypair) {
         tracing::warn!("{warning}");
     }
-    let rules = rules(config, &**setup.store).map(Arc::new);
-    let rules = rules.map_err(|error| error.explain(&**setup.store));
-    let rules = rules.map_err(|error| Failure::unavailable(format!("cannot read the inboxes: {error}")))?;
+    let store = &**setup.store;
+    let limit = config
+        .limit(Key::TrueSealMaxStoreBytes)
+        .map(|bytes| store_limit(bytes, store));
+    let limit = limit.transpose().map_err(|error| error.explain(store));
+    let limit = limit.map_err(|error| Failure::unavailable(format!("cannot read the inboxes: {error}")))?;
+    let rules = Arc::new(rules(config, store.first_seq(), limit));
     let metrics: Arc<[Arc<Metrics>]> = (0..rules.shards).map(|_| Arc::default()).collect();
-    let of_shard = metrics.clone();
-    let (push_rate, disk_budget) = (config.fraction(Key::TrueSealPushRate), disk::budget(config)?);
+    let (of_shard, shared) = (metrics.clone(), rules.clone());
+    let min_free_bytes = Arc::new(ArcSwapOption::from_pointee(
+        config.limit(Key::TrueSealMinFreeBytes),
+    ));
+    let disk_budget = disk::budget(config, min_free_bytes.clone())?;
+    let push_rate = config.fraction(Key::TrueSealPushRate);
     setup.relay.add_protocol(move |shard| {
-        let shard = TrueSeal::new(shard, rules.clone(), of_shard[shard].clone()).with_push_rate(push_rate);
+        let shard = TrueSeal::new(shard, shared.clone(), of_shard[shard].clone()).with_push_rate(push_rate);
         Box::new(match &disk_budget {
             Some(budget) => shard.with_disk_budget(budget.clone()),
             None => shard,
@@ -115,6 +127,9 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         "trueseal listening"
     );
     Ok(Box::new(Attached {
+        first_seq: rules.first_seq,
+        store_limit: Mutex::new(rules.store_limit.clone()),
+        min_free_bytes,
         metrics,
         limits,
         drain: config.duration(Key::TrueSealShutdownDrain),
@@ -152,19 +167,16 @@ fn millis(config: &Config, key: Key) -> u64 {
     config.duration(key).as_millis().max(1) as u64
 }
 
-fn rules(config: &Config, store: &dyn Store) -> Result<trueseal::Config, StoreError> {
-    let store_limit = config
-        .limit(Key::TrueSealMaxStoreBytes)
-        .map(|bytes| store_limit(bytes, store));
-    Ok(trueseal::Config {
+fn rules(config: &Config, first_seq: u64, store_limit: Option<StoreLimit>) -> trueseal::Config {
+    trueseal::Config {
         shards: config.shards(),
-        first_seq: store.first_seq(),
+        first_seq,
         ttl_ms: millis(config, Key::TrueSealTtl),
         reap_interval_ms: millis(config, Key::TrueSealReapInterval),
         envelope_bytes_max: config.number(Key::TrueSealMaxEnvelopeBytes) as usize,
         inbox_blobs_max: config.number(Key::TrueSealMaxInboxBlobs),
         inbox_bytes_max: config.number(Key::TrueSealMaxInboxBytes),
-        store_limit: store_limit.transpose()?,
+        store_limit,
         // Rounded here; `with_push_rate` gets it exactly.
         push_rate: config.fraction(Key::TrueSealPushRate).ceil() as u64,
         push_burst: config.number(Key::TrueSealPushBurst),
@@ -174,7 +186,7 @@ fn rules(config: &Config, store: &dyn Store) -> Result<trueseal::Config, StoreEr
         write_stall_ms: millis(config, Key::TrueSealWriteStall),
         heartbeat_interval_ms: millis(config, Key::TrueSealHeartbeatInterval),
         dev_mode: config.on(Key::TrueSealDev),
-    })
+    }
 }
 
 /// Builds the store limit, with the blobs that are already stored counted against it.
@@ -221,6 +233,33 @@ fn health_router(store: Weak<dyn Store>, member: Option<Member>, dev_mode: bool)
 }
 
 impl Service for Attached {
+    fn reconfigure(&self, relay: &Relay, config: &Config) -> Vec<Key> {
+        let key = Key::TrueSealMaxConnections;
+        let raised = self
+            .limits
+            .iter()
+            .try_for_each(|limit| relay.set_ceiling(limit, config.limit(key)));
+        let mut kept = Vec::from_iter(unraised(key, raised));
+        let mut store_limit = self.store_limit.lock().unwrap_or_else(PoisonError::into_inner);
+        match (&mut *store_limit, config.limit(Key::TrueSealMaxStoreBytes)) {
+            (Some(limit), Some(bytes)) => *limit = limit.resized(bytes),
+            (None, None) => {}
+            // The stored blobs are counted only at the start.
+            _ => {
+                tracing::warn!("SIGHUP: setting or removing DROVER_TRUESEAL_MAX_STORE_BYTES needs a restart");
+                kept.push(Key::TrueSealMaxStoreBytes);
+            }
+        }
+        let rules = Arc::new(rules(config, self.first_seq, store_limit.clone()));
+        let push_rate = config.fraction(Key::TrueSealPushRate);
+        for shard in 0..rules.shards {
+            relay.post(shard, trueseal::reconfigure(rules.clone(), push_rate));
+        }
+        self.min_free_bytes
+            .store(config.limit(Key::TrueSealMinFreeBytes).map(Arc::new));
+        kept
+    }
+
     fn metrics(&self, page: &mut Page) {
         let mut total = |name, help, count: fn(&Metrics) -> u64| {
             let sum: u64 = self.metrics.iter().map(|shard| count(shard)).sum();

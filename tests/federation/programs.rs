@@ -415,6 +415,31 @@ async fn an_operator_reloads_inspects_restarts_and_restores() {
 }
 
 #[tokio::test]
+async fn sighup_changes_limits_under_an_open_connection() {
+    let hub = Hub::start(false);
+    let (mut alpha, _) = hub.join("ws", ALPHA).await;
+    let url = format!("ws://{}", hub.address);
+    for (settings, field, verdict, has_room) in [
+        (
+            "outbox_max_bytes = 1\nmax_connections = 1",
+            "code",
+            "OUTBOX_FULL",
+            false,
+        ),
+        ("", "status", "accepted", true),
+    ] {
+        hub.relay.reload(&format!("[federation]\n{settings}"));
+        // The hub's shard takes the new limits in its next turn.
+        let started = Instant::now();
+        while ask(&mut alpha, submit_frame(message(ALPHA, BETA))).await[field] != verdict {
+            assert!(started.elapsed() < DEADLINE);
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        assert_eq!(Link::connect(&url, &Options::default()).await.is_ok(), has_room);
+    }
+}
+
+#[tokio::test]
 async fn a_frame_over_the_limit_closes_with_4413() {
     let hub = Hub::start(true);
     for scheme in ["wss", "quic"] {

@@ -74,3 +74,29 @@ async fn deployed_names_are_read_only_while_skald_is_on() {
     relay.restart();
     assert_eq!(upgrade(&address, "", "").await, "101");
 }
+
+/// A shard takes the new limits in its next turn, so each step is repeated until it has.
+#[tokio::test]
+async fn sighup_changes_limits_under_an_open_connection() {
+    let mut home = Home::on(Relay::start(&[
+        ("DROVER_SKALD", "on"),
+        ("DROVER_SKALD_CONN_MSG_PER_MIN", "100000"),
+    ]))
+    .await;
+    let address = home.relay.address();
+    assert!(!home.store(0..2, 9).await.contains(&error("queue_full")));
+    home.relay
+        .reload("[skald]\nqueue_max_per_dest = 2\nmax_connections = 1");
+    assert!(upgrade(&address, "", "").await.starts_with("503"));
+    let mut sent = 2;
+    while !home.store(sent..sent + 1, 9).await.contains(&error("queue_full")) {
+        sent += 1;
+        tokio::time::sleep(std::time::Duration::from_millis(u64::from(sent) * 3)).await;
+    }
+    assert!(sent < 200, "that is the limit of the start");
+
+    home.relay.reload("[skald]\nip_new_conn_per_min = 1");
+    assert_eq!(upgrade(&address, "", "").await, "429 rate_limited");
+    soon(async { while home.store(0..1, 9).await.contains(&error("queue_full")) {} }).await;
+    assert!(!home.relay.has_said("has changed and needs a restart"));
+}

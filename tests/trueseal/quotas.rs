@@ -116,3 +116,37 @@ fn below_the_free_space_limit_only_pushes_are_refused() {
     assert_eq!(relay.receiver(device).blob().1, "before");
     relay.process.command(&["workspace", "new", "second"]);
 }
+
+/// A shard takes the new limits in its next turn, so each step is repeated until it has.
+#[test]
+fn sighup_changes_limits_under_an_open_connection() {
+    let (relay, device) = (Fixture::start("PUSH_SESSION_DEADLINE=10m"), Device::new());
+    let mut pusher = relay.pusher();
+    let mut until = |settings: &str, reply: &[u8]| {
+        relay.process.reload(&format!("[trueseal]\n{settings}"));
+        eventually(|| pusher.ask(push(device, "x")) == reply);
+    };
+    until("", ACK);
+    until("max_blobs_per_inbox = 1", &error(0x81));
+    // The empty bucket would take a day to gain a token, and must not keep that debt.
+    until(
+        "push_rate_burst = 1\npush_rate_per_second = '0.00001'",
+        &error(0x82),
+    );
+    until("max_connections = 1\nmax_store_bytes = 1", ACK);
+    assert!(relay.session(None, PREFIX).is_none());
+    assert!(relay.process.has_said("MAX_STORE_BYTES needs a restart"));
+}
+
+#[test]
+fn sighup_resizes_the_store_limit_and_keeps_what_it_has_counted() {
+    let mut relay = Fixture::start("PUSH_SESSION_DEADLINE=10m");
+    relay.process.reload("[trueseal]\nmax_store_bytes = 39");
+    relay.restart();
+    let mut pusher = relay.pusher();
+    let mut ask = || pusher.ask(push(Device::new(), "x"));
+    assert_eq!([ask(), ask()], [ACK.to_vec(), error(0x83)]);
+    relay.process.reload("[trueseal]\nmax_store_bytes = 78");
+    eventually(|| ask() == ACK);
+    assert_eq!(ask(), error(0x83));
+}

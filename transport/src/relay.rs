@@ -40,7 +40,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// A connection limit that fits in any table of sockets: a relay with a low limit uses few of the places for half-open ones.
+/// However low a connection limit is at the start, it can be raised to this.
 const RAISED_CEILING_MIN: u64 = 3000;
 
 /// The inputs from which a shard creates its driver, on its own thread.
@@ -87,8 +87,8 @@ pub struct Relay {
     shared: Arc<Shared>,
     /// See [`Bound::share_store`].
     is_shared: bool,
-    /// The highest connection limit that the driver has room for.
-    ceiling_max: Option<u64>,
+    /// For each connection limit, the highest ceiling that the driver has room for. `None` if it has room for any.
+    ceilings_max: Option<Vec<u64>>,
     certificates: Option<Arc<Certificates>>,
     stop: Arc<Stop>,
     metrics: Vec<Arc<Metrics>>,
@@ -177,10 +177,19 @@ impl Relay {
     /// The highest limit that is possible without a restart, if this one is above it. Only io_uring has one: twice the limit
     /// at the start, and at least 3000.
     pub fn set_max_connections(&self, limit: Option<u64>) -> Result<(), u64> {
-        match self.ceiling_max {
-            Some(most) if limit.is_none_or(|limit| limit > most) => Err(most),
+        self.set_ceiling(&self.shared.connection_limit, limit)
+    }
+
+    /// As [`Self::set_max_connections`], for the limit of a route or a listener.
+    ///
+    /// # Errors
+    /// The highest ceiling that the driver has room for, if this one is above it. Nothing is changed.
+    pub fn set_ceiling(&self, limit: &Arc<crate::ConnectionLimit>, ceiling: Option<u64>) -> Result<(), u64> {
+        let mut limits = self.shared.limits.iter().zip(self.ceilings_max.iter().flatten());
+        match limits.find(|(known, _)| Arc::ptr_eq(known, limit)) {
+            Some((_, &most)) if ceiling.is_none_or(|ceiling| ceiling > most) => Err(most),
             _ => {
-                self.shared.connection_limit.set_ceiling(limit);
+                limit.set_ceiling(ceiling);
                 Ok(())
             }
         }
@@ -302,10 +311,15 @@ impl Bound {
             .iter()
             .try_fold(0, |sum, limit| limit.ceiling()?.checked_add(sum));
         // The tables cannot grow later, so they leave room for a higher limit.
-        let sockets = half_open::sockets_at_once(connections.map(|sum| sum.saturating_mul(2)));
-        let has_table = self.io.name == "uring" && connections.is_some();
-        let ceiling = self.limits[0].ceiling().filter(|_| has_table);
-        let ceiling_max = ceiling.map(|ceiling| ceiling.saturating_mul(2).max(RAISED_CEILING_MIN));
+        let raised = |ceiling: u64| ceiling.saturating_mul(2).max(RAISED_CEILING_MIN);
+        let ceilings_max: Option<Vec<u64>> = self
+            .limits
+            .iter()
+            .map(|limit| limit.ceiling().map(raised))
+            .collect();
+        let sum = ceilings_max.iter().flatten().copied().reduce(u64::saturating_add);
+        let sockets = half_open::sockets_at_once(sum);
+        let ceilings_max = ceilings_max.filter(|_| self.io.name == "uring");
         let (mut seeds, mut mailboxes) = (Vec::new(), Vec::new());
         for front_ends in &mut self.front_ends {
             let (seed, waker) =
@@ -337,7 +351,7 @@ impl Bound {
             io: self.io,
             shared,
             is_shared: self.is_shared,
-            ceiling_max,
+            ceilings_max,
             certificates,
             stop,
             metrics,

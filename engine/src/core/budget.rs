@@ -139,8 +139,11 @@ impl TokenBucket {
     /// Takes a token, or returns the milliseconds until there is one. The bucket holds `burst` tokens.
     pub(crate) fn take(&mut self, mono_ms: u64, interval_ns: u64, burst: u64) -> Result<(), u64> {
         let (now_ns, interval_ns) = (u128::from(mono_ms) * Self::NS_PER_MS, u128::from(interval_ns));
+        let filling_ns = u128::from(burst) * interval_ns;
+        // After a change of the limits, it is at worst empty.
+        self.full_ns = self.full_ns.min(now_ns.saturating_add(filling_ns));
         let full_ns = self.full_ns.max(now_ns) + interval_ns;
-        match (full_ns - now_ns).saturating_sub(u128::from(burst) * interval_ns) {
+        match (full_ns - now_ns).saturating_sub(filling_ns) {
             0 => {
                 self.full_ns = full_ns;
                 Ok(())

@@ -54,9 +54,21 @@ pub const PROTOCOL: Protocol = Protocol(3);
 /// The interval of expiry, compaction and retries after a storage failure.
 const SWEEP_MS: u64 = 1000;
 
+/// The hub's mail.
+enum Posted {
+    Trust(Arc<Trust>),
+    Config(Arc<Config>),
+}
+
 /// Mail for [`Config::home`] that replaces the trust set.
 pub fn trust_update(trust: Arc<Trust>) -> Mail {
-    Mail::new(PROTOCOL, trust)
+    Mail::new(PROTOCOL, Posted::Trust(trust))
+}
+
+/// Mail for [`Config::home`] that replaces the settings. Only the limits on outboxes and submits may differ: edges have
+/// been told the sizes and windows.
+pub fn reconfigure(config: Arc<Config>) -> Mail {
+    Mail::new(PROTOCOL, Posted::Config(config))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -263,7 +275,13 @@ impl Rules for Hub {
     }
 
     fn posted(&mut self, now: Now, mail: Mail, _: &mut dyn Effects) {
-        let old = std::mem::replace(&mut self.trust, mail.open());
+        let old = match mail.open() {
+            Posted::Trust(trust) => std::mem::replace(&mut self.trust, trust),
+            Posted::Config(config) => {
+                self.config = config;
+                return;
+            }
+        };
         for id in self.edges.ids() {
             let edge = &self.edges[id];
             let key = |trust: &Trust| trust.active(&edge.name).map(|peer| peer.key);

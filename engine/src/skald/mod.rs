@@ -69,6 +69,13 @@ enum Posted {
     Sweep(Vec<NamespaceId>),
     /// A shard has visited its share.
     Swept,
+    Reconfigure(Arc<Config>),
+}
+
+/// Mail for every shard that replaces its settings. A larger frame size applies to new connections only, and the sweep keeps
+/// its interval.
+pub fn reconfigure(config: Arc<Config>) -> Mail {
+    Mail::new(PROTOCOL, Posted::Reconfigure(config))
 }
 
 /// The mail that removes a dead push token unless the device has replaced it, and which of `shards` to post it to. If

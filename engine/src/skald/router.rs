@@ -324,6 +324,7 @@ impl Router<'_> {
             }
             Posted::PipeMismatch(conn) => self.close(conn, End::Error(Code::Unauthorized)),
             Posted::Sweep(share) => self.cx.shard.sweep.unvisited = Some(share),
+            Posted::Reconfigure(config) => self.cx.shard.config = config,
             Posted::Swept => self.cx.shard.sweep.lister.share_done(self.cx.now),
         }
     }

@@ -5,7 +5,7 @@ use crate::core::Counter;
 use drover_wire::trueseal::Key;
 
 /// The settings that all shards share.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Config {
     /// How many shards there are.
     pub shards: usize,

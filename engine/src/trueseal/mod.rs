@@ -70,6 +70,16 @@ pub fn target(variant: Variant) -> &'static str {
     }
 }
 
+/// Mail for every shard that replaces its limits, and its [push rate](TrueSeal::with_push_rate). `config` must have the
+/// same shards, and the same store limit or a [resized](StoreLimit::resized) one.
+pub fn reconfigure(config: Arc<Config>, pushes_per_second: f64) -> Mail {
+    let transfer = push::Transfer {
+        settings: Some((config, pushes_per_second)),
+        ..push::Transfer::default()
+    };
+    Mail::new(PROTOCOL, transfer)
+}
+
 /// What a store request or a call is for.
 enum Pending {
     Commit,
@@ -306,7 +316,11 @@ impl Rules for TrueSeal {
             pushes,
             outcomes,
             sweep,
+            settings,
         } = mail.open();
+        if let Some((config, per_second)) = settings {
+            (self.config, self.push_interval_ns) = (config, (1e9 / per_second) as u64);
+        }
         sweep.into_iter().for_each(|note| self.sweep_note(now, note, fx));
         pushes.into_iter().for_each(|push| self.admit(now, push, fx));
         outcomes

@@ -43,6 +43,8 @@ pub(super) struct Transfer {
     pub(super) pushes: Vec<Push>,
     pub(super) outcomes: Vec<(Origin, Outcome)>,
     pub(super) sweep: Vec<super::sweep::SweepNote>,
+    /// From the program only: see [`super::reconfigure`].
+    pub(super) settings: Option<(std::sync::Arc<super::Config>, f64)>,
 }
 
 impl Transfer {

@@ -4,7 +4,7 @@
 use super::index::Blob;
 use drover_storage::log::IndexEntry;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// An expired blob counts for at most this much longer.
 const SLOT_MS: u64 = 2_000;
@@ -14,11 +14,11 @@ pub(super) const BLOB_OVERHEAD_BYTES: u64 = 300;
 const OVERHEAD_BYTES_MIN: u64 = 64 << 10;
 
 /// A budget shared by all shards. Envelope bytes must fit in it, and so must, separately, the overhead of their blobs and
-/// inboxes. Live blobs therefore take at most twice the limit, however small they are.
-#[derive(Debug)]
+/// inboxes. Live blobs therefore take at most twice the limit, however small they are. Clones share what is used.
+#[derive(Clone, Debug)]
 pub struct StoreLimit {
     max: Usage,
-    used: Mutex<Used>,
+    used: Arc<Mutex<Used>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,7 +60,16 @@ impl StoreLimit {
                 blobs: bytes_max.max(OVERHEAD_BYTES_MIN) / BLOB_OVERHEAD_BYTES,
                 bytes: bytes_max,
             },
-            used: Mutex::default(),
+            used: Arc::default(),
+        }
+    }
+
+    /// A clone with another limit.
+    #[must_use]
+    pub fn resized(&self, bytes_max: u64) -> Self {
+        Self {
+            used: self.used.clone(),
+            ..Self::new(bytes_max)
         }
     }
 

@@ -105,8 +105,9 @@ fn render() -> String {
          The log names each setting that was applied, and each that needs a restart. An invalid file changes nothing. The environment\n\
          cannot change and overrides the file, so keep these settings in the file. In a cluster, signal every node.\n\n\
          - A lower limit refuses what comes next, and ends nothing that is open. A new timeout applies from a connection's next deadline.\n\
-         - With io_uring, `WEALD_RELAY_MAX_CONNECTIONS` can rise to twice its value at the start, or to 3000 if that is more. The hub keeps\n  \
-         the value that it started with."
+         - With io_uring, a limit on connections can rise to twice its value at the start, or to 3000 if that is more.\n\
+         - Skald's larger frames are for new connections. Setting or removing `DROVER_TRUESEAL_MAX_STORE_BYTES` needs a restart. So do the\n  \
+         hub's sizes and windows, which edges are told when they connect."
     );
     let mut rest = SECTIONS[0].keys.to_vec();
     for (title, parts) in TOPICS {

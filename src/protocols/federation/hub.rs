@@ -7,7 +7,7 @@ use crate::base::config::sections::federation as settings;
 use crate::base::failure::Failure;
 use crate::base::logging::Safe;
 use crate::base::random;
-use crate::protocols::service::{Service, Setup};
+use crate::protocols::service::{Service, Setup, unraised};
 use arc_swap::ArcSwap;
 use axum::extract::{Path, Request};
 use axum::http::StatusCode;
@@ -16,7 +16,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
 use drover_engine::core::Counter;
-use drover_engine::federation::{Config, EdgeMetrics, Hub, Metrics, trust_update};
+use drover_engine::federation::{Config, EdgeMetrics, Hub, Metrics, reconfigure, trust_update};
 use drover_storage::Store;
 use drover_storage::prometheus::Page;
 use drover_transport::{ConnectionLimit, Relay, federation as front_end};
@@ -153,6 +153,16 @@ impl Service for HubService {
                 post(shared.config.home(), trust_update(trust));
             }))
         }));
+    }
+
+    fn reconfigure(&self, relay: &Relay, config: &crate::base::config::Config) -> Vec<Key> {
+        let hub = settings::with_reloaded(Config::clone(&self.shared.config), config);
+        relay.post(hub.home(), reconfigure(Arc::new(hub)));
+        let ceiling = config.limit(settings::max_connections_key(config));
+        Vec::from_iter(unraised(
+            Key::FederationMaxConnections,
+            relay.set_ceiling(&self.limit, ceiling),
+        ))
     }
 
     fn is_ready(&self) -> bool {

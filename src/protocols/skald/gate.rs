@@ -6,6 +6,7 @@ use drover_engine::core::budget::Window;
 use drover_transport::source::{self, Network};
 use drover_transport::{Gate, Page, Upgrade};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -19,17 +20,18 @@ enum Proxies {
     Hops(u64),
 }
 
-struct Policy {
+/// What Skald's routes share.
+pub(super) struct Policy {
     proxies: Proxies,
     allow_insecure: bool,
     allow_insecure_loopback: bool,
-    per_minute: u32,
+    per_minute: AtomicU64,
     started: Instant,
     windows: Mutex<Windows>,
 }
 
-/// The gate that Skald's routes share.
-pub(super) fn gate(config: &Config, has_own_listener: bool) -> Gate {
+/// The policy that the settings describe.
+pub(super) fn policy(config: &Config, has_own_listener: bool) -> Arc<Policy> {
     let listed = config
         .text(Key::SkaldTrustedProxies)
         .and_then(|text| Network::list(text).ok());
@@ -43,10 +45,7 @@ pub(super) fn gate(config: &Config, has_own_listener: bool) -> Gate {
         },
         allow_insecure: config.on(Key::SkaldAllowInsecure),
         allow_insecure_loopback: config.on(Key::SkaldAllowInsecureLoopback),
-        per_minute: config
-            .number(Key::SkaldIpNewConnPerMin)
-            .try_into()
-            .unwrap_or(u32::MAX),
+        per_minute: config.number(Key::SkaldIpNewConnPerMin).into(),
         started: Instant::now(),
         windows: Mutex::default(),
     };
@@ -58,10 +57,18 @@ pub(super) fn gate(config: &Config, has_own_listener: bool) -> Gate {
         };
         tracing::warn!("skald: insecure connections without TLS are accepted from {from}");
     }
-    Arc::new(move |upgrade| policy.admit(upgrade))
+    Arc::new(policy)
 }
 
 impl Policy {
+    pub(super) fn gate(self: Arc<Self>) -> Gate {
+        Arc::new(move |upgrade| self.admit(upgrade))
+    }
+
+    pub(super) fn set_per_minute(&self, upgrades: u64) {
+        self.per_minute.store(upgrades, Relaxed);
+    }
+
     fn admit(&self, upgrade: &Upgrade<'_>) -> Result<Box<str>, Page> {
         let peer = upgrade.peer.ip().to_canonical();
         let proto = upgrade.header("x-forwarded-proto").next_back();
@@ -93,7 +100,7 @@ impl Policy {
         match windows.charge(
             &source,
             self.started.elapsed().as_millis() as u64,
-            self.per_minute,
+            self.per_minute.load(Relaxed).try_into().unwrap_or(u32::MAX),
         ) {
             true => Ok(source),
             false => Err(text_page("429 Too Many Requests", "rate_limited")),

@@ -2,6 +2,7 @@
 
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
+use arc_swap::ArcSwapOption;
 use drover_engine::trueseal::DiskBudget;
 use drover_storage::embedded::Embedded;
 use drover_wire::trueseal::ENVELOPE_BYTES_MAX;
@@ -19,7 +20,11 @@ fn default_min_free_bytes(disk_bytes: u64) -> u64 {
 }
 
 /// A budget that a thread keeps up to date while it is in use. `None` for a database, whose free space is unknown.
-pub(super) fn budget(config: &Config) -> Result<Option<Arc<DiskBudget>>, Failure> {
+/// `stated` is the free space that the settings ask for.
+pub(super) fn budget(
+    config: &Config,
+    stated: Arc<ArcSwapOption<u64>>,
+) -> Result<Option<Arc<DiskBudget>>, Failure> {
     if !config.is_embedded() {
         if config.is_set(Key::NodeSecret) {
             tracing::warn!("trueseal: anonymous senders can fill the database: watch its free space");
@@ -30,15 +35,16 @@ pub(super) fn budget(config: &Config) -> Result<Option<Arc<DiskBudget>>, Failure
         }
         return Ok(None);
     }
-    let (folder, stated, mut was_short) =
-        (config.store_dir(), config.limit(Key::TrueSealMinFreeBytes), false);
+    let (folder, mut was_short) = (config.store_dir(), false);
     let mut room_bytes = move || {
         // Some file systems report no size. The store then refuses the writes that fail.
         let Some(disk) = rustix::fs::statvfs(&folder).ok().filter(|disk| disk.f_blocks > 0) else {
             return u64::MAX;
         };
         let [size, free] = [disk.f_blocks, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        let min_free = stated.unwrap_or_else(|| default_min_free_bytes(size));
+        let min_free = stated
+            .load_full()
+            .map_or_else(|| default_min_free_bytes(size), |bytes| *bytes);
         let room = free.saturating_sub(min_free);
         let is_short = room < ENVELOPE_BYTES_MAX as u64;
         if is_short && !was_short {

@@ -5,6 +5,7 @@ use super::engine_config;
 use crate::base::config::sections::connections;
 use crate::base::config::{Config, Key, RELOADED};
 use crate::base::logging::{self, AUDIT};
+use crate::protocols::service::unraised;
 use crate::protocols::weald::blob;
 use crate::protocols::weald::handoff::HandoffPage;
 use crate::server::running::Running;
@@ -44,9 +45,15 @@ fn apply(
     (new, changed): (Config, Vec<Key>),
 ) {
     let (mut applied, fixed): (Vec<Key>, _) = changed.into_iter().partition(|key| RELOADED.contains(key));
-    if let Err(most) = relay.set_max_connections(new.limit(Key::MaxConnections)) {
-        applied.retain(|key| *key != Key::MaxConnections);
-        tracing::warn!("SIGHUP: WEALD_RELAY_MAX_CONNECTIONS needs a restart to rise above {most}");
+    let kept = unraised(
+        Key::MaxConnections,
+        relay.set_max_connections(new.limit(Key::MaxConnections)),
+    );
+    applied.retain(|key| Some(*key) != kept);
+    let wanted = running.current().with_values_of(&new, &applied);
+    for service in running.services() {
+        let kept = service.reconfigure(relay, &wanted);
+        applied.retain(|key| !kept.contains(key));
     }
     let config = Arc::new(running.current().with_values_of(&new, &applied));
     logging::set_level(&config);

@@ -179,6 +179,19 @@ impl Relay {
         self.restart();
     }
 
+    /// Replaces `relay.toml`, sends SIGHUP, and waits until the settings are applied.
+    pub fn reload(&self, settings: &str) {
+        let reloads = || self.log().matches("SIGHUP: reloaded").count();
+        let (before, began) = (reloads(), std::time::Instant::now());
+        std::fs::write(self.data.path().join("relay.toml"), settings).unwrap();
+        let pid = rustix::process::Pid::from_child(&self.child);
+        rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
+        while reloads() == before {
+            assert!(began.elapsed().as_secs() < 60, "{}", self.log());
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+    }
+
     /// Like `kill_and_restart`, but first runs the shell command `limits`, such as `ulimit -f 100`.
     pub fn kill_and_restart_in(&mut self, limits: &str) {
         self.kill();

@@ -76,6 +76,8 @@ pub struct ConnectionLimit {
     /// `u64::MAX` stands for no limit, here and in `share`.
     ceiling: AtomicU64,
     share: AtomicU64,
+    /// Whether `share` was given, and so does not follow the ceiling.
+    is_share_fixed: bool,
     taken: AtomicU64,
     unauthenticated: AtomicU64,
     sources: Shares,
@@ -84,12 +86,17 @@ pub struct ConnectionLimit {
 impl ConnectionLimit {
     /// At most `ceiling` connections, and a quarter of that unauthenticated from one source. `None`: no limit.
     pub fn new(ceiling: Option<u64>) -> Arc<Self> {
-        Self::with_share(ceiling, ceiling.map(|ceiling| ceiling / 4))
+        Self::of(ceiling, ceiling.map(|ceiling| ceiling / 4), false)
     }
 
     /// At most `ceiling` connections, and `share` (at least 1) unauthenticated ones from one source.
     pub fn with_share(ceiling: Option<u64>, share: Option<u64>) -> Arc<Self> {
+        Self::of(ceiling, share, true)
+    }
+
+    fn of(ceiling: Option<u64>, share: Option<u64>, is_share_fixed: bool) -> Arc<Self> {
         Arc::new(Self {
+            is_share_fixed,
             refused: AtomicU64::new(0),
             next_probe_ms: AtomicU64::new(0),
             ceiling: ceiling.unwrap_or(u64::MAX).into(),
@@ -104,11 +111,13 @@ impl ConnectionLimit {
         Some(self.ceiling.load(Ordering::Relaxed)).filter(|ceiling| *ceiling != u64::MAX)
     }
 
-    /// Changes the limits to those of [`Self::new`]. Connections beyond a lower ceiling keep their permits.
+    /// Changes the ceiling. Connections beyond a lower one keep their permits.
     pub(crate) fn set_ceiling(&self, ceiling: Option<u64>) {
         let share = ceiling.map_or(u64::MAX, |ceiling| (ceiling / 4).max(1));
         self.ceiling.store(ceiling.unwrap_or(u64::MAX), Ordering::Relaxed);
-        self.share.store(share, Ordering::Relaxed);
+        if !self.is_share_fixed {
+            self.share.store(share, Ordering::Relaxed);
+        }
     }
 
     /// Takes a permit. The source's share is checked before the overall limit.

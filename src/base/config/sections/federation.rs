@@ -204,15 +204,20 @@ pub(crate) fn hub(config: &Config, first_seq: u64) -> Result<hub::Config, Config
     hub.seen_retention_ms = millis(config, Key::FederationSeenRetention);
     hub.routing_log_retention_ms = millis(config, Key::FederationLogRetention);
     hub.outbox_retention_ms = millis(config, Key::FederationOutboxRetention);
-    hub.outbox_count_max = config.number(Key::FederationOutboxMaxCount);
-    hub.outbox_bytes_max = config.number(Key::FederationOutboxMaxBytes);
-    hub.submit_rate = config.number(Key::FederationSubmitRate);
-    hub.submit_burst = config.number(Key::FederationSubmitBurst);
     hub.hello_timeout_ms = millis(config, Key::FederationHelloTimeout);
     hub.ping_interval_ms = millis(config, Key::FederationPingInterval);
     hub.idle_timeout_ms = millis(config, Key::FederationIdleTimeout);
     hub.verify_signatures = config.on(Key::FederationVerifySignatures);
-    Ok(hub)
+    Ok(with_reloaded(hub, config))
+}
+
+/// Sets the hub's limits that SIGHUP can change.
+pub(crate) fn with_reloaded(mut hub: hub::Config, config: &Config) -> hub::Config {
+    hub.outbox_count_max = config.number(Key::FederationOutboxMaxCount);
+    hub.outbox_bytes_max = config.number(Key::FederationOutboxMaxBytes);
+    hub.submit_rate = config.number(Key::FederationSubmitRate);
+    hub.submit_burst = config.number(Key::FederationSubmitBurst);
+    hub
 }
 
 pub(crate) fn edge(config: &Config) -> Result<Options, ConfigError> {
