@@ -103,8 +103,9 @@ fn hint(code: Code) -> &'static str {
              new one, such as drover workspace new makes"
         }
         Code::RateLimited | Code::GroupIngressLimited => {
-            "; raise the relay's limits (WEALD_RELAY_MAX_CONCURRENT_CALLS for calls, WEALD_RELAY_SEND_FRAMES_PER_MINUTE and \
-             its like for the rest) or ask for less"
+            "; the workspace is suspended or at a limit of its own (see drover workspace show NAME), or the relay is at one \
+             (WEALD_RELAY_MAX_CONCURRENT_CALLS for calls, WEALD_RELAY_SEND_FRAMES_PER_MINUTE and its like for the rest): \
+             lift that, or ask for less"
         }
         Code::WriterNotInAccessSet => "; the device is not admitted",
         _ => "",

@@ -34,6 +34,8 @@ const FLOOD_WINDOW: usize = 64;
 /// How often a deletion is looked at, and the shortest time that its neighbours are measured for.
 const DELETION_POLL: Duration = Duration::from_millis(20);
 const DELETION_MIN: Duration = Duration::from_secs(1);
+/// The store has finished with a deletion once its background thread has not run for this long.
+const STORE_IDLE: Duration = Duration::from_millis(200);
 
 /// All devices of every fifth hundred of workspaces are connected, and one of each other workspace. Two relays of 5000 then
 /// need fewer than 20 000 descriptors of the generator, and 500 workspaces have a tenth of the connections.
@@ -236,8 +238,7 @@ impl Tier {
         let connect = |device| workspace.connect(&self.bench.target, device, group);
         let mut peers: Vec<Peer> = (0..FLOODERS).map(connect).collect::<Result<_, _>>()?;
         let (mut run, refused) = self.disturbed(args, |_| {
-            // On a real network the flood brings its own cores. On Linux this applies to the thread alone.
-            let _ = rustix::process::nice(19);
+            run_only_when_idle();
             let (began, mut refused) = (Instant::now(), 0_u64);
             while refused == 0 || began.elapsed() < length(args) {
                 if began.elapsed() > length(args) + FILL_TIMEOUT {
@@ -268,11 +269,13 @@ impl Tier {
     fn delete(&mut self, args: &Options, name: &str, envelopes: usize) -> Result<Run, Error> {
         self.bench.workspace = found(&self.bench, name, LOADERS)?.workspace;
         self.during(|bench| Ingest::fill(bench, bench.workspace.root(), SIZE_BYTES, envelopes).map(drop))?;
+        // What the filling has left to do must not count as the quiet time.
+        self.during(await_idle_store)?;
         let path = format!("/workspaces/{name}");
         // No other name lies between this one and its start.
         let page = format!("/workspaces?limit=1&after={}", &name[..name.len() - 1]);
-        let (mut run, took) = self.disturbed(args, |bench| {
-            let began = Instant::now();
+        let (mut run, figures) = self.disturbed(args, |bench| {
+            let (began, before_mib) = (Instant::now(), log_mib(bench));
             request(bench, "DELETE", &path, "")?;
             while request(bench, "GET", &page, "")?.contains(&format!("\"{name}\"")) {
                 if began.elapsed() > FILL_TIMEOUT {
@@ -281,12 +284,53 @@ impl Tier {
                 thread::sleep(DELETION_POLL);
             }
             let took = began.elapsed();
-            thread::sleep(DELETION_MIN.saturating_sub(took));
-            Ok(took)
+            await_idle_store(bench)?;
+            let freeing = began.elapsed().saturating_sub(took + STORE_IDLE);
+            thread::sleep(DELETION_MIN.saturating_sub(began.elapsed()));
+            Ok([
+                ("deleting_s", took.as_secs_f64()),
+                ("freeing_s", freeing.as_secs_f64()),
+                ("freed_mib", before_mib - log_mib(bench)),
+            ])
         })?;
-        run.extra.push(("deleting_s", took.as_secs_f64()));
+        run.extra.extend(figures);
         Ok(run)
     }
+}
+
+/// On a real network a flood brings its own cores, so its thread must not take one from the relay. With `nice` alone it would
+/// keep a core to the end of its time slice.
+#[allow(unsafe_code)]
+fn run_only_when_idle() {
+    #[cfg(target_os = "linux")]
+    // SAFETY: all zeros are a valid `sched_param`, which the call only reads.
+    unsafe {
+        libc::pthread_setschedparam(libc::pthread_self(), libc::SCHED_IDLE, &std::mem::zeroed());
+    }
+}
+
+/// The size of the embedded store's segments; 0 on a database.
+fn log_mib(bench: &Bench) -> f64 {
+    let segments = bench.spawned().and_then(|relay| relay.segments());
+    let sizes = segments.iter().flatten().filter_map(|path| path.metadata().ok());
+    sizes.map(|file| file.len()).sum::<u64>() as f64 / f64::from(1 << 20)
+}
+
+/// Waits until the embedded store has compacted its segments and freed their files.
+fn await_idle_store(bench: &Bench) -> Result<(), Error> {
+    let (began, server) = (Instant::now(), bench.server.as_ref());
+    for thread in server.map_or(Ok(Vec::new()), |server| server.threads_named("drover-maintain"))? {
+        loop {
+            let mark = thread.mark()?;
+            thread::sleep(STORE_IDLE);
+            if thread.since(&mark)?.ran_ns == 0 {
+                break;
+            } else if began.elapsed() > FILL_TIMEOUT {
+                return Err(Error::Unexpected("the store does not come to rest".into()));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Asks as an open console does, during the window that [`measure`] opens after its warm-up.
