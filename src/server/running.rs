@@ -19,6 +19,7 @@ use drover_engine::core::Mail;
 use drover_engine::weald::collector::Collected;
 use drover_engine::weald::inspect::{RealmReport, TransparencyLog};
 use drover_engine::weald::metrics::{LimitMetrics, Metrics as EngineMetrics};
+use drover_engine::weald::tenant::Limit;
 use drover_engine::weald::wake::WakeHandle;
 use drover_engine::weald::{MintOutcome, Operator};
 use drover_storage::embedded::{Embedded, OpenError};
@@ -189,11 +190,16 @@ impl Running {
         })
     }
 
-    /// Creates a workspace unless it exists. `first` marks the relay's own workspace.
+    /// Creates a workspace with these limits, unless it exists. `first` marks the relay's own workspace.
     ///
     /// # Errors
     /// When the store or the system's randomness fails, or the relay is stopping.
-    pub(crate) async fn mint(&self, realm: &RealmId, first: bool) -> anyhow::Result<Mint> {
+    pub(crate) async fn mint(
+        &self,
+        realm: &RealmId,
+        first: bool,
+        limits: &[(Limit, Option<u64>)],
+    ) -> anyhow::Result<Mint> {
         let hostname = link_hostname(&self.config, realm);
         let (id, linked) = (realm.clone(), hostname.clone());
         let handoff = self.config.handoff_key().cloned();
@@ -201,7 +207,7 @@ impl Running {
         let minted = tokio::task::spawn_blocking(move || {
             workspace::mint(&id, workspace::now_ms(), first, &linked, handoff.as_ref())
         });
-        let minted = minted.await??;
+        let minted = minted.await??.with_limits(limits);
         let outcome = self
             .ask(realm, |reply| Operator::Mint {
                 minted: Box::new(minted),
@@ -347,24 +353,17 @@ impl Running {
         self.with_relay(|relay| relay.post(shard, message));
     }
 
-    /// Groups frozen by a retention conflict, as the first twelve hex digits of their ids. Workspaces that are not in
-    /// memory are loaded if `may_load`. One that cannot be read is left out: the database's own health reports that.
+    /// Groups frozen by a retention conflict, as the first twelve hex digits of their ids. Those of a workspace that has
+    /// not been loaded are read once, if `may_read`. One that cannot be read is left out: the database's own health reports that.
     ///
-    /// A node of a cluster loads nothing for this. It knows those of its own workspaces that it has served or swept.
-    pub(crate) async fn frozen(&self, may_load: bool) -> Vec<String> {
-        if self.link().is_some() {
-            let groups = self.directory.all_frozen_groups();
-            return groups.iter().map(|group| workspace::hex(&group.0[..6])).collect();
+    /// A node of a cluster reads nothing for this. It knows those of its own workspaces that it has served or swept.
+    pub(crate) async fn frozen(&self, may_read: bool) -> Vec<String> {
+        if may_read && self.link().is_none() {
+            let (directory, store) = (self.directory.clone(), self.store.clone());
+            let _ = tokio::task::spawn_blocking(move || directory.read_frozen_groups(&*store)).await;
         }
-        let mut frozen = Vec::new();
-        for realm in self.directory.realms() {
-            let groups = match self.directory.frozen_groups(&realm) {
-                None if may_load => self.report(&realm).await.ok().map(|report| report.frozen),
-                known => known,
-            };
-            frozen.extend(groups.iter().flatten().map(|group| workspace::hex(&group.0[..6])));
-        }
-        frozen
+        let groups = self.directory.all_frozen_groups();
+        groups.iter().map(|group| workspace::hex(&group.0[..6])).collect()
     }
 
     /// Whether records can be written and read.

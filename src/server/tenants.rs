@@ -200,6 +200,7 @@ fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::
         realm,
         generation,
         pause: &pause,
+        deletes_ranges: running.config.is_embedded(),
     };
     removal.clear()?;
     // A database's directory is too slow to read whole.

@@ -2,10 +2,12 @@
 
 use crate::support::*;
 use drover_client::SealedEnvelope;
-use drover_test_support::relay::free_address;
+use drover_test_support::relay::{Banner, free_address};
+use drover_wire::weald::blob::Request;
 use drover_wire::weald::error::Code;
 use std::io::Write as _;
 use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 const SECRET: &str = "secret-of-the-test";
@@ -108,6 +110,74 @@ async fn the_bucket_enforces_the_signed_request() {
     assert_eq!(site.member.download(hash(b"data")).await, None);
     assert_eq!(put(&url, b"data"), 200);
     assert_eq!(site.member.download(hash(b"data")).await.unwrap(), b"data");
+}
+
+#[tokio::test]
+async fn a_deleted_workspace_leaves_no_object_or_part_and_takes_none_of_another() {
+    let address = free_address();
+    let Some(gateway) = Gateway::start(&address) else {
+        return;
+    };
+    let mut site = site(&address).await;
+    let kept = site.member.upload_and_claim(b"kept").await;
+    let bucket = gateway.1.path().join("data/media");
+    // Its name is the start of the other's.
+    let created = reply(site.operator("POST", "/workspaces", r#"{"name":"relay"}"#));
+    let created: serde_json::Value = serde_json::from_slice(&created.body).unwrap();
+    let [link, code] = ["link", "code"].map(|key| created[key].as_str().unwrap().to_owned());
+    let (workspace, founder) = site.relay.found_with(&Banner { link, code }, &[]).await;
+    let before = objects(&bucket);
+    let mut member = Member::connect(&site.relay, &founder, workspace.root()).await;
+    member.upload(b"deleted").await.unwrap();
+    let ciphertext_bytes = PART as u64 + 1;
+    let (workspace, group, hash) = (&b""[..], member.group, hash(b"unfinished"));
+    let session = &member
+        .ask(&Request::Put {
+            workspace,
+            group,
+            hash,
+            ciphertext_bytes,
+        })
+        .await;
+    let url = member
+        .ask(&Request::MultipartPart {
+            session,
+            part_number: 2,
+            part_bytes: 1,
+        })
+        .await;
+    assert_eq!(put(str::from_utf8(&url).unwrap(), b"x"), 200);
+    assert_eq!(objects(&bucket), before + 2);
+
+    assert_eq!(
+        reply(site.operator("DELETE", "/workspaces/relay", "")).status,
+        202
+    );
+    let began = std::time::Instant::now();
+    while reply(site.operator("GET", "/workspaces/relay", "")).status != 404 {
+        assert!(began.elapsed().as_secs() < 60, "{}", site.relay.log());
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    assert_eq!(objects(&bucket), before);
+    assert_eq!(site.member.download(kept).await.unwrap(), b"kept");
+}
+
+/// The number of workspaces' objects and parts below one of the gateway's folders.
+fn objects(folder: &Path) -> usize {
+    let count = |path: PathBuf| match path.is_dir() {
+        true => objects(&path),
+        false => ["/ws:", "/_multipart/"]
+            .iter()
+            .any(|part| path.to_string_lossy().contains(part))
+            .into(),
+    };
+    folder
+        .read_dir()
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| count(entry.path()))
+        .sum()
 }
 
 #[tokio::test]

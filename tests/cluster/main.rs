@@ -17,6 +17,9 @@
 
 mod adding;
 mod bench;
+#[allow(dead_code)] // Shared with the suite of the console.
+#[path = "../operations/browser.rs"]
+mod browser;
 mod clients;
 mod faults;
 mod fencing;

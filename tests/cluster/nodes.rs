@@ -69,7 +69,7 @@ pub(crate) struct Node {
     pub(crate) address: String,
     index: usize,
     folder: PathBuf,
-    private: String,
+    pub(crate) private: String,
     env: BTreeMap<String, String>,
     child: Option<Child>,
     offered: watch::Sender<BTreeMap<usize, Target>>,

@@ -1,8 +1,9 @@
 //! Operator routes, pages, blob URLs, export and import, through every node.
 
+use crate::browser::Browser;
 use crate::clients::{Team, create_workspace, next, oldest_blob, push_to_all};
 use crate::nodes::{Cluster, Node, SECRET, TOKEN};
-use crate::{PATIENCE, until};
+use crate::{PATIENCE, soon, until};
 use drover_client::Connection;
 use drover_storage::blob::PART_BYTES;
 use drover_wire::id::Hash;
@@ -43,6 +44,7 @@ async fn every_node_answers_for_the_whole_cluster() {
     a_pass_covers_every_node(&cluster);
     export_disturbs_no_writer_and_import_is_refused(&cluster, &team).await;
     a_tenant_is_managed_from_any_node(&cluster).await;
+    the_console_manages_a_tenant_of_another_node(&cluster).await;
     a_dead_owner_is_never_taken_for_absence(&mut cluster, &team);
 }
 
@@ -403,6 +405,35 @@ async fn a_tenant_is_managed_from_any_node(cluster: &Cluster) {
     assert_eq!(listed_by(&team.name), 0);
     let again = other.operator("POST", "/workspaces", &json!({ "name": team.name }).to_string());
     assert_eq!((again.unwrap().0, listed_by(&team.name)), (201, 3));
+}
+
+async fn the_console_manages_a_tenant_of_another_node(cluster: &Cluster) {
+    let team = Team::found(&cluster[0]).await;
+    let owner = cluster.owner(&team.name);
+    let url = format!("http://{}/console", cluster[(owner + 1) % 3].private);
+    let Some(mut page) = Browser::open(&url).await else {
+        return eprintln!("skipped the console: chromium is not installed");
+    };
+    page.fill("#token", TOKEN).await;
+    page.click("#sign-in button").await;
+    page.sees("#health", "3 of 3 nodes live").await;
+    let mut session = team
+        .session(&cluster[(owner + 2) % 3].target, &team.founder)
+        .await;
+    page.sees("#connections .name", &team.name).await;
+    page.fill("#search", &team.name).await;
+    page.until(&format!("all('#tenants .name').join() === {}", json!(team.name)))
+        .await;
+    page.click("#tenants .name").await;
+    page.sees("#state", "active").await;
+    page.click("#states [value=suspended]").await;
+    page.sees("#state", "suspended").await;
+    soon(async { while session.recv().await.is_ok() {} }).await;
+    page.fill("#confirmation", &team.name).await;
+    page.click("#delete button").await;
+    page.sees("#state", "deleted").await;
+    agreed(cluster, "GET", &format!("/workspaces/{}", team.name), "", 404);
+    assert!(page.faults.is_empty(), "{:#?}", page.faults);
 }
 
 fn a_dead_owner_is_never_taken_for_absence(cluster: &mut Cluster, team: &Team) {

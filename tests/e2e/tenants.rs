@@ -177,6 +177,39 @@ fn a_wrong_request_names_its_fault_and_changes_nothing(relay: &Relay) {
     assert_eq!((&shown["state"], &shown["limits"]), (&json!("active"), &limits));
 }
 
+fn a_new_tenant_has_the_limits_that_it_was_created_with(relay: &Relay) {
+    let create = |limits: Value, status| {
+        let body = json!({ "name": "limited", "limits": limits }).to_string();
+        ask(relay, "POST", "/workspaces", &body, status)
+    };
+    let refusal = create(json!({ "devices": 1 }), 400);
+    assert!(refusal.as_str().unwrap().contains("\"devices\""));
+    let created = create(json!({ "ingress_bytes_per_minute": 0, "media_bytes": 7 }), 201);
+    assert_eq!(
+        create(json!({ "media_bytes": 8 }), 200)["ignored_fields"],
+        json!(["limits"])
+    );
+    assert_eq!(
+        ask(relay, "GET", "/workspaces/limited", "", 200)["limits"]["media_bytes"],
+        7
+    );
+
+    let [link, code] = ["link", "code"].map(|key| created[key].as_str().unwrap());
+    let line = format!(
+        "ingest --url {} --invite {link} --code {code} --connections 1",
+        relay.url()
+    );
+    let flood = crate::bench::command(&line)
+        .current_dir(&relay.data)
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&flood.stderr);
+    assert!(
+        said.contains("GroupIngressLimited") && said.contains("a limit of its own"),
+        "{said}"
+    );
+}
+
 /// One relay serves all these checks, because a keyspace is slow to create.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_is_limited_suspended_billed_moved_and_deleted() {
@@ -184,6 +217,7 @@ async fn a_tenant_is_limited_suspended_billed_moved_and_deleted() {
     let team = found(&relay).await;
     pages_cover_each_name_once(&relay);
     a_wrong_request_names_its_fault_and_changes_nothing(&relay);
+    a_new_tenant_has_the_limits_that_it_was_created_with(&relay);
 
     let (workspace, group, public) = (&b""[..], team.0, relay.address());
     let put = |n, ciphertext_bytes| Request::Put {

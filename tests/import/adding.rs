@@ -78,6 +78,16 @@ async fn a_running_relay_takes_all_three_kinds_of_tenants_while_a_client_keeps_s
         assert_eq!(team.log(&new).await, log);
     })
     .await;
+    let audited = ["add.workspace=a/b", "add.namespaces=1", "add.inboxes=1"];
+    soon(async {
+        while !audited.iter().all(|change| new.relay.has_said(change)) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+    for key in [device.public().to_string(), hex::encode(&home.id.0)] {
+        assert!(!new.relay.has_said(&key));
+    }
     let namespace = format!("namespace {} exists", hex::encode(&home.id.0));
     new.refuses(
         &["import", "--add", &archive],

@@ -51,7 +51,18 @@ fn each_change_leaves_one_audit_line_at_any_log_level() {
     ] {
         assert_eq!(ask(&relay, token, request, body).status, status, "{request}");
     }
-    until(|| audit_lines(&relay).len() >= 5);
+    let too_long = format!("Authorization: Bearer {TOKEN}\r\nContent-Length: 99999\r\n");
+    let path = format!("/workspaces/{name}");
+    assert!(
+        relay
+            .private_with("DELETE", &path, &too_long)
+            .starts_with("HTTP/1.1 413")
+    );
+    assert_eq!(
+        ask(&relay, TOKEN, &format!("GET {path}"), "").json()["state"],
+        "active"
+    );
+    until(|| audit_lines(&relay).len() >= 6);
     let line = |by, method, path, change: &str, status, outcome| json!({ "message": "audit", "by": by, "method": method, "path": path, "change": change, "status": status, "outcome": outcome });
     let change = format!("limit_bytes=5 note workspace={name}");
     assert_eq!(
@@ -61,6 +72,7 @@ fn each_change_leaves_one_audit_line_at_any_log_level() {
             line("operator", "POST", "/media/quota", &change, 200, "done"),
             line("reader", "POST", "/media/quota", "", 403, "refused"),
             line("operator", "DELETE", "/connections/*", "", 404, "refused"),
+            line("operator", "DELETE", "/workspaces/*", "", 413, "refused"),
         ]
     );
 }
@@ -74,12 +86,8 @@ fn hang_up(relay: &Relay, settings: &str) {
     kill_process(Pid::from_child(&relay.child), Signal::HUP).unwrap();
 }
 
-/// Sends SIGHUP and waits until the settings are applied.
 fn reload(relay: &Relay, settings: &str) {
-    let reloads = || relay.log().matches("SIGHUP: reloaded").count();
-    let before = reloads();
-    hang_up(relay, settings);
-    until(|| reloads() > before);
+    relay.reload(&format!("[relay]\n{settings}"));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use crate::weald::limits::BOOTSTRAP_MS;
 use crate::weald::records::{self, Genesis, Invite, InviteState};
+use crate::weald::tenant::{Limit, Terms};
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, DirectoryKey, DirectoryKind};
 use drover_wire::id::{Hash, PublicKey, Signature, Token};
@@ -45,6 +46,17 @@ impl Minted {
             }
         }
         self.handoff = Some(Arc::new(handoff));
+        self
+    }
+
+    /// Adds the workspace's own limits to the commit. `None` is the relay's.
+    #[must_use]
+    pub fn with_limits(mut self, limits: &[(Limit, Option<u64>)]) -> Self {
+        let mut terms = Terms::default();
+        self.batch.writes.extend(terms.set_limits(limits));
+        self.batch
+            .writes
+            .extend((terms != Terms::default()).then(|| terms.record()));
         self
     }
 

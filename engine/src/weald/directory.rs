@@ -15,6 +15,7 @@ use crate::weald::blob::Blobs;
 use crate::weald::bootstrap::{FIRST_WORKSPACE, realm_key};
 use crate::weald::records::{self, Handoff};
 use crate::weald::removal::{is_placeholder, placeholder};
+use crate::weald::retention::stored_frozen_groups;
 use drover_media::CallTable;
 use drover_storage::cluster::{Slot, SlotSet};
 use drover_storage::control::{DirectoryEntry, DirectoryKind, Names};
@@ -290,8 +291,8 @@ impl Directory {
         self.bare_refresh.load(Ordering::Relaxed)
     }
 
-    /// A workspace's groups that a retention conflict has frozen, ascending. `None` before its first load, and from a
-    /// drop or stop until the next. Unloading an unused workspace keeps the list.
+    /// A workspace's groups that a retention conflict has frozen, ascending. `None` before its first load or
+    /// [reading](Self::read_frozen_groups), and from a drop or stop until the next. Unloading an unused workspace keeps the list.
     pub fn frozen_groups(&self, realm: &RealmId) -> Option<Vec<GroupId>> {
         self.read(|m| m.frozen.get(realm).cloned())
     }
@@ -301,6 +302,25 @@ impl Directory {
         let mut all: Vec<_> = self.read(|m| m.frozen.values().flatten().copied().collect());
         all.sort_unstable();
         all
+    }
+
+    /// Reads the [`Self::frozen_groups`] that are not known, from the retention records alone, so that no workspace is
+    /// loaded for them. Those that cannot be read stay unknown. Blocks. Not for a store that other nodes write to.
+    pub fn read_frozen_groups(&self, store: &dyn Store) {
+        let unknown = self.read(|m| {
+            let unknown = m.realms.iter().filter(|realm| !m.frozen.contains_key(*realm));
+            Vec::from_iter(unknown.cloned())
+        });
+        for realm in unknown {
+            if let Ok(groups) = stored_frozen_groups(store, &realm) {
+                // What a shard has noted meanwhile is newer.
+                self.write(|m| {
+                    if m.realms.contains(&realm) {
+                        m.frozen.entry(realm).or_insert(groups);
+                    }
+                });
+            }
+        }
     }
 
     /// Records what [`Self::frozen_groups`] returns.

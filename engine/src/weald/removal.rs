@@ -30,6 +30,8 @@ use drover_wire::id::GroupId;
 pub const DELETING: &[u8] = b"deleting";
 /// The name of the placeholders, before their number.
 const REMOVED: &str = "removed";
+/// In the main partition: the group ids that were last released for the placeholder to claim.
+const RETIRING: &[u8] = b"retiring";
 /// Records deleted per commit.
 const RECORDS_PER_COMMIT: usize = 128;
 /// Names released per commit. A database changes each with conditional writes of its own.
@@ -85,6 +87,7 @@ pub fn remove(store: &dyn Store, realm: &RealmId) -> Result<(), StoreError> {
         realm,
         generation: GENERATION,
         pause: &|| Ok(()),
+        deletes_ranges: false,
     };
     let terms = Terms {
         state: State::Deleting,
@@ -124,6 +127,9 @@ pub struct Removal<'a> {
     pub generation: Generation,
     /// Called before each write. It may wait, or end the removal with an error.
     pub pause: &'a dyn Fn() -> Result<(), StoreError>,
+    /// Whether a stream is emptied in one step, as suits the embedded store. A range of any length is one small record
+    /// there, whereas after a partial deletion its compaction would copy what is about to be deleted.
+    pub deletes_ranges: bool,
 }
 
 impl Removal<'_> {
@@ -135,6 +141,10 @@ impl Removal<'_> {
         let realm = self.realm;
         // A realm's commits and claims are applied in order, so the reads below see all that its shard has handed over.
         self.commit(self.main(), mark(realm))?;
+        // An earlier attempt may have ended between a release and its claim.
+        if let Some(ids) = wait(|done| self.store.get(self.main(), RETIRING.to_vec(), done))? {
+            self.claim_for_placeholder(&ids)?;
+        }
         let groups = wait(|done| self.store.names(Names::GroupsOf(realm.clone()), done))?;
         for groups in groups.chunks(NAMES_PER_COMMIT) {
             self.retire_groups(groups.iter().map(|group| group.key.clone()).collect())?;
@@ -188,11 +198,25 @@ impl Removal<'_> {
             }
             self.clear_partition(&anchors_partition(self.realm, &group))?;
         }
-        let placeholder = Partition::main(placeholder(self.realm));
         let salt = records::put_raw(records::SALT.to_vec(), vec![0; 32]);
-        self.commit(placeholder.clone(), writes([salt]))?;
+        self.commit(Partition::main(placeholder(self.realm)), writes([salt]))?;
+        let ids = Vec::from_iter(groups.iter().flat_map(|group| &group.name).copied());
+        self.commit(
+            self.main(),
+            writes([records::put_raw(RETIRING.to_vec(), ids.clone())]),
+        )?;
         self.release(&groups)?;
-        wait(|done| self.store.claim(placeholder, groups, done)).map(drop)
+        self.claim_for_placeholder(&ids)
+    }
+
+    /// Claims those of these concatenated group ids that are free.
+    fn claim_for_placeholder(&self, ids: &[u8]) -> Result<(), StoreError> {
+        let keys = ids.chunks_exact(size_of::<GroupId>()).map(|id| DirectoryKey {
+            kind: DirectoryKind::Group,
+            name: id.to_vec(),
+        });
+        let placeholder = Partition::main(placeholder(self.realm));
+        wait(|done| self.store.claim(placeholder, keys.collect(), done)).map(drop)
     }
 
     fn empty(&self, stream: Stream) -> Result<(), StoreError> {
@@ -200,7 +224,11 @@ impl Removal<'_> {
         let Some(head) = wait(take)? else { return Ok(()) };
         let mut from = 0;
         loop {
-            match wait(|done| self.store.index(stream, from, DELETES_PER_COMMIT, done)) {
+            let page = match self.deletes_ranges {
+                true => Ok(Vec::new()),
+                false => wait(|done| self.store.index(stream, from, DELETES_PER_COMMIT, done)),
+            };
+            match page {
                 Ok(page) if page.len() == DELETES_PER_COMMIT => {
                     from = page[DELETES_PER_COMMIT - 1].seq + 1;
                     self.append(vec![Delete::Entries(stream, page)], None)?;

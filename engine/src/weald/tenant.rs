@@ -15,7 +15,7 @@ mod orders;
 pub(super) use meter::{Meter, Saves, totals_partition};
 pub(super) use orders::Request;
 
-use super::blob::References;
+use super::blob::{Ledger, References};
 use super::directory::Directory;
 use super::inspect::{RealmReport, read_realm};
 use super::realm::Realm;
@@ -126,6 +126,21 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
+    /// Returns the write that sets the limit on media, if that is among them.
+    pub(super) fn set_limits(&mut self, limits: &[(Limit, Option<u64>)]) -> Option<Write> {
+        let mut quota = None;
+        for &(limit, value) in limits {
+            match limit {
+                Limit::LogBytes => self.log_bytes = value,
+                Limit::MediaBytes => quota = Some(Ledger::limit_record(value)),
+                Limit::Connections => self.connections = value,
+                Limit::Calls => self.calls = value,
+                Limit::IngressBytesPerMinute => self.ingress_bytes_per_minute = value,
+            }
+        }
+        quota
+    }
+
     pub(super) fn record(&self) -> Write {
         match *self == Self::default() {
             true => records::remove(records::TERMS.to_vec()),

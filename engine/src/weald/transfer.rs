@@ -179,6 +179,14 @@ impl Weald {
 
     pub(super) fn release_realm(&mut self, id: &RealmId, fx: &mut dyn Effects) {
         self.holds.0.retain(|(held, _)| held != id);
+        if self
+            .realms
+            .find(id)
+            .is_none_or(|slot| self.realms.get(slot).is_none())
+        {
+            // They may have been read while it was being written.
+            self.directory.set_frozen_groups(id, None);
+        }
         // As at a start: a founder is found only in a loaded workspace.
         if self.directory.has_realm(id) && self.directory.group_count(id) == 0 {
             self.realm_slot(id, fx);

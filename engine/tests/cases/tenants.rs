@@ -5,12 +5,14 @@ use drover_engine::core::Mail;
 use drover_engine::weald::config::Push;
 use drover_engine::weald::removal::{self, Removal};
 use drover_engine::weald::tenant::{Change, Limit, Order, Refused, State, Tenant};
-use drover_storage::control::DirectoryKind;
-use drover_storage::{RealmId, StoreError, wait};
+use drover_storage::control::{DirectoryKey, DirectoryKind};
+use drover_storage::memory::{Image, Job, Memory, Scheduler};
+use drover_storage::{Partition, RealmId, Store as _, StoreError, wait};
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
 use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc;
 
 const OFFER: u8 = 1;
@@ -83,6 +85,7 @@ fn remove(w: &mut World, writes: usize) -> bool {
         realm: &one(),
         generation,
         pause: &pause,
+        deletes_ranges: false,
     };
     removal.clear().is_ok() && order(w, Order::Free).is_ok()
 }
@@ -324,6 +327,43 @@ fn a_deletion_survives_crashes_and_leaves_only_its_group_ids_taken() {
         names.iter().all(|name| removal::is_placeholder(&name.realm)),
         "{names:?}"
     );
+}
+
+/// A store that takes no further write after this many.
+struct Crashing(Memory, AtomicUsize);
+
+impl Scheduler for Crashing {
+    fn schedule(&self, job: Job) {
+        let take = || self.1.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+        match job.is_write && take().is_err() {
+            true => job.run(None, None)(),
+            false => self.0.schedule(job),
+        }
+    }
+
+    fn with_image<R>(&self, f: impl FnOnce(&mut Image) -> R) -> R {
+        self.0.with_image(f)
+    }
+}
+
+#[test]
+fn no_crash_of_a_removal_frees_a_group_id() {
+    let ids = Vec::from_iter((1..=40).map(|n| DirectoryKey {
+        kind: DirectoryKind::Group,
+        name: vec![n; 32],
+    }));
+    for writes in 0.. {
+        let store = Memory::default();
+        wait(|done| store.claim(Partition::main(one()), ids.clone(), done)).unwrap();
+        let has_ended = removal::remove(&Crashing(store.clone(), writes.into()), &one()).is_ok();
+        removal::remove(&store, &one()).unwrap();
+        let names = store.directory(DirectoryKind::Group).unwrap();
+        let retired = names.iter().filter(|name| removal::is_placeholder(&name.realm));
+        assert_eq!(retired.count(), ids.len(), "after {writes} writes");
+        if has_ended {
+            break;
+        }
+    }
 }
 
 /// In the cluster, the name returns on a node that served the first workspace and did not see its deletion.

@@ -74,6 +74,11 @@ impl Body {
         }
     }
 
+    /// Has the response name this field as ignored, if it is present.
+    pub(crate) fn ignore(&mut self, name: &str) {
+        self.ignored.extend(self.has(name).then(|| name.to_owned()));
+    }
+
     /// A 400 response. It also names the unknown fields, which are a likely cause.
     pub(crate) fn refuse(&self, cause: impl fmt::Display) -> Refusal {
         match self.ignored.is_empty() {

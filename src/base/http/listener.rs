@@ -7,7 +7,7 @@ use crate::base::failure::Failure;
 use axum::Router;
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::extract::Request;
-use axum::http::{StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use http_body_util::LengthLimitError;
@@ -36,23 +36,38 @@ const IMPORT: (&str, usize) = ("/import", 1 << 20);
 /// cure.
 const REFUSED: Duration = Duration::from_secs(1);
 
-/// Serves until the sender of `ended` is dropped, then lets requests in progress finish.
+/// The extension of a request whose body was refused with this status, and has been left out.
+#[derive(Clone, Copy)]
+pub(crate) struct Unread(pub(crate) StatusCode);
+
+/// Serves until the sender of `ended` is dropped, then lets requests in progress finish. So that it can be audited, a
+/// request that may change something reaches `router` even if it is [`Unread`]. It must not be carried out then.
 pub(crate) async fn serve(
     sockets: Vec<TcpListener>,
     router: Router,
     headers: Duration,
     ended: oneshot::Receiver<()>,
 ) {
-    serve_with_limits(sockets, router, headers, BODY_BYTES_MAX, CONNECTIONS_MAX, ended).await;
+    serve_with_limits(
+        sockets,
+        router,
+        headers,
+        BODY_BYTES_MAX,
+        CONNECTIONS_MAX,
+        true,
+        ended,
+    )
+    .await;
 }
 
-/// As [`serve`], with other limits for request bodies and connections.
+/// As [`serve`], with other limits for request bodies and connections. [`Unread`] requests are passed on if `is_audited`.
 pub(crate) async fn serve_with_limits(
     sockets: Vec<TcpListener>,
     router: Router,
     headers: Duration,
     bytes_max: usize,
     connections_max: u32,
+    is_audited: bool,
     mut ended: oneshot::Receiver<()>,
 ) {
     // HTTP/1 only: detecting HTTP/2 would wait for the first bytes without a deadline.
@@ -62,7 +77,7 @@ pub(crate) async fn serve_with_limits(
         .timer(TokioTimer::new())
         .header_read_timeout(headers);
     let router = router.layer(from_fn(move |request, next| {
-        whole(request, next, headers, bytes_max)
+        whole(request, next, headers, bytes_max, is_audited)
     }));
     let permits = Arc::new(Semaphore::new(connections_max as usize));
     let (ending, end) = watch::channel(());
@@ -110,31 +125,48 @@ pub(crate) async fn serve_with_limits(
 
 /// Buffers the request body within a time and size limit, then runs the handler. hyper's own deadline covers only the
 /// head.
-async fn whole(request: Request, next: Next, patience: Duration, bytes_max: usize) -> Response {
-    let (head, body) = request.into_parts();
+async fn whole(
+    request: Request,
+    next: Next,
+    patience: Duration,
+    bytes_max: usize,
+    is_audited: bool,
+) -> Response {
+    let (mut head, body) = request.into_parts();
     let bytes_max = if head.uri.path() == IMPORT.0 {
         bytes_max.max(IMPORT.1)
     } else {
         bytes_max
     };
-    if body.size_hint().lower() > bytes_max as u64 {
-        return (StatusCode::PAYLOAD_TOO_LARGE, [(header::CONNECTION, "close")]).into_response();
+    let refused = match read(body, patience, bytes_max).await {
+        Ok(body) => return next.run(Request::from_parts(head, body)).await,
+        Err(status) => status,
+    };
+    if is_audited && !matches!(head.method, Method::GET | Method::HEAD) {
+        head.extensions.insert(Unread(refused));
+        next.run(Request::from_parts(head, Body::empty())).await;
     }
-    let refused = match tokio::time::timeout(patience, to_bytes(body, bytes_max)).await {
-        Ok(Ok(body)) => return next.run(Request::from_parts(head, Body::from(body))).await,
+    // Close, or the rest of the body would be parsed as the next request.
+    (refused, [(header::CONNECTION, "close")]).into_response()
+}
+
+async fn read(body: Body, patience: Duration, bytes_max: usize) -> Result<Body, StatusCode> {
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(StatusCode::PAYLOAD_TOO_LARGE);
+    }
+    match tokio::time::timeout(patience, to_bytes(body, bytes_max)).await {
+        Ok(Ok(body)) => Ok(body.into()),
         Ok(Err(error))
             if error
                 .source()
                 .is_some_and(|source| source.is::<LengthLimitError>()) =>
         {
-            StatusCode::PAYLOAD_TOO_LARGE
+            Err(StatusCode::PAYLOAD_TOO_LARGE)
         }
         // Malformed chunked encoding, or the client disconnected and will not see the response.
-        Ok(Err(_)) => StatusCode::BAD_REQUEST,
-        Err(_) => StatusCode::REQUEST_TIMEOUT,
-    };
-    // Close, or the rest of the body would be parsed as the next request.
-    (refused, [(header::CONNECTION, "close")]).into_response()
+        Ok(Err(_)) => Err(StatusCode::BAD_REQUEST),
+        Err(_) => Err(StatusCode::REQUEST_TIMEOUT),
+    }
 }
 
 /// Binds an HTTP port on each address of a name such as `localhost` that can be bound; 69 if none can.

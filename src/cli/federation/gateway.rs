@@ -108,6 +108,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
             listener::HEADERS,
             command_bytes_max,
             connections_max,
+            false,
             ended,
         ));
     }

@@ -4,12 +4,16 @@
 //! Otherwise the line also has the path and the body's fields, but of most strings only that they were given.
 
 use super::access::Role;
+use crate::base::http::listener::Unread;
 use crate::base::logging::{AUDIT, Safe};
+use crate::server::transfer::Tenant;
 use axum::body::to_bytes;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use drover_storage::RealmId;
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// The largest body, which is also the limit of the handlers.
 const BODY_BYTES_MAX: usize = 2 << 20;
@@ -61,9 +65,6 @@ pub(super) async fn record<F: Future<Output = Response>>(
     handle: impl FnOnce(Request) -> F,
 ) -> Response {
     let (mut head, body) = request.into_parts();
-    let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
-        return StatusCode::PAYLOAD_TOO_LARGE.into_response();
-    };
     let parameters = RawPathParams::from_request_parts(&mut head, &()).await;
     let route = match parameters.is_ok_and(|parameters| parameters.iter().next().is_none()) {
         true => head.uri.path().to_owned(),
@@ -77,15 +78,52 @@ pub(super) async fn record<F: Future<Output = Response>>(
         fields: Vec::new(),
         status: None,
     };
-    let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
-    describe(
-        "",
-        &serde_json::from_slice(json).unwrap_or_default(),
-        &mut entry.fields,
-    );
-    let response = handle(Request::from_parts(head, body.into())).await;
+    let body = match head.extensions.get() {
+        Some(Unread(status)) => Err(*status),
+        None => to_bytes(body, BODY_BYTES_MAX)
+            .await
+            .or(Err(StatusCode::PAYLOAD_TOO_LARGE)),
+    };
+    let response = match body {
+        Ok(body) => {
+            let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
+            let json: Value = serde_json::from_slice(json).unwrap_or_default();
+            match json["steps"].as_array().filter(|_| entry.path == "/import") {
+                Some(steps) => entry.fields = describe_steps(steps),
+                None => describe("", &json, &mut entry.fields),
+            }
+            drop(json);
+            handle(Request::from_parts(head, body.into())).await
+        }
+        Err(status) => status.into_response(),
+    };
     entry.status = Some(response.status());
     response
+}
+
+/// `ACTION.workspace=NAME` for each step of an import. Namespaces and inboxes are named after keys, so they are only counted.
+fn describe_steps(steps: &[Value]) -> Vec<String> {
+    let (mut fields, mut counts) = (Vec::new(), BTreeMap::<_, usize>::new());
+    for step in steps {
+        let [action, realm] = ["action", "realm"].map(|name| step[name].as_str().unwrap_or_default());
+        let action = match action {
+            "add" if step["replace"] == true => "replace",
+            _ if action.len() > NAME_BYTES_MAX || realm.len() > TEXT_BYTES_MAX => continue,
+            _ => action,
+        };
+        match (Tenant::of(&RealmId(realm.into())), realm.split_once(':')) {
+            (Some(Tenant::Workspace), Some((_, name))) => fields.push(format!("{action}.workspace={name}")),
+            (Some(Tenant::Namespace), _) => *counts.entry((action, "namespaces")).or_default() += 1,
+            (Some(Tenant::Inbox(_)), _) => *counts.entry((action, "inboxes")).or_default() += 1,
+            _ => {}
+        }
+    }
+    fields.extend(
+        counts
+            .iter()
+            .map(|((action, kind), count)| format!("{action}.{kind}={count}")),
+    );
+    fields
 }
 
 /// Adds `name=value` for each field of an object. Those of an object within it are `outer.inner`.

@@ -91,17 +91,24 @@ async fn log(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> A
     Ok(sorted(inspect::log(&log)))
 }
 
-/// `{"name": …}`: creates a workspace and returns its bootstrap invite.
+/// `{"name": …, "limits": {…}}`: creates a workspace and returns its bootstrap invite. One that exists is not changed.
 async fn create(
     State(surface): State<Arc<Surface>>,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Refusal> {
-    let body = Body::parse(&body, &["name"])?;
+    let mut body = Body::parse(&body, &["name", "limits"])?;
     let name: String = body.required("name", "a string")?;
     let realm = workspace::new_realm(&name).map_err(|cause| body.refuse(cause))?;
-    match surface.running.mint(&realm, false).await.map_err(unavailable)? {
+    let limits = parse_limits(&body)?;
+    match surface
+        .running
+        .mint(&realm, false, &limits)
+        .await
+        .map_err(unavailable)?
+    {
         Mint::Minted(banner) => Ok((StatusCode::CREATED, body.reply(banner.to_json()))),
         Mint::Existed => {
+            body.ignore("limits");
             let shown = surface.running.tenant(&realm, Order::Show).await;
             match shown.map(|tenant| tenant.state()) {
                 Ok(tenant::State::Deleting) | Err(Refused::Gone) => Err(refusal(Refused::Deleting)),
@@ -131,14 +138,17 @@ fn parse_change(body: &[u8]) -> Result<Change, Refusal> {
         let state = STATES.into_iter().find(|state| state.as_str() == word);
         change.state = Some(state.ok_or_else(|| body.refuse(format_args!("\"state\" must be {form}")))?);
     }
+    change.limits = parse_limits(&body)?;
+    Ok(change)
+}
+
+/// The limits that the field `limits` names.
+fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
     let Some(limits) = body.optional::<Map<String, Value>>("limits", "an object or null")? else {
-        if body.has("limits") {
-            change
-                .limits
-                .extend(Limit::ALL.iter().map(|limit| (*limit, None)));
-        }
-        return Ok(change);
+        let restored = Limit::ALL.iter().filter(|_| body.has("limits"));
+        return Ok(restored.map(|limit| (*limit, None)).collect());
     };
+    let mut named = Vec::new();
     let names = Vec::from_iter(Limit::ALL.iter().map(|limit| limit.as_str()));
     let limits = Body::strict(Value::Object(limits).to_string().as_bytes(), &names)?;
     let form = format!("a whole number from 0 to {LIMIT_MAX}, or null for the relay's default");
@@ -147,9 +157,9 @@ fn parse_change(body: &[u8]) -> Result<Change, Refusal> {
         if value > Some(LIMIT_MAX) {
             return Err(limits.refuse(format_args!("{:?} must be {form}", limit.as_str())));
         }
-        change.limits.push((*limit, value));
+        named.push((*limit, value));
     }
-    Ok(change)
+    Ok(named)
 }
 
 /// Begins the deletion, and answers with the last totals.

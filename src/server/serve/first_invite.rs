@@ -64,7 +64,7 @@ pub(super) async fn first_workspace(running: &Running, out: &mut dyn Write) -> b
 async fn first_banner(running: &Running) -> anyhow::Result<Option<String>> {
     let realm = first_realm(running).map_err(anyhow::Error::msg)?;
     if running.first().is_none() {
-        match running.mint(&realm, true).await? {
+        match running.mint(&realm, true, &[]).await? {
             Mint::Minted(banner) => {
                 let (realm, fingerprint) = (Safe(&*realm.0), Safe(&banner.fingerprint));
                 tracing::info!(workspace = %realm, %fingerprint, redeemed = false, "minted the genesis key");

@@ -30,9 +30,8 @@ use crate::weald::retention::state::{Destruction as StoredDestruction, Retention
 use crate::weald::session::Gate;
 use crate::weald::session::Waiting;
 use bytes::Bytes;
-use drover_storage::Partition;
-use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, Write};
+use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::{GroupId, Hash, PublicKey};
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::error::{Code, Refusal};
@@ -102,6 +101,27 @@ impl Change {
 /// The partition that holds a realm's full controls and manifests.
 pub(super) fn chains_partition(realm: &RealmId) -> Partition {
     Partition::new(realm.clone(), "retention")
+}
+
+/// A realm's frozen groups, ascending, as its state records have them. Blocks.
+pub(super) fn stored_frozen_groups(store: &dyn Store, realm: &RealmId) -> Result<Vec<GroupId>, StoreError> {
+    /// Small, since what follows the state records is not wanted.
+    const PAGE_BYTES: usize = 4096;
+    let (mut frozen, mut from) = (Vec::new(), records::RETENTION.to_vec());
+    loop {
+        let mut page =
+            wait(|done| store.scan(Partition::main(realm.clone()), from.clone(), PAGE_BYTES, done))?;
+        // A store without paging returns the whole partition each time.
+        page.retain(|(key, _)| *key >= from && key.starts_with(records::RETENTION));
+        let Some((last, _)) = page.last() else {
+            return Ok(frozen);
+        };
+        from = [&last[..], &[0]].concat();
+        for (key, value) in page {
+            let group = GroupId::from_slice(&key[records::RETENTION.len()..]).ok_or(StoreError::Damaged)?;
+            frozen.extend(Retention::from_record(group, &value)?.frozen.map(|_| group));
+        }
+    }
 }
 
 /// The storage key of a control.

@@ -1,9 +1,8 @@
 //! Carries out the operator's [`Order`]s on the workspace's shard. A workspace that is loaded only for an order is
 //! unloaded again, and what it showed is kept for the next one.
 
-use super::{Change, Limit, Meter, Order, Refused, SUSPENDED, State, Tenant};
+use super::{Change, Meter, Order, Refused, SUSPENDED, State, Tenant};
 use crate::core::{self, Answer, CloseReason, ConnId, Effects, Mail, shard_of};
-use crate::weald::blob::Ledger;
 use crate::weald::control::{Commit, Operation, Requester};
 use crate::weald::ids::RealmIdx;
 use crate::weald::{Posted, Reply, Waiter, Weald, metrics, removal};
@@ -193,17 +192,9 @@ impl Operation for Changing {
         let Some(realm) = weald.realms.get(slot) else {
             return;
         };
-        let (mut terms, mut quota) = (realm.terms, None);
+        let mut terms = realm.terms;
         terms.state = change.state.unwrap_or(terms.state);
-        for (limit, value) in change.limits {
-            match limit {
-                Limit::LogBytes => terms.log_bytes = value,
-                Limit::MediaBytes => quota = Some(Ledger::limit_record(value)),
-                Limit::Connections => terms.connections = value,
-                Limit::Calls => terms.calls = value,
-                Limit::IngressBytesPerMinute => terms.ingress_bytes_per_minute = value,
-            }
-        }
+        let quota = terms.set_limits(&change.limits);
         let is_deleting = terms.state == State::Deleting;
         let mut batch = match is_deleting {
             true => removal::mark(&realm.id),

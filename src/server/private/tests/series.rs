@@ -1,10 +1,10 @@
 //! The series that alerts written for `wealdrelay` use. Each repeats a value of the readiness document.
 
-use super::{TOKEN, get, json, label, start};
+use super::{TOKEN, get, json, request, start};
 use crate::server::serve::Server;
 use drover_client::wire::id::{GroupId, PublicKey, Signature};
 use drover_client::wire::retention::Control;
-use drover_client::{Connection, Founding, Hello, Identity, RelayUrl, retention};
+use drover_client::{Connection, Founding, Hello, Identity, RelayUrl, SealedEnvelope, retention};
 use ed25519_dalek::SigningKey;
 use serde_json::Value;
 
@@ -73,16 +73,15 @@ async fn series_repeat_the_readiness_document() {
         ("WEALD_RELAY_OPERATOR_TOKEN", TOKEN),
         ("WEALD_RELAY_DB_POOL_SIZE", "3"),
     ];
-    let (server, banner) = start(folder.path(), &settings).await;
+    let (server, _) = start(folder.path(), &settings).await;
     assert_eq!(compare(&server).await["db_pool"]["size"], 3);
 
-    let (link, code) = (
-        label(&banner, "invite link").unwrap(),
-        label(&banner, "invite code").unwrap(),
-    );
+    // Not the relay's first workspace, which each start loads.
+    let created = json(&request(&server, "POST", "/workspaces", Some(TOKEN), r#"{"name":"a"}"#).await);
+    let [link, code] = ["link", "code"].map(|key| created[key].as_str().unwrap());
     let url: RelayUrl = format!("ws://{}/relay", server.public).parse().unwrap();
     let founder = Identity::generate();
-    let founding = Founding::new(url.clone(), &link.parse().unwrap(), &code, ROOT);
+    let founding = Founding::new(url.clone(), &link.parse().unwrap(), code, ROOT);
     founding
         .found(&founder, &Identity::generate().public())
         .await
@@ -90,6 +89,8 @@ async fn series_repeat_the_readiness_document() {
     let mut connection = Connection::connect(&url.into(), &founder, &Hello::groups([ROOT]))
         .await
         .unwrap();
+    let envelope = SealedEnvelope::new(ROOT, 1, &b"stored"[..]).unwrap();
+    connection.send_envelope(&envelope).await.unwrap();
     let first = control(1, None);
     for control in [&first, &control(2, Some(&first))] {
         retention::publish_control(&mut connection, control)
@@ -102,11 +103,18 @@ async fn series_repeat_the_readiness_document() {
         .unwrap_err();
     let frozen = serde_json::json!(["070707070707"]);
     assert_eq!(compare(&server).await["frozen_groups"], frozen);
+    assert!(is_loaded(&server).await);
     drop(connection);
     server.stop().await;
 
     // After a restart no client has loaded the workspace yet.
     let (server, _) = start(folder.path(), &settings).await;
     assert_eq!(compare(&server).await["frozen_groups"], frozen);
+    assert!(!is_loaded(&server).await, "a scrape must not load it either");
     server.stop().await;
+}
+
+async fn is_loaded(server: &Server) -> bool {
+    let page = get(server, "/metrics", None).await.body;
+    page.contains("weald_relay_log_bytes{kind=\"used\"} 6\n")
 }
