@@ -1,8 +1,9 @@
 //! The founder of a workspace, who publishes access sets, issues invites and authorises DROP.
 
 use crate::error::Error;
-use crate::peer::{Peer, decode, encoded, public_key};
-use crate::workspace::{new_key, random};
+use crate::keys::{new_key, random};
+use crate::peer::{Peer, decode, public_key};
+use crate::wsframe::encoded;
 use bytes::Bytes;
 use drover_client::access::SetDraft;
 use drover_client::clock::ClockSkew;

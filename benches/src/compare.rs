@@ -6,12 +6,12 @@
 //! measure the machine, so they are shown but not judged.
 
 use crate::error::{Doing as _, Error};
+use crate::options::tools::CompareOptions;
 use crate::report::chart::{self, Bar, Tone};
 use crate::report::document::{Document, RowDocument};
 use crate::report::labels;
 use crate::report::page::{self, Line};
 use crate::report::text::{fit, number};
-use crate::tools::CompareOptions;
 use std::fmt::Write as _;
 use std::io::Write;
 

@@ -73,16 +73,6 @@ impl Error {
             Err(_) => self,
         }
     }
-
-    /// Why the spawned relay does not run on the driver it was given: the line of its log that names the setting.
-    pub(crate) fn about_driver(&self) -> Option<&str> {
-        let Error::Spawn(said) = self else {
-            return None;
-        };
-        said.lines()
-            .rev()
-            .find(|line| line.contains(crate::spawn::DRIVER))
-    }
 }
 
 fn name(code: Code) -> String {

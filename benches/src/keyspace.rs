@@ -2,21 +2,10 @@
 
 use crate::children::CleanUp;
 use crate::error::Error;
+use crate::keys::random;
 use crate::options::Options;
-use crate::workspace::random;
+use crate::options::env::{URL, hosts};
 use scylla::client::session_builder::SessionBuilder;
-
-/// The start of the setting that names a database.
-pub(crate) const URL: &str = "WEALD_RELAY_DATABASE_URL=scylla://";
-
-/// The database's hosts, separated by commas.
-pub(crate) fn hosts(args: &Options) -> Result<&str, Error> {
-    let mut settings = args.env.iter();
-    let hosts = settings.find_map(|pair| pair.strip_prefix(URL)?.strip_suffix("/{name}"));
-    hosts
-        .filter(|_| args.is_spawned())
-        .ok_or_else(|| Error::Usage(format!("this needs --spawn --env '{URL}HOST:PORT/{{name}}'")))
-}
 
 /// A keyspace that a relay creates. It is dropped with this value, or when the bench is interrupted.
 pub(crate) struct Keyspace {

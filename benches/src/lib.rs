@@ -5,7 +5,7 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | `options`, `call_options`, `tools` | the command line |
+//! | `command`, `options` | the command line |
 //! | `runner` | variants of a scenario, measured in alternation |
 //! | `sweep` | the combinations of `--vary`, checked before the first run |
 //! | `authority` | the founder: access sets, invites |
@@ -15,6 +15,7 @@
 //! | `wsframe` | WebSocket heads by hand: masked ones out, unmasked ones in |
 //! | `peer` | one blocking connection: upgrade, CONNECT, AUTH, and requests |
 //! | `workspace` | founding and joining a workspace, admitting devices, files of device keys |
+//! | `keys` | random keys and names |
 //! | `net` | the loop: many connections, one `Load` |
 //! | `lane` | envelopes of one connection, made ahead of time |
 //! | `inflight` | when what is under way was sent, and latencies from it |
@@ -24,6 +25,7 @@
 //! | `children` | what must not outlive the bench |
 //! | `machine` | what the figures were measured on |
 //! | `measure` | what one run measured, and medians over runs |
+//! | `settings` | what tells rows apart |
 //! | `series` | a run second by second, and its progress |
 //! | `traffic` | what participants of calls send: voice, video, recordings |
 //! | `scenario` | the workloads, listed in `scenario::table` |
@@ -45,19 +47,21 @@ pub(crate) use tell;
 
 /// The command line.
 pub mod args {
+    pub use crate::command::BenchCommand;
     pub use crate::compat::*;
-    pub use crate::options::{Attack, BenchCommand, Latency, Side};
-    pub use crate::tools::{CompareArgs, ForwarderArgs};
+    pub use crate::options::tools::{CompareArgs, ForwarderArgs};
+    pub use crate::options::{Attack, Latency, Side};
 }
 mod authority;
 mod baseline;
-mod call_options;
 mod children;
 mod columns;
+mod command;
 mod compare;
 mod compat;
 mod error;
 mod inflight;
+mod keys;
 mod keyspace;
 mod lane;
 mod link;
@@ -74,9 +78,9 @@ mod report;
 mod runner;
 mod scenario;
 mod series;
+mod settings;
 mod spawn;
 mod sweep;
-mod tools;
 mod traffic;
 mod workspace;
 mod wsframe;
@@ -84,5 +88,5 @@ mod wsframe;
 pub use args::BenchCommand;
 pub use children::abandon;
 pub use error::Error;
-pub use link::settings::{HandleEvent, NewQuicClient, QuicClient};
+pub use options::quic_client::{HandleEvent, NewQuicClient, QuicClient};
 pub use runner::{run, run_with};

@@ -3,8 +3,8 @@
 use crate::error::Error;
 use crate::inflight::Latencies;
 use crate::process::{self, CpuMark, CpuTime, Process};
-use crate::report::{Saturation, Settings};
 use crate::series::{Sample, Series};
+use crate::settings::{Saturation, Settings};
 use std::time::{Duration, Instant};
 
 /// How late the generator may send a hundredth of its frames, and any one frame, ms.
@@ -318,6 +318,21 @@ pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let upper = *values.get(values.len() / 2)?;
     let lower = values[(values.len() - 1) / 2];
     Some((lower + upper) / 2.0)
+}
+
+/// Adds the runs of each measured row to the row with the same name and settings, or appends it.
+pub(crate) fn merge(rows: &mut Vec<Row>, measured: Vec<Row>) {
+    // Rows of one call stay apart even if only their descriptions differ.
+    let mut unmatched: Vec<usize> = (0..rows.len()).collect();
+    for row in measured {
+        match unmatched
+            .iter()
+            .position(|&at| rows[at].name == row.name && rows[at].settings == row.settings)
+        {
+            Some(found) => rows[unmatched.remove(found)].runs.extend(row.runs),
+            None => rows.push(row),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@
 use crate::error::Error;
 use crate::inflight::latencies;
 use crate::measure::quantiles;
-use crate::report::document::{Document, Figures, RowDocument, Setting, buckets, curve};
+use crate::options::tools::MergeArgs;
+use crate::report::document::{Document, Figures, RowDocument, buckets, curve};
 use crate::report::{publish, without_secrets};
-use crate::tools::MergeArgs;
+use crate::settings::Setting;
 use std::io::Write;
 
 /// Figures that add up.

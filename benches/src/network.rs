@@ -6,7 +6,6 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | [`options`] | the command line |
 //! | [`shape`] | a link's parameters, and Mahimahi traces |
 //! | [`model`] | whether and when a packet arrives, without I/O or a clock |
 //! | [`namespace`] | namespaces, TUN devices, and the privileges for them |
@@ -17,11 +16,11 @@ pub(crate) mod capture;
 mod carrier;
 mod model;
 pub(crate) mod namespace;
-pub(crate) mod options;
 pub(crate) mod shape;
 
 use crate::error::{Doing, Error};
 use crate::options::Options;
+use crate::options::network::{CONGESTION, has_link, quic_settings};
 use carrier::Carrier;
 use namespace::Namespace;
 use shape::Shapes;
@@ -67,8 +66,8 @@ impl Emulated {
 
 /// The kernel's name for TCP's congestion controller: the stated one, else the one that matches QUIC's.
 pub(crate) fn tcp_congestion(args: &Options, shapes: &Shapes) -> String {
-    let settings = options::quic_settings(args);
-    let quic = settings.get(options::CONGESTION).map(String::as_str);
+    let settings = quic_settings(args);
+    let quic = settings.get(CONGESTION).map(String::as_str);
     let matching = match quic {
         Some("bbr") => "bbr",
         Some("new_reno") => "reno",
@@ -83,7 +82,7 @@ pub(crate) fn through<T: Send>(
     seed: u64,
     work: impl FnOnce() -> Result<T, Error> + Send,
 ) -> Result<T, Error> {
-    if !options::has_link(args) {
+    if !has_link(args) {
         return work();
     }
     let link = Arc::new(Emulated::between(

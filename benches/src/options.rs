@@ -1,14 +1,21 @@
 //! The options, the same in every scenario.
 
-use crate::call_options::CallOptions;
+mod attack;
+pub(crate) mod calls;
+pub(crate) mod env;
+pub(crate) mod network;
+pub(crate) mod part;
+pub(crate) mod quic_client;
+mod shared;
+pub(crate) mod tools;
+
 use crate::error::Error;
-use crate::runner::Shared;
-pub use crate::scenario::hostile::attack::Attack;
-use crate::scenario::part::Part;
-use crate::scenario::table::Scenario;
-use crate::tools::Tool;
+pub use attack::Attack;
+use calls::CallOptions;
 use clap::{Args, ValueEnum};
 use drover_wire::quic::Features;
+use part::Part;
+use shared::Shared;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
@@ -93,23 +100,19 @@ pub enum Side {
     Far,
 }
 
-/// `drover bench`: a measurement, or what is done with the files of earlier ones.
-#[derive(Clone, Debug, Args)]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub struct BenchCommand {
-    #[command(flatten)]
-    pub(crate) measure: Option<Options>,
-    #[command(subcommand)]
-    pub(crate) tool: Option<Tool>,
+/// What the options need to know of the scenario that the command names.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Selected {
+    pub(crate) name: &'static str,
+    /// Whether it takes the options that describe calls.
+    pub(crate) has_calls: bool,
 }
 
 /// Options of a measurement.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Options {
-    /// What to measure
-    // clap leaves the group of a struct with flattened fields empty, and would never find these options present.
-    #[arg(value_enum, group = "Options")]
-    pub(crate) scenario: Scenario,
+    #[arg(skip)]
+    pub(crate) scenario: Selected,
 
     /// Attacks to measure (hostile) [default: all]
     #[arg(value_enum)]
@@ -208,7 +211,7 @@ pub(crate) struct Options {
     pub(crate) vary: Vec<String>,
 
     #[command(flatten)]
-    pub(crate) network: crate::network::options::NetworkOptions,
+    pub(crate) network: network::NetworkOptions,
 
     /// Compare this build with another drover binary
     #[arg(long, value_name = "PROGRAM")]
@@ -360,7 +363,7 @@ impl Options {
             );
         }
         if self.scenario.name == "cluster" {
-            crate::keyspace::hosts(self)?;
+            env::hosts(self)?;
             let has_search = self.until_p99.or(self.replay_mb).is_some();
             if self.workspaces.len() > 1 || has_search || self.latency != Latency::OneWay {
                 return usage(
@@ -457,7 +460,9 @@ pub(crate) fn at_least_one(text: &str) -> Result<usize, String> {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use super::tools::{CompareOptions, Tool};
     use super::*;
+    use crate::BenchCommand;
     use clap::{CommandFactory, Parser};
 
     #[derive(Debug, Parser)]
@@ -472,14 +477,14 @@ pub(crate) mod tests {
 
     /// A measurement.
     pub(crate) fn parse(line: &str) -> Result<Options, clap::Error> {
-        Ok(command(line)?.measure.expect("a measurement"))
+        Ok(command(line)?.options().expect("a measurement"))
     }
 
     #[test]
     fn a_measurement_or_a_tool() {
         Cli::command().debug_assert();
         let compare = command("compare a.json b.json --tolerance 5").expect("a tool");
-        let Some(Tool::Compare(crate::tools::CompareOptions { args, .. })) = compare.tool else {
+        let Some(Tool::Compare(CompareOptions { args, .. })) = compare.tool else {
             panic!("no tool")
         };
         assert_eq!(

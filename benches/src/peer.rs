@@ -2,6 +2,7 @@
 
 use crate::error::{Doing, Error};
 use crate::link::{Link, Target};
+use crate::wsframe::encoded;
 use crate::wsframe::{self, Inbound};
 use drover_wire::id::{GroupId, PublicKey};
 use drover_wire::weald::frame::{Frame, List32Buf, PROTOCOL_VERSION};
@@ -257,13 +258,6 @@ pub(crate) fn public_key(device: &SigningKey) -> PublicKey {
     PublicKey(device.verifying_key().to_bytes())
 }
 
-/// The frame's encoding.
-pub(crate) fn encoded(frame: &Frame<'_>) -> Vec<u8> {
-    let mut out = Vec::new();
-    frame.encode(&mut out);
-    out
-}
-
 /// Decodes a frame of the relay; an ERROR becomes an error.
 pub(crate) fn decode(message: &[u8]) -> Result<Frame<'_>, Error> {
     match Frame::decode(message) {
@@ -280,6 +274,11 @@ pub(crate) fn decode(message: &[u8]) -> Result<Frame<'_>, Error> {
 /// A frame out of place.
 pub(crate) fn unexpected(frame: &Frame<'_>) -> Error {
     Error::Unexpected(format!("the relay sent {}", frame.name()))
+}
+
+/// Connects and upgrades, only to see that it works.
+pub(crate) fn handshake(target: &Target) -> Result<(), Error> {
+    Peer::open(target).map(drop)
 }
 
 #[cfg(test)]

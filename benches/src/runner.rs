@@ -3,38 +3,18 @@
 //! A variant is one combination of build, setting, driver and transport. A round measures each variant once, on a fresh
 //! relay, and then the baselines. Drift of the machine therefore widens the spread instead of looking like a result.
 
+use crate::command::BenchCommand;
 use crate::error::Error;
-use crate::link::settings::NewQuicClient;
-use crate::measure::Row;
-use crate::options::{BenchCommand, Options};
-use crate::report::{Report, Settings};
+use crate::measure::{Row, merge};
+use crate::options::Options;
+use crate::options::quic_client::NewQuicClient;
+use crate::options::tools::Tool;
+use crate::report::Report;
 use crate::scenario::table::{Measure, Scenario};
+use crate::settings::Settings;
 use crate::spawn::DRIVER;
-use crate::tools::Tool;
-use crate::workspace::Workspace;
 use crate::{baseline, compare, network, sweep};
-use std::collections::BTreeMap;
 use std::io::Write;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
-
-/// The row settings in which variants differ.
-pub(crate) const AXES: [&str; 5] = ["build", "setting", "driver", "transport", "workspaces"];
-
-/// State shared by all runs of one command.
-#[derive(Debug, Default)]
-pub(crate) struct Shared {
-    /// The workspace that `--invite` opened.
-    pub(crate) workspace: OnceLock<Workspace>,
-    pub(crate) quic_client: OnceLock<NewQuicClient>,
-    conditions: Mutex<BTreeMap<String, String>>,
-}
-
-impl Shared {
-    /// Conditions of the measurement for the report to print, by name.
-    pub(crate) fn conditions(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.conditions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// Runs the command: measures, prints the tables to `out` and writes the report files, or compares two files.
 ///
@@ -43,7 +23,7 @@ impl Shared {
 /// # Errors
 /// See [`Error`].
 pub fn run(command: &BenchCommand, out: &mut dyn Write) -> Result<(), Error> {
-    match (&command.tool, &command.measure) {
+    match (&command.tool, &command.options()) {
         (Some(Tool::Compare(args)), _) => compare::run(args, out),
         (Some(Tool::Merge(args)), _) => crate::merge::run(args, out),
         (Some(Tool::RawForwarder(args)), _) => baseline::forward::run(args, out),
@@ -61,7 +41,7 @@ pub fn run_with(
     quic_client: NewQuicClient,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
-    if let Some(args) = &command.measure {
+    if let Some(args) = command.options() {
         args.shared.quic_client.get_or_init(|| quic_client);
     }
     run(command, out)
@@ -97,7 +77,7 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
     if !args.vary.is_empty() {
         tell!("{}", forecast(args)?);
     }
-    for scenario in args.scenario.parts(args) {
+    for scenario in Scenario::named(args.scenario.name).parts(args) {
         let rows = rounds(args, scenario, &mut report, &mut errors)?;
         report.add(rows);
     }
@@ -118,7 +98,7 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
 /// How long the command will take, in words.
 fn forecast(args: &Options) -> Result<String, Error> {
     let mut count = 0;
-    for scenario in args.scenario.parts(args) {
+    for scenario in Scenario::named(args.scenario.name).parts(args) {
         count += variants(args, scenario, &mut Report::new(false, Vec::new()))?.len();
     }
     let lists = [
@@ -161,7 +141,7 @@ fn rounds(
         let Err(error) = variant.measure(measure, round, runs, &mut rows) else {
             return true;
         };
-        match (variant.settings.get("driver"), error.about_driver()) {
+        match (variant.settings.get("driver"), about_driver(&error)) {
             (Some(driver), Some(why)) => report.skip(format!("driver {driver}"), why.to_owned()),
             _ => errors.push(error.in_scenario(scenario.name)),
         }
@@ -195,21 +175,6 @@ impl Variant {
         }
         merge(rows, measured);
         Ok(())
-    }
-}
-
-/// Adds the runs of each measured row to the row with the same name and settings, or appends it.
-pub(crate) fn merge(rows: &mut Vec<Row>, measured: Vec<Row>) {
-    // Rows of one call stay apart even if only their descriptions differ.
-    let mut unmatched: Vec<usize> = (0..rows.len()).collect();
-    for row in measured {
-        match unmatched
-            .iter()
-            .position(|&at| rows[at].name == row.name && rows[at].settings == row.settings)
-        {
-            Some(found) => rows[unmatched.remove(found)].runs.extend(row.runs),
-            None => rows.push(row),
-        }
     }
 }
 
@@ -270,6 +235,14 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
         });
     }
     Ok(variants)
+}
+
+/// Why the spawned relay does not run on the driver it was given: the line of its log that names the setting.
+fn about_driver(error: &Error) -> Option<&str> {
+    let Error::Spawn(said) = error else {
+        return None;
+    };
+    said.lines().rev().find(|line| line.contains(DRIVER))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! A relay process on a temporary directory, with its rate limits lifted.
 
 use crate::error::{Doing, Error};
+use crate::keys::{hex, random};
 use crate::options::{Options, Transport};
-use crate::workspace::{hex, random};
 use crate::{children, network};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
@@ -331,7 +331,7 @@ impl Drop for Relay {
         let is_traced = self
             .command
             .get_envs()
-            .any(|(name, _)| name == network::options::QLOG_DIR);
+            .any(|(name, _)| name == crate::options::network::QLOG_DIR);
         let is_running = |child: &mut Child| matches!(child.try_wait(), Ok(None));
         if is_traced && is_running(&mut self.child) {
             let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
@@ -366,7 +366,7 @@ pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&
     let ready: serde_json::Value = page
         .and_then(|page| serde_json::from_str(&page).ok())
         .unwrap_or_default();
-    let variant = match crate::sweep::varied_settings(args).join(" ") {
+    let variant = match crate::options::env::varied_settings(args).join(" ") {
         none if none.is_empty() => none,
         pairs => format!(" with {pairs}"),
     };

@@ -1,10 +1,11 @@
 //! `--vary`: every combination of the values given, and the checks that precede the first run.
 
 use crate::error::{Doing, Error};
-use crate::network::options::{CONGESTION, has_link};
 use crate::network::shape::{self, Shapes};
 use crate::network::{self, namespace};
 use crate::options::Options;
+use crate::options::env::varied_settings;
+use crate::options::network::{CONGESTION, has_link};
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
@@ -51,15 +52,6 @@ pub(crate) fn apply(combination: &[String], args: &mut Options) {
     }
 }
 
-/// A variant's values of the relay's settings that are varied, as `NAME=VALUE`.
-pub(crate) fn varied_settings(args: &Options) -> Vec<&str> {
-    let names = args.vary.iter().filter_map(|vary| Some(vary.split_once('=')?.0));
-    names
-        .map(|name| format!("{}=", if name == "congestion" { CONGESTION } else { name }))
-        .filter_map(|name| Some(args.env.iter().rfind(|pair| pair.starts_with(&name))?.as_str()))
-        .collect()
-}
-
 /// Checks the link and the settings of every combination, and describes the link in the report. Returns whether there is one.
 ///
 /// For a link, this may start the process again: see [`namespace::gain_privileges`].
@@ -73,7 +65,7 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     let is_linked = has_link(&variants[0]);
     // Before a trace is read, which may be a pipe. A mistake in the options is the more useful error, though.
     let privileges = match is_linked {
-        true => network::options::check(args).map(|()| namespace::gain_privileges())?,
+        true => crate::options::network::check(args).map(|()| namespace::gain_privileges())?,
         false => Ok(()),
     };
     let mut checked = BTreeSet::new();
@@ -87,7 +79,7 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
             if args.is_spawned() && !args.vary.is_empty() {
                 check_settings(variant)?;
             }
-            crate::link::settings::client(variant)?;
+            crate::options::quic_client::client(variant)?;
         }
     }
     privileges?;

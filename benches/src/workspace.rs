@@ -2,6 +2,7 @@
 
 use crate::authority::{Authority, exchange};
 use crate::error::Error;
+use crate::keys::{hex, new_key, random};
 use crate::link::Target;
 use crate::options::Options;
 use crate::peer::{Peer, public_key};
@@ -39,8 +40,13 @@ impl Workspace {
             return Self::load(path);
         }
         // An invite can be redeemed only once.
-        if let Some(workspace) = args.shared.workspace.get() {
-            return Ok(workspace.members());
+        if let Some((devices, groups, creates_groups)) = args.shared.workspace.get().cloned() {
+            return Ok(Self {
+                devices,
+                groups,
+                creates_groups,
+                authority: None,
+            });
         }
         let Some((invite, code)) = args.invite() else {
             return Err(Error::Usage(
@@ -51,18 +57,14 @@ impl Workspace {
         if let Some(path) = &args.save_keys {
             workspace.save(path)?;
         }
-        args.shared.workspace.get_or_init(|| workspace.members());
+        args.shared.workspace.get_or_init(|| {
+            (
+                workspace.devices.clone(),
+                workspace.groups.clone(),
+                workspace.creates_groups,
+            )
+        });
         Ok(workspace)
-    }
-
-    /// A copy without the founder.
-    fn members(&self) -> Self {
-        Self {
-            devices: self.devices.clone(),
-            groups: self.groups.clone(),
-            creates_groups: self.creates_groups,
-            authority: None,
-        }
     }
 
     /// Redeems an invite: a bootstrap invite founds the workspace with this many devices, a member invite admits one
@@ -212,18 +214,6 @@ impl Workspace {
     }
 }
 
-/// A fresh device key.
-pub(crate) fn new_key() -> SigningKey {
-    SigningKey::from_bytes(&random())
-}
-
-/// Random bytes.
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).expect("the system has random bytes");
-    bytes
-}
-
 /// The token at the end of an invite link, or alone.
 pub(crate) fn parse_token(invite: &str) -> Option<Token> {
     pasted::link(invite).map(|link| link.token)
@@ -240,14 +230,6 @@ fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
         *byte = value(pair[0])? << 4 | value(pair[1])?;
     }
     Some(out)
-}
-
-/// Bytes in lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut out, byte| {
-        let _ = write!(out, "{byte:02x}");
-        out
-    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! WebSocket heads by hand (RFC 6455 §5.2): masked ones out, unmasked ones in.
 
 use crate::error::Error;
+use drover_wire::weald::frame::Frame;
 
 /// The masking key of every frame sent. Fixed, so that a template can be masked once; not zero, so that the relay does
 /// the work it does for any client.
@@ -114,6 +115,13 @@ pub(crate) fn first(bytes: &[u8]) -> Result<Option<(Inbound<'_>, usize)>, Error>
         other => return Err(Error::Unexpected(format!("WebSocket opcode {other:#x}"))),
     };
     Ok(Some((inbound, head + len)))
+}
+
+/// The frame's encoding.
+pub(crate) fn encoded(frame: &Frame<'_>) -> Vec<u8> {
+    let mut out = Vec::new();
+    frame.encode(&mut out);
+    out
 }
 
 #[cfg(test)]

@@ -11,9 +11,6 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 /// The folders of `src`, from the top. Each may import only those after it.
 const LAYERS: [&str; 4] = ["cli", "server", "protocols", "base"];
 
-/// Crates whose single-file modules have circles. Only the imports between their folders are checked.
-const FOLDERS_ONLY: [&str; 1] = ["benches"];
-
 /// The imports between the children of `parent`, from files named relative to `src`. Tests and `compat` modules do not
 /// count. An import of a name that `lib.rs` re-exports counts for the module that defines it.
 fn imports(files: &[(PathBuf, String)], parent: &[&str]) -> Graph {
@@ -99,11 +96,7 @@ fn no_library_crate_has_a_circle() {
     let crates: Vec<_> = members.filter(|path| path.join("Cargo.toml").exists()).collect();
     assert!(crates.len() > 10);
     for path in crates {
-        let src = path.join("src");
-        let mut graph = imports(&files(&src), &[]);
-        if FOLDERS_ONLY.iter().any(|name| path.ends_with(name)) {
-            graph.retain(|name, _| src.join(name).is_dir());
-        }
+        let graph = imports(&files(&path.join("src")), &[]);
         assert_eq!(circles(graph), Graph::new(), "in {}", path.display());
     }
 }

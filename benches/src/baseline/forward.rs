@@ -2,14 +2,15 @@
 //! write per recipient and turn. It parses, unmasks and checks nothing. It gets the relay's load and runs in its own
 //! process, so only the server's work differs.
 
-use super::quic::{self, Stack};
+use super::quic;
 use super::socket::Socket;
 use crate::children;
 use crate::error::{Doing, Error};
 use crate::link::Target;
+use crate::options::tools::ForwarderArgs;
+use crate::options::tools::Stack;
 use crate::peer::Peer;
 use crate::process::Process;
-use crate::tools::ForwarderArgs;
 use mio::{Events, Poll, Token};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

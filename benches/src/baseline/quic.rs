@@ -5,10 +5,11 @@
 //! datagrams goes to the other connections of the call.
 
 use crate::error::{Doing, Error};
+use crate::keys::random;
 use crate::link::Target;
 use crate::link::udp::Udp;
+use crate::options::tools::Stack;
 use crate::peer::Peer;
-use crate::workspace::random;
 use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::{
     Connection, ConnectionHandle, DatagramEvent, Dir, Endpoint, ServerConfig, Side, StreamId, TransportConfig,
@@ -25,13 +26,6 @@ use tokio::sync::RwLock;
 
 /// The hello, a length, and a 32-bit call number.
 const GREETING_BYTES: usize = 7;
-
-/// Which forwarder to run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Stack {
-    Proto,
-    Tokio,
-}
 
 /// Opens a connection to a forwarder and joins a call.
 pub(crate) fn join(target: &Target, call: usize) -> Result<Peer, Error> {

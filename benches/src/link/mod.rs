@@ -1,14 +1,13 @@
 //! One connection over TCP, TLS or QUIC; blocking during set-up, non-blocking in the loop.
 
 mod quic;
-pub(crate) mod settings;
 mod tls;
 mod tls_stream;
 pub(crate) mod turn;
 pub(crate) mod udp;
 
 use crate::error::{Doing, Error};
-use crate::options::{Options, Transport};
+use crate::options::{Options, Transport, quic_client};
 use drover_client::Tls;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
@@ -35,7 +34,7 @@ pub(crate) struct Target {
     tls: Arc<ClientConfig>,
     quic: quinn_proto::ClientConfig,
     /// `None`: quinn's defaults.
-    quic_client: Option<Arc<dyn settings::QuicClient>>,
+    quic_client: Option<Arc<dyn quic_client::QuicClient>>,
     /// What a proxy in front would say of the client.
     forwarded_for: Option<String>,
 }
@@ -82,13 +81,17 @@ impl Target {
 
     /// The same with the variant's QUIC settings.
     pub(crate) fn tuned(self, args: &Options) -> Result<Self, Error> {
-        let quic_client = settings::client(args)?;
+        let quic_client = quic_client::client(args)?;
         Ok(Self { quic_client, ..self })
     }
 
-    /// Verifies the relay's certificate against `--ca`. Without one it tries the system's roots, and only warns if they
-    /// do not accept it.
-    pub(crate) fn verified(self, args: &Options) -> Result<Self, Error> {
+    /// Verifies the relay's certificate against `--ca`. Without one it tries the system's roots, by a `handshake`, and only
+    /// warns if they do not accept it.
+    pub(crate) fn verified(
+        self,
+        args: &Options,
+        handshake: impl Fn(&Self) -> Result<(), Error>,
+    ) -> Result<Self, Error> {
         let trusting = |tls: Tls| {
             let tls = tls::logging_secrets(ClientConfig::clone(&tls.config()));
             Self {
@@ -109,7 +112,6 @@ impl Target {
         if self.transport == Transport::Ws {
             return Ok(self);
         }
-        let handshake = |target: &Self| crate::peer::Peer::open(target).map(drop);
         if let Some(target) = Tls::system()
             .ok()
             .map(trusting)

@@ -3,11 +3,11 @@
 //! Each message written goes to the control stream or into a datagram. Frames from all streams and datagrams are read
 //! as WebSocket messages, in order of arrival. Each connection has its own UDP socket, as a real client does.
 
-use super::settings::HandleEvent;
 use super::udp::Udp;
 use super::{SETUP_TIMEOUT, Target};
-use crate::peer::encoded;
+use crate::options::quic_client::HandleEvent;
 use crate::wsframe;
+use crate::wsframe::encoded;
 use bytes::Bytes;
 use drover_wire::id::GroupId;
 use drover_wire::quic::{self as mapping, CloseCode, Features, StreamHeader};

@@ -3,7 +3,7 @@
 //! TURN has no fan-out, so a participant sends each frame once per recipient, on a channel bound to that recipient's own
 //! UDP socket. This is the cheapest use of TURN: one packet in and one out per delivery, without authentication or DTLS.
 
-use crate::workspace::random;
+use crate::keys::random;
 use crate::wsframe;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};

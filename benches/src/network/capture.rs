@@ -85,7 +85,7 @@ pub(super) fn packet(bytes: &[u8]) {
 /// Adds a TLS secret, if a capture has begun.
 pub(crate) fn secret(label: &str, client_random: &[u8], secret: &[u8]) {
     if let Some(Capture { secrets, .. }) = &mut *capture() {
-        let hex = crate::workspace::hex;
+        let hex = crate::keys::hex;
         let line = format!("{label} {} {}\n", hex(client_random), hex(secret));
         block(
             secrets,

@@ -1,8 +1,9 @@
 //! The result of a measurement in a sentence, and the figure that it is about. Invalid rows never give the answer.
 
-use super::document::{Document, RowDocument, Saturation};
+use super::document::{Document, RowDocument};
 use super::labels::{self, Sweep};
 use super::text::number;
+use crate::settings::Saturation;
 
 /// The calls of a measurement are on one shard, which is out of CPU from this share of a core on.
 const BUSY_CORES: f64 = 0.85;

@@ -2,7 +2,7 @@
 
 use super::document::{Judged, Multiple, RowDocument};
 use crate::options::Attack;
-use crate::runner::AXES;
+use crate::settings::AXES;
 
 /// A figure a release must reach in the reference settings on two cores shared with this generator.
 struct Target {

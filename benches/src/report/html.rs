@@ -2,12 +2,13 @@
 
 use super::answer::{Figure, PLOTTED, lead};
 use super::chart::{self, Axis, Bar, Series, Tone};
-use super::document::{Document, Multiple, RowDocument, SCHEMA, Step};
+use super::document::{Document, Multiple, RowDocument, SCHEMA};
 use super::labels::{self, Sweep, marked};
 use super::page::{self, Line};
 use super::text::{Column, LISTENER, LISTENER_LEGEND, columns, number};
 use super::xml::Xml;
 use crate::series::Sample;
+use crate::settings::Step;
 
 /// The figures that the table begins with, even if all rows agree on them.
 const FIRST: [&str; 9] = [

@@ -26,7 +26,7 @@ use crate::error::{Doing as _, Error};
 use crate::machine::Machine;
 use crate::measure::Row;
 use crate::options::Options;
-pub(crate) use document::{Document, RowDocument, Saturation, Settings, Skipped, Step};
+pub(crate) use document::{Document, RowDocument, Skipped};
 use std::io::Write;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -155,6 +155,7 @@ pub(crate) mod tests {
     use crate::inflight::{latencies, record};
     use crate::measure::Run;
     use crate::process::CpuTime;
+    use crate::settings::{Saturation, Step};
 
     /// A run of a second.
     pub(crate) fn run(ops: u64, cpu_ms: u64, p99_ms: f64) -> Run {

@@ -2,7 +2,7 @@
 
 use super::document::{Document, Multiple, RowDocument};
 use super::labels;
-use crate::runner::AXES;
+use crate::settings::AXES;
 use std::fmt::Write as _;
 
 /// The longest line on a terminal.

@@ -4,10 +4,12 @@
 use super::{Bench, row};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
+use crate::keys::new_key;
 use crate::measure::{Row, Run, Window};
 use crate::options::Options;
-use crate::peer::{Peer, encoded};
-use crate::workspace::{DEVICES_MAX, new_key};
+use crate::peer::Peer;
+use crate::workspace::DEVICES_MAX;
+use crate::wsframe::encoded;
 use drover_wire::id::Hash;
 use drover_wire::weald::frame::Frame;
 use ed25519_dalek::SigningKey;

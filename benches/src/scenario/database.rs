@@ -3,10 +3,11 @@
 use super::{Bench, LOADERS, ingest, replay, row};
 use crate::error::Error;
 use crate::inflight::latencies;
-use crate::keyspace::{self, Keyspace, URL};
+use crate::keys::random;
+use crate::keyspace::Keyspace;
 use crate::measure::{Row, Run, Window};
 use crate::options::Options;
-use crate::workspace::random;
+use crate::options::env::{self, URL};
 use bytes::Bytes;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
@@ -22,7 +23,7 @@ const ENVELOPE_BYTES: usize = 90;
 const BUCKET_ROWS: usize = 16_384;
 
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let hosts = keyspace::hosts(args)?;
+    let hosts = env::hosts(args)?;
     measure(args, hosts).map_err(|error| Error::Unexpected(error.to_string()))
 }
 

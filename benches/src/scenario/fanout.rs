@@ -320,7 +320,7 @@ fn uint_bytes(initial: u8) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::encoded;
+    use crate::wsframe::encoded;
     use drover_wire::id::{GroupId, Hash};
     use drover_wire::weald::envelope::Envelope;
 

@@ -3,11 +3,11 @@
 
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, latencies};
+use crate::keys::random;
 use crate::measure::{Row, Run, Window};
 use crate::options::Options;
 use crate::process::Process;
 use crate::spawn::{self, Relay};
-use crate::workspace::random;
 use drover_client::federation::{self as client, Link, Machine, State};
 use drover_wire::federation::text::unhex;
 use drover_wire::federation::{Draft, Envelope, Frame, Identity, Limits, Trust, Uuid, body};

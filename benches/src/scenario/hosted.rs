@@ -10,11 +10,13 @@ use super::cluster::tenants::{FOUNDERS, in_parallel};
 use super::{Bench, WARM_UP, media, row, stamped};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
+use crate::keys::random;
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;
-use crate::peer::{self, encoded, open_all};
-use crate::workspace::{Workspace, random};
+use crate::peer::{self, open_all};
+use crate::workspace::Workspace;
+use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
@@ -79,7 +81,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             vec![measure(&args, bench, tenants, &mut traffic)?],
         );
         row.settings.insert("workspaces".into(), tenants.len().into());
-        crate::runner::merge(&mut rows, vec![row]);
+        crate::measure::merge(&mut rows, vec![row]);
     }
     Ok(rows)
 }

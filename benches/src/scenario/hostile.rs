@@ -14,7 +14,7 @@
 //! Attacks before the upgrade mostly cost the kernel and the attackers, who share the machine. So they are repeated
 //! against a raw sink: `sink_times_idle` is the machine's share of the slowdown, and `times_sink` the relay's.
 
-pub(crate) mod attack;
+mod attack;
 mod crowd;
 mod sink;
 
@@ -25,9 +25,10 @@ use crate::inflight::{Latencies, latencies};
 use crate::link::Target;
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::options::Attack;
 use crate::options::Options;
 use crate::peer::Peer;
-use attack::{Attack, Scene};
+use attack::Scene;
 use crowd::Crowd;
 use drover_wire::id::GroupId;
 use sink::Sink;

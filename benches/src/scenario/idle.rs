@@ -2,10 +2,11 @@
 
 use super::{Bench, row};
 use crate::baseline::forward::Forwarder;
-use crate::baseline::quic::{self, Stack};
+use crate::baseline::quic;
 use crate::error::Error;
 use crate::inflight::latencies;
 use crate::measure::{Row, Run, Window};
+use crate::options::tools::Stack;
 use crate::options::{Options, Transport};
 use crate::peer::{Peer, open_all};
 use crate::process::Process;

@@ -185,21 +185,21 @@ pub(super) fn read_uint(bytes: &[u8]) -> Option<u64> {
 mod tests {
     use super::super::writer::send_ack;
     use super::*;
-    use crate::peer;
+    use crate::wsframe;
     use drover_wire::id::Hash;
     use drover_wire::weald::frame::Frame;
 
     #[test]
     fn acknowledgements_are_read_as_the_codec_writes_them() {
         for seq in [1, 23, 24, 255, 256, 65_536, 1 << 40] {
-            let frame = peer::encoded(&Frame::SendAck {
+            let frame = wsframe::encoded(&Frame::SendAck {
                 hash: Hash([9; 32]),
                 seq,
             });
             let (hash, rest) = send_ack(&frame).expect("a SEND_ACK");
             assert_eq!((hash, read_uint(rest)), (&[9; 32], Some(seq)));
         }
-        let other = peer::encoded(&Frame::Bye { reason: b"x" });
+        let other = wsframe::encoded(&Frame::Bye { reason: b"x" });
         assert!(send_ack(&other).expect_err("not one").to_string().contains("BYE"));
     }
 }

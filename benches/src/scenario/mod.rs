@@ -17,7 +17,6 @@ mod join;
 mod link;
 mod media;
 mod open;
-pub(crate) mod part;
 mod recon;
 mod replay;
 mod skald;
@@ -97,7 +96,7 @@ impl Bench {
         let target = reached(
             Target::parse(url)?
                 .over(args.transport())
-                .verified(args)?
+                .verified(args, crate::peer::handshake)?
                 .tuned(args)?,
         );
         let workspace = Workspace::enter(args, &target, devices)?;

@@ -175,7 +175,7 @@ impl Site {
             target: if relay.is_some() {
                 target
             } else {
-                target.verified(&args)?
+                target.verified(&args, crate::peer::handshake)?
             },
             server: relay
                 .as_ref()
@@ -196,7 +196,7 @@ impl Site {
             })
             .collect();
         open_all(count, |number| {
-            let (pair, token) = (&pairs[number], crate::workspace::random::<32>());
+            let (pair, token) = (&pairs[number], crate::keys::random::<32>());
             let mut agent = self.login(pair, Role::Agent)?;
             agent.send(
                 &Frame::PairingStart(proto::PairingStart {

@@ -5,13 +5,14 @@
 use super::{Bench, TICK, media, row, stamped};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
+use crate::keys::random;
 use crate::link::Target;
 use crate::measure::{Row, Run, Window, lateness};
 use crate::net::{Load, Net};
 use crate::network;
 use crate::options::Options;
-use crate::peer::{self, Peer, encoded, open_all};
-use crate::workspace::random;
+use crate::peer::{self, Peer, open_all};
+use crate::wsframe::encoded;
 use drover_wire::id::CallId;
 use drover_wire::weald::frame::{Frame, Wake};
 

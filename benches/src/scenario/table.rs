@@ -1,12 +1,12 @@
 //! The list of scenarios. A new one is a file in this folder and an entry in [`SCENARIOS`].
 
-use super::part::Part;
 use super::{
     access, drop, fanout, history, hosted, hostile, idle, ingest, join, media, open, recon, replay,
     transports,
 };
 use crate::error::Error;
 use crate::measure::Row;
+use crate::options::part::Part;
 use crate::options::{Options, Transport};
 use crate::{baseline, peers};
 use clap::ValueEnum;
@@ -101,9 +101,14 @@ impl Scenario {
         }
     }
 
+    /// The entry of [`SCENARIOS`] with this name.
+    pub(crate) fn named(name: &str) -> Self {
+        Self::from_str(name, false).expect("a listed scenario")
+    }
+
     /// The scenarios that this one stands for, in order.
     pub(crate) fn parts(self, args: &Options) -> Vec<Self> {
-        let named = |name: &str| Self::from_str(name, false).expect("a listed scenario");
+        let named = Self::named;
         match self.name {
             "all" => ALL.into_iter().flat_map(|name| named(name).parts(args)).collect(),
             "recon" if args.is_spawned() => vec![self, named("recon-cold")],

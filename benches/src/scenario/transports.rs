@@ -16,7 +16,7 @@ use crate::measure::{Row, Run, Window, lateness};
 use crate::net::{Load, Net};
 use crate::options::{Options, Transport};
 use crate::peer::{self, Peer, open_all};
-use crate::{network, runner, spawn};
+use crate::{network, spawn};
 use drover_wire::id::GroupId;
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::frame::Frame;
@@ -108,7 +108,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
                     .extend([("min_ms", min), ("p99_above_min_ms", p99 - min)]);
             }
         }
-        runner::merge(&mut rows, measured);
+        crate::measure::merge(&mut rows, measured);
     }
     rows.sort_by_key(|row| row.name);
     Ok(rows)

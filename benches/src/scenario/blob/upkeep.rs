@@ -3,13 +3,14 @@
 use super::{Device, object_path, timed};
 use crate::error::{Doing, Error};
 use crate::inflight::{latencies, record};
+use crate::keys::random;
 use crate::measure::{Row, Run, Window};
 use crate::options::Options;
-use crate::peer::encoded;
 use crate::process::parse_kib;
 use crate::scenario::ingest::Ingest;
 use crate::scenario::{Bench, LOADERS, joined, row};
-use crate::workspace::{Workspace, random};
+use crate::workspace::Workspace;
+use crate::wsframe::encoded;
 use drover_wire::id::Hash;
 use drover_wire::weald::frame::{Frame, Wake};
 use std::process::{Command, Stdio};

@@ -12,9 +12,9 @@ mod faults;
 mod nodes;
 pub(super) mod tenants;
 
-use super::part::Part;
 use super::table::Measure;
 use crate::options::Options;
+use crate::options::part::Part;
 
 /// The selected measurements. Those that saturate the database come last, so that its compaction disturbs no other.
 pub(super) fn selected(args: &Options) -> impl Iterator<Item = Measure> {

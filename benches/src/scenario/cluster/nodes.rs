@@ -2,10 +2,10 @@
 
 use crate::children::CleanUp;
 use crate::error::{Doing as _, Error};
+use crate::keys::{hex, random};
 use crate::keyspace::Keyspace;
 use crate::options::Options;
 use crate::spawn::{self, Relay, free_address};
-use crate::workspace::{hex, random};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 

@@ -2,12 +2,13 @@
 
 use super::nodes::TIMEOUT;
 use crate::error::Error;
+use crate::keys::{hex, random};
 use crate::link::Target;
 use crate::peer::Peer;
 use crate::scenario::ingest::SIZE_BYTES;
 use crate::scenario::{joined, stamped};
 use crate::spawn::Relay;
-use crate::workspace::{Workspace, hex, random};
+use crate::workspace::Workspace;
 use drover_wire::weald::error::Class;
 use drover_wire::weald::frame::Frame;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -356,9 +356,9 @@ impl Load for Calls {
 mod tests {
     use super::*;
     use crate::options::tests::parse;
-    use crate::peer::encoded;
     use crate::scenario::media::listener;
     use crate::wsframe;
+    use crate::wsframe::encoded;
     use drover_wire::weald::frame::Frame;
 
     fn calls(line: &str) -> Calls {

@@ -1,7 +1,7 @@
 //! The MEDIA frames of the bench, written from masked templates and read without decoding.
 
-use crate::peer::encoded;
 use crate::wsframe;
+use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::frame::Frame;
 

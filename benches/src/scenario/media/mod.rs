@@ -36,7 +36,7 @@ use super::{Bench, LOADERS, row};
 use crate::error::Error;
 use crate::measure::{Row, Run};
 use crate::options::{Options, Side};
-use crate::report::Settings;
+use crate::settings::Settings;
 use crate::traffic::Traffic;
 use crate::workspace::DEVICES_MAX;
 pub(super) use others::{baselines, coturn};

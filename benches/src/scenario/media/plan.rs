@@ -1,10 +1,10 @@
 //! One combination of call options.
 
 use super::frames::Kind;
-use crate::call_options::PLAYOUT_MS;
 use crate::error::Error;
+use crate::options::calls::PLAYOUT_MS;
 use crate::options::{Latency, Options, Side};
-use crate::report::Settings;
+use crate::settings::Settings;
 use crate::traffic::{BURST_BYTES_MAX, FRAME_BYTES_MAX, FRAMES_PER_S_MAX, SPAN_S_MAX, Schedule, Traffic};
 use std::ops::Range;
 

@@ -1,9 +1,10 @@
 //! The participant that reads a log beside its call, over and over.
 
 use crate::error::Error;
-use crate::peer::{self, encoded};
+use crate::peer::{self};
 use crate::scenario::fanout::push_seq;
 use crate::wsframe;
+use crate::wsframe::encoded;
 use drover_wire::id::GroupId;
 use drover_wire::weald::frame::Frame;
 

@@ -6,11 +6,12 @@ use super::plan::Plan;
 use crate::baseline::forward::{self, Forwarder};
 use crate::error::Error;
 use crate::measure::Run;
+use crate::options::tools::ForwarderArgs;
 use crate::options::{Options, Side};
-use crate::peer::{Peer, encoded, open_all};
+use crate::peer::{Peer, open_all};
 use crate::process::Process;
 use crate::scenario::Bench;
-use crate::tools::ForwarderArgs;
+use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
@@ -30,7 +31,7 @@ impl<'a> Room<'a> {
         let mut room = Self {
             bench,
             session: match plan.side {
-                Side::Both => u64::from_le_bytes(crate::workspace::random()),
+                Side::Both => u64::from_le_bytes(crate::keys::random()),
                 // The two sides have to meet.
                 Side::Near | Side::Far => args.seed,
             },

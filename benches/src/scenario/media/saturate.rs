@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::measure::Run;
 use crate::options::Options;
 use crate::report::text::fit;
-use crate::report::{Saturation, Step};
+use crate::settings::{Saturation, Step};
 
 /// The most connections of a search. More would run short of local ports.
 const CONNECTIONS_MAX: usize = 16_000;

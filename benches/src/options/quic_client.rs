@@ -20,7 +20,7 @@ pub type NewQuicClient = fn(&[(&str, &str)]) -> Result<Arc<dyn QuicClient>, Stri
 
 /// The client for a variant; `None` if it has quinn's defaults.
 pub(crate) fn client(args: &Options) -> Result<Option<Arc<dyn QuicClient>>, Error> {
-    let stated = crate::network::options::quic_settings(args);
+    let stated = crate::options::network::quic_settings(args);
     let pairs: Vec<_> = stated.iter().map(|(name, value)| (&**name, &**value)).collect();
     let new = args.shared.quic_client.get().filter(|_| !pairs.is_empty());
     new.map(|new| new(&pairs).map_err(Error::Usage)).transpose()

@@ -44,7 +44,7 @@ pub struct ForwarderArgs {
 
     /// Forward QUIC datagrams instead; the other options are then unused
     #[arg(long, value_enum)]
-    pub(crate) quic: Option<crate::baseline::quic::Stack>,
+    pub(crate) quic: Option<Stack>,
 }
 
 /// Options of `drover bench compare`.
@@ -90,4 +90,11 @@ pub(crate) struct MergeArgs {
     /// Print the tables in Markdown
     #[arg(long)]
     pub(crate) markdown: bool,
+}
+
+/// Which forwarder to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Stack {
+    Proto,
+    Tokio,
 }

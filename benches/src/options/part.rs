@@ -46,7 +46,7 @@ impl Part {
         }
     }
 
-    pub(super) fn is_selected(self, args: &Options) -> bool {
+    pub(crate) fn is_selected(self, args: &Options) -> bool {
         args.parts.is_empty() || args.parts.contains(&self)
     }
 }

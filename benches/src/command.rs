@@ -1,0 +1,39 @@
+//! The command: a tool, or a scenario with its options.
+
+use crate::options::tools::Tool;
+use crate::options::{Options, Selected};
+use crate::scenario::table::Scenario;
+use clap::Args;
+
+/// `drover bench`: a measurement, or what is done with the files of earlier ones.
+#[derive(Clone, Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct BenchCommand {
+    #[command(flatten)]
+    measurement: Option<Measurement>,
+    #[command(subcommand)]
+    pub(crate) tool: Option<Tool>,
+}
+
+#[derive(Clone, Debug, Args)]
+struct Measurement {
+    /// What to measure
+    // clap leaves the group of a struct with flattened fields empty, and would never find these options present.
+    #[arg(value_enum, group = "Measurement")]
+    scenario: Scenario,
+
+    #[command(flatten)]
+    options: Options,
+}
+
+impl BenchCommand {
+    /// The options, if the command is a measurement.
+    pub(crate) fn options(&self) -> Option<Options> {
+        let Measurement { scenario, options } = self.measurement.clone()?;
+        let scenario = Selected {
+            name: scenario.name,
+            has_calls: scenario.has_calls,
+        };
+        Some(Options { scenario, ..options })
+    }
+}

@@ -1,0 +1,26 @@
+//! What `--env` and `--vary` say of the spawned relay's settings.
+
+use super::Options;
+use super::network::CONGESTION;
+use crate::error::Error;
+
+/// The start of the setting that names a database.
+pub(crate) const URL: &str = "WEALD_RELAY_DATABASE_URL=scylla://";
+
+/// The database's hosts, separated by commas.
+pub(crate) fn hosts(args: &Options) -> Result<&str, Error> {
+    let mut settings = args.env.iter();
+    let hosts = settings.find_map(|pair| pair.strip_prefix(URL)?.strip_suffix("/{name}"));
+    hosts
+        .filter(|_| args.is_spawned())
+        .ok_or_else(|| Error::Usage(format!("this needs --spawn --env '{URL}HOST:PORT/{{name}}'")))
+}
+
+/// A variant's values of the relay's settings that are varied, as `NAME=VALUE`.
+pub(crate) fn varied_settings(args: &Options) -> Vec<&str> {
+    let names = args.vary.iter().filter_map(|vary| Some(vary.split_once('=')?.0));
+    names
+        .map(|name| format!("{}=", if name == "congestion" { CONGESTION } else { name }))
+        .filter_map(|name| Some(args.env.iter().rfind(|pair| pair.starts_with(&name))?.as_str()))
+        .collect()
+}
