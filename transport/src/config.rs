@@ -10,6 +10,10 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// Outgoing MEDIA frames per second from which a shard holds them: about 40 % of a core if each has a write of its own. It
+/// stops again at three quarters of that.
+pub(crate) const HOLD_FROM_PER_S: u64 = 40_000;
+
 /// The settings of a relay's shards, and those that its listeners share.
 #[derive(Clone)]
 #[non_exhaustive]
@@ -125,7 +129,7 @@ impl Default for ConnectionPolicy {
             transfer_bytes_per_s: 64 << 20,
             state_dir: None,
             media_hold_ms: 5,
-            media_hold_from_per_s: crate::shard::hold::HOLD_FROM_PER_S,
+            media_hold_from_per_s: HOLD_FROM_PER_S,
             dead_after_ms: crate::limits::timeouts::DEAD_AFTER_MS,
         }
     }

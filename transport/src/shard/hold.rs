@@ -10,9 +10,6 @@ use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::mem;
 
-/// Outgoing frames per second from which a shard holds them: about 40 % of a core if each has a write of its own. It
-/// stops again at three quarters of that.
-pub(crate) const HOLD_FROM_PER_S: u64 = 40_000;
 /// Sampling interval of that rate: long enough that one key frame for a large call does not count as load.
 const WINDOW_MS: u64 = 100;
 /// Frames held for one recipient. More would save little, and each keeps a read buffer alive.
@@ -123,6 +120,7 @@ impl MediaHold {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::HOLD_FROM_PER_S;
     use std::ops::Range;
 
     const BUDGET_MS: u64 = 5;
