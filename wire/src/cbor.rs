@@ -475,8 +475,6 @@ impl Deref for HeadBuf {
     }
 }
 
-/// # Panics
-/// If more than [`HeadBuf::CAPACITY`] bytes are written. That is a bug in the caller; no input can cause it.
 /// Appends to a vector. Unlike minicbor's own writer for one it is inlined, so that a head is a store instead of two calls.
 pub(crate) struct Appender<'a>(pub(crate) &'a mut Vec<u8>);
 
@@ -490,6 +488,8 @@ impl Write for Appender<'_> {
     }
 }
 
+/// # Panics
+/// If more than [`HeadBuf::CAPACITY`] bytes are written. That is a bug in the caller; no input can cause it.
 impl Write for HeadBuf {
     type Error = Infallible;
 
