@@ -128,7 +128,7 @@ impl Default for ConnectionPolicy {
             outbound_bytes_max: 512 << 20,
             transfer_bytes_per_s: 64 << 20,
             state_dir: None,
-            media_hold_ms: 5,
+            media_hold_ms: 8,
             media_hold_from_per_s: HOLD_FROM_PER_S,
             dead_after_ms: crate::limits::timeouts::DEAD_AFTER_MS,
         }
