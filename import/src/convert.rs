@@ -1,7 +1,8 @@
 //! Recognises a file by its first bytes, and holds what it was converted to.
 
 use crate::error::{Error, Result};
-use crate::job::{Job, Options};
+use crate::job::Job;
+use crate::options::Options;
 use crate::report::Report;
 use crate::source::Progress;
 use crate::spool::{Chunks, Spool};

@@ -9,7 +9,7 @@
 //! | `weald` | `wealdrelay`'s backup, and a dump of its database |
 //! | [`copy`] | the values of PostgreSQL's text format |
 //! | `sqlite` | the databases of Skald's and TrueSeal's relays |
-//! | `job`, `report`, `error` | what a conversion is given, what it tells the operator, and why it fails |
+//! | `options`, `job`, `report`, `error` | what a conversion is given, what it fills, what it tells the operator, and why it fails |
 //! | `source`, `sort`, `spool`, `objects` | reading a file; sorting rows; the converted items; a backup's objects |
 //! | `scratch` | the files that those are kept in |
 //! | [`sample`] | generated Weald data, for tests and measurements |
@@ -19,6 +19,7 @@ pub mod copy;
 mod error;
 mod job;
 mod objects;
+mod options;
 mod report;
 pub mod sample;
 mod scratch;
@@ -31,7 +32,7 @@ mod weald;
 
 pub use convert::{Converted, convert};
 pub use error::Error;
-pub use job::Options;
+pub use options::Options;
 pub use report::Report;
 pub use scratch::Scratch;
 pub use source::Progress;

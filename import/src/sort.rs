@@ -1,7 +1,7 @@
 //! An external merge sort of keys with values. Sorted runs go to one unnamed file, and are merged from there.
 
 use crate::error::Result;
-use crate::job::Options;
+use crate::options::Options;
 use crate::scratch::Scratch;
 use crate::source::{BUFFER_BYTES, Section, read_framed, write_framed};
 use std::cmp::Reverse;

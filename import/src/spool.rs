@@ -1,7 +1,7 @@
 //! The converted items. They are written once, in any order, and a list of *extents* gives the order in which they are read
 //! as the chunks of an archive.
 
-use crate::job::Options;
+use crate::options::Options;
 use crate::scratch::Scratch;
 use crate::source::{BUFFER_BYTES, Section};
 use drover_engine::core::import::Sink;
