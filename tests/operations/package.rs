@@ -83,7 +83,9 @@ fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
     assert_eq!(settings.metadata().unwrap().permissions().mode() & 0o777, 0o640);
     let sections = output(Command::new("objdump").arg("-h").arg(root.join("usr/bin/drover")));
     let symbols = output(Command::new("objdump").arg("-t").arg(root.join("usr/bin/drover")));
-    assert!(!sections.contains(".debug_") && symbols.lines().count() < 10);
+    // `.debug_gdb_scripts` is loaded with the program, so stripping leaves it.
+    assert!(!sections.contains(".debug_info") && !sections.contains(".debug_line"));
+    assert!(symbols.lines().count() < 10);
     quick_start(&root.join("usr/bin"));
 
     let complete = r#"source "$0"; COMP_WORDS=(drover works) COMP_CWORD=1; _drover drover works drover; echo "${COMPREPLY[@]}""#;

@@ -187,21 +187,15 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::super::*;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Cli {
-        #[command(flatten)]
-        bench: Options,
-    }
+    use crate::options::tests::parse;
 
     /// On a busy disk, one sync can outlast a short run, so longer ones follow.
     #[test]
     fn every_baseline_runs_to_its_end() {
         let mut idle = Vec::new();
         for seconds in [0.05, 0.5, 5.0] {
-            let line = format!("bench baseline --seconds {seconds} --runs 1 --connections 3 --window 4");
-            let mut args = Cli::parse_from(line.split(' ')).bench;
+            let line = format!("baseline --seconds {seconds} --runs 1 --connections 3 --window 4");
+            let mut args = parse(&line).expect("options");
             let mut rows = ingest(&args).expect("ingest");
             rows.extend(fanout(&args).expect("fanout"));
             rows.extend(replay(&args).expect("replay"));
