@@ -22,6 +22,7 @@
 //! | `writers` | the writers' queues, and the choice of a writer for each batch |
 //! | `committer` | the writer threads: group commit |
 //! | `reader` | finding and reading records |
+//! | `ahead` | reading ahead of a replay |
 //! | `listing` | heads and listings of streams |
 //! | `maintenance` | the background thread: preallocation, sealing, scheduling of compactions |
 //! | `compact` | reclaiming the space of deleted records |
@@ -34,6 +35,7 @@
 //! | `renames` | the keys under which reset streams continue |
 //! | `import` | filling a log from another store |
 
+mod ahead;
 mod committer;
 mod compact;
 mod direct;
@@ -83,6 +85,7 @@ use crate::report::OpenError;
 use crate::stream::{Append, Delete, Kind, Listed, Part, Stream};
 use crate::wake_queue::{Parked, WakeQueue};
 use crate::{Done, RealmId, StoreError};
+use ahead::Ahead;
 pub use manifest::beyond;
 use std::io;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -488,15 +491,24 @@ impl SegmentLog {
         }
     }
 
-    /// Like [`Self::ask`], and counts the bytes of the records as read.
+    /// Like [`Self::ask`]. Counts the bytes of the records as read, and reads ahead once they are delivered.
     fn ask_records(
         &self,
-        read: impl Fn(&Reader) -> Result<Vec<Record>, StoreError> + Send + 'static,
+        read: impl Fn(&Reader) -> Result<(Vec<Record>, Option<Ahead>), StoreError> + Send + 'static,
         done: Done<Vec<Record>>,
     ) {
         let bypass = self.core.bypass.clone();
-        let count = move |records: &Vec<Record>| bypass.was_read(records.iter().map(|r| r.bytes.len()).sum());
-        self.ask(move |reader| read(reader).inspect(&count), done);
+        let deliver = move |result: Result<(Vec<Record>, Option<Ahead>), _>| match result {
+            Ok((records, ahead)) => {
+                bypass.was_read(records.iter().map(|record| record.bytes.len()).sum());
+                done(Ok(records));
+                if let Some(ahead) = ahead {
+                    ahead.request();
+                }
+            }
+            Err(error) => done(Err(error)),
+        };
+        self.ask(read, Box::new(deliver));
     }
 }
 
@@ -635,7 +647,10 @@ impl SegmentLog {
         bytes_max: usize,
         done: Done<Vec<Record>>,
     ) {
-        self.ask_records(move |reader| reader.read_seqs(stream, &seqs, bytes_max), done);
+        self.ask_records(
+            move |reader| Ok((reader.read_seqs(stream, &seqs, bytes_max)?, None)),
+            done,
+        );
     }
 
     pub(crate) fn usage(&self, realm: RealmId, done: Done<u64>) {

@@ -5,6 +5,7 @@
 use crate::folder::{self, Anchor};
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::num::NonZero;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -38,6 +39,8 @@ pub(crate) trait Disk: Send + Sync {
 pub(crate) trait DiskFile: Send + Sync {
     /// Fills the whole buffer from offset `at`.
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
+    /// Starts to bring `bytes` from offset `at` into the page cache, without waiting for the disk.
+    fn will_read(&self, at: u64, bytes: u64);
     /// Writes all bytes at offset `at`.
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
     /// Makes the file's data and length durable.
@@ -133,6 +136,11 @@ impl Disk for System {
 impl DiskFile for File {
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
         self.read_exact_at(bytes, at)
+    }
+
+    fn will_read(&self, at: u64, bytes: u64) {
+        // Only advice: the read itself reports a failure.
+        let _ = rustix::fs::fadvise(self, at, NonZero::new(bytes), rustix::fs::Advice::WillNeed);
     }
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {

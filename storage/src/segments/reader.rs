@@ -5,6 +5,7 @@
 //! Where a stream lies in the sealed segments (its *route*) is cached until the set of those segments changes. Every
 //! record's checksum is verified. A damaged index is rebuilt and the read retried; a damaged record is never returned.
 
+use super::ahead::{self, Ahead};
 use super::disk::DiskFile;
 use super::format::Entry;
 use super::index::{Row, read_failed};
@@ -260,6 +261,16 @@ impl Cursor {
         Option::ok_or(records, StoreError::Damaged)
     }
 
+    /// What follows the entries in `found`, in the segment of the last one.
+    fn ahead_of(&self, found: &[(usize, Entry)]) -> Option<Ahead> {
+        let (last, _) = *found.last()?;
+        let page = found.iter().filter(|(source, _)| *source == last);
+        Some(Ahead {
+            range: ahead::following(page.map(|(_, entry)| entry))?,
+            file: self.sources[last].file().ok()?.1,
+        })
+    }
+
     /// Like [`Self::fetch`], but returns `None` for each damaged record.
     fn fetch_each(&self, found: &[(usize, Entry)]) -> Result<Vec<Option<Record>>, StoreError> {
         let mut order: Vec<usize> = (0..found.len()).collect();
@@ -420,14 +431,14 @@ impl Reader {
         Ok(page)
     }
 
-    /// [`crate::Store::read`].
+    /// [`crate::Store::read`], and what to read ahead if a limit ended the page.
     pub(super) fn read(
         &self,
         stream: Stream,
         from: u64,
         records_max: usize,
         bytes_max: usize,
-    ) -> Result<Vec<Record>, StoreError> {
+    ) -> Result<(Vec<Record>, Option<Ahead>), StoreError> {
         let mut stream = self.open(stream, Selection::From(from, records_max))?;
         stream.seek(from)?;
         let (mut found, mut bytes) = (Vec::new(), 0);
@@ -440,7 +451,9 @@ impl Reader {
                 break;
             }
         }
-        self.intact(stream.fetch_each(&found)?, true)
+        let records = self.intact(stream.fetch_each(&found)?, true)?;
+        let is_full = found.len() == records_max || bytes >= bytes_max;
+        Ok((records, is_full.then(|| stream.ahead_of(&found)).flatten()))
     }
 
     /// [`crate::Store::read_seqs`].

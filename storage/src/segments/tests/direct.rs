@@ -2,7 +2,7 @@
 
 use super::sim::{Direct, Sim};
 use super::world::{Tally, crash_cycles_on, open_intact, seeds, small};
-use super::{FOLDER, STORE, stream};
+use super::{FOLDER, STORE, open, stream};
 use crate::StoreError;
 use crate::contract::{part, sample, wait};
 use crate::segments::direct::Limits;
@@ -125,4 +125,25 @@ fn reads_of_real_files_see_every_direct_write() {
     drop(log);
     assert_eq!(verify(disk.clone(), folder.path(), &manifest, &STORE).damage, []);
     assert_eq!(stored(&open().expect("opens"), 0), Vec::from_iter(1..=RECORDS));
+}
+
+#[test]
+fn a_replay_reads_ahead_unless_its_page_is_small_or_the_last() {
+    let sim = disk(1, Direct::Works);
+    drop(new_log(&sim));
+    let ahead_of = |from, records_max| {
+        let log = open(&sim, Options::new(1 << 20, 0)).expect("opens");
+        if stored(&log, 1).is_empty() {
+            (1..=100).for_each(|seq| append(&log, seq, 4000).expect("appends"));
+        }
+        wait(|done| log.read(stream(Kind::ENVELOPES, 1), from, records_max, usize::MAX, done))
+            .expect("reads");
+        // Closing waits for the reader threads.
+        drop(log);
+        let ranges = std::mem::take(&mut sim.state().read_ahead);
+        ranges.iter().map(|range| range.end - range.start).sum::<u64>()
+    };
+    assert!((2 * 30 * 4000..3 * 30 * 4000).contains(&ahead_of(1, 30)));
+    assert_eq!(ahead_of(1, 10), 0);
+    assert_eq!(ahead_of(51, 60), 0);
 }

@@ -102,6 +102,8 @@ pub(super) struct State {
     pub(super) capacity: Option<u64>,
     /// Bytes read from files so far.
     pub(super) bytes_read: u64,
+    /// The parts of files that were requested in advance.
+    pub(super) read_ahead: Vec<std::ops::Range<u64>>,
     /// The control store's records.
     control: BTreeMap<(RealmId, Vec<u8>), Bytes>,
     random: u64,
@@ -393,6 +395,10 @@ impl DiskFile for Handle {
         let found = file.current.get(at as usize..at as usize + bytes.len());
         bytes.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
+    }
+
+    fn will_read(&self, at: u64, bytes: u64) {
+        self.sim.state().read_ahead.push(at..at + bytes);
     }
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {

@@ -1,0 +1,40 @@
+//! Reading ahead of a replay. While one page of records is encrypted and sent, the disk fetches the next.
+
+use super::disk::DiskFile;
+use super::format::Entry;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The kernel's own read-ahead covers pages below this size.
+const PAGE_BYTES_MIN: u64 = 64 << 10;
+/// The kernel shortens a request to what the disk takes at once, so a range is requested in parts.
+const REQUEST_BYTES: u64 = 256 << 10;
+/// Limit on what is fetched for one reader.
+const AHEAD_BYTES_MAX: u64 = 4 << 20;
+
+/// The part of a segment that the next read will probably want.
+pub(super) struct Ahead {
+    pub(super) file: Arc<dyn DiskFile>,
+    pub(super) range: Range<u64>,
+}
+
+impl Ahead {
+    /// Asks the kernel for it. That allocates pages, so the reader should have its answer first.
+    pub(super) fn request(self) {
+        for at in self.range.clone().step_by(REQUEST_BYTES as usize) {
+            self.file.will_read(at, REQUEST_BYTES.min(self.range.end - at));
+        }
+    }
+}
+
+/// What follows a page with these entries of one segment: twice its length. `None` for a small page, or if most of
+/// that would be records of other streams.
+pub(super) fn following<'a>(page: impl Iterator<Item = &'a Entry>) -> Option<Range<u64>> {
+    let (mut begin, mut end, mut bytes) = (u64::MAX, 0, 0);
+    for entry in page {
+        (begin, end) = (begin.min(entry.offset.into()), end.max(entry.end()));
+        bytes += u64::from(entry.bytes);
+    }
+    let span = end.checked_sub(begin)?;
+    (bytes >= PAGE_BYTES_MIN && span <= 2 * bytes).then(|| end..end + AHEAD_BYTES_MAX.min(2 * span))
+}
