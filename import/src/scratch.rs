@@ -5,8 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Instant;
 
-/// What a gentle file writes with one sync, and what it frees with one.
-const WRITTEN_BYTES: usize = 128 << 10;
+/// What a gentle file frees with one sync.
 const FREED_BYTES: u64 = 1 << 20;
 
 /// A file whose content is lost when this is dropped.
@@ -20,6 +19,9 @@ pub struct Scratch {
 }
 
 impl Scratch {
+    /// What a gentle file writes with one sync. Syncing this much takes hardly longer than a small commit does.
+    pub const SYNCED_BYTES: usize = 32 << 10;
+
     /// An unnamed file in this folder.
     ///
     /// # Errors
@@ -54,11 +56,11 @@ impl Write for Scratch {
         if !self.is_gentle {
             return self.file.write(bytes);
         }
-        if self.unsynced_bytes == WRITTEN_BYTES {
+        if self.unsynced_bytes == Self::SYNCED_BYTES {
             self.sync_and_pause(Instant::now())?;
             self.unsynced_bytes = 0;
         }
-        let step = &bytes[..bytes.len().min(WRITTEN_BYTES - self.unsynced_bytes)];
+        let step = &bytes[..bytes.len().min(Self::SYNCED_BYTES - self.unsynced_bytes)];
         let written = self.file.write(step)?;
         self.unsynced_bytes += written;
         Ok(written)
