@@ -4,17 +4,18 @@ use crate::clients::{EDGES, HUB, Target, identity};
 use crate::proxy::Proxy;
 use crate::{skip, until};
 use drover_client::trueseal::Keypair;
-use drover_test_support::relay::{CASSANDRA, free_address, program, settings};
+use drover_test_support::relay::{CASSANDRA, program, settings};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::ops::{Index, IndexMut};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::LazyLock;
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
@@ -75,11 +76,17 @@ pub(crate) struct Node {
     offered: watch::Sender<BTreeMap<usize, Target>>,
 }
 
-/// A loopback address that is free for TCP and UDP.
+/// An address that is free for TCP and UDP, and that no other node of this process has. It lies below the ephemeral range,
+/// or an outgoing connection could take it while its node is down.
 fn free_for_both() -> String {
-    let mut candidates = std::iter::repeat_with(free_address).take(100);
-    candidates
-        .find(|address| UdpSocket::bind(address).is_ok())
+    static PORTS: LazyLock<std::sync::Mutex<Vec<u16>>> = LazyLock::new(|| {
+        let mut ports = Vec::from_iter(20_000..32_000);
+        fastrand::shuffle(&mut ports);
+        std::sync::Mutex::new(ports)
+    });
+    let mut ports = PORTS.lock().unwrap();
+    std::iter::from_fn(|| Some(format!("127.0.0.1:{}", ports.pop()?)))
+        .find(|address| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok())
         .unwrap()
 }
 
