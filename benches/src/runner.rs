@@ -158,7 +158,7 @@ fn rounds(
 #[derive(Clone)]
 struct Variant {
     args: Options,
-    /// Its value on each of the [`AXES`] that the command line uses.
+    /// Its value on each axis that the command line uses.
     settings: Settings,
 }
 
