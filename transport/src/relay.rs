@@ -305,6 +305,7 @@ impl Bound {
         let shards = self.shards();
         let metrics: Vec<Arc<Metrics>> = (0..shards).map(|_| Arc::default()).collect();
         self.finish(&metrics);
+        let mut by_shard = std::mem::take(self.front_ends());
         let (options, certificates) = (&self.options, self.public_certificates());
         let connections = self
             .limits
@@ -321,7 +322,7 @@ impl Bound {
         let sockets = half_open::sockets_at_once(sum);
         let ceilings_max = ceilings_max.filter(|_| self.io.name == "uring");
         let (mut seeds, mut mailboxes) = (Vec::new(), Vec::new());
-        for front_ends in &mut self.front_ends {
+        for front_ends in &mut by_shard {
             let (seed, waker) =
                 DriverInputs::new(self.io.name, front_ends.driver_socket.take(), shards, sockets)?;
             seeds.push(seed);
@@ -358,10 +359,10 @@ impl Bound {
             engine_metrics: Vec::new(),
             limit_metrics: (0..shards).map(|_| Arc::default()).collect(),
             threads: Vec::new(),
-            quic: Quic::find(&self.front_ends[0].multiplexers),
+            quic: Quic::find(&by_shard[0].multiplexers),
         };
         let (started, start_results) = mpsc::channel();
-        for (index, (seed, front_ends)) in seeds.into_iter().zip(self.front_ends).enumerate() {
+        for (index, (seed, front_ends)) in seeds.into_iter().zip(by_shard).enumerate() {
             let metrics = relay.metrics[index].clone();
             let engine_metrics = Arc::new(EngineMetrics::default());
             relay.engine_metrics.push(engine_metrics.clone());

@@ -22,7 +22,7 @@ use drover_engine::core::{Rules, RulesFactory};
 use std::any::Any;
 use std::mem;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// A front end. It is added with [`Bound::listen`], and starts and drains with the relay.
 ///
@@ -53,8 +53,8 @@ pub struct Bound {
     pub(crate) address: SocketAddr,
     pub(crate) io: IoDriver,
     pub(crate) policy: ConnectionPolicy,
-    /// By shard.
-    pub(crate) front_ends: Vec<FrontEnds>,
+    /// By shard. The mutex is never locked: it only makes this type `Sync`.
+    front_ends: Mutex<Vec<FrontEnds>>,
     /// The relay's own limit is the first.
     pub(crate) limits: Vec<Arc<ConnectionLimit>>,
     /// Maximum client sockets, derived from the limit on open files when the relay was created.
@@ -89,7 +89,7 @@ impl Bound {
             address: SocketAddr::from(([0; 4], 0)),
             io,
             policy: ConnectionPolicy::default(),
-            front_ends: (0..shards).map(|_| FrontEnds::default()).collect(),
+            front_ends: Mutex::new((0..shards).map(|_| FrontEnds::default()).collect()),
             limits: vec![ConnectionLimit::new(options.max_connections)],
             sockets_max: half_open::sockets_max().saturating_sub(half_open::descriptors_of_shards(shards)),
             protocols: Vec::new(),
@@ -104,6 +104,11 @@ impl Bound {
         })
     }
 
+    /// Each shard's part of the front ends.
+    pub(crate) fn front_ends(&mut self) -> &mut Vec<FrontEnds> {
+        self.front_ends.get_mut().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The address of the public listener, with the assigned port if 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
@@ -111,7 +116,7 @@ impl Bound {
 
     /// The number of shards.
     pub fn shards(&self) -> usize {
-        self.front_ends.len()
+        self.options.engine.shards.max(1)
     }
 
     /// The relay's own connection limit, for front ends that share it.
@@ -192,7 +197,7 @@ impl Bound {
     /// Assigns listening sockets to the shards round-robin.
     pub(super) fn add_listeners(&mut self, acceptors: Vec<impl Acceptor>, admission: Arc<dyn Admission>) {
         for (shard, acceptor) in (0..self.shards()).cycle().zip(acceptors) {
-            self.front_ends[shard].listeners.push(Listener {
+            self.front_ends()[shard].listeners.push(Listener {
                 acceptor: Some(Box::new(acceptor)),
                 admission: admission.clone(),
                 ready: true,
@@ -211,7 +216,7 @@ impl Bound {
         let is_own = sockets.iter().all(|socket| socket.inherited.is_none());
         let mut sockets = sockets.into_iter();
         let free = self
-            .front_ends
+            .front_ends()
             .iter_mut()
             .filter(|shard| is_own && shard.driver_socket.is_none());
         for (shard, socket) in free.zip(&mut sockets) {
@@ -228,7 +233,7 @@ impl Bound {
 
     /// A shard's multiplexer of this type. If it has none yet, `new` makes one from its index.
     pub(super) fn multiplexer<M: Multiplexer>(&mut self, shard: usize, new: impl FnOnce(u8) -> M) -> &mut M {
-        let all = &mut self.front_ends[shard].multiplexers;
+        let all = &mut self.front_ends()[shard].multiplexers;
         if !all.iter().any(|existing| (&**existing as &dyn Any).is::<M>()) {
             all.push(Box::new(new(all.len() as u8)));
         }

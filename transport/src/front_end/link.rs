@@ -197,7 +197,7 @@ impl Transport for LinkListener {
                 multiplexer = index;
                 owning::Owning::new(state.clone())
             });
-            relay.front_ends[shard].forwarder = Some(Box::new(accepting::Accepting::new(
+            relay.front_ends()[shard].forwarder = Some(Box::new(accepting::Accepting::new(
                 state.clone(),
                 batch.clone(),
                 shard,

@@ -46,4 +46,4 @@ pub use qlog::{Qlog, QlogFilter, Trace};
 pub use quinn_proto;
 pub(crate) use serve::{Posted, Quic};
 pub use stats::{COUNTERS, HISTOGRAMS, PathReport, ProfileReport};
-pub use tuning::{Congestion, NewController, Registered, Tuning};
+pub use tuning::{Congestion, NewController, Tuning};

@@ -19,16 +19,26 @@ pub enum Congestion {
     NewReno,
     /// BBR version 1, which quinn marks as experimental.
     Bbr,
-    /// One that [`Congestion::register`] added.
-    Registered(Registered),
+    // No variant has a field, so that callers can cast the enum to an integer.
+    /// The first that [`Congestion::register`] added.
+    Custom1,
+    /// The second.
+    Custom2,
+    /// The third.
+    Custom3,
+    /// The fourth.
+    Custom4,
 }
 
 /// Makes a connection's controller from the initial window and the MTU, both in bytes.
 pub type NewController = fn(u64, u16) -> Box<dyn Controller>;
 
-/// Identifies a registered controller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Registered(usize);
+const CUSTOM: [Congestion; 4] = [
+    Congestion::Custom1,
+    Congestion::Custom2,
+    Congestion::Custom3,
+    Congestion::Custom4,
+];
 
 const BUILT_IN: [(&str, Congestion); 3] = [
     ("cubic", Congestion::Cubic),
@@ -46,23 +56,24 @@ impl Congestion {
     /// Adds a controller to this process, so that `DROVER_QUIC_CONGESTION` can name it. Call it before settings are read.
     ///
     /// # Panics
-    /// If the name is taken.
+    /// If the name is taken, or four controllers are registered already.
     pub fn register(name: &'static str, new: NewController) -> Self {
         assert!(
             Self::named(name).is_none(),
             "the congestion controller {name} exists already"
         );
         let mut registered = registered();
+        let custom = *CUSTOM
+            .get(registered.len())
+            .expect("at most four controllers can be registered");
         registered.push((name, new));
-        Self::Registered(Registered(registered.len() - 1))
+        custom
     }
 
     /// Every controller with its name, the built-in ones first.
     pub fn all() -> Vec<(&'static str, Self)> {
         let mut all = BUILT_IN.to_vec();
-        for (at, (name, _)) in registered().iter().enumerate() {
-            all.push((name, Self::Registered(Registered(at))));
-        }
+        all.extend(registered().iter().map(|(name, _)| *name).zip(CUSTOM));
         all
     }
 
@@ -136,7 +147,13 @@ impl Tuning {
             Congestion::Cubic => Arc::new(CubicConfig::default().initial_window(window).clone()),
             Congestion::NewReno => Arc::new(NewRenoConfig::default().initial_window(window).clone()),
             Congestion::Bbr => Arc::new(BbrConfig::default().initial_window(window).clone()),
-            Congestion::Registered(Registered(at)) => Arc::new(Factory(registered()[at].1, window)),
+            custom @ (Congestion::Custom1
+            | Congestion::Custom2
+            | Congestion::Custom3
+            | Congestion::Custom4) => {
+                let found = registered().get(custom as usize - BUILT_IN.len()).copied();
+                Arc::new(Factory(found.expect("the controller is registered").1, window))
+            }
         };
         let acks = |threshold: u32| {
             AckFrequencyConfig::default()
