@@ -303,6 +303,8 @@ fn run(relay: &Relay, arguments: &[&str]) -> Json {
         .arg("conform")
         .arg(relay.url().to_string())
         .args(arguments);
+    // One rule creates 256 groups, which a busy database needs more than the default time for.
+    command.args(["--patience", "60"]);
     command.args(["--strict", "--bootstrap-from-log"]).arg(&log);
     command.arg("--json").arg(&json).arg("--junit").arg(&junit);
     if certificate.exists() {
