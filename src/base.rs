@@ -7,6 +7,7 @@
 //! | [`output`] | command output: escaping and write errors |
 //! | [`logging`] | log output and the redaction of secrets |
 //! | [`limits`] | open-file limit and page size |
+//! | [`priority`] | scheduling of bulk work |
 //! | [`runtime`] | the tokio runtime |
 //! | [`signals`] | signal handlers |
 //! | [`database`] | opening and probing the embedded store or a keyspace |
@@ -29,6 +30,7 @@ pub(crate) mod logging;
 pub(crate) mod member;
 pub(crate) mod output;
 pub(crate) mod owner;
+pub(crate) mod priority;
 pub(crate) mod private_client;
 pub(crate) mod push_client;
 pub(crate) mod runtime;

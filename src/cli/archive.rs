@@ -40,6 +40,7 @@ impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
         crate::base::limits::raise();
         crate::base::limits::avoid_huge_pages();
+        crate::base::priority::yield_to_shards();
         match self {
             Self::Export(args) => export::run(&context.config_with_warnings()?, args, out),
             Self::Import(args) => import::run(&context.config_with_warnings()?, args, out),

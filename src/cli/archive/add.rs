@@ -277,6 +277,11 @@ impl Sender<'_> {
             self.queue(Step::new(&realm, Action::Add, &data))?;
             self.send()?;
         }
+        // Each step is parsed and synced at once, and a running relay's clients would wait for a large one.
+        let step_bytes = self
+            .stopped
+            .as_ref()
+            .map_or(Scratch::SYNCED_BYTES, |_| STEP_BYTES);
         let (progress, mut done) = (Progress::new("adding"), 0);
         let mut id =
             getrandom::u64().map_err(|error| Failure::unavailable(format!("no randomness: {error}")))?;
@@ -290,10 +295,10 @@ impl Sender<'_> {
             };
             for extent in &items.all {
                 self.sorter.read(*extent, &mut data).map_err(scratch_failure)?;
-                while data.len() > STEP_BYTES && self.problems.is_empty() {
-                    self.queue(step(Action::Receive, offset, &data[..STEP_BYTES]))?;
-                    data.drain(..STEP_BYTES);
-                    offset += STEP_BYTES as u64;
+                while data.len() > step_bytes && self.problems.is_empty() {
+                    self.queue(step(Action::Receive, offset, &data[..step_bytes]))?;
+                    data.drain(..step_bytes);
+                    offset += step_bytes as u64;
                     // The pause leaves the disk to the relay's own commits half of the time.
                     let began = Instant::now();
                     self.send()?;

@@ -2,6 +2,7 @@
 
 use super::{Surface, peers};
 use crate::base::http::body::{Body, Refusal};
+use crate::base::priority::yield_to_shards;
 use crate::protocols::weald::inspect::NO_SUCH;
 use crate::protocols::weald::workspace;
 use crate::server::running::Running;
@@ -64,6 +65,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     };
     let read = tokio::task::spawn_blocking(move || {
         let _permit = permit;
+        yield_to_shards();
         export::read_running(&running, realm.as_ref())
     });
     match read.await.unwrap_or_else(|error| Err(error.into())) {
@@ -145,6 +147,7 @@ fn with_receiver<T: Send + 'static>(
 ) -> tokio::task::JoinHandle<T> {
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || {
+        yield_to_shards();
         let to_owner = |step| {
             let ended = runtime.block_on(on_owner(running.clone(), adding.clone(), step));
             ended.unwrap_or_else(|| Err(Problem::Failed("another node did not answer".into())))

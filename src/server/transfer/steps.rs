@@ -173,10 +173,8 @@ impl<'a> Receiver<'a> {
             .create(true)
             .mode(0o600)
             .open(&path)?;
-        // A running relay's own syncs would wait for a large one.
-        let mut pieces = data.chunks(self.running.map_or(STEP_BYTES, |_| Scratch::SYNCED_BYTES));
         let appended = match file.metadata()?.len() == step.offset {
-            true => pieces.try_for_each(|piece| file.write_all(piece).and_then(|()| file.sync_data())),
+            true => file.write_all(data).and_then(|()| file.sync_data()),
             false => Err(io::Error::other("its earlier parts are not on this node")),
         };
         appended

@@ -1,0 +1,57 @@
+//! Keeps bulk work from delaying the relay's clients.
+
+/// Has the kernel interrupt this thread as soon as a shard wakes up, without reducing its share of a busy core.
+///
+/// `nice` alone lets a thread finish its time slice, which delays a SEND by a millisecond or more. From Linux 6.12 on, a
+/// thread that wakes up preempts one with a longer slice. Elsewhere, or if a filter refuses the call, this does nothing.
+#[allow(unsafe_code)]
+pub(crate) fn yield_to_shards() {
+    #[cfg(target_os = "linux")]
+    {
+        /// Several times the kernel's default.
+        const SLICE_NS: u64 = 20_000_000;
+        const BYTES: usize = size_of::<libc::sched_attr>();
+        // SAFETY: all zeros are a valid `sched_attr`. The first call writes at most `BYTES` to it, and the second reads it.
+        unsafe {
+            let mut attributes: libc::sched_attr = std::mem::zeroed();
+            if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, BYTES, 0) == 0
+                && attributes.sched_policy == libc::SCHED_OTHER as u32
+            {
+                attributes.sched_runtime = SLICE_NS;
+                libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+            }
+        }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use rustix::process::{getpriority_process, setpriority_process};
+
+    /// The thread's slice, if the kernel shows it.
+    fn slice_ns() -> Option<u64> {
+        let text = std::fs::read_to_string("/proc/thread-self/sched").ok()?;
+        let line = text.lines().find(|line| line.starts_with("se.slice"))?;
+        line.split_whitespace().last()?.parse().ok()
+    }
+
+    #[test]
+    fn the_slice_grows_and_the_niceness_stays() {
+        let check = || {
+            setpriority_process(None, 19).unwrap();
+            let before = slice_ns();
+            yield_to_shards();
+            assert_eq!(getpriority_process(None), Ok(19));
+            let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+            let version = release
+                .split(['.', '-'])
+                .map_while(|part| part.parse::<u32>().ok());
+            match before.is_some() && version.ge([6, 12]) {
+                true => assert!(slice_ns() > before),
+                false => eprintln!("skipped: this kernel has no slices per thread, or does not show them"),
+            }
+        };
+        std::thread::spawn(check).join().unwrap();
+    }
+}
