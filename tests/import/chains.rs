@@ -138,6 +138,27 @@ async fn the_timer_keeps_and_prunes_chains_and_the_metric_survives_a_restart() {
     }
     let names = ["000001", "000002/0001.tar", "000003/0001.tar", "notes"];
     assert_eq!(has(&site, names), [false, true, true, true]);
+    // A new chain is due, and must not replace those that hold more.
+    put_object(&site, "a", 1);
+    let other = site.path("other");
+    fs::create_dir(&other).unwrap();
+    let rolling = ["export", "--chain", &other, "--increments", "0", "--keep", "1"];
+    site.relay.command(&rolling);
+    for less in [&["--workspace", "a"][..], &["--database-only"]] {
+        site.refuses(&[&rolling, less].concat(), 64, &["a folder of its own"]);
+    }
+    // Nor may a damaged one.
+    site.relay
+        .command(&["export", "--chain", &other, "--increments", "0"]);
+    let mut full = fs::read(site.path("other/000002/0000.tar")).unwrap();
+    let object = full.windows(100).position(|bytes| bytes == [1; 100]).unwrap();
+    full[object] = 2;
+    fs::write(site.path("other/000002/0000.tar"), full).unwrap();
+    let continuing = ["export", "--chain", &other, "--keep", "1"];
+    site.refuses(&continuing, 65, &["was altered", "No chain was deleted"]);
+    site.relay
+        .command(&["import", "--check", &site.path("other/000001/0000.tar")]);
+
     // A chain that has lost its full archive is not continued, and does not count as kept.
     fs::remove_file(site.path("backups/000003/0000.tar")).unwrap();
     for text in ["full", "increment"] {

@@ -2,6 +2,7 @@
 //! chain begins with a full archive, `0000.tar`. Other files are left alone.
 
 use super::Location;
+use super::source::Source;
 use crate::base::config::Config;
 use crate::base::failure::Failure;
 use crate::base::logging::complain;
@@ -72,15 +73,11 @@ fn list_folder(folder: &Path) -> io::Result<Vec<String>> {
 
 /// The archives of the newest chain, in order.
 pub(super) fn newest(config: &Config, place: &Location) -> Result<Vec<Location>, Failure> {
-    let chains = Chains::open(config, place)?;
-    let (chain, positions) = chains.chains.last_key_value().ok_or_else(|| Failure {
+    let archives = Some(Chains::open(config, place)?.newest());
+    archives.filter(|all| !all.is_empty()).ok_or_else(|| Failure {
         code: 65,
         message: format!("there is no chain in {place}"),
-    })?;
-    Ok(positions
-        .iter()
-        .map(|position| chains.location(*chain, *position))
-        .collect())
+    })
 }
 
 impl<'a> Chains<'a> {
@@ -119,6 +116,13 @@ impl<'a> Chains<'a> {
         })
     }
 
+    fn newest(&self) -> Vec<Location> {
+        let Some((chain, positions)) = self.chains.last_key_value() else {
+            return Vec::new();
+        };
+        Vec::from_iter(positions.iter().map(|position| self.location(*chain, *position)))
+    }
+
     fn location(&self, chain: u32, position: u32) -> Location {
         match self.place {
             Location::File(folder) => Location::File(folder.join(name(chain, position))),
@@ -131,7 +135,8 @@ impl<'a> Chains<'a> {
     }
 
     /// Where the next archive goes and, for an increment, what `open` makes of the archive before it. A new chain begins
-    /// if the newest is full, has a gap, or ends in a damaged archive.
+    /// if the newest is full, has a gap, or ends in a damaged archive. `open` also sees the last archive of such a chain, so
+    /// that it can refuse a backup that would replace chains which hold more.
     pub(super) fn next<T>(
         &self,
         policy: &Policy,
@@ -140,18 +145,16 @@ impl<'a> Chains<'a> {
         let newest = self.chains.last_key_value();
         if let Some((&chain, positions)) = newest {
             let count = positions.len() as u32;
-            if !is_whole(positions) {
-                complain(format_args!(
-                    "warning: chain {chain} has a gap: starting a new one"
-                ));
-            } else if count <= policy.increments.unwrap_or(INCREMENTS) {
-                match open(&self.location(chain, count - 1)) {
-                    Ok(previous) => return Ok((self.location(chain, count), Some(previous))),
-                    Err(failure) if failure.code == 65 => {
-                        complain(format_args!("warning: {failure}: starting a new chain"))
-                    }
-                    Err(failure) => return Err(failure),
+            match open(&self.location(chain, positions.last().copied().unwrap_or(0))) {
+                Err(failure) if failure.code == 65 => {
+                    complain(format_args!("warning: {failure}: starting a new chain"))
                 }
+                Err(failure) => return Err(failure),
+                Ok(_) if !is_whole(positions) => complain(format_args!(
+                    "warning: chain {chain} has a gap: starting a new one"
+                )),
+                Ok(_) if count > policy.increments.unwrap_or(INCREMENTS) => {}
+                Ok(previous) => return Ok((self.location(chain, count), Some(previous))),
             }
         }
         let full = self.location(newest.map_or(1, |(chain, _)| chain + 1), 0);
@@ -169,8 +172,14 @@ impl<'a> Chains<'a> {
         Ok((full, None))
     }
 
-    /// Deletes the chains that are older than those to keep. One with a gap does not count as kept.
-    pub(super) fn prune(&self, policy: &Policy, out: &mut Output<'_>) -> Result<(), Failure> {
+    /// Deletes the chains that are older than those to keep. One with a gap does not count as kept. Nothing is deleted
+    /// unless the newest can be restored.
+    pub(super) fn prune(
+        &self,
+        config: &Config,
+        policy: &Policy,
+        out: &mut Output<'_>,
+    ) -> Result<(), Failure> {
         let mut whole = self
             .chains
             .iter()
@@ -179,6 +188,15 @@ impl<'a> Chains<'a> {
         let Some((oldest, _)) = whole.nth(policy.keep.unwrap_or(KEEP) as usize - 1) else {
             return Ok(());
         };
+        // A chain of one archive has just been written and verified.
+        let newest = self.newest();
+        if newest.len() > 1 && self.chains.range(..oldest).next().is_some() {
+            let verified = Source::open(config, newest, false).and_then(|it| it.verify(false, |_| Ok(())));
+            verified.map_err(|mut failure| {
+                failure.message += ". No chain was deleted. To start a new one, use --increments 0";
+                failure
+            })?;
+        }
         for (&chain, positions) in self.chains.range(..oldest) {
             // From the end, so that what an interruption leaves can still be restored.
             let deleted = positions

@@ -134,8 +134,25 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         .as_ref()
         .map(|place| chain::Chains::open(config, place))
         .transpose()?;
+    let open_in_chain = |from: &Location| {
+        let previous =
+            open(from).and_then(
+                |previous| match args.database_only && previous.state.has_objects() {
+                    true => Err(Failure::usage(format!(
+                        "the chain of {from} has objects, which --database-only leaves out"
+                    ))),
+                    false => Ok(previous),
+                },
+            );
+        previous.map_err(|mut failure| {
+            if failure.code == 64 {
+                failure.message += ". Each kind of backup needs a folder of its own";
+            }
+            failure
+        })
+    };
     let (to, previous) = match &chain {
-        Some(chain) => chain.next(&args.policy, open)?,
+        Some(chain) => chain.next(&args.policy, open_in_chain)?,
         None => (
             args.file.or(args.out).unwrap_or(Location::Pipe),
             args.since.as_ref().map(open).transpose()?,
@@ -166,7 +183,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         ));
     }
     match &args.chain {
-        Some(place) => chain::Chains::open(config, place)?.prune(&args.policy, out),
+        Some(place) => chain::Chains::open(config, place)?.prune(config, &args.policy, out),
         None => Ok(()),
     }
 }

@@ -38,7 +38,7 @@ impl Source {
             let file = fetch(config, &from)?;
             if is_chain {
                 let link = reader::link(&file).map_err(|error| {
-                    let advice = "Several files must be a full archive and its increments: import other files one at a time";
+                    let advice = "If it is a deployed relay's file, import it alone";
                     unusable(&from, &io::Error::other(format!("{error}. {advice}")))
                 })?;
                 let problem = match (&last, &link.follows) {

@@ -74,6 +74,11 @@ impl State {
         Some(state)
     }
 
+    /// Whether the chain holds any object.
+    pub fn has_objects(&self) -> bool {
+        !self.objects.is_empty()
+    }
+
     /// Appends an object to the encoding of the next state. Returns whether it is new.
     pub fn note_object(&self, name: &str, bytes: u64, next: &mut Vec<u8>) -> bool {
         let hash = self.object(name, bytes);
