@@ -29,7 +29,7 @@ impl Error {
     /// An error of reading the operator's file.
     pub(crate) fn input(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => Self::file("the file is truncated"),
+            io::ErrorKind::UnexpectedEof => Self::file("the file is truncated or damaged"),
             _ => Self::file(error.to_string().escape_debug()),
         }
     }

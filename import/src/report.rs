@@ -1,9 +1,12 @@
 //! What a conversion took and what it left out.
 
+use drover_storage::blob::ObjectName;
 use std::fmt;
 
 /// Further notes are only counted.
 const NOTES_MAX: usize = 1000;
+/// The size of the sample of claimed objects.
+const CLAIMED_MAX: usize = 100;
 
 /// The account of a conversion. It displays as lines for the operator.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +17,7 @@ pub struct Report {
     left_out: Vec<(&'static str, u64)>,
     notes: Vec<String>,
     further_notes: u64,
+    claimed: Vec<ObjectName>,
 }
 
 fn add(counts: &mut Vec<(&'static str, u64)>, what: &'static str, count: u64) {
@@ -27,6 +31,23 @@ impl Report {
     /// The version of the program that wrote the file; empty if the file does not say.
     pub fn relay_version(&self) -> &str {
         &self.relay_version
+    }
+
+    /// Some of the objects that workspaces have stored, whether or not the file holds them.
+    pub fn some_claimed(&self) -> &[ObjectName] {
+        &self.claimed
+    }
+
+    pub(crate) fn claim(&mut self, name: Option<ObjectName>) {
+        self.claimed
+            .extend(name.filter(|_| self.claimed.len() < CLAIMED_MAX));
+    }
+
+    /// Whether the file holds any object.
+    pub fn has_objects(&self) -> bool {
+        self.taken
+            .iter()
+            .any(|(what, count)| *what == "objects" && *count > 0)
     }
 
     /// Counts things that are imported. They are listed in the order of first mention, also if there are none.

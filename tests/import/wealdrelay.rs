@@ -175,6 +175,22 @@ async fn a_dump_serves_its_clients_whatever_the_order_of_its_columns() {
     assert_eq!(quota.limit_bytes, None, "a dump's limit is a copy of the setting");
 }
 
+#[test]
+fn a_rehearsal_warns_of_objects_that_are_neither_in_the_file_nor_in_the_store() {
+    let (mut relay, sample) = (Relay::start(&[]), Sample::new(2, 1));
+    relay.kill();
+    fs::write(relay.data.path().join("dump"), dump(&sample)).unwrap();
+    fs::write(relay.data.path().join("backup"), backup(&sample)).unwrap();
+    let warns = |file| {
+        let checked = relay.prepare(&["import", "--check", file]).output().unwrap();
+        assert!(checked.status.success());
+        String::from_utf8_lossy(&checked.stderr).contains("were not found at WEALD_RELAY_STORAGE_URL")
+    };
+    assert!(warns("dump") && !warns("backup"));
+    relay.command(&["import", "--replace", "backup"]);
+    assert!(!warns("dump"));
+}
+
 /// The second workspace's group was created, and a seat of the first one's invite taken, after those tables had been read.
 #[tokio::test]
 async fn a_backup_of_a_serving_relay_may_have_later_tables_that_are_ahead() {

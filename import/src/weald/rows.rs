@@ -119,7 +119,7 @@ impl Rows {
             match table {
                 _ if line == b"\\." => break,
                 _ if !is_read || is_cut(input) => {
-                    return Err(Error::row(&name, number, "the file is truncated"));
+                    return Err(Error::row(&name, number, "the file is truncated or damaged"));
                 }
                 None => report.leave("rows of tables that are not wealdrelay's"),
                 Some(Table {

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use drover_engine::weald::bootstrap::{Handoff, genesis_fingerprint};
 use drover_engine::weald::import::{Ended, KEY_PACKAGE_BYTES_MAX, Workspace as Writer};
 use drover_storage::RealmId;
+use drover_storage::blob::ObjectName;
 use drover_wire::hex;
 use drover_wire::id::{EntryHash, GroupId, Hash, PublicKey, Salt, Token};
 use drover_wire::weald::access::AccessSet;
@@ -233,12 +234,12 @@ impl Workspace {
                     return Ok(());
                 }
                 let bytes = row.number::<u32>("bytes")?.into();
-                out.object(
-                    key,
-                    bytes,
+                let (expires_ms, claimed_ms) = (
                     row.time_ms("expires_at")?,
                     row.optional("finalized_at", Row::time_ms)?,
                 );
+                out.object(key, bytes, expires_ms, claimed_ms);
+                report.claim(claimed_ms.and_then(|_| ObjectName::new(&self.realm, &key.0.0, &key.1.0)));
                 report.take("claims and reservations of objects", 1);
             }
         }

@@ -5,7 +5,9 @@ use super::Location;
 use super::reader::{self, Member, Summary};
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
+use crate::base::logging::complain;
 use crate::cli::progress::Progress;
+use crate::protocols::weald::blob;
 use drover_import::{Converted, Error, Options};
 use std::cell::RefCell;
 use std::fs::File;
@@ -55,6 +57,18 @@ impl Input {
                     message: format!("{from}: {error}"),
                 },
             })?;
+        if let Some(report) = converted.as_ref().map(Converted::report)
+            && let claimed @ [_, ..] = report.some_claimed()
+            && !report.has_objects()
+            && let missing @ 1.. = blob::count_missing(config, claimed)
+        {
+            complain(format_args!(
+                "warning: {from} holds no objects, and {missing} of the first {} that it names were not found at {}. \
+                 Clients cannot download those, and an export may fail",
+                claimed.len(),
+                Key::StorageUrl.name(),
+            ));
+        }
         Ok(Self { file, converted })
     }
 

@@ -19,7 +19,7 @@ use drover_backends::objects::{BlobStore, cause};
 use drover_engine::Directory;
 use drover_engine::core::Mail;
 use drover_engine::weald::blob::{Blobs, References};
-use drover_storage::blob::{Job, Output, UrlSigner};
+use drover_storage::blob::{Job, ObjectName, Output, UrlSigner};
 use drover_storage::{RealmId, Store};
 use drover_transport::{Relay, TlsSource};
 use std::io::{self, ErrorKind, Write as _};
@@ -48,6 +48,14 @@ pub(crate) fn lacks_claimed(records: &dyn Store, objects: &BlobStore) -> bool {
         && objects
             .lengths(&names)
             .is_ok_and(|lengths| lengths.iter().all(Option::is_none))
+}
+
+/// How many of these objects the object store lacks, or cannot be asked for. Creates nothing.
+pub(crate) fn count_missing(config: &Config, names: &[ObjectName]) -> usize {
+    let exists = !matches!(config.storage(), Storage::Folder(folder) if !folder.exists());
+    let store = exists.then(|| open_with(config, [0; 32]).ok()).flatten();
+    let lengths = store.and_then(|store| store.lengths(names).ok());
+    names.len() - lengths.iter().flatten().flatten().count()
 }
 
 /// As [`open`], for a command that must not take a missing folder for an empty one.
