@@ -141,7 +141,9 @@ pub enum ConnectError {
     #[error("{0}")]
     Unusable(String),
     /// A running process uses the keyspace, and one of the two does not share it.
-    #[error("another process is using this keyspace: stop it first")]
+    #[error(
+        "another process is using this keyspace: stop it first, or all nodes of a cluster. To join a cluster, a relay needs its DROVER_NODE_SECRET"
+    )]
     InUse,
 }
 

@@ -82,7 +82,15 @@ pub(crate) fn ask_patiently_as_operator(
         )))
     })?;
     let answer = ask_patiently(config, method, path, Some(&key), body, patience)?;
-    if answer.status == 401 {
+    if answer.status == 401 && !config.is_embedded() {
+        return Err(Failure::unavailable(format!(
+            "the relay at {} does not run on {}: {} and {} must be those of one node",
+            config.address(Key::ObservabilityListen),
+            config.data_dir().display(),
+            Key::DataDir.name(),
+            Key::ObservabilityListen.name(),
+        )));
+    } else if answer.status == 401 {
         refuse_beside_a_relay(config)?;
     }
     Ok(answer)

@@ -12,7 +12,7 @@ pub(super) fn metrics(page: &mut Page, link: &LinkMetrics) {
     #[rustfmt::skip]
     let counters = [
         ("links_lost", link.links_lost, "Links to other nodes that broke."),
-        ("peers_refused", link.peers_refused, "Handshakes on the node port that failed, such as those without the secret."),
+        ("peers_refused", link.peers_refused, "TLS handshakes on the node port that either end refused, such as those without the secret."),
         ("connections_forwarded", link.forwarded, "Client connections that were forwarded to another node."),
         ("connections_stranded", link.stranded, "Client connections that were closed because their owner went away or was not found."),
         ("calls", link.calls, "Requests to other nodes, such as admissions, TrueSeal pushes and operator routes."),

@@ -21,7 +21,7 @@ use std::{io, mem};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Time for the handshake and the hello, and the pause before the next attempt.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -254,18 +254,19 @@ impl Network {
     }
 
     async fn keep_link(self: Arc<Self>, me: NodeId, node: NodeId, address: SocketAddr) {
-        let mut is_reported = false;
+        // The first attempts may go to a node that has restarted, until the map says so.
+        let mut report_at = Some(Instant::now() + DIAL_TIMEOUT);
         loop {
             let attempt = timeout(DIAL_TIMEOUT, self.dial(me, node, address)).await;
             match attempt.unwrap_or_else(|_| Err("no answer".into())) {
                 Ok((connection, send, reader)) => {
-                    is_reported = false;
                     self.use_link(node, &connection, send, reader).await;
                     self.note_close(me, &connection);
                     count(&self.state.counters.links_lost, 1);
+                    report_at = Some(Instant::now() + DIAL_TIMEOUT);
                 }
-                Err(error) if !mem::replace(&mut is_reported, true) => {
-                    tracing::warn!(%node, %error, "cannot reach another node");
+                Err(error) if report_at.take_if(|at| *at <= Instant::now()).is_some() => {
+                    tracing::warn!(%node, %address, %error, "cannot reach another node");
                 }
                 Err(_) => {}
             }
@@ -356,12 +357,19 @@ impl Network {
     }
 
     async fn accept_link(self: Arc<Self>, incoming: Incoming, permit: OwnedSemaphorePermit) {
-        let Ok(Ok(connection)) = timeout(DIAL_TIMEOUT, incoming).await else {
-            return count(&self.state.counters.peers_refused, 1);
+        let connection = match timeout(DIAL_TIMEOUT, incoming).await {
+            Ok(Ok(connection)) => connection,
+            Ok(Err(error)) => return count(&self.state.counters.peers_refused, is_tls_alert(&error).into()),
+            Err(_) => return,
         };
         drop(permit);
         let code = self.serve_link(&connection).await;
-        connection.close(code.unwrap_or(CLOSED).into(), b"");
+        let reason = match code {
+            Some(NOT_A_MEMBER) => "the dialler is not a member",
+            Some(OTHER_NODE) => "another node has this address",
+            _ => "",
+        };
+        connection.close(code.unwrap_or(CLOSED).into(), reason.as_bytes());
     }
 
     /// Serves a peer that has proved the key. Returns the code to close with, if there is a special one.
@@ -432,6 +440,16 @@ impl Network {
     }
 }
 
+/// Whether either end has refused the other in the handshake (RFC 9001 §4.8). A member merely abandons one when its map changes.
+fn is_tls_alert(error: &ConnectionError) -> bool {
+    let code = match error {
+        ConnectionError::TransportError(error) => error.code,
+        ConnectionError::ConnectionClosed(close) => close.error_code,
+        _ => return false,
+    };
+    (0x100..0x200).contains(&u64::from(code))
+}
+
 fn is_member(view: &View, node: NodeId) -> bool {
     view.map.members.iter().any(|member| member.id == node)
 }
@@ -465,5 +483,25 @@ impl Drop for Linked<'_> {
             self.peer.connection.close(CLOSED.into(), b"");
         }
         self.network.with_calls(|calls| calls.link_lost(self.peer));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quinn::{ConnectionClose, TransportErrorCode};
+
+    #[test]
+    fn an_abandoned_handshake_is_no_refusal() {
+        let closed = |error_code| {
+            ConnectionError::ConnectionClosed(ConnectionClose {
+                error_code,
+                frame_type: None,
+                reason: Bytes::new(),
+            })
+        };
+        assert!(is_tls_alert(&closed(TransportErrorCode::crypto(42))));
+        assert!(!is_tls_alert(&closed(TransportErrorCode::APPLICATION_ERROR)));
+        assert!(!is_tls_alert(&ConnectionError::TimedOut));
     }
 }
