@@ -1,6 +1,6 @@
 //! Finds the intact records of a damaged log, for a repair to import. It ignores the indexes and searches each segment
-//! for commits, past any damage. It skips segments that a compaction replaced or left unfinished, and unsealed ones
-//! with a damaged header. A record is kept if its commit's metadata and its own bytes pass their checksums, and no
+//! for commits, past any damage. It skips segments that a compaction replaced or left unfinished. An unsealed one
+//! with a damaged header is lost. A record is kept if its commit's metadata and its own bytes pass their checksums, and no
 //! readable deletion covers it; so the loss of a deletion can bring records back. The location of every record is held
 //! in memory, and each workspace's usage is recomputed from them.
 
@@ -77,6 +77,12 @@ impl Salvage {
                 (Some(head), None) if head.store == *store && head.kind == SegmentKind::Written => head.salt,
                 // The manifest has the salt even if the header is damaged.
                 (_, Some(State::Sealed { salt, .. })) => *salt,
+                // Nothing after it can be parsed. Without data, a crash has interrupted its creation.
+                (None, None) if bytes.iter().skip(SEGMENT_HEAD).any(|byte| *byte != 0) => {
+                    tracing::error!(file = %path.display(), "this segment's header is damaged");
+                    salvage.lost += 1;
+                    continue;
+                }
                 _ => continue,
             };
             salvage.search_segment(number, &bytes, salt, &mut deleted);

@@ -165,6 +165,12 @@ fn a_missing_segment_between_others_is_refused() {
         assert!(reason.contains("commits are missing"), "{reason}");
         let found = verify(&case).damage;
         assert_eq!(found.len(), 1, "{found:?}");
+
+        let (case, mut damaged) = (written.killed(), written.read(path));
+        damaged[0] ^= 1;
+        case.put(path, &damaged);
+        let salvage = Salvage::find(Arc::new(case.clone()), Path::new(FOLDER), &case, &STORE);
+        assert_eq!(salvage.expect("finds").lost, 1, "a damaged header");
     }
     open(&written, options()).expect("opens");
 }
@@ -183,9 +189,11 @@ fn intact_records_of_a_damaged_log_are_salvaged() {
             case.put(&path, &damaged);
             let found =
                 Salvage::find(Arc::new(case.clone()), Path::new(FOLDER), &case, &STORE).expect("finds");
-            // An unsealed segment cannot be parsed without its header. A lost deletion brings its record back.
+            // A lost deletion brings its record back.
             assert!(found.records <= whole.records + 3, "byte {at}");
-            assert!(at < 64 || found.lost == 1, "byte {at}: {}", found.lost);
+            // The header of a sealed segment is not needed.
+            let is_harmless = at < 64 && found.records == whole.records && found.lost == 0;
+            assert!(is_harmless || found.lost == 1, "byte {at}: {}", found.lost);
             for record in found.records(None) {
                 let (append, _) = record.expect("reads");
                 let length = append.bytes.len();
