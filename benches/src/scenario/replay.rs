@@ -1,8 +1,8 @@
 //! One reader fetches a stored log by repeating SUB from the seq after the last one received. An operation is one
 //! envelope delivered.
 //!
-//! Every pass is made by a connection of its own, opened outside the measured windows: SUBs are budgeted per
-//! connection.
+//! SUBs are budgeted per connection. So every pass has one of its own, opened outside the measured windows, and a long pass
+//! goes on with a further one.
 
 use super::fanout::push_seq;
 use super::ingest::Ingest;
@@ -25,6 +25,8 @@ const SIZE_BYTES: usize = 1024;
 const STALL: Duration = Duration::from_millis(50);
 /// A pass that has brought nothing for this long has failed.
 const PASS_TIMEOUT: Duration = Duration::from_secs(20);
+/// SUBs on one connection, within the relay's budget for a minute.
+const SUBS_MAX: usize = 250;
 /// The bounds of one backfill: envelopes, and bytes with 256 of overhead each.
 pub(super) const BACKFILL_ENVELOPES: usize = 255;
 const BACKFILL_BYTES: usize = 7_335_936;
@@ -89,8 +91,12 @@ struct Pass {
 
 /// Fetches the whole log once.
 fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Result<Pass, Error> {
-    let mut net = Net::new()?;
-    net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
+    let connect = || {
+        let mut net = Net::new()?;
+        net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
+        Ok::<_, Error>(net)
+    };
+    let mut net = connect()?;
     let mut load = Replay {
         group,
         batch_max,
@@ -99,6 +105,7 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
         received: 0,
         in_batch: 0,
         due: true,
+        subs: 0,
         in_flight: InFlight::default(),
         latencies: latencies(),
     };
@@ -107,6 +114,10 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
     net.nudge(0, &mut load)?;
     let mut progress = (0, Instant::now());
     while load.last_seq < load.head_seq {
+        if load.due && load.subs == SUBS_MAX {
+            (net, load.subs) = (connect()?, 0);
+            net.nudge(0, &mut load)?;
+        }
         net.turn(Some(STALL), &mut load)?;
         if load.received != progress.0 {
             progress = (load.received, Instant::now());
@@ -154,6 +165,8 @@ struct Replay {
     in_batch: usize,
     /// Whether the next SUB is to be sent.
     due: bool,
+    /// SUBs sent on this connection.
+    subs: usize,
     in_flight: InFlight,
     /// From a SUB to the last envelope it brought.
     latencies: Latencies,
@@ -190,11 +203,12 @@ impl Load for Replay {
 
     fn settle(&mut self, _: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
         if self.due {
-            self.due = false;
+            self.due = self.subs == SUBS_MAX;
             self.in_batch = 0;
             let under_way = self.in_flight.count();
             self.in_flight.finished(under_way, now_ns, &mut self.latencies);
-            if self.last_seq < self.head_seq {
+            if self.last_seq < self.head_seq && !self.due {
+                self.subs += 1;
                 let sub = Frame::Sub {
                     group: self.group,
                     from_seq: self.last_seq + 1,
