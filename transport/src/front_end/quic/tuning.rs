@@ -141,6 +141,9 @@ impl Default for Tuning {
 
 impl Tuning {
     /// These settings in quinn's form, for either end of a connection.
+    ///
+    /// # Panics
+    /// If `congestion` is a custom one that [`Congestion::register`] has not returned.
     pub fn transport(&self) -> TransportConfig {
         let window = self.initial_window_bytes.into();
         let controller: Arc<dyn ControllerFactory + Send + Sync> = match self.congestion {
