@@ -24,7 +24,8 @@ pub(crate) fn yield_to_shards() {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(target_os = "linux")]
+#[cfg(test)]
 mod tests {
     use super::*;
     use rustix::process::{getpriority_process, setpriority_process};
