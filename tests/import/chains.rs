@@ -156,6 +156,13 @@ async fn the_timer_keeps_and_prunes_chains_and_the_metric_survives_a_restart() {
     fs::write(site.path("other/000002/0000.tar"), full).unwrap();
     let continuing = ["export", "--chain", &other, "--keep", "1"];
     site.refuses(&continuing, 65, &["was altered", "No chain was deleted"]);
+    // If the last archive is unreadable, an earlier one tells the kind.
+    fs::write(site.path("other/000002/0001.tar"), "").unwrap();
+    site.refuses(
+        &[&rolling[..], &["--workspace", "a"]].concat(),
+        64,
+        &["a folder of its own"],
+    );
     site.relay
         .command(&["import", "--check", &site.path("other/000001/0000.tar")]);
 

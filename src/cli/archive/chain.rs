@@ -135,18 +135,27 @@ impl<'a> Chains<'a> {
     }
 
     /// Where the next archive goes and, for an increment, what `open` makes of the archive before it. A new chain begins
-    /// if the newest is full, has a gap, or ends in a damaged archive. `open` also sees the last archive of such a chain, so
+    /// if the newest is full, has a gap, or ends in a damaged archive. `open` always sees the last readable archive, so
     /// that it can refuse a backup that would replace chains which hold more.
     pub(super) fn next<T>(
         &self,
         policy: &Policy,
-        open: impl FnOnce(&Location) -> Result<T, Failure>,
+        open: impl Fn(&Location) -> Result<T, Failure>,
     ) -> Result<(Location, Option<T>), Failure> {
         let newest = self.chains.last_key_value();
         if let Some((&chain, positions)) = newest {
             let count = positions.len() as u32;
             match open(&self.location(chain, positions.last().copied().unwrap_or(0))) {
                 Err(failure) if failure.code == 65 => {
+                    let all = self.chains.iter().flat_map(|(&chain, positions)| {
+                        positions
+                            .iter()
+                            .map(move |&position| self.location(chain, position))
+                    });
+                    let mut earlier = all.rev().skip(1).map(|archive| open(&archive));
+                    earlier
+                        .find(|opened| !matches!(opened, Err(it) if it.code == 65))
+                        .transpose()?;
                     complain(format_args!("warning: {failure}: starting a new chain"))
                 }
                 Err(failure) => return Err(failure),

@@ -135,21 +135,16 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         .map(|place| chain::Chains::open(config, place))
         .transpose()?;
     let open_in_chain = |from: &Location| {
-        let previous =
-            open(from).and_then(
-                |previous| match args.database_only && previous.state.has_objects() {
-                    true => Err(Failure::usage(format!(
-                        "the chain of {from} has objects, which --database-only leaves out"
-                    ))),
-                    false => Ok(previous),
-                },
-            );
-        previous.map_err(|mut failure| {
-            if failure.code == 64 {
-                failure.message += ". Each kind of backup needs a folder of its own";
+        let other_kind = match open(from) {
+            Ok(previous) if args.database_only && previous.state.has_objects() => {
+                format!("the chain of {from} has objects, which --database-only leaves out")
             }
-            failure
-        })
+            Err(failure) if failure.code == 64 => failure.message,
+            opened => return opened,
+        };
+        Err(Failure::usage(format!(
+            "{other_kind}. Each kind of backup needs a folder of its own"
+        )))
     };
     let (to, previous) = match &chain {
         Some(chain) => chain.next(&args.policy, open_in_chain)?,
