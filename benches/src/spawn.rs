@@ -12,7 +12,6 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -443,18 +442,13 @@ pub(crate) fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), 
     Ok(())
 }
 
-/// A loopback address that is free at this moment, and is none of the last ones returned, which may not be bound yet.
+/// A free loopback address. The port is left in TIME_WAIT, so that the kernel does not hand it out again meanwhile.
 pub(crate) fn free_address() -> Result<String, Error> {
-    const RECENT_MAX: usize = 64;
-    static RECENT: Mutex<Vec<u16>> = Mutex::new(Vec::new());
     let attempt = || {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent.contains(&address.port()) {
-            return Err(std::io::ErrorKind::AddrInUse.into());
-        }
-        recent.insert(0, address.port());
-        recent.truncate(RECENT_MAX);
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let address = listener.local_addr()?;
+        let _client = TcpStream::connect(address)?;
+        drop(listener.accept()?);
         std::net::UdpSocket::bind(address).map(|_| address.to_string())
     };
     // A free TCP port may be taken for UDP.
