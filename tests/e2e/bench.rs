@@ -96,10 +96,11 @@ fn spawned_relays_over_ws_and_wss_their_files_and_their_comparison() {
     bench(&format!("compare {json} {json} --tolerance 0"), 0);
     let mut worse = document.clone();
     let row = worse["rows"].as_array_mut().unwrap();
+    // A factor would widen the spread too, and two noisy runs could then hide it.
     for run in row[0]["runs"].as_array_mut().unwrap() {
-        run["cpu_ms_per_1000"] = (run["cpu_ms_per_1000"].as_f64().unwrap() * 100.0).into();
+        run["cpu_ms_per_1000"] = (run["cpu_ms_per_1000"].as_f64().unwrap() + 1e6).into();
     }
-    row[0]["median"]["cpu_ms_per_1000"] = (figure(&row[0], "cpu_ms_per_1000") * 100.0).into();
+    row[0]["median"]["cpu_ms_per_1000"] = (figure(&row[0], "cpu_ms_per_1000") + 1e6).into();
     std::fs::write(files.path("b.json"), worse.to_string()).unwrap();
     let b = files.shown("b.json");
     let compared = bench(&format!("compare {json} {b}"), 1);
