@@ -65,6 +65,11 @@ impl Shard {
         rules.map_or(Flow::Pause, |rules| rules.message(now, conn, message.into(), fx))
     }
 
+    /// See [`Rules::preview`].
+    pub fn preview(&mut self, conn: ConnId, messages: &[&[u8]]) {
+        self.with(self.speaks(conn), |r| r.preview(conn, messages));
+    }
+
     /// A ping, to be answered with the framed `pong`.
     pub fn pinged<E: Effects>(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut E) -> Flow {
         let rules = self.rules(self.speaks(conn));

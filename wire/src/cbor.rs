@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// The head is truncated, reserved, not in its shortest form, or of another major type.
-    #[inline]
+    #[inline(always)]
     pub fn uint(&mut self) -> Result<u64, Error> {
         self.expect(UINT)
     }
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// As [`Self::uint`], or [`Error::OutOfRange`].
-    #[inline]
+    #[inline(always)]
     pub fn u8(&mut self) -> Result<u8, Error> {
         self.uint()?.try_into().map_err(|_| Error::OutOfRange)
     }
@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// As [`Self::bytes`], or [`Error::WrongLength`].
-    #[inline]
+    #[inline(always)]
     pub fn fixed<const N: usize>(&mut self) -> Result<&'a [u8; N], Error> {
         self.bytes()?.try_into().map_err(|_| Error::WrongLength)
     }
@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// As [`Self::bytes`].
-    #[inline]
+    #[inline(always)]
     pub fn array(&mut self) -> Result<usize, Error> {
         self.sized(ARRAY)
     }
@@ -172,7 +172,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// As [`Self::array`], or [`Error::WrongCount`].
-    #[inline]
+    #[inline(always)]
     pub fn array_of(&mut self, count: usize) -> Result<(), Error> {
         if self.array()? == count {
             Ok(())
@@ -341,7 +341,7 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     }
 
     /// An unsigned integer.
-    #[inline]
+    #[inline(always)]
     pub fn uint(&mut self, value: impl Into<u64>) -> &mut Self {
         self.head(0, value.into())
     }

@@ -12,6 +12,7 @@ pub const fn head_len(payload_bytes: usize) -> usize {
 }
 
 /// Appends the header of an unmasked, final binary frame, as a server sends it.
+#[inline]
 pub fn binary_head(payload_bytes: usize, out: &mut Vec<u8>) {
     out.push(0x82);
     if payload_bytes < 126 {
@@ -27,6 +28,7 @@ pub fn binary_head(payload_bytes: usize, out: &mut Vec<u8>) {
 
 /// Writes the header for a payload of `payload_bytes` at the end of `space`, and returns its offset. `None` if it does
 /// not fit.
+#[inline]
 pub fn head_before(payload_bytes: usize, space: &mut [u8]) -> Option<usize> {
     let at = space.len().checked_sub(head_len(payload_bytes))?;
     let head = &mut space[at..];

@@ -66,6 +66,7 @@ pub struct Inbound {
 
 impl Inbound {
     /// `bytes` must be an unmasked, final binary WebSocket message whose header is `head_bytes` long.
+    #[inline]
     pub fn framed(bytes: Bytes, head_bytes: usize) -> Self {
         debug_assert_eq!(head_bytes, ws::head_len(bytes.len() - head_bytes));
         Self { bytes, head_bytes }

@@ -109,6 +109,7 @@ impl Index {
     }
 
     /// Prefetches the memory that finding and adding this id will touch.
+    #[inline]
     pub(crate) fn prefetch(&self, id: &Hash) {
         self.ids.prefetch(&id.0);
     }

@@ -31,6 +31,10 @@ pub trait Rules: Send {
     /// One whole message.
     fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow;
 
+    /// Short messages that will probably be the connection's next, so that work on them can be done together. This must
+    /// have no effect but on speed.
+    fn preview(&mut self, conn: ConnId, messages: &[&[u8]]) {}
+
     /// A ping, to be answered with the framed `pong`. By default the pong is dropped if the outbox is full.
     fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
         self.activity(now, conn, fx);

@@ -276,14 +276,20 @@ impl Group {
         }
     }
 
-    /// Prefetches the memory that adding an envelope touches, so that it loads while the envelope is hashed.
-    pub(crate) fn prefetch(&self, id: &Hash) {
+    /// Prefetches an envelope's part of the duplicate filter, so that it loads while the envelope is hashed.
+    #[inline]
+    pub(crate) fn prefetch_id(&self, id: &Hash) {
         if let Some(index) = self.envelopes.index() {
             index.prefetch(id);
         }
+    }
+
+    /// Prefetches the run's memory for the envelopes after the one that is being added.
+    pub(crate) fn prefetch_run(&self) {
         let Run { buffer, items, .. } = &self.run;
         (buffer.len()..buffer.capacity())
             .step_by(64)
+            .skip(8)
             .take(8)
             .for_each(|at| prefetch_index(buffer, at));
         prefetch_index(items, items.len() + 1);

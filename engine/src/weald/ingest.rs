@@ -199,6 +199,27 @@ impl Weald {
         self.accept_envelope(conn, &envelope, seen_before, message, fx)
     }
 
+    /// Hashes the SENDs at the front of `messages` together, unless the connection's last frame was refused.
+    pub(super) fn preview_sends(&mut self, conn: ConnId, messages: &[&[u8]]) {
+        if self.session(conn).is_none_or(|session| session.refused) {
+            return;
+        }
+        let mut envelopes = Vec::with_capacity(messages.len());
+        envelopes.extend(messages.iter().map_while(|message| match Frame::decode(message) {
+            Ok(Frame::Send { envelope }) => Envelope::decode(envelope).ok(),
+            _ => None,
+        }));
+        for neighbours in envelopes.chunk_by(|a, b| a.group == b.group) {
+            if let Some(slot) = self.groups.find(&neighbours[0].group) {
+                let group = &self.groups[slot];
+                neighbours
+                    .iter()
+                    .for_each(|envelope| group.prefetch_id(&envelope.hash));
+            }
+        }
+        self.hashes.expect(&envelopes);
+    }
+
     /// Charges the device one frame, before the envelope is decoded. Returns whether the frame was charged earlier and
     /// has been parked since.
     pub(super) fn charge_send(&mut self, conn: ConnId) -> Result<bool, Refusal> {
@@ -246,8 +267,12 @@ impl Weald {
         if envelope.ct.is_empty() && !self.config.allow_empty_ct {
             return Err(Code::MalformedHeader.into());
         }
-        self.groups[slot].prefetch(&envelope.hash);
-        if envelope.content_hash() != envelope.hash {
+        let hash = self.hashes.take(envelope).unwrap_or_else(|| {
+            self.groups[slot].prefetch_id(&envelope.hash);
+            envelope.content_hash()
+        });
+        self.groups[slot].prefetch_run();
+        if hash != envelope.hash {
             return Err(Code::HashMismatch.into());
         }
         let find = |index: &Index| index.find(&envelope.hash);

@@ -105,6 +105,7 @@ use bytes::Bytes;
 use drover_media::Calls;
 use drover_storage::RealmId;
 use drover_wire::id::{EntryHash, GroupId, PublicKey};
+use drover_wire::weald::envelope_hashes::EnvelopeHashes;
 use drover_wire::weald::error::{Code, Refusal};
 use hashbrown::HashSet;
 use ingest::Ingest;
@@ -294,6 +295,8 @@ pub struct Weald {
     groups: GroupTable,
     pending: Tickets<Pending>,
     ingest: Ingest,
+    /// Of the SENDs that were last previewed.
+    hashes: EnvelopeHashes,
     index_memory: indexes::IndexMemory,
     /// Throttles the log line about a failed batch.
     failures: LogThrottle,
@@ -364,6 +367,7 @@ impl Weald {
             pending: Tickets::new(PROTOCOL),
             failures: LogThrottle::default(),
             ingest: Ingest::default(),
+            hashes: EnvelopeHashes::default(),
             index_memory: indexes::IndexMemory::default(),
             drops: drops::Drops::default(),
             multi_gets: multi_get::MultiGets::default(),

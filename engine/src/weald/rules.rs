@@ -147,6 +147,10 @@ impl Rules for Weald {
         }
     }
 
+    fn preview(&mut self, conn: ConnId, messages: &[&[u8]]) {
+        self.preview_sends(conn, messages);
+    }
+
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
         self.now = now;
         self.unblock_blob_tasks(fx);

@@ -65,6 +65,38 @@ fn each_send_row_has_its_code() {
     );
 }
 
+/// SENDs that arrive together are hashed together. One that is refused before its hash is checked must not lend that hash
+/// to the next, which here claims it for other bytes.
+#[test]
+fn each_send_of_a_burst_is_checked_against_its_own_hash() {
+    let (mut w, _, c) = founded(Config::default());
+    w.stored(c, group(1), b"loads the group");
+    let (unsupported, its_hash) = envelope_of(Envelope {
+        v: 2,
+        ..Envelope::decode(&envelope(group(1), b"odd").0).unwrap()
+    });
+    let ct = |number: u8| vec![number; 200 + 30 * usize::from(number)];
+    let mut burst = Vec::from_iter((0..30).map(|number| (send(group(1), &ct(number)), None)));
+    for (at, envelope, code) in [
+        (2, odd(|e| e.ct = b"Odd", false), Code::HashMismatch),
+        (9, unsupported, Code::ProtocolUnsupported),
+        (10, odd(|e| e.hash = its_hash, false), Code::HashMismatch),
+        (23, odd(|e| e.epoch = 1, false), Code::HashMismatch),
+    ] {
+        burst[at] = (send_envelope(&envelope), Some(code));
+    }
+    burst.iter().for_each(|(message, _)| w.push(c, message.clone()));
+    w.pump();
+    let (answers, mut seqs) = (w.got(c), 2..);
+    assert_eq!(answers.len(), burst.len());
+    for (answer, (_, code)) in answers.into_iter().zip(burst) {
+        match code {
+            Some(code) => assert_eq!(answer, refused(code)),
+            None => assert_eq!(answer.ack_seq(), seqs.next()),
+        }
+    }
+}
+
 /// If a SEND fails two checks, the earlier check decides the error.
 #[test]
 fn send_rows_are_checked_in_order() {

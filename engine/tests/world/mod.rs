@@ -31,6 +31,7 @@ use drover_engine::weald::metrics::Metrics;
 use drover_engine::weald::wake::Wake;
 use drover_engine::{Config, ConnId, Event, Flow, Now, Peer, Shard};
 use drover_storage::{Generation, Partition};
+use drover_wire::weald::envelope_hashes::LANES;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -621,6 +622,13 @@ impl World {
         while count < most && self.out.conns[at].is_open() && !self.out.conns[at].paused {
             let conn = &mut self.out.conns[at];
             let (shard, id) = (conn.shard, conn.id);
+            if count % LANES == 0 && conn.inbox.len() > 1 {
+                let next = conn.inbox.iter().take(LANES).map_while(|input| match input {
+                    Input::Message(message) => Some(&message[..]),
+                    _ => None,
+                });
+                self.shards[shard].preview(id, &Vec::from_iter(next));
+            }
             let Some(input) = conn.inbox.pop_front() else {
                 break;
             };

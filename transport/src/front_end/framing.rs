@@ -177,6 +177,15 @@ impl Framer {
         }
     }
 
+    /// See [`Codec::peek`]. Other framings show nothing.
+    #[inline]
+    pub(crate) fn peek<'a>(&self, data: &'a mut [u8], messages: &mut [&'a [u8]]) -> usize {
+        match self {
+            Self::WebSocket(codec) => codec.peek(data, messages),
+            Self::Other(_) => 0,
+        }
+    }
+
     /// Buffered input that is incomplete or not parsed yet.
     pub(crate) fn buffered(&mut self) -> &mut BytesMut {
         match self {

@@ -57,6 +57,8 @@ impl Shard {
         self.handle(now, Event::Opened { conn, peer }, fx);
     }
 
+    pub(crate) fn preview(&mut self, _conn: ConnId, _messages: &[&[u8]]) {}
+
     pub(crate) fn message<E: Effects>(
         &mut self,
         _now: Now,

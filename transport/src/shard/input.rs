@@ -19,6 +19,9 @@ use std::time::Instant;
 /// upgrade, and after it. A peer that sends more is not reading. The first limit equals the largest request head; it is
 /// small because discarding takes time from other connections.
 const DROPPED_BYTES_MAX: (usize, usize) = (16 << 10, 2 << 20);
+/// The engine is shown messages ahead if a read holds enough of them to fill SIMD lanes.
+const PREVIEWED_MIN: usize = 4;
+const PREVIEWED_MAX: usize = drover_wire::weald::envelope_hashes::LANES;
 
 impl<D: Driver> Turn<D> {
     /// Handles bytes received on a connection.
@@ -354,6 +357,8 @@ impl<D: Driver> Turn<D> {
     /// Handles plaintext: first the handshake, then each message. `own`: `data` is the connection's own buffer, so a
     /// remainder can be put back without a copy.
     fn messages(&mut self, id: ConnId, mut data: BytesMut, own: bool) {
+        // Messages at the front of `data` that were looked at already.
+        let mut previewed = 0_usize;
         loop {
             let Some(conn) = self.io.conns.get_mut(id) else {
                 return;
@@ -381,6 +386,14 @@ impl<D: Driver> Turn<D> {
                 },
                 Phase::Closing | Phase::Lingering => return,
             }
+            if previewed == 0 && conn.authenticated {
+                let mut next = [&[][..]; PREVIEWED_MAX];
+                previewed = conn.framer.peek(&mut data, &mut next);
+                if previewed >= PREVIEWED_MIN {
+                    self.shard.preview(id, &next[..previewed]);
+                }
+            }
+            previewed = previewed.saturating_sub(1);
             let item = match conn.framer.next(&mut data) {
                 Ok(Some(item)) => item,
                 Ok(None) => return,

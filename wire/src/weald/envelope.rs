@@ -65,6 +65,12 @@ impl<'a> Envelope<'a> {
 
     /// The content address of these fields; `seq`, `ts_ms` and `hash` are not covered.
     pub fn content_hash(&self) -> Hash {
+        Hash::of(&[&self.hashed_heads(), self.ct])
+    }
+
+    /// What the content address covers before `ct`.
+    #[inline]
+    pub(super) fn hashed_heads(&self) -> HeadBuf {
         let mut heads = HeadBuf::new();
         Writer::new(&mut heads)
             .uint(self.v)
@@ -72,7 +78,7 @@ impl<'a> Envelope<'a> {
             .bytes(self.group)
             .uint(self.epoch)
             .bytes_head(self.ct.len());
-        Hash::of(&[&heads, self.ct])
+        heads
     }
 
     /// Bytes of the whole encoding.
@@ -111,6 +117,7 @@ impl<'a> Envelope<'a> {
         out.extend_from_slice(self.ct);
     }
 
+    #[inline]
     fn write_head(&self, out: impl Write<Error = std::convert::Infallible>) {
         Writer::new(out)
             .array(FIELDS)

@@ -6,6 +6,7 @@
 //! | [`frame`] | the 25 frames (docs/protocol/frames.md) |
 //! | [`map`] | the same frames as maps (docs/map-form.md) |
 //! | [`envelope`] | the stored message and its content address |
+//! | [`envelope_hashes`] | the content addresses of several envelopes at once |
 //! | [`access`] | access sets, their signing input and digest (docs/protocol/access.md) |
 //! | [`recon`] | range reconciliation: payload and both roles (docs/protocol/recon.md) |
 //! | [`join`] | JOIN bodies (docs/protocol/invites.md) |
@@ -20,6 +21,7 @@ pub mod access;
 pub mod blob;
 pub mod drop;
 pub mod envelope;
+pub mod envelope_hashes;
 pub mod error;
 pub mod frame;
 pub mod invite;

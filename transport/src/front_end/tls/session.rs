@@ -112,6 +112,11 @@ impl TlsSession {
     /// Copies ciphertext to the connection's own buffer, for later.
     pub(crate) fn keep(&mut self, cipher: &mut BytesMut) {
         if !cipher.is_empty() && !self.has_peer_ended {
+            if self.incoming.is_empty() {
+                // Room for the rest of the record saves a second copy. A declared length alone gets little.
+                let declared = records::declared_bytes(cipher).unwrap_or_default();
+                self.incoming.reserve(declared.min(2 * cipher.len()));
+            }
             self.incoming.extend_from_slice(cipher);
         }
         *cipher = BytesMut::new();

@@ -18,6 +18,9 @@ const HEAD_BYTES_MAX: usize = 14;
 const WHOLE_BINARY: u8 = 0x82;
 const WHOLE_TEXT: u8 = 0x81;
 
+/// The longest message that [`Codec::peek`] shows. Unmasking longer ones ahead could exceed a connection's share of a turn.
+const PEEKED_BYTES_MAX: usize = 2048;
+
 /// The bit of the opcode that all control frames have.
 const CONTROL: u8 = 0x08;
 
@@ -160,6 +163,29 @@ impl Codec {
         };
         let item = self.frame(head, frame)?;
         Ok(Some(item.unwrap_or(Item::Part(head.payload_bytes))))
+    }
+
+    /// Fills `messages` with the short, whole binary messages at the front of `data`, and returns their number. They are unmasked
+    /// in place, which leaves valid frames with a masking key of zero.
+    #[inline]
+    pub(crate) fn peek<'a>(&self, mut data: &'a mut [u8], messages: &mut [&'a [u8]]) -> usize {
+        let mut count = 0;
+        while count < messages.len()
+            && self.tail.is_empty()
+            && let Ok(Parsed::Head(head)) = Head::parse(data, self)
+            && head.first == WHOLE_BINARY
+            && head.payload_bytes <= PEEKED_BYTES_MAX
+            && let Some(frame) = data.split_off_mut(..head.frame_bytes())
+        {
+            let (header, payload) = frame.split_at_mut(head.head_bytes);
+            unmask(
+                payload,
+                header.last_chunk_mut().map(std::mem::take).unwrap_or_default(),
+            );
+            messages[count] = payload;
+            count += 1;
+        }
+        count
     }
 
     /// Moves just enough bytes from `data` to complete the buffered frame.

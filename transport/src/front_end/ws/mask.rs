@@ -1,14 +1,16 @@
 //! Unmasking (RFC 6455 §5.3).
 
-/// XORs the payload with the repeated key, in place, 16 bytes at a time (the compiler widens that further).
+/// XORs the payload with the repeated key, in place. The compiler vectorises the loop.
+#[inline]
 pub(crate) fn unmask(payload: &mut [u8], key: [u8; 4]) {
-    let word = u32::from_ne_bytes(key) as u128;
-    let wide = word | word << 32 | word << 64 | word << 96;
-    let (chunks, rest) = payload.as_chunks_mut::<16>();
-    for chunk in chunks {
-        *chunk = (u128::from_ne_bytes(*chunk) ^ wide).to_ne_bytes();
+    if key == [0; 4] {
+        return;
     }
-    for (byte, key) in rest.iter_mut().zip(key.iter().cycle()) {
+    let (words, rest) = payload.as_chunks_mut();
+    for word in words {
+        *word = (u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(key)).to_ne_bytes();
+    }
+    for (byte, key) in rest.iter_mut().zip(key) {
         *byte ^= key;
     }
 }

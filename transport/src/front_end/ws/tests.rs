@@ -90,6 +90,37 @@ fn parsing_byte_by_byte_gives_the_same_items() {
 }
 
 #[test]
+fn peeking_shows_the_short_messages_in_front_and_changes_no_item() {
+    let payloads = [vec![1; 300], vec![], vec![3; 7]];
+    let front = payloads
+        .each_ref()
+        .map(|payload| frame(0x82, true, payload))
+        .concat();
+    let last = frame(0x82, true, b"last");
+    for (what, obstacle) in [
+        ("long", frame(0x82, true, &[4; 3000])),
+        ("a ping", frame(0x89, true, b"x")),
+        ("a fragment", frame(0x02, true, b"x")),
+        ("unmasked", frame(0x82, false, b"x")),
+        ("incomplete", frame(0x82, true, &[5; 100])[..20].to_vec()),
+    ] {
+        let stream = [&front[..], &obstacle, &last].concat();
+        let mut peeked = stream.clone();
+        for room in [2, 8, 8] {
+            let mut messages = vec![&[][..]; room];
+            let count = Codec::default().peek(&mut peeked, &mut messages);
+            assert_eq!(messages[..count], payloads[..room.min(3)], "{what}");
+        }
+        assert_eq!(ours(&[peeked]), ours(&[stream]), "{what}");
+    }
+
+    let mut codec = Codec::default();
+    assert_eq!(codec.next(&mut BytesMut::from(&front[..20])), Ok(None));
+    let shown = codec.peek(&mut last.clone(), &mut [&[][..]; 8]);
+    assert_eq!(shown, 0, "these bytes continue a frame");
+}
+
+#[test]
 fn every_violation_fails_the_connection() {
     let cases = [
         ("reserved bit", frame(0xc2, true, b"x")),

@@ -166,6 +166,7 @@ pub fn encode_refusal(refusal: &Refusal, out: &mut Vec<u8>) {
 }
 
 /// Appends a PUSH frame up to its envelope, which is `envelope_bytes` long. The caller appends the envelope.
+#[inline]
 pub fn push_head(envelope_bytes: usize, out: &mut Vec<u8>) {
     // Takes the tag from an empty PUSH, so that the number is defined in one place.
     let tag = Frame::Push { envelope: &[] }.tag();

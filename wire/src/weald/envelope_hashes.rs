@@ -1,0 +1,193 @@
+//! The content addresses of several short envelopes, computed side by side.
+//!
+//! BLAKE3 hashes an input of up to 1 KiB as a chain of blocks, each of which waits for the last. One such chain per SIMD lane
+//! takes less than half the time. The `blake3` crate offers that only through `platform`, which is not a stable interface,
+//! so the crate's version is pinned and the result is tested against the plain hash.
+
+use super::envelope::Envelope;
+use crate::id::{GroupId, Hash};
+use blake3::platform::{Platform, le_bytes_from_words_32, words_from_le_bytes_32};
+use blake3::{BLOCK_LEN, CHUNK_LEN, IncrementCounter, OUT_LEN};
+use std::ops::Range;
+
+/// Envelopes that are hashed at once.
+pub const LANES: usize = 8;
+/// BLAKE3's initial chaining value.
+const IV: [u32; 8] = [
+    0x6A09_E667,
+    0xBB67_AE85,
+    0x3C6E_F372,
+    0xA54F_F53A,
+    0x510E_527F,
+    0x9B05_688C,
+    0x1F83_D9AB,
+    0x5BE0_CD19,
+];
+/// BLAKE3's flags.
+const CHUNK_START: u8 = 1;
+const CHUNK_END: u8 = 2;
+const ROOT: u8 = 8;
+
+/// What a content address covers besides `ct`.
+type Fields = (u8, u8, GroupId, u64);
+
+fn fields(envelope: &Envelope<'_>) -> Fields {
+    (envelope.v, envelope.enc, envelope.group, envelope.epoch)
+}
+
+/// One expected envelope.
+struct Lane {
+    /// What is hashed, with zeros to the end of its last block.
+    input: [u8; CHUNK_LEN],
+    /// The place of `ct`, with which the input ends.
+    ct: Range<usize>,
+    fields: Fields,
+}
+
+impl Lane {
+    const EMPTY: Self = Self {
+        input: [0; CHUNK_LEN],
+        ct: 0..0,
+        fields: (0, 0, GroupId([0; 32]), 0),
+    };
+
+    /// `None` if the envelope is too long.
+    fn fill(&mut self, envelope: &Envelope<'_>) -> Option<()> {
+        let heads = envelope.hashed_heads();
+        let ct = heads.len()..heads.len() + envelope.ct.len();
+        *self.input.as_chunks_mut().0.get_mut((ct.end - 1) / BLOCK_LEN)? = [0; BLOCK_LEN];
+        self.input[..ct.start].copy_from_slice(&heads);
+        self.input[ct.clone()].copy_from_slice(envelope.ct);
+        (self.ct, self.fields) = (ct, fields(envelope));
+        Some(())
+    }
+
+    /// Turns the chaining value after `done` blocks into the hash.
+    fn finish(&self, platform: Platform, done: usize, value: &mut [u8; OUT_LEN]) {
+        let mut words = words_from_le_bytes_32(value);
+        let blocks = &self.input.as_chunks().0[..self.ct.end.div_ceil(BLOCK_LEN)];
+        for (number, block) in blocks.iter().enumerate().skip(done) {
+            let start = if number == 0 { CHUNK_START } else { 0 };
+            let (bytes, flags) = match self.ct.end - number * BLOCK_LEN {
+                rest @ ..=BLOCK_LEN => (rest, start | CHUNK_END | ROOT),
+                _ => (BLOCK_LEN, start),
+            };
+            platform.compress_in_place(&mut words, block, bytes as u8, 0, flags);
+        }
+        *value = le_bytes_from_words_32(&words);
+    }
+}
+
+/// Hashes of the envelopes that are expected next. An expectation that is not met costs only time: a hash is used only for
+/// the very bytes that it was computed from.
+pub struct EnvelopeHashes {
+    platform: Platform,
+    lanes: Box<[Lane; LANES]>,
+    hashes: [[u8; OUT_LEN]; LANES],
+    /// The lanes that are not taken yet.
+    expected: Range<usize>,
+}
+
+impl Default for EnvelopeHashes {
+    fn default() -> Self {
+        Self {
+            platform: Platform::detect(),
+            lanes: Box::new([Lane::EMPTY; LANES]),
+            hashes: [[0; OUT_LEN]; LANES],
+            expected: 0..0,
+        }
+    }
+}
+
+impl EnvelopeHashes {
+    /// Hashes the first [`LANES`] envelopes, up to one that is too long, and forgets all earlier ones.
+    pub fn expect(&mut self, envelopes: &[Envelope<'_>]) {
+        let pairs = self.lanes.iter_mut().zip(envelopes);
+        self.expected = 0..pairs.map_while(|(lane, envelope)| lane.fill(envelope)).count();
+        let lanes = &self.lanes[self.expected.clone()];
+        // The blocks that all inputs have, other than a last one.
+        let shared = lanes.iter().map(|lane| (lane.ct.end - 1) / BLOCK_LEN).min();
+        let shared = shared.unwrap_or_default();
+        // `hash_many` takes that length as a constant.
+        macro_rules! side_by_side {
+            ($($blocks:literal)*) => {
+                match shared {
+                    $($blocks => {
+                        let inputs = self.lanes.each_ref().map(|lane| {
+                            lane.input.first_chunk::<{ $blocks * BLOCK_LEN }>().expect("less than a chunk")
+                        });
+                        let (inputs, out) = (&inputs[..lanes.len()], self.hashes.as_flattened_mut());
+                        self.platform.hash_many(inputs, &IV, 0, IncrementCounter::No, 0, CHUNK_START, 0, out);
+                    })*
+                    _ => self.hashes.fill(le_bytes_from_words_32(&IV)),
+                }
+            };
+        }
+        side_by_side!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
+        for (lane, value) in lanes.iter().zip(&mut self.hashes) {
+            lane.finish(self.platform, shared, value);
+        }
+    }
+
+    /// [`Envelope::content_hash`], if this is the envelope that was expected next.
+    #[inline]
+    pub fn take(&mut self, envelope: &Envelope<'_>) -> Option<Hash> {
+        let number = self.expected.next()?;
+        let lane = &self.lanes[number];
+        let is_same = lane.fields == fields(envelope) && lane.input[lane.ct.clone()] == *envelope.ct;
+        is_same.then_some(Hash(self.hashes[number]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn envelope(ct: &[u8]) -> Envelope<'_> {
+        Envelope {
+            v: 1,
+            enc: 1,
+            group: GroupId([7; 32]),
+            epoch: 3,
+            seq: 0,
+            ts_ms: 0,
+            hash: Hash([0; 32]),
+            ct,
+        }
+    }
+
+    #[test]
+    fn every_length_in_every_lane_agrees_with_the_plain_hash() {
+        let bytes = Vec::from_iter((0..3000_u32).map(|n| (n * n / 7) as u8));
+        let mut hashes = EnvelopeHashes::default();
+        // Downwards, so that each lane still has a longer input in it.
+        for (least, step) in (0..1100).rev().flat_map(|least| [(least, 0), (least, 37)]) {
+            let lanes = 0..1 + least % (LANES + 1);
+            let all = Vec::from_iter(lanes.map(|lane| envelope(&bytes[lane..][..least + lane * step])));
+            hashes.expect(&all);
+            for (lane, envelope) in all.iter().enumerate() {
+                let fits = lane < LANES && envelope.hashed_heads().len() + envelope.ct.len() <= CHUNK_LEN;
+                assert_eq!(hashes.take(envelope), fits.then(|| envelope.content_hash()));
+            }
+        }
+    }
+
+    #[test]
+    fn an_envelope_that_was_not_expected_gets_no_hash() {
+        let (mut hashes, expected) = (EnvelopeHashes::default(), envelope(b"abc"));
+        let group = GroupId([8; 32]);
+        hashes.expect(&[expected; 7]);
+        for other in [
+            envelope(b"abd"),
+            envelope(b"ab"),
+            Envelope { v: 2, ..expected },
+            Envelope { enc: 0, ..expected },
+            Envelope { group, ..expected },
+            Envelope { epoch: 4, ..expected },
+        ] {
+            assert_eq!(hashes.take(&other), None);
+        }
+        assert_eq!(hashes.take(&expected), Some(expected.content_hash()));
+        assert_eq!(hashes.take(&expected), None);
+    }
+}
