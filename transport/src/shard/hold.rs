@@ -14,6 +14,11 @@ use std::mem;
 const WINDOW_MS: u64 = 100;
 /// Frames held for one recipient. More would save little, and each keeps a read buffer alive.
 const FRAMES_MAX: usize = 8;
+/// Recipients that are released before the shard reads input again. The frames that arrive during a long turn get one
+/// deadline, which makes another long turn; without a limit, a busy shard's turns grow to several milliseconds.
+const RELEASES_MAX: usize = 64;
+/// That limit delays no frame by more than this, so that turns which are long for other reasons cannot starve calls.
+const OVERDUE_MS: u64 = 4;
 
 /// The frames that one shard holds. Times are monotonic milliseconds.
 pub(crate) struct MediaHold {
@@ -103,8 +108,12 @@ impl MediaHold {
         self.deadlines.front().map(|(due_ms, _)| *due_ms)
     }
 
-    /// Takes the frames of one recipient whose budget is spent.
-    pub(crate) fn take_due(&mut self, now_ms: u64) -> Option<(ConnId, Vec<Bytes>)> {
+    /// Takes the frames of one recipient whose budget is spent. `released` recipients were taken before in this turn.
+    pub(crate) fn take_due(&mut self, now_ms: u64, released: usize) -> Option<(ConnId, Vec<Bytes>)> {
+        let now_ms = match released {
+            ..RELEASES_MAX => now_ms,
+            _ => now_ms.checked_sub(OVERDUE_MS)?,
+        };
         while let Some((_, id)) = self.deadlines.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
             if let Some(recipient) = self.recipients.get_mut(&id)
                 && recipient.due_ms <= now_ms
@@ -157,7 +166,7 @@ mod tests {
                     }
                 }
             }
-            while let Some((id, held)) = hold.take_due(now_ms) {
+            while let Some((id, held)) = hold.take_due(now_ms, 0) {
                 write(id, held);
             }
         }
@@ -212,7 +221,20 @@ mod tests {
         assert!(!hold.offer(id, &frame, 11));
         assert_eq!(hold.take(id).len(), FRAMES_MAX);
         assert!(hold.offer(id, &frame, 12));
-        assert_eq!((hold.take_due(16), hold.next_ms()), (None, Some(17)));
-        assert_eq!(hold.take_due(17), Some((id, vec![frame])));
+        assert_eq!((hold.take_due(16, 0), hold.next_ms()), (None, Some(17)));
+        assert_eq!(hold.take_due(17, 0), Some((id, vec![frame])));
+    }
+
+    #[test]
+    fn a_turn_releases_a_limited_number_unless_they_are_overdue() {
+        let mut hold = MediaHold::new(BUDGET_MS, 0);
+        for slot in (0..200).flat_map(|slot| [slot; 2]) {
+            hold.offer(conn(slot), &Bytes::new(), 10);
+        }
+        let mut turn = |now_ms| (0..).map_while(|n| hold.take_due(now_ms, n)).count();
+        let due_ms = 10 + BUDGET_MS;
+        assert_eq!(turn(due_ms), RELEASES_MAX);
+        assert_eq!(turn(due_ms + OVERDUE_MS - 1), RELEASES_MAX);
+        assert_eq!(turn(due_ms + OVERDUE_MS), 200 - 2 * RELEASES_MAX);
     }
 }

@@ -28,9 +28,11 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Queues the frames whose budget is spent.
+    /// Queues this turn's share of the frames whose budget is spent.
     pub(crate) fn release_due_media(&mut self) {
-        while let Some((id, messages)) = self.hold.take_due(self.now.mono_ms) {
+        let mut released = 0;
+        while let Some((id, messages)) = self.hold.take_due(self.now.mono_ms, released) {
+            released += 1;
             for message in messages {
                 self.queue_media(id, message);
             }

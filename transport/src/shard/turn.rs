@@ -217,6 +217,7 @@ impl<D: Driver> Turn<D> {
                 .multiplexers
                 .iter()
                 .any(|multiplexer| multiplexer.has_pending_work())
+            || io.hold.next_ms().is_some_and(|due_ms| due_ms <= io.now.mono_ms)
             || !io.dirty.is_empty()
             || !io.peer_effects.is_empty()
             || lists.iter().any(|list| !list.is_empty())
