@@ -90,6 +90,35 @@ async fn a_new_certificate_serves_new_connections() {
     assert_eq!(soon(old.quic.closed()).await, quinn::ConnectionError::Reset);
 }
 
+/// Loopback carries jumbo frames. A client gets them only if it accepts them and the setting allows them.
+#[tokio::test]
+async fn packets_grow_up_to_the_setting_in_both_directions() {
+    for (setting, accepted, expected) in [("1452", 9000, 1452), ("8952", 1472, 1472), ("8952", 9000, 8952)] {
+        let (relay, dialer) = start(&[("DROVER_QUIC_MTU_MAX", setting)]).await;
+        let mut dialer = dialer.tuned(|config| {
+            config.mtu_discovery_config(Some(
+                quinn::MtuDiscoveryConfig::default().upper_bound(9000).clone(),
+            ))
+        });
+        dialer.packet_bytes_max = accepted;
+        let mut reader = dialer.session(Features::ALL).await;
+        let mtu = || document(&relay, "/quic/connections")["connections"][0]["mtu"].as_u64();
+        // Discovery ends within one step of its limit.
+        until("the path MTU is found", || mtu() > Some(expected - 126)).await;
+        let mut writer = dialer.session(Features::NONE).await;
+        if setting == "8952" {
+            until("the client's is found", || {
+                writer.quic.stats().path.current_mtu > 8000
+            })
+            .await;
+        }
+        let mut stream = reader.follow(A, 0).await;
+        writer.put(A, 20, 100_000).await;
+        stream.pushes(1..=20).await;
+        assert!(mtu() <= Some(expected));
+    }
+}
+
 #[tokio::test]
 async fn each_profile_has_its_own_settings_and_metrics() {
     let (mut relay, dialer) = start(&[]).await;

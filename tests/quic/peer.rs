@@ -104,6 +104,8 @@ pub(crate) struct Dialer {
     pub(crate) device: Identity,
     /// The last byte of the loopback address to dial from.
     pub(crate) source: u8,
+    /// The largest packet that it accepts.
+    pub(crate) packet_bytes_max: u16,
     pub(crate) tune: fn(&mut TransportConfig) -> &mut TransportConfig,
 }
 
@@ -122,6 +124,7 @@ impl Dialer {
             workspace,
             device,
             source: 1,
+            packet_bytes_max: 1472,
             tune: |config| config,
         }
     }
@@ -147,7 +150,10 @@ impl Dialer {
         (self.tune)(transport.max_idle_timeout(None));
         let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(self.tls.clone()).unwrap()));
         config.transport_config(Arc::new(transport));
-        let mut endpoint = Endpoint::client(([127, 0, 0, self.source], 0).into()).unwrap();
+        let mut accepts = quinn::EndpointConfig::default();
+        accepts.max_udp_payload_size(self.packet_bytes_max).unwrap();
+        let socket = std::net::UdpSocket::bind(SocketAddr::from(([127, 0, 0, self.source], 0))).unwrap();
+        let mut endpoint = Endpoint::new(accepts, None, socket, Arc::new(quinn::TokioRuntime)).unwrap();
         endpoint.set_default_client_config(config);
         endpoint
     }

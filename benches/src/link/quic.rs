@@ -14,14 +14,17 @@ use drover_wire::quic::{self as mapping, CloseCode, Features, StreamHeader};
 use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
 use quinn_proto::crypto::rustls::QuicClientConfig;
 use quinn_proto::{
-    ClientConfig, Connection, ConnectionError, ConnectionHandle, DatagramEvent, Dir, Endpoint, Event,
-    ReadError, StreamId, TransportConfig,
+    ClientConfig, Connection, ConnectionError, ConnectionHandle, DatagramEvent, Dir, Endpoint,
+    EndpointConfig, Event, ReadError, StreamId, TransportConfig,
 };
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
+
+/// The largest packet that the relay may send: a jumbo frame, so that its own setting decides.
+const PACKET_BYTES_MAX: u16 = 9000;
 
 /// The client configuration for a TLS configuration.
 pub(super) fn config(tls: &rustls::ClientConfig) -> ClientConfig {
@@ -86,7 +89,11 @@ impl Quic {
         };
         let udp = Udp::bind((local, 0).into())?;
         udp.socket.connect(address)?;
-        let mut endpoint = Endpoint::new(Arc::default(), None, true, None);
+        let mut accepts = EndpointConfig::default();
+        accepts
+            .max_udp_payload_size(PACKET_BYTES_MAX)
+            .map_err(io::Error::other)?;
+        let mut endpoint = Endpoint::new(Arc::new(accepts), None, true, None);
         let now = Instant::now();
         let (config, handle_event) = match target.quic_client.as_ref().map(|client| client.connection(now)) {
             Some((transport, handle_event)) => (with_transport(target.quic.clone(), transport), handle_event),

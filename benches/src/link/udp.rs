@@ -12,8 +12,8 @@ use std::time::Instant;
 const BATCH: usize = 16;
 /// The most that one read returns with receive offload.
 const READ_BYTES: usize = 64 << 10;
-/// Packets per send; together they must stay below 64 KiB.
-const SEGMENTS_MAX: usize = 40;
+/// Bytes per send, which must stay below 64 KiB.
+const SEND_BYTES: usize = 59_000;
 /// The receive buffer to ask for. The kernel caps it at `net.core.rmem_max`.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
@@ -63,7 +63,8 @@ impl Udp {
 
     /// Sends all that a connection has to send. A packet that the kernel refuses is lost, and QUIC recovers.
     pub(crate) fn transmit(&self, connection: &mut Connection, now: Instant) {
-        let segments = self.state.max_gso_segments().min(SEGMENTS_MAX);
+        let fitting = SEND_BYTES / usize::from(connection.current_mtu());
+        let segments = self.state.max_gso_segments().min(fitting);
         SEND_BUFFER.with_borrow_mut(|buffer| {
             while let Some(transmit) = connection.poll_transmit(now, segments, buffer) {
                 let transmit = Transmit {

@@ -24,6 +24,7 @@ pub(crate) const PROFILE_KEYS: &[Key] = &[
     Key::QuicInitialWindow,
     Key::QuicMinWindow,
     Key::QuicMtuDiscovery,
+    Key::QuicMtuMax,
     Key::QuicAckFrequency,
     Key::QuicDatagramSendBuffer,
     Key::QuicDatagramReceiveBuffer,
@@ -67,7 +68,9 @@ settings! {
     QuicMinWindow "DROVER_QUIC_MIN_WINDOW": between(0, 65_536), Some("9600"), Plain,
         "The smallest congestion window in bytes, capped at the initial one. Keeps calls from queueing under random loss. 0: the controller's own minimum.";
     QuicMtuDiscovery "DROVER_QUIC_MTU_DISCOVERY": Kind::Flag, Some("on"), Plain,
-        "Probes for packets of up to 1452 bytes. Off: 1200.";
+        "Probes for packets of up to `DROVER_QUIC_MTU_MAX` bytes. Off: 1200.";
+    QuicMtuMax "DROVER_QUIC_MTU_MAX": between(1200, Tuning::MTU_LIMIT as u64), Some("1452"), Plain,
+        "The largest packet, in bytes of UDP payload. The default fits Ethernet. [Larger packets](quic-experiments.md#under-load) cost less CPU, but need jumbo frames and a client that accepts them.";
     QuicAckFrequency "DROVER_QUIC_ACK_FREQUENCY": between(0, 1000), Some("6"), Plain,
         "Asks clients that support it to acknowledge every so many packets. 0 leaves it to the client. With the default, a caller's acknowledgements travel with its own frames. Keep it below the packets of the minimum window.";
     QuicDatagramSendBuffer "DROVER_QUIC_DATAGRAM_SEND_BUFFER": BYTES, Some("65536"), Plain,
@@ -147,6 +150,7 @@ pub(crate) fn tuning(profile: &Config) -> Tuning {
     tuning.initial_window_bytes = number(Key::QuicInitialWindow);
     tuning.min_window_bytes = number(Key::QuicMinWindow);
     tuning.mtu_discovery = profile.on(Key::QuicMtuDiscovery);
+    tuning.mtu_max = number(Key::QuicMtuMax) as u16;
     tuning.ack_frequency = number(Key::QuicAckFrequency);
     tuning.datagram_send_bytes = number(Key::QuicDatagramSendBuffer);
     tuning.datagram_receive_bytes = number(Key::QuicDatagramReceiveBuffer);

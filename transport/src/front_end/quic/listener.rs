@@ -104,10 +104,10 @@ impl Transport for QuicListener {
         let certificates =
             certificates.ok_or_else(|| failed(io::Error::other("QUIC needs a certificate")))?;
         let shards = relay.shards();
-        let first = listen::bind_with(&self.listen, |address| Udp::bind(address, shards))?;
+        let bind = |address| Udp::bind(address, shards, self.tuning.packet_bytes_max());
+        let first = listen::bind_with(&self.listen, bind)?;
         let address = first.1;
-        let other_addresses =
-            listen::other_addresses(&self.listen, address).flat_map(|other| Udp::bind(other, shards));
+        let other_addresses = listen::other_addresses(&self.listen, address).flat_map(bind);
         let keyed = [first]
             .into_iter()
             .chain(other_addresses)

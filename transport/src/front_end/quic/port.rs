@@ -72,7 +72,9 @@ impl Port {
         // After a restart every former client needs a reset.
         config
             .cid_generator(move || Box::new(ids))
-            .min_reset_interval(Duration::from_micros(100));
+            .min_reset_interval(Duration::from_micros(100))
+            .max_udp_payload_size(profile.config.tuning.packet_bytes_max())
+            .expect("a size that QUIC allows");
         let tls = profile.certificates.current();
         let mut server = ServerConfig::with_crypto(crypto(&profile.config, &tls));
         server

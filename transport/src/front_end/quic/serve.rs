@@ -6,7 +6,6 @@ use super::listener::Profile;
 use super::mapping::close_code;
 use super::output::SharedChunk;
 use super::stats::{Count, PathReport, Stats};
-use super::udp::Packet;
 use crate::clock;
 use crate::driver::{Burst, PacketSender};
 use crate::front_end::accept::Context;
@@ -232,7 +231,8 @@ impl Multiplexer for Quic {
     }
 
     fn received(&mut self, index: usize, burst: Burst) {
-        Packet::split(&burst.meta, &burst.data, &mut self.links.ports[index].received);
+        let port = &mut self.links.ports[index];
+        port.udp.split(&burst.meta, &burst.data, &mut port.received);
     }
 
     fn posted(&mut self, message: Box<dyn Any + Send>) {

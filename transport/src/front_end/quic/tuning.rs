@@ -6,7 +6,7 @@ use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// The smallest step of MTU discovery. Two probes then decide between 1200, 1326 and 1452 bytes.
+/// The smallest step of MTU discovery. By default, two probes then decide between 1200, 1326 and 1452 bytes.
 const MTU_STEP: u16 = 126;
 
 /// A congestion controller.
@@ -105,6 +105,8 @@ pub struct Tuning {
     pub min_window_bytes: u32,
     /// Whether to probe for packets larger than 1200 bytes.
     pub mtu_discovery: bool,
+    /// The largest packet that discovery tries, as UDP payload. It is capped at [`Tuning::MTU_LIMIT`].
+    pub mtu_max: u16,
     /// Asks peers to acknowledge every so many packets. 0 does not use the extension.
     pub ack_frequency: u32,
     /// Outgoing datagrams buffered per connection.
@@ -128,6 +130,7 @@ impl Default for Tuning {
             initial_window_bytes: 12_000,
             min_window_bytes: 9600,
             mtu_discovery: true,
+            mtu_max: 1452,
             ack_frequency: 6,
             datagram_send_bytes: 64 << 10,
             datagram_receive_bytes: 64 << 10,
@@ -140,6 +143,14 @@ impl Default for Tuning {
 }
 
 impl Tuning {
+    /// The UDP payload of a jumbo frame of 9000 bytes over IPv6.
+    pub const MTU_LIMIT: u16 = 8952;
+
+    /// The largest packet that either end may send: `mtu_max`, and at least what fits an Ethernet frame.
+    pub(super) fn packet_bytes_max(&self) -> u16 {
+        self.mtu_max.clamp(1472, Self::MTU_LIMIT)
+    }
+
     /// These settings in quinn's form, for either end of a connection.
     ///
     /// # Panics
@@ -163,16 +174,17 @@ impl Tuning {
                 .ack_eliciting_threshold(threshold.into())
                 .clone()
         };
+        let mut discovery = MtuDiscoveryConfig::default();
+        discovery
+            .minimum_change(MTU_STEP)
+            .upper_bound(self.mtu_max.min(Self::MTU_LIMIT));
         let mut config = TransportConfig::default();
         config
             .congestion_controller_factory(Arc::new(Floor {
                 inner: controller,
                 bytes: u64::from(self.min_window_bytes).min(window),
             }))
-            .mtu_discovery_config(
-                self.mtu_discovery
-                    .then(|| MtuDiscoveryConfig::default().minimum_change(MTU_STEP).clone()),
-            )
+            .mtu_discovery_config(self.mtu_discovery.then_some(discovery))
             .ack_frequency_config(self.ack_frequency.checked_sub(1).map(acks))
             .datagram_send_buffer_size(self.datagram_send_bytes as usize)
             .datagram_receive_buffer_size(Some(self.datagram_receive_bytes as usize))

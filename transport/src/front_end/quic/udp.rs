@@ -16,10 +16,10 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 const BATCH: usize = 16;
 /// The most that GRO puts in one receive.
 const RECEIVE_BYTES: usize = 64 << 10;
-/// Larger packets are dropped. Peers are told to stay within 1472 bytes.
-const PACKET_BYTES_MAX: usize = 2048;
-/// Full packets that fit in one send.
-const SEGMENTS_MAX: usize = 44;
+/// Packets up to this size are read even if peers were told to send smaller ones. Others are dropped.
+const TOLERATED_BYTES: usize = 2048;
+/// The most that one send takes with GSO.
+const SEND_BYTES: usize = 65_000;
 
 /// One received UDP datagram.
 pub(crate) struct Packet {
@@ -31,25 +31,6 @@ pub(crate) struct Packet {
     pub(super) more: bool,
 }
 
-impl Packet {
-    /// Appends the packets of one receive. They are copied, so that one that is kept pins only itself.
-    pub(super) fn split(meta: &RecvMeta, data: &[u8], packets: &mut VecDeque<Self>) {
-        if (1..=PACKET_BYTES_MAX).contains(&meta.stride) {
-            packets.extend(
-                (1..)
-                    .zip(data[..meta.len].chunks(meta.stride))
-                    .map(|(n, data)| Self {
-                        from: meta.addr,
-                        to: meta.dst_ip,
-                        ecn: meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
-                        data: data.into(),
-                        more: n * meta.stride < meta.len,
-                    }),
-            );
-        }
-    }
-}
-
 /// A UDP socket with batched I/O.
 pub(super) struct Udp {
     pub(super) socket: UdpSocket,
@@ -58,15 +39,21 @@ pub(super) struct Udp {
     is_wildcard: bool,
     /// The kernel chooses among the shards' sockets by connection id. Otherwise it does by the client's address.
     pub(super) is_steered: bool,
+    /// The largest packet that is sent, and that peers are told to send.
+    packet_bytes_max: usize,
 }
 
 impl Udp {
     /// Binds one socket per shard to the same address, which no other process may be using.
-    pub(super) fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Self>, SocketAddr)> {
+    pub(super) fn bind(
+        address: SocketAddr,
+        shards: usize,
+        packet_bytes_max: u16,
+    ) -> io::Result<(Vec<Self>, SocketAddr)> {
         // Without SO_REUSEPORT this fails if the port is in use, and port 0 yields one that nobody shares.
         let address = UdpSocket::bind(address)?.local_addr()?;
         let mut sockets = (0..shards)
-            .map(|_| Self::open(address))
+            .map(|_| Self::open(address, packet_bytes_max))
             .collect::<io::Result<Vec<_>>>()?;
         if let [first, _, ..] = &sockets[..] {
             match steer::by_prefix(&first.socket, shards as u32) {
@@ -79,7 +66,7 @@ impl Udp {
         Ok((sockets, address))
     }
 
-    fn open(address: SocketAddr) -> io::Result<Self> {
+    fn open(address: SocketAddr, packet_bytes_max: u16) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
         socket.set_reuse_port(true)?;
         let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
@@ -91,6 +78,7 @@ impl Udp {
             state,
             is_wildcard: address.ip().is_unspecified(),
             is_steered: false,
+            packet_bytes_max: packet_bytes_max.into(),
         })
     }
 
@@ -107,9 +95,26 @@ impl Udp {
             Err(error) => return error.kind() != io::ErrorKind::WouldBlock,
         };
         for (meta, slice) in metas[..count].iter().zip(&slices) {
-            Packet::split(meta, slice, packets);
+            self.split(meta, slice, packets);
         }
         count == BATCH.min(quinn_udp::BATCH_SIZE)
+    }
+
+    /// Appends the packets of one receive. They are copied, so that one that is kept pins only itself.
+    pub(super) fn split(&self, meta: &RecvMeta, data: &[u8], packets: &mut VecDeque<Packet>) {
+        if (1..=self.packet_bytes_max.max(TOLERATED_BYTES)).contains(&meta.stride) {
+            packets.extend(
+                (1..)
+                    .zip(data[..meta.len].chunks(meta.stride))
+                    .map(|(n, data)| Packet {
+                        from: meta.addr,
+                        to: meta.dst_ip,
+                        ecn: meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
+                        data: data.into(),
+                        more: n * meta.stride < meta.len,
+                    }),
+            );
+        }
     }
 
     /// The send of the packets at the start of `buffer`.
@@ -133,7 +138,9 @@ impl Udp {
 
     /// Packets per send.
     pub(super) fn segments_max(&self) -> usize {
-        self.state.max_gso_segments().min(SEGMENTS_MAX)
+        self.state
+            .max_gso_segments()
+            .min(SEND_BYTES / self.packet_bytes_max)
     }
 
     /// Whether oversized packets are dropped rather than fragmented, as MTU discovery requires.
