@@ -75,8 +75,10 @@ pub(crate) fn open_embedded(config: &Config) -> Result<Result<Embedded, OpenErro
         false => Key::DataDir,
     };
     make_private(named_by, &folder)?;
-    let interval = config.duration(Key::EraseInterval);
-    Ok(Embedded::open(&folder).inspect(|store| store.set_erase_interval(interval)))
+    Ok(Embedded::open(&folder).inspect(|store| {
+        store.set_erase_interval(config.duration(Key::EraseInterval));
+        store.set_direct_io(config.on(Key::DirectIo));
+    }))
 }
 
 /// 69 if another process holds the store or I/O fails; 78 if access is denied or the contents are unusable.

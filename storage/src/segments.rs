@@ -491,6 +491,11 @@ impl SegmentLog {
         }
     }
 
+    /// Sets whether a flood of writes may bypass the page cache.
+    pub(crate) fn set_direct_io(&self, is_allowed: bool) {
+        self.core.bypass.set_allowed(is_allowed);
+    }
+
     /// Like [`Self::ask`]. Counts the bytes of the records as read, and reads ahead once they are delivered.
     fn ask_records(
         &self,

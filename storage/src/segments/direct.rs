@@ -7,6 +7,7 @@
 use super::disk::DiskFile;
 use super::format::COMMIT_END;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::Instant;
 
@@ -44,6 +45,8 @@ pub(super) type Descriptor = Option<Arc<dyn DiskFile>>;
 /// Detects a flood with a leaky bucket, and writes accordingly.
 pub(super) struct Bypass {
     limits: Limits,
+    /// Otherwise every write goes through the cache.
+    is_allowed: AtomicBool,
     /// The bucket's level in bytes, and when that was measured.
     level: Mutex<(u64, Instant)>,
 }
@@ -52,8 +55,13 @@ impl Bypass {
     pub(super) fn new(limits: Limits) -> Self {
         Self {
             limits,
+            is_allowed: AtomicBool::new(true),
             level: Mutex::new((0, Instant::now())),
         }
+    }
+
+    pub(super) fn set_allowed(&self, is_allowed: bool) {
+        self.is_allowed.store(is_allowed, Relaxed);
     }
 
     /// Counts bytes of records that were read.
@@ -83,7 +91,8 @@ impl Bypass {
         let head = (at.next_multiple_of(page as u64) - at) as usize;
         // A commit's trailer is written last and in one piece, so that a failed write leaves no valid commit.
         let pages = bytes.len().saturating_sub(head + COMMIT_END) / page * page;
-        if !self.is_flood(bytes.len(), Instant::now())
+        if !self.is_allowed.load(Relaxed)
+            || !self.is_flood(bytes.len(), Instant::now())
             || pages < self.limits.write_bytes_min.max(page)
             || skip(bytes, at) != 0
         {
