@@ -77,7 +77,7 @@ pub(crate) fn open_embedded(config: &Config) -> Result<Result<Embedded, OpenErro
     make_private(named_by, &folder)?;
     Ok(Embedded::open(&folder).inspect(|store| {
         store.set_erase_interval(config.duration(Key::EraseInterval));
-        store.set_direct_io(config.on(Key::DirectIo));
+        store.set_direct_io_rate(config.number(Key::DirectIoMibPerS) << 20);
     }))
 }
 

@@ -167,10 +167,10 @@ impl Embedded {
         self.inner.eraser.set_interval(interval);
     }
 
-    /// Sets whether a flood of writes may bypass the page cache, as it does by default. That saves CPU, but the first read
-    /// of those records comes from the disk.
-    pub fn set_direct_io(&self, is_allowed: bool) {
-        self.inner.log.set_direct_io(is_allowed);
+    /// Sets the sustained rate of writes above which they bypass the page cache; the default is 1 GiB a second. That saves
+    /// CPU, but the first read of those records comes from the disk.
+    pub fn set_direct_io_rate(&self, bytes_per_s: u64) {
+        self.inner.log.set_direct_io_rate(bytes_per_s);
     }
 
     /// Checks every byte of a closed store's log. The control store gets the checks of an opening, on a temporary copy,

@@ -491,9 +491,9 @@ impl SegmentLog {
         }
     }
 
-    /// Sets whether a flood of writes may bypass the page cache.
-    pub(crate) fn set_direct_io(&self, is_allowed: bool) {
-        self.core.bypass.set_allowed(is_allowed);
+    /// Sets the rate of writes above which they bypass the page cache.
+    pub(crate) fn set_direct_io_rate(&self, bytes_per_s: u64) {
+        self.core.bypass.set_cached_rate(bytes_per_s);
     }
 
     /// Like [`Self::ask`]. Counts the bytes of the records as read, and reads ahead once they are delivered.

@@ -7,21 +7,22 @@
 use super::disk::DiskFile;
 use super::format::COMMIT_END;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::Instant;
 
 /// The memory of a direct write begins at a multiple of this many bytes, which suits every block size in use.
 pub(super) const MEMORY_ALIGN: usize = 4096;
-/// Writes up to this rate are no flood.
-const CACHED_BYTES_PER_S: f64 = (32 << 20) as f64;
+/// By default, writes up to this rate are no flood. The first read of a flood comes from the disk, so the cache is given up
+/// only where it would soon be the log's limit.
+const CACHED_BYTES_PER_S: u64 = 1 << 30;
 /// Each byte that is read lets this many into the cache, so that what readers keep up with stays there.
 const CACHED_PER_BYTE_READ: u64 = 2;
 
 /// When writes bypass the page cache.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Bytes above [`CACHED_BYTES_PER_S`] after which a flood begins.
+    /// Bytes above the cached rate after which a flood begins.
     pub(crate) burst_bytes: u64,
     /// Smaller writes never do, because a direct one is another wait for the disk.
     pub(crate) write_bytes_min: usize,
@@ -45,8 +46,8 @@ pub(super) type Descriptor = Option<Arc<dyn DiskFile>>;
 /// Detects a flood with a leaky bucket, and writes accordingly.
 pub(super) struct Bypass {
     limits: Limits,
-    /// Otherwise every write goes through the cache.
-    is_allowed: AtomicBool,
+    /// The rate at which the bucket leaks.
+    cached_bytes_per_s: AtomicU64,
     /// The bucket's level in bytes, and when that was measured.
     level: Mutex<(u64, Instant)>,
 }
@@ -55,13 +56,14 @@ impl Bypass {
     pub(super) fn new(limits: Limits) -> Self {
         Self {
             limits,
-            is_allowed: AtomicBool::new(true),
+            cached_bytes_per_s: AtomicU64::new(CACHED_BYTES_PER_S),
             level: Mutex::new((0, Instant::now())),
         }
     }
 
-    pub(super) fn set_allowed(&self, is_allowed: bool) {
-        self.is_allowed.store(is_allowed, Relaxed);
+    /// Replaces [`CACHED_BYTES_PER_S`].
+    pub(super) fn set_cached_rate(&self, bytes_per_s: u64) {
+        self.cached_bytes_per_s.store(bytes_per_s, Relaxed);
     }
 
     /// Counts bytes of records that were read.
@@ -73,7 +75,8 @@ impl Bypass {
     /// Counts a write, and returns whether it is part of a flood.
     fn is_flood(&self, bytes: usize, now: Instant) -> bool {
         let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
-        let leaked = (now.saturating_duration_since(level.1).as_secs_f64() * CACHED_BYTES_PER_S) as u64;
+        let seconds = now.saturating_duration_since(level.1).as_secs_f64();
+        let leaked = (seconds * self.cached_bytes_per_s.load(Relaxed) as f64) as u64;
         let filled = level.0.saturating_sub(leaked) + bytes as u64;
         *level = (filled.min(2 * self.limits.burst_bytes), now);
         filled > self.limits.burst_bytes
@@ -91,8 +94,7 @@ impl Bypass {
         let head = (at.next_multiple_of(page as u64) - at) as usize;
         // A commit's trailer is written last and in one piece, so that a failed write leaves no valid commit.
         let pages = bytes.len().saturating_sub(head + COMMIT_END) / page * page;
-        if !self.is_allowed.load(Relaxed)
-            || !self.is_flood(bytes.len(), Instant::now())
+        if !self.is_flood(bytes.len(), Instant::now())
             || pages < self.limits.write_bytes_min.max(page)
             || skip(bytes, at) != 0
         {
@@ -144,6 +146,7 @@ mod tests {
     #[test]
     fn only_sustained_writes_that_nobody_reads_are_a_flood() {
         let (bypass, began) = (Bypass::new(Limits::default()), Instant::now());
+        bypass.set_cached_rate(32 << 20);
         let writes = |mib: usize, at_s: u64| bypass.is_flood(mib << 20, began + Duration::from_secs(at_s));
         assert!((0..100).all(|second| !writes(30, second)), "a steady rate");
         assert!(!writes(60, 100), "a burst");
@@ -152,6 +155,15 @@ mod tests {
         for second in 110..120 {
             assert!(!writes(60, second), "readers keep up");
             bypass.was_read(30 << 20);
+        }
+    }
+
+    #[test]
+    fn by_default_a_gibibyte_a_second_stays_in_the_cache() {
+        for (mib_per_ms, expected) in [(1, false), (2, true)] {
+            let (bypass, began) = (Bypass::new(Limits::default()), Instant::now());
+            let writes = |ms| bypass.is_flood(mib_per_ms << 20, began + Duration::from_millis(ms));
+            assert_eq!((0..5000).any(writes), expected);
         }
     }
 }

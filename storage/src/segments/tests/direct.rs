@@ -67,17 +67,6 @@ fn writes_are_direct_unless_the_disk_refuses() {
     }
 }
 
-#[test]
-fn no_write_is_direct_while_that_is_switched_off() {
-    let sim = disk(1, Direct::Works);
-    let log = new_log(&sim);
-    for (seq, is_allowed) in [(1, false), (2, true)] {
-        log.set_direct_io(is_allowed);
-        append(&log, seq, 4000).expect("appends");
-        assert_eq!(sim.state().direct_bytes > 0, is_allowed);
-    }
-}
-
 /// The lengths end the commit at every position in a sector.
 #[test]
 fn a_commit_is_absent_whichever_of_its_three_writes_fails() {
