@@ -618,11 +618,11 @@ impl World {
 
     /// Lets the engine read up to `most` messages of a connection.
     fn read(&mut self, at: usize, most: usize) -> usize {
-        let mut count = 0;
+        let mut count = 0_usize;
         while count < most && self.out.conns[at].is_open() && !self.out.conns[at].paused {
             let conn = &mut self.out.conns[at];
             let (shard, id) = (conn.shard, conn.id);
-            if count % LANES == 0 && conn.inbox.len() > 1 {
+            if count.is_multiple_of(LANES) && conn.inbox.len() > 1 {
                 let next = conn.inbox.iter().take(LANES).map_while(|input| match input {
                     Input::Message(message) => Some(&message[..]),
                     _ => None,
