@@ -1,8 +1,10 @@
-//! Typed indexes of a shard's realms, groups and devices, and a vector that accepts only one of these types.
+//! How things are identified: a workspace by its id, and a shard's realms, groups and devices by typed indexes.
 //!
 //! An index is a position in this shard's memory. It is never stored, and means nothing on another shard.
 
+use crate::core::Protocol;
 use crate::core::streams::StreamNumber;
+use drover_storage::RealmId;
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
 
@@ -12,15 +14,15 @@ pub(crate) trait Idx: Copy {
     fn position(self) -> usize;
 }
 
-/// A realm's slot in [`RealmTable`](super::tables::RealmTable).
+/// A realm's index in [`RealmTable`](crate::weald::realm::tables::RealmTable).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RealmIdx(u32);
 
-/// A group's slot in [`GroupTable`](super::tables::GroupTable).
+/// A group's index in [`GroupTable`](crate::weald::realm::tables::GroupTable).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct GroupIdx(u32);
 
-/// A device's slot among the devices of one realm.
+/// A device's index among the devices of one realm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct DeviceIdx(u32);
 
@@ -43,13 +45,13 @@ macro_rules! impl_idx {
 impl_idx!(RealmIdx, GroupIdx, DeviceIdx);
 
 impl RealmIdx {
-    /// Wraps a slot number of [`crate::core::Realms`], which all protocols share.
+    /// Wraps a position in [`crate::core::Realms`], which all protocols share.
     #[inline]
-    pub(super) fn from_core(slot: u32) -> Self {
-        Self(slot)
+    pub(super) fn from_core(position: u32) -> Self {
+        Self(position)
     }
 
-    /// The slot number in [`crate::core::Realms`].
+    /// The position in [`crate::core::Realms`].
     #[inline]
     pub(super) fn to_core(self) -> u32 {
         self.0
@@ -91,15 +93,6 @@ impl<I: Idx, T> Table<I, T> {
         I::from_position(self.items.len() - 1)
     }
 
-    /// Appends default items until `index` is valid.
-    pub(super) fn grow_to(&mut self, index: I)
-    where
-        T: Default,
-    {
-        self.items
-            .resize_with(self.items.len().max(index.position() + 1), T::default);
-    }
-
     pub(super) fn get_mut(&mut self, index: I) -> Option<&mut T> {
         self.items.get_mut(index.position())
     }
@@ -125,4 +118,20 @@ impl<I: Idx, T> IndexMut<I> for Table<I, T> {
     fn index_mut(&mut self, index: I) -> &mut T {
         &mut self.items[index.position()]
     }
+}
+
+/// Weald's number among the protocols of a shard.
+pub const PROTOCOL: Protocol = Protocol(0);
+
+/// What sets a workspace's realm apart from those of other protocols.
+const WORKSPACE_PREFIX: &str = "ws:";
+
+/// The id of the workspace with this name.
+pub fn workspace_id(name: &str) -> RealmId {
+    RealmId([WORKSPACE_PREFIX, name].concat().into())
+}
+
+/// The inverse of [`workspace_id`]; `None` for the id of any other realm. It also accepts a partition's name.
+pub fn workspace_name(id: &str) -> Option<&str> {
+    id.strip_prefix(WORKSPACE_PREFIX)
 }

@@ -1,140 +1,112 @@
-//! The Weald protocol on one shard (docs/protocol/README.md).
+//! The Weald protocol on one shard (docs/protocol/README.md). [`Weald`] owns the parts and routes events to them
+//! (docs/architecture.md). A module imports only those below it in this table, and only the first three see [`Weald`].
 //!
-//! | Modules | Job |
+//! | Module | Job |
 //! | --- | --- |
-//! | [`rules`], [`dispatch`], [`map_form`] | receive events, decode frames and pass them to their handlers |
-//! | [`auth`] | CONNECT and AUTH |
-//! | [`ingest`], [`fanout`] | commit SEND and HANDSHAKE, and deliver them to subscribers |
-//! | [`replay`], [`reconcile`] | SUB and RECON |
-//! | [`live`], [`calls`] | LIVE, CALL and MEDIA, which are never stored |
-//! | [`control`] | ACCESS, JOIN, INVITE, KEYS, WRAP, WAKE and the operator's requests |
-//! | [`chain`], [`code`], [`wake`] | access set validation, invite code hashing, push registrations |
-//! | [`blob`], [`retention`], [`drops`] | media objects, the retention chain, DROP |
-//! | [`collector`] | periodic deletion of expired records |
-//! | [`session`], [`group`], [`realm`] | the state of one connection, one group and one workspace |
-//! | [`tables`], [`ids`] | a shard's realms and groups, and their typed indexes |
-//! | [`directory`] | which realm owns a group or token, shared by all shards |
-//! | [`lookup`], [`founders`] | ask a shared store for a name, and all nodes for a device's unfounded workspace |
-//! | [`slots`], [`remote`], [`forward`] | follow the cluster's map; calls to other nodes; sessions that move to one |
-//! | [`realms`], [`indexes`] | load and unload realms and stream indexes |
-//! | [`records`], [`stored`], [`multi_get`] | stored record formats, routing of store answers, multi-record reads |
-//! | [`answers`], [`message`] | send replies in request order, encode outbound frames |
-//! | [`timers`] | connection deadlines and periodic eviction |
-//! | [`config`], [`limits`], [`metrics`] | settings, fixed limits, counters |
-//! | [`bootstrap`], [`inspect`], [`removal`] | create, inspect and delete a workspace |
-//! | [`import`] | the stored form of what another relay held |
-//! | [`tenant`] | a workspace's state, limits and usage |
-//! | [`transfer`] | what exporting one workspace, and adding one to a running relay, need |
-//! | [`handoffs`] | find sealed bootstrap invites in a shared store |
-//! | [`mod@reapply_drops`] | repeat DROPs after a repair |
-//! | `compat` | functions that take the earlier pair of store traits |
+//! | `rules` | receives the shard's events |
+//! | `router` | runs the parts, routes mail, calls and store answers, and loads and stops realms |
+//! | `session` | CONNECT and AUTH, dispatch, replies, deadlines and forwarding |
+//! | [`tenant`] | the operator's requests: creation, state, limits, usage, removal, transfer and import |
+//! | `realtime` | CALL, MEDIA, LIVE and wakes |
+//! | `objects` | BLOB, retention and the collector |
+//! | `control` | access sets, invites, joins, key packages, wraps and wake registrations |
+//! | `log` | SEND, HANDSHAKE, commits, fan-out, replay, RECON, indexes and DROP |
+//! | `context` | what a part is given: time, settings, effects and the store |
+//! | `message`, `connection` | outbound frames; the state of one connection |
+//! | `realm` | the state of workspaces and groups, their records, the access chain and the directory |
+//! | [`metrics`], [`config`], `limits`, `ids` | counters, settings, fixed limits and typed indexes |
 
-mod answers;
-mod auth;
-pub mod blob;
-pub mod bootstrap;
-mod calls;
-mod chain;
-pub mod code;
-pub mod collector;
 mod compat;
 pub mod config;
-pub(crate) mod control;
-pub mod directory;
-mod dispatch;
-mod drops;
-mod fanout;
-mod forward;
-mod founders;
-mod group;
-pub mod handoffs;
-mod ids;
-pub mod import;
-mod indexes;
-mod ingest;
+mod connection;
+mod context;
+mod control;
+pub(crate) mod ids;
 pub mod inspect;
 mod limits;
-mod live;
-mod lookup;
-mod map_form;
+mod log;
 mod message;
 pub mod metrics;
-mod multi_get;
+mod objects;
 mod realm;
-mod realms;
-mod reapply_drops;
-mod reconcile;
-mod records;
-mod remote;
-pub mod removal;
-mod replay;
-mod retention;
+mod realtime;
+mod router;
 mod rules;
 mod session;
-mod slots;
-mod stored;
-mod tables;
 pub mod tenant;
-mod timers;
-pub mod transfer;
-pub mod wake;
 
 pub use compat::reapply_drops;
-pub(crate) use control::keys::Taken;
-pub use control::operator::{MintOutcome, Operator, Reply};
-pub use reapply_drops::repeat_drops;
+pub use context::Reply;
+pub use context::env::Challenges;
+pub use ids::PROTOCOL;
+pub use log::reapply_drops::repeat_drops;
+pub use objects::{blob, collector};
+pub use realm::{bootstrap, code, directory, wake};
+pub use tenant::operator::{MintOutcome, Operator};
 
-use crate::core::budget::LogThrottle;
-use crate::core::effects::{CloseHow, CloseReason, Effects};
-use crate::core::event::{ConnId, Flow, Now};
+use crate::core::effects::Effects;
+use crate::core::event::{ConnId, Now};
 use crate::core::refusal_log::RefusalLog;
-use crate::core::shard_of;
-use crate::core::{Connections, Mail, Placement, Protocol, RealmState, Ticket, Tickets, Timers};
-use crate::weald::collector::report::Collected;
-use crate::weald::config::Config;
-use crate::weald::directory::Directory;
-use crate::weald::group::Group;
-use crate::weald::ids::GroupIdx;
-use crate::weald::limits::ANSWERS_WAITING_MAX;
-use crate::weald::metrics::{LimitMetrics, Metrics};
-use crate::weald::realm::Admission;
-use crate::weald::session::Session;
-use crate::weald::session::{State, Waiting};
-use crate::weald::tables::{GroupTable, RealmTable};
-use crate::weald::wake::{Category, WakeHandle};
+use crate::core::wake::{Category, WakeHandle};
+use crate::core::{Answer, Connections, Placement, Ticket, Tickets, Timers, shard_of};
 use bytes::Bytes;
-use drover_media::Calls;
+use config::Config;
+use connection::Session;
+use context::env::{Env, Holds};
+use context::origin::{ControlResponse, Origin};
+use control::Control;
+use control::join::CodeAttempt;
 use drover_storage::RealmId;
-use drover_wire::id::{EntryHash, GroupId, PublicKey};
-use drover_wire::weald::envelope_hashes::EnvelopeHashes;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::id::{GroupId, PublicKey};
 use hashbrown::HashSet;
-use ingest::Ingest;
+use ids::{RealmIdx, Table};
+use log::Log;
+use metrics::{LimitMetrics, Metrics};
+use objects::blob::SetQuota;
+use objects::blob::task::Objects;
+use realm::Verdict;
+use realm::directory::Directory;
+use realm::inspect::RealmReport;
+use realm::loads::Loads;
+use realm::tables::RealmTable;
+use realtime::Realtime;
+use router::multi_get::MultiGets;
+use router::operations::Queued;
+use session::answers::Jitter;
+use session::founders::Founders;
+use session::lookup::Lookups;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use stored::Pending;
+use tenant::Tenants;
 
-/// A realm's answer to whether it admits the device of an AUTH.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// The admission, and the device's entry hash in that realm.
-    Decided(Admission, EntryHash),
-    /// The realm could not be loaded from the store, or its owner was not reached.
-    StoreDown,
+/// Finds sealed bootstrap invites in a shared store, from any node.
+pub mod handoffs {
+    pub use super::tenant::handoffs::*;
 }
 
-impl From<Posted> for Mail {
-    fn from(posted: Posted) -> Self {
-        Self::new(PROTOCOL, posted)
-    }
+/// Builds the stored form of a workspace that another relay held. The caller validates what it passes, and passes
+/// each thing once. Times are Unix milliseconds.
+pub mod import {
+    pub use super::tenant::import::*;
+}
+
+/// Deletes a workspace from the store, in steps of bounded size. It blocks, so a relay runs it beside its shards.
+pub mod removal {
+    pub use super::realm::names::{DELETING, is_placeholder};
+    pub use super::tenant::removal::*;
+}
+
+/// What exporting one workspace, and adding one to a running relay, need. The functions that take a store block.
+pub mod transfer {
+    pub use super::realm::records::{FIRST_SEQ, UNFINISHED};
+    pub use super::tenant::transfer::*;
 }
 
 /// Messages between shards, and to a shard from the operator's routes and background workers.
-enum Posted {
+pub(crate) enum Posted {
     /// Asks whether the realm admits the device.
     AdmissionQuery {
-        origin: control::Origin,
+        origin: Origin,
         realm: RealmId,
         device: PublicKey,
     },
@@ -146,102 +118,42 @@ enum Posted {
     },
     /// A control request from a connection on another shard.
     Remote {
-        origin: control::Origin,
+        origin: Origin,
         realm: RealmId,
         request: control::Request,
     },
     /// The answer to `Remote`.
-    Response {
-        conn: ConnId,
-        answer: control::ControlResponse,
-    },
+    Response { conn: ConnId, answer: ControlResponse },
     /// A request from the operator's routes.
     Operator { realm: RealmId, operator: Operator },
     /// The push gateway (ringer) does not know this handle, so its registration is deleted.
     ForgetHandle { realm: RealmId, handle: WakeHandle },
-    /// To shard 0: start a collector pass now.
-    CollectNow { listing: bool, reply: Reply<Collected> },
-    /// To each shard: run your share of a collector pass.
-    Collect(collector::Depth),
-    /// A step of a collector pass in a cluster.
+    /// A step of a collector pass.
     Collector(collector::Note),
     /// From a shard to itself: unload this realm, which was loaded only for a report.
     Unload(RealmId),
     /// The object store has finished a job.
     Blob(Ticket, drover_storage::blob::Output),
     /// The operator sets a workspace's media quota.
-    SetQuota(RealmId, blob::SetQuota),
+    SetQuota(RealmId, SetQuota),
     /// The operator sets the restore marker to this many passes.
     SetRestoreMarker(u64, Reply<()>),
-    /// From a shard to itself: continue its share of the pass.
-    ContinueShare,
-    /// To shard 0: a shard has finished its share, with these counts.
-    Collected(Box<Collected>),
+
     /// The operator has changed settings.
     Reconfigure(Arc<Config>),
     /// A step of finding the workspace that a device is founding.
-    Founders(founders::Note),
+    Founders(session::founders::Note),
     /// The operator shows, changes or deletes a workspace.
-    Tenant(RealmId, tenant::Request),
+    Tenant(RealmId, tenant::orders::Request),
     /// To each shard: save the totals that have changed.
     SaveTotals,
 }
 
-impl Mail {
-    /// Wraps an operator's request to a workspace. Returns the shard to post it to, and the mail.
-    pub fn operator(realm: RealmId, operator: Operator, shards: usize) -> (usize, Self) {
-        (
-            shard_of(&realm, shards),
-            Self::from(Posted::Operator { realm, operator }),
-        )
-    }
-
-    /// Gives a shard new limits: see [`Config::with_limits_of`]. Post it to every shard.
-    pub fn limits(config: Arc<Config>) -> Self {
-        Posted::Reconfigure(config).into()
-    }
-}
-
-/// The secret and counter from which all shards of a process derive AUTH challenges.
-#[derive(Debug)]
-pub struct Challenges {
-    secret: [u8; 32],
-    nonce: AtomicU64,
-}
-
-impl Challenges {
-    /// Uses a fresh random secret.
-    ///
-    /// # Errors
-    /// When the operating system gives no randomness.
-    pub fn new() -> Result<Self, getrandom::Error> {
-        let mut secret = [0; 32];
-        getrandom::fill(&mut secret)?;
-        Ok(Self::with_secret(secret))
-    }
-
-    /// Uses a fixed secret, for deterministic tests and simulation; a relay uses [`Challenges::new`]. The secret seeds
-    /// challenges, upload ids, the indexes' hash tables and the jitter of retry intervals and collector passes.
-    pub fn with_secret(secret: [u8; 32]) -> Self {
-        Self {
-            secret,
-            nonce: AtomicU64::new(0),
-        }
-    }
-
-    fn next(&self) -> (&[u8; 32], u64) {
-        (&self.secret, self.nonce.fetch_add(1, Ordering::Relaxed))
-    }
-}
-
-/// The keys and values read from a control partition.
-type Records = Vec<(Vec<u8>, Bytes)>;
-
 /// Work that waits for a realm to be loaded.
-enum Waiter {
+pub(crate) enum Waiter {
     /// An admission query for an AUTH on any shard or node.
     AdmissionQuery {
-        origin: control::Origin,
+        origin: Origin,
         device: PublicKey,
     },
     /// The final admission check of a connection that is about to be bound to the realm.
@@ -249,12 +161,12 @@ enum Waiter {
         conn: ConnId,
     },
     Remote {
-        origin: control::Origin,
+        origin: Origin,
         request: control::Request,
     },
-    Operator(Operator),
-    SetQuota(blob::SetQuota),
-    Tenant(tenant::Request),
+    Report(Reply<Option<RealmReport>>),
+    SetQuota(SetQuota),
+    Tenant(tenant::orders::Request),
     /// What the realm's former owner had counted and not saved.
     Used(tenant::Totals),
     ForgetHandle(WakeHandle),
@@ -267,60 +179,36 @@ enum Waiter {
     Survey,
 }
 
-/// Weald's number among the protocols of a shard.
-pub const PROTOCOL: Protocol = Protocol(0);
-
-/// The generation of writes to a store that no relay has open.
-const GENERATION: drover_storage::Generation = drover_storage::Generation::FIRST;
-
 /// The Weald state of one shard.
 pub struct Weald {
-    index: usize,
-    config: Arc<Config>,
-    directory: Arc<Directory>,
-    metrics: Arc<Metrics>,
-    limit_metrics: Arc<LimitMetrics>,
-    challenges: Arc<Challenges>,
-    now: Now,
-    placement: Placement,
+    env: Env,
     /// Requests that were outstanding when a slot stopped, and still are.
     unsettled: HashSet<Ticket>,
-    holds: transfer::Holds,
+
     sessions: Connections<Session>,
     /// The forwarded connections that speak the map form, for the error they get if their owner goes.
     forwarded_maps: Connections<()>,
-    lookups: lookup::Lookups,
-    founders: founders::Founders,
-    realms: RealmTable,
-    loads: realms::Loads,
-    groups: GroupTable,
+    lookups: Lookups,
+    founders: Founders,
+    realms: RealmTable<Waiter>,
+    /// Each realm's control operations that wait for the one in flight.
+    operations: Table<RealmIdx, VecDeque<Box<dyn Queued>>>,
+    loads: Loads,
+    log: Log,
     pending: Tickets<Pending>,
-    ingest: Ingest,
-    /// Of the SENDs that were last previewed.
-    hashes: EnvelopeHashes,
-    index_memory: indexes::IndexMemory,
-    /// Throttles the log line about a failed batch.
-    failures: LogThrottle,
-    refusals: RefusalLog,
-    /// DROPs in progress.
-    drops: drops::Drops,
-    multi_gets: multi_get::MultiGets,
-    taken: control::keys::TakenPackages,
+
+    multi_gets: MultiGets,
+    control: Control,
     /// Connections whose parked frame is ready to be dispatched again.
     retry: Vec<ConnId>,
     timers: Timers<ConnId>,
-    /// Connections whose RECON answer is being computed, served round-robin.
-    answering: VecDeque<ConnId>,
-    wakes: control::wake::Wakes,
+
     collector: collector::Collector,
-    blob_tasks: blob::Tasks,
-    saves: tenant::Saves,
-    calls: Calls<ConnId>,
-    jitter: answers::Jitter,
+    objects: Objects,
+    tenants: Tenants,
+    realtime: Realtime,
+    jitter: Jitter,
     next_sweep_ms: u64,
-    /// Seed of the group indexes' hash tables.
-    secret: u64,
-    draining: bool,
 }
 
 /// The frame tag of MEDIA.
@@ -344,192 +232,87 @@ impl Weald {
             .filter(|r| shard_of(r, config.shards) == index && directory.group_count(r) == 0)
             .collect();
         let secret = u64::from_le_bytes(challenges.secret[..8].try_into().unwrap_or_default());
-        let calls = Calls::new(directory.calls().clone());
+        let realtime = Realtime::new(directory.calls().clone());
         Self {
-            index,
-            config,
-            directory,
-            metrics,
-            limit_metrics: Arc::default(),
-            challenges,
-            now: Now {
-                mono_ms: 0,
-                wall_ms: 0,
+            env: Env {
+                shard: index,
+                now: Now {
+                    mono_ms: 0,
+                    wall_ms: 0,
+                },
+                config,
+                directory,
+                placement: Placement::default(),
+                holds: Holds::default(),
+                draining: false,
+                challenges,
+                secret,
+                metrics,
+                limit_metrics: Arc::default(),
+                refusals: RefusalLog::default(),
             },
-            placement: Placement::default(),
             unsettled: HashSet::new(),
-            holds: transfer::Holds::default(),
+
             sessions: Connections::default(),
             forwarded_maps: Connections::default(),
-            lookups: lookup::Lookups::default(),
-            founders: founders::Founders::default(),
+            lookups: Lookups::default(),
+            founders: Founders::default(),
             realms: RealmTable::default(),
-            loads: realms::Loads::new(preload),
-            groups: GroupTable::default(),
+            operations: Table::default(),
+            loads: Loads::new(preload),
+            log: Log::new(),
             pending: Tickets::new(PROTOCOL),
-            failures: LogThrottle::default(),
-            refusals: RefusalLog::default(),
-            ingest: Ingest::default(),
-            hashes: EnvelopeHashes::default(),
-            index_memory: indexes::IndexMemory::default(),
-            drops: drops::Drops::default(),
-            multi_gets: multi_get::MultiGets::default(),
-            taken: control::keys::TakenPackages::default(),
+
+            multi_gets: MultiGets::default(),
+            control: Control::default(),
             retry: Vec::new(),
             timers: Timers::default(),
-            answering: VecDeque::new(),
-            wakes: control::wake::Wakes::default(),
+
             collector: collector::Collector::default(),
-            blob_tasks: blob::Tasks::default(),
-            saves: tenant::Saves::default(),
-            calls,
-            jitter: answers::Jitter(secret),
+            objects: Objects::default(),
+            tenants: Tenants::default(),
+            realtime,
+            jitter: Jitter(secret),
             next_sweep_ms: SWEEP_MS,
-            secret,
-            draining: false,
         }
     }
 
     /// Counts refusals and media bytes in `metrics`, where the caller can read them.
     #[must_use]
     pub fn with_limit_metrics(mut self, metrics: Arc<LimitMetrics>) -> Self {
-        self.limit_metrics = metrics;
+        self.env.limit_metrics = metrics;
         self
     }
 
-    // ---- sessions
-
-    fn session(&mut self, conn: ConnId) -> Option<&mut Session> {
-        self.sessions.get_mut(conn)
-    }
-
-    /// Marks the session closed and removes it from its calls, its subscriptions and the realm's registry. Queued replies
-    /// can still be sent.
-    fn detach(&mut self, conn: ConnId) {
-        let Some(session) = self.session(conn) else { return };
-        let (realm, entry) = (session.realm.take(), session.entry);
-        let was_ready = session.state == State::Ready;
-        session.state = State::Closed;
-        session.waiting = Waiting::No;
-        session.admitting = None;
-        session.read_ahead = None;
-        let subscribed = std::mem::take(&mut session.subscribed);
-        self.leave_calls(conn, realm);
-        for group in subscribed {
-            if let Some(group) = self.groups.get_mut(group) {
-                group.subscribers.retain(|s| s.conn != conn);
-            }
-        }
-        if let (Some(slot), Some(entry)) = (realm, entry)
-            && let Some(realm) = self.realms.get_mut(slot)
-        {
-            realm.leave(&entry, conn);
-        }
-        if was_ready {
-            self.metrics.ready.sub(1);
-        }
-    }
-
-    /// Disconnects a revoked device at once, without sending a frame.
-    fn evict(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        self.detach(conn);
-        if let Some(session) = self.session(conn) {
-            let owed = std::mem::take(&mut session.replies);
-            self.undelivered(owed, fx);
-            fx.close(conn, CloseHow::Evict, CloseReason::Evicted);
-        }
-    }
-
-    /// Checks that the session may use the group, and returns the group's slot. It knows only the names in memory: see
-    /// [`Self::authorize_or_wait`].
-    fn authorize(&mut self, conn: ConnId, group: &GroupId) -> Result<GroupIdx, Refusal> {
-        let bound = self
-            .session(conn)
-            .and_then(|s| s.realm)
-            .ok_or(Code::WriterNotInAccessSet)?;
-        if let Some(slot) = self.groups.find(group) {
-            return if self.groups[slot].realm == bound {
-                Ok(slot)
-            } else {
-                Err(Code::WriterNotInAccessSet.into())
-            };
-        }
-        let owner = self.directory.group(group).ok_or(Code::GroupUnknown)?;
-        if self.realms[bound].id != owner {
-            return Err(Code::WriterNotInAccessSet.into());
-        }
-        Ok(self.groups.add(Group::new(*group, bound, self.now.mono_ms)))
-    }
-
-    fn on_mail(&mut self, posted: Posted, fx: &mut dyn Effects) {
-        match posted {
-            Posted::AdmissionQuery {
-                origin,
-                realm,
-                device,
-            } => {
-                self.when_loaded(&realm, Waiter::AdmissionQuery { origin, device }, fx);
-            }
-            Posted::Verdict { conn, realm, verdict } => self.verdict(conn, realm, verdict, fx),
-            Posted::Remote {
-                origin,
-                realm,
-                request,
-            } => {
-                self.when_loaded(&realm, Waiter::Remote { origin, request }, fx);
-            }
-            Posted::Response { conn, answer } => self.receive_response(conn, answer, fx),
-            Posted::Operator { realm, operator } => self.operate(&realm, operator, fx),
-            Posted::ForgetHandle { realm, handle } => self.forget_handle(&realm, handle, fx),
-            Posted::CollectNow { listing, reply } => self.collect_now(listing, reply, fx),
-            Posted::Collect(depth) => self.begin_share(depth, fx),
-            Posted::Collector(note) => self.on_collector_note(note, fx),
-            Posted::Unload(realm) => self.unload_reported(&realm),
-            Posted::Blob(ticket, output) => self.blob_job_done(ticket, output, fx),
-            Posted::SetQuota(realm, quota) => self.set_quota(realm, quota, fx),
-            Posted::SetRestoreMarker(passes, reply) => self.set_restore_marker(passes, reply, fx),
-            Posted::Reconfigure(config) => self.config = Arc::new(self.config.with_limits_of(&config)),
-            Posted::ContinueShare => self.continue_share(fx),
-            Posted::Collected(sum) => self.share_done(&sum, fx),
-            Posted::Founders(note) => self.on_founders_note(note, fx),
-            Posted::Tenant(realm, request) => self.take_tenant_order(realm, request, fx),
-            Posted::SaveTotals => self.save_totals(fx),
-        }
-    }
-
-    // ---- shutdown
-
     fn begin_drain(&mut self, fx: &mut dyn Effects) {
-        self.draining = true;
-        self.abandon_drops(fx);
+        self.env.draining = true;
+        self.log.abandon_drops();
+        self.answer_drops(fx);
         self.submit_batch(fx);
         let conns: Vec<ConnId> = self.sessions.ids();
         for conn in conns {
             self.fail_over(conn, fx);
         }
-        self.save_totals_if_draining(fx);
-    }
-
-    /// Ends a session with `retry/failover`, after the replies already queued for it.
-    fn fail_over(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        // A request in progress is answered first; `answered_on` then calls this again.
-        let is_due = |s: &mut Session| s.state != State::Closed && !matches!(s.waiting, Waiting::Working);
-        if self.session(conn).is_some_and(is_due) {
-            self.detach(conn);
-            self.refuse(conn, Code::Failover, fx);
-            self.close_when_flushed(conn, CloseHow::Restart, CloseReason::Shutdown, fx);
-        }
+        self.run(fx, Tenants::save_totals_if_draining);
     }
 }
 
-fn flow_of(session: &Session) -> Flow {
-    let is_busy = match &session.read_ahead {
-        Some(read) => !read.is_reading(),
-        None => !matches!(session.waiting, Waiting::No),
-    };
-    let waits = is_busy
-        || session.replies.len() >= ANSWERS_WAITING_MAX
-        || session.stalled_ms.is_some()
-        || matches!(session.state, State::Closed | State::Admitting);
-    if waits { Flow::Pause } else { Flow::Continue }
+/// What to do with a result once it has arrived.
+pub(crate) type Then<T> = Box<dyn FnOnce(&mut Weald, T, &mut dyn Effects) + Send>;
+
+/// What a ticket stands for, unless it is one of the [`Log`].
+pub(crate) enum Pending {
+    /// A realm's byte count.
+    Usage { realm: RealmIdx },
+
+    /// A claim of the unowned groups that a member named in CONNECT.
+    Claim { conn: ConnId, groups: Vec<GroupId> },
+
+    /// A request that carries its own continuation.
+    Then(Then<Answer>),
+    /// A call to another node.
+    Call(Then<Option<Bytes>>),
+
+    /// A one-time code being hashed.
+    Code { realm: RealmIdx, check: CodeAttempt },
 }

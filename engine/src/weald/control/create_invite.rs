@@ -4,29 +4,29 @@
 //! the relay: repeating the stored record of an invite that is neither revoked nor spent succeeds, and any other use of a
 //! taken token is refused. A large record is first written to a separate partition.
 
+use super::Control;
 use super::bundles::{invites_partition, record_key};
-use super::{Origin, Weald};
-use crate::core::effects::Effects;
-use crate::weald::control::{Commit, Operation, Requester};
-use crate::weald::ids::RealmIdx;
-use crate::weald::limits::RECORD_INLINE_BYTES;
-use crate::weald::lookup::token_key;
-use crate::weald::records::{self, Invite, InviteState};
+use super::invites::invite_answer;
+use crate::weald::context::operation::{Commit, Requester};
+use crate::weald::context::origin::Origin;
+use crate::weald::context::{Context, Operation};
+use crate::weald::realm::names::token_key;
+use crate::weald::realm::records::{Invite, InviteState};
+use crate::weald::realm::{Realm, records};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::control::ControlBatch;
-use drover_wire::id::{GroupId, PublicKey, Token};
-use drover_wire::weald::error::{Code, Refusal};
-use drover_wire::weald::invite::Record;
+use drover_wire::id::Token;
+use drover_wire::weald::error::Code;
 use drover_wire::weald::invite_admin::Response;
 
 /// An invite being created.
 #[derive(Debug)]
 pub(crate) struct Creation {
     pub(crate) origin: Origin,
-    token: Token,
-    body: Bytes,
-    invite: Invite,
+    pub(crate) token: Token,
+    pub(crate) body: Bytes,
+    pub(crate) invite: Invite,
 }
 
 /// A create request for a token that is already taken. It succeeds only if it repeats the stored record.
@@ -38,16 +38,15 @@ pub(crate) struct Recreated {
 }
 
 impl Operation for Creation {
+    type Part = Control;
+
     fn requester(&self) -> Requester {
         self.origin.into()
     }
 
-    fn decide(self: Box<Self>, weald: &mut Weald, slot: RealmIdx, fx: &mut dyn Effects) {
+    fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let creation = self;
         let Creation { origin, token, .. } = *creation;
-        let Some(realm) = weald.realms.get_mut(slot) else {
-            return;
-        };
         if let Some(existing) = realm.invites.get(&token) {
             let recreated = Recreated {
                 origin,
@@ -55,163 +54,92 @@ impl Operation for Creation {
                 body: creation.body,
             };
             if existing.state != InviteState::Live {
-                return weald.recreated_read(recreated, Ok(Vec::new()), fx);
+                return recreated_read(recreated, Ok(Vec::new()), cx);
             }
             if !existing.record.is_empty() {
                 let stored = Bytes::from(existing.record.clone());
-                return weald.recreated_read(recreated, Ok(vec![Some(stored)]), fx);
+                return recreated_read(recreated, Ok(vec![Some(stored)]), cx);
             }
             let partition = invites_partition(&realm.id);
-            return weald.multi_get(
-                &partition,
-                vec![record_key(&token)],
-                fx,
-                move |weald, values, fx| weald.recreated_read(recreated, values, fx),
-            );
+            return cx.multi_get(partition, vec![record_key(&token)], move |_, values, cx| {
+                recreated_read(recreated, values, cx)
+            });
         }
-        if weald.directory.token(&token).is_some() {
-            return weald.recreated_read(
+        if cx.directory.token(&token).is_some() {
+            return recreated_read(
                 Recreated {
                     origin,
                     token,
                     body: creation.body,
                 },
                 Ok(Vec::new()),
-                fx,
+                cx,
             );
         }
         if creation.invite.record.is_empty() {
-            let partition = invites_partition(&weald.realms[slot].id);
+            let partition = invites_partition(&realm.id);
             let writes = vec![records::put_raw(record_key(&token), creation.body.clone())];
             let commit = Commit::writes(origin, writes).in_partition(partition);
-            return weald.commit(slot, commit, fx, move |weald, fx| {
-                weald.commit_invite(slot, creation, fx)
+            return cx.commit(realm.index, commit, move |_, realm, cx| {
+                commit_invite(realm, creation, cx)
             });
         }
-        weald.commit_invite(slot, creation, fx);
+        commit_invite(realm, creation, cx);
     }
 }
 
-impl Weald {
-    /// Validates a create request and builds its operation. A token of another workspace is refused here; one of this
-    /// workspace is compared with its record when the operation runs. Returns `None` if the owners of the groups and the
-    /// token must first be looked up in the directory. The frame is then dispatched again.
-    pub(super) fn creation(
-        &mut self,
-        origin: Origin,
-        slot: RealmIdx,
-        device: &PublicKey,
-        body: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<Option<Creation>, Refusal> {
-        let wall_ms = self.now.wall_ms;
-        let record = Record::decode(body)?;
-        if record.issuer != *device {
-            return Err(Code::WriterNotInAccessSet.into());
-        }
-        let id = self.realms[slot].id.clone();
-        let root = GroupId(record.workspace);
-        let mut names = self.uncached(std::iter::once(&root).chain(&record.scopes));
-        names.push(token_key(&record.token));
-        if !self.has_names(origin.conn, names, message, fx) {
-            return Ok(None);
-        }
-        let foreign = std::iter::once(&root)
-            .chain(&record.scopes)
-            .any(|group| self.directory.group(group).is_some_and(|owner| owner != id));
-        if foreign {
-            return Err(Code::WriterNotInAccessSet.into());
-        }
-        record
-            .judge(false, wall_ms)
-            .map_err(|fault| Refusal::plain(fault.code()))?;
-        if self.token_owner(&record.token).is_some_and(|owner| owner != id) {
-            return Err(Code::MalformedHeader.into());
-        }
-        let invite = Invite {
-            record: if body.len() <= RECORD_INLINE_BYTES {
-                body.to_vec()
-            } else {
-                Vec::new()
-            },
-            remaining: record.uses,
-            state: InviteState::Live,
-            bootstrap: false,
-            stored_ms: wall_ms,
-            expires_ms: record.expires_ms,
-            code_hash: record.code_hash.0,
-            uses: record.uses,
-            scopes: record.scopes.iter().flat_map(|g| g.0).collect(),
-            refreshed: Vec::new(),
-            issued_epochs: record.bundles.iter().map(|(_, epoch, _)| *epoch).collect(),
-        };
-        Ok(Some(Creation {
-            origin,
-            token: record.token,
-            body: message.slice_ref(body),
-            invite,
-        }))
-    }
+/// Commits the invite and claims its token. A record too large to be inlined was written by the operation's previous
+/// commit, and takes effect only with this one.
+fn commit_invite(realm: &Realm, creation: Box<Creation>, cx: &mut Context<'_, Control>) {
+    let batch = ControlBatch {
+        writes: vec![records::put(
+            records::invite_key(&creation.token),
+            &creation.invite,
+        )],
+        directory: vec![(token_key(&creation.token), Some(Bytes::new()))],
+        ..ControlBatch::default()
+    };
+    // Another workspace may claim the token concurrently.
+    let commit = Commit::new(creation.origin, batch).on_conflict(Code::MalformedHeader);
+    cx.commit(realm.index, commit, move |_, realm, cx| {
+        created(realm, *creation, cx)
+    });
+}
 
-    /// Commits the invite and claims its token. A record too large to be inlined was written by the operation's previous
-    /// commit, and takes effect only with this one.
-    pub(super) fn commit_invite(&mut self, slot: RealmIdx, creation: Box<Creation>, fx: &mut dyn Effects) {
-        let batch = ControlBatch {
-            writes: vec![records::put(
-                records::invite_key(&creation.token),
-                &creation.invite,
-            )],
-            directory: vec![(token_key(&creation.token), Some(Bytes::new()))],
-            ..ControlBatch::default()
-        };
-        // Another workspace may claim the token concurrently.
-        let commit = Commit::new(creation.origin, batch).on_conflict(Code::MalformedHeader);
-        self.commit(slot, commit, fx, move |weald, fx| {
-            weald.created(slot, *creation, fx)
-        });
-    }
+fn created(realm: &mut Realm, creation: Creation, cx: &mut Context<'_, Control>) {
+    realm.invites.insert(creation.token, creation.invite);
+    cx.directory.claimed_token(creation.token, &realm.id);
+    invite_answer(
+        creation.origin.conn,
+        &Response::Created {
+            token: &creation.token.0,
+        },
+        cx,
+    );
+}
 
-    pub(super) fn created(&mut self, slot: RealmIdx, creation: Creation, fx: &mut dyn Effects) {
-        let id = self.realms[slot].id.clone();
-        let Some(realm) = self.realms.get_mut(slot) else {
-            return;
-        };
-        realm.invites.insert(creation.token, creation.invite);
-        self.directory.claimed_token(creation.token, &id);
-        self.invite_answer(
-            creation.origin.conn,
-            &Response::Created {
-                token: &creation.token.0,
-            },
-            fx,
-        );
-    }
-
-    /// Acknowledges a create request that repeats the stored record, and refuses any other record with that token.
-    pub(in crate::weald) fn recreated_read(
-        &mut self,
-        recreated: Recreated,
-        values: Result<Vec<Option<Bytes>>, StoreError>,
-        fx: &mut dyn Effects,
-    ) {
-        let conn = recreated.origin.conn;
-        match values {
-            Ok(values)
-                if values
-                    .first()
-                    .is_some_and(|v| v.as_ref() == Some(&recreated.body)) =>
-            {
-                self.invite_answer(
-                    conn,
-                    &Response::Created {
-                        token: &recreated.token.0,
-                    },
-                    fx,
-                );
-            }
-            Ok(_) => self.answered_refusal(conn, Code::MalformedHeader.into(), fx),
-            Err(_) => self.answered_refusal(conn, Code::Backpressure.into(), fx),
+/// Acknowledges a create request that repeats the stored record, and refuses any other record with that token.
+fn recreated_read(
+    recreated: Recreated,
+    values: Result<Vec<Option<Bytes>>, StoreError>,
+    cx: &mut Context<'_, Control>,
+) {
+    let conn = recreated.origin.conn;
+    match values {
+        Ok(values)
+            if values
+                .first()
+                .is_some_and(|v| v.as_ref() == Some(&recreated.body)) =>
+        {
+            invite_answer(
+                conn,
+                &Response::Created {
+                    token: &recreated.token.0,
+                },
+                cx,
+            );
         }
+        Ok(_) => cx.refuse(conn, Code::MalformedHeader.into()),
+        Err(_) => cx.refuse(conn, Code::Backpressure.into()),
     }
 }

@@ -1,178 +1,109 @@
 //! Carries out the operator's [`Order`]s on the workspace's shard. A workspace that is loaded only for an order is
 //! unloaded again, and what it showed is kept for the next one.
 
-use super::{Change, Meter, Order, Refused, SUSPENDED, State, Tenant};
-use crate::core::{self, Answer, CloseReason, ConnId, Effects, Mail, shard_of};
-use crate::weald::control::{Commit, Operation, Requester};
+use super::{Change, Notice, Order, Refused, Tenant, Tenants, removal};
+use crate::core;
+use crate::core::Answer;
+use crate::weald::context::operation::{Commit, Requester};
+use crate::weald::context::{Context, Operation, Reply};
 use crate::weald::ids::RealmIdx;
-use crate::weald::{Posted, Reply, Waiter, Weald, metrics, removal};
+use crate::weald::realm::Realm;
+use crate::weald::realm::terms::State;
 use drover_storage::control::{ControlBatch, Outcome};
-use drover_storage::{Partition, RealmId};
-use drover_wire::weald::error::{Code, Refusal};
-
-/// When a connection beyond the workspace's limit should try again, in seconds.
-const CONNECTION_RETRY_S: u32 = 60;
+use drover_storage::{Generation, Partition};
 
 type Answered = Reply<Result<Tenant, Refused>>;
 
 /// An order and who waits for it.
 pub(crate) struct Request {
-    order: Order,
-    reply: Answered,
+    pub(crate) order: Order,
+    pub(crate) reply: Answered,
 }
 
-impl Mail {
-    /// An order about a workspace, with the shard to post it to. If its commit fails, `reply` is dropped without a call.
-    pub fn tenant(
-        realm: RealmId,
-        order: Order,
-        reply: Reply<Result<Tenant, Refused>>,
-        shards: usize,
-    ) -> (usize, Self) {
-        let shard = shard_of(&realm, shards);
-        (shard, Posted::Tenant(realm, Request { order, reply }).into())
+impl Request {
+    pub(crate) fn refuse(self, why: Refused) {
+        (self.reply)(Err(why));
     }
 }
 
-fn too_many_connections(limit: u64) -> Refusal {
-    Refusal::number(Code::RateLimited, limit).after(CONNECTION_RETRY_S)
-}
-
-impl Weald {
-    /// The state of a loaded realm.
-    #[inline]
-    pub(in crate::weald) fn state(&self, slot: RealmIdx) -> Option<State> {
-        self.realms.get(slot).map(|realm| realm.terms.state)
-    }
-
-    /// Whether the relay, or the connection's workspace, is read-only.
-    #[inline]
-    pub(in crate::weald) fn is_read_only(&self, conn: ConnId) -> bool {
-        let state = || self.state(self.sessions.get(conn)?.realm?);
-        self.config.read_only || state() == Some(State::ReadOnly)
-    }
-
-    /// The error for one more connection of a loaded realm, if its terms allow none.
-    pub(in crate::weald) fn connection_refusal(&self, slot: RealmIdx) -> Option<Refusal> {
-        let realm = self.realms.get(slot)?;
-        let is_reached = |limit: &u64| realm.connections().count() as u64 >= *limit;
-        let full = realm
-            .terms
-            .connections
-            .filter(is_reached)
-            .map(too_many_connections);
-        let counted = || full.inspect(|_| self.reached(metrics::Limit::WorkspaceConnections));
-        realm.terms.state.refusal(false).or_else(counted)
-    }
-
-    pub(in crate::weald) fn take_tenant_order(
+impl Tenants {
+    /// Takes an order for a workspace that is served here under `generation`.
+    pub(crate) fn take_order(
         &mut self,
-        id: RealmId,
+        realm_idx: RealmIdx,
+        generation: Generation,
         request: Request,
-        fx: &mut dyn Effects,
+        cx: &mut Context<'_, Self>,
     ) {
-        let Some(generation) = self.serving(&id) else {
-            return (request.reply)(Err(Refused::Unavailable));
-        };
-        let slot = self.realms.slot(&id);
-        self.loads.io.grow_to(slot);
-        self.read_totals(slot, generation, fx, move |weald, fx| {
-            let is_served = weald.serving(&id) == Some(generation);
-            let io = &weald.loads.io[slot];
-            let Some(totals) = io.meter.totals(generation).filter(|_| is_served) else {
-                return (request.reply)(Err(Refused::Unavailable));
+        self.read_totals(realm_idx, generation, cx, move |tenants, cx| {
+            let account = &tenants.accounts[realm_idx];
+            let is_served = cx.serving(&account.id) == Some(generation);
+            let Some(totals) = account.meter.totals(generation).filter(|_| is_served) else {
+                return cx.reply(request.reply, Err(Refused::Unavailable));
             };
-            match io.unloaded.as_deref() {
-                Some(tenant) if request.order == Order::Show && tenant.generation == generation => {
-                    (request.reply)(Ok(Tenant {
+            match tenants.unloaded(realm_idx, generation) {
+                Some(tenant) if request.order == Order::Show => cx.reply(
+                    request.reply,
+                    Ok(Tenant {
                         totals,
                         ..tenant.clone()
-                    }));
-                }
-                _ => weald.while_loaded(&id, Waiter::Tenant(request), fx),
+                    }),
+                ),
+                _ => cx.tell(Notice::Order(account.id.clone(), request)),
             }
         });
     }
 
-    /// Carries out an order once the realm's load has ended.
-    pub(in crate::weald) fn serve_tenant_order(
+    /// Carries out an order once the realm is loaded.
+    pub(crate) fn serve_order(
         &mut self,
-        slot: RealmIdx,
+        realm: &Realm,
         Request { order, reply }: Request,
-        is_there: bool,
-        fx: &mut dyn Effects,
+        cx: &mut Context<'_, Self>,
     ) {
-        let is_deleting = self.state(slot) == Some(State::Deleting);
+        let is_deleting = realm.terms.state == State::Deleting;
         match order {
-            _ if !is_there && self.loads.io[slot].is_gone => reply(Err(Refused::Gone)),
-            _ if !is_there => reply(Err(Refused::Unavailable)),
-            Order::Change(_) if is_deleting => reply(Err(Refused::Deleting)),
-            Order::Change(change) => self.enqueue(slot, Changing { change, reply }, fx),
+            Order::Change(_) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
+            Order::Change(change) => cx.enqueue(realm.index, Changing { change, reply }),
             Order::Delete if !is_deleting => {
                 let change = Change {
                     state: Some(State::Deleting),
                     limits: Vec::new(),
                 };
-                self.enqueue(slot, Changing { change, reply }, fx);
+                cx.enqueue(realm.index, Changing { change, reply });
             }
-            Order::Free if is_deleting => self.free(slot, reply, fx),
-            Order::Free => reply(Err(Refused::Unavailable)),
-            Order::Show | Order::Delete => reply(self.tenant(slot)),
+            Order::Free if is_deleting => self.free(realm, reply, cx),
+            Order::Free => cx.reply(reply, Err(Refused::Unavailable)),
+            Order::Show | Order::Delete => cx.reply(reply, self.tenant(realm, cx)),
         }
     }
 
-    fn tenant(&mut self, slot: RealmIdx) -> Result<Tenant, Refused> {
-        self.count_calls(slot, None);
-        let generation = self.generation(slot);
-        let totals = self.meter(slot).totals(generation);
-        let (realm, totals) = self.realms.get(slot).zip(totals).ok_or(Refused::Unavailable)?;
+    fn tenant(&mut self, realm: &Realm, cx: &Context<'_, Self>) -> Result<Tenant, Refused> {
+        let meter = self.meter(realm.index);
+        meter.count_calls(cx.reads, cx.now.mono_ms, None);
         Ok(Tenant {
-            totals,
-            ..Tenant::of(realm, self.directory.group_count(&realm.id), generation)
+            totals: meter.totals(realm.generation).ok_or(Refused::Unavailable)?,
+            ..Tenant::of(realm, cx.directory.group_count(&realm.id), realm.generation)
         })
     }
 
-    /// Closes the connections that the realm's terms no longer allow. The oldest stay.
-    fn close_excess(&mut self, slot: RealmIdx, fx: &mut dyn Effects) {
-        let Some(realm) = self.realms.get(slot) else {
-            return;
-        };
-        let (kept, refusal) = match (realm.terms.state, realm.terms.connections) {
-            (State::Suspended | State::Deleting, _) => (0, SUSPENDED),
-            (_, Some(limit)) => (limit, too_many_connections(limit)),
-            (_, None) => return,
-        };
-        let mut conns: Vec<ConnId> = realm.connections().collect();
-        conns.sort_unstable_by_key(|conn| (self.sessions.get(*conn).map(|session| session.opened_ms), *conn));
-        for conn in conns
-            .into_iter()
-            .skip(usize::try_from(kept).unwrap_or(usize::MAX))
-        {
-            self.fail(conn, refusal, CloseReason::Evicted, fx);
-        }
-    }
-
     /// Makes a removal's last commit. Doing that here keeps it in order with a new workspace of the same name.
-    fn free(&mut self, slot: RealmIdx, reply: Answered, fx: &mut dyn Effects) {
-        let (id, last_seen) = (self.realms[slot].id.clone(), self.tenant(slot));
-        let batch = removal::last_batch(&id);
-        let request = core::Request::Commit(Partition::main(id), self.generation(slot), batch);
-        self.ask(request, fx, move |weald, answer, fx| {
-            weald.drop_realm(slot, fx);
-            weald.abandon_load(slot, fx);
-            weald.loads.io[slot].unloaded = None;
-            if !matches!(answer, Answer::Commit(Ok(Outcome::Applied))) {
-                return reply(Err(Refused::Unavailable));
-            }
-            weald.forget_removed(slot);
-            reply(last_seen);
+    fn free(&mut self, realm: &Realm, reply: Answered, cx: &mut Context<'_, Self>) {
+        let (last_seen, batch) = (self.tenant(realm, cx), removal::last_batch(&realm.id));
+        let request = core::Request::Commit(Partition::main(realm.id.clone()), realm.generation, batch);
+        let realm = realm.index;
+        cx.ask(request, move |_, answer, cx| {
+            let is_applied = matches!(answer, Answer::Commit(Ok(Outcome::Applied)));
+            cx.tell(Notice::Freed { realm, is_applied });
+            cx.reply(
+                reply,
+                if is_applied {
+                    last_seen
+                } else {
+                    Err(Refused::Unavailable)
+                },
+            );
         });
-    }
-
-    /// Forgets all that this node knows of a workspace that no longer exists.
-    pub(in crate::weald) fn forget_removed(&mut self, slot: RealmIdx) {
-        *self.meter(slot) = Meter::default();
-        self.groups.forget(&self.directory.removed(&self.realms[slot].id));
     }
 }
 
@@ -183,15 +114,14 @@ struct Changing {
 }
 
 impl Operation for Changing {
+    type Part = Tenants;
+
     fn requester(&self) -> Requester {
         Requester::Background
     }
 
-    fn decide(self: Box<Self>, weald: &mut Weald, slot: RealmIdx, fx: &mut dyn Effects) {
+    fn decide(self: Box<Self>, _: &mut Tenants, realm: &mut Realm, cx: &mut Context<'_, Tenants>) {
         let Self { change, reply } = *self;
-        let Some(realm) = weald.realms.get(slot) else {
-            return;
-        };
         let mut terms = realm.terms;
         terms.state = change.state.unwrap_or(terms.state);
         let quota = terms.set_limits(&change.limits);
@@ -202,25 +132,24 @@ impl Operation for Changing {
         };
         batch.writes.push(terms.record());
         batch.writes.extend(quota.clone());
-        weald.commit(
-            slot,
+        cx.commit(
+            realm.index,
             Commit::new(Requester::Background, batch),
-            fx,
-            move |weald, fx| {
-                if let Some(realm) = weald.realms.get_mut(slot) {
-                    realm.terms = terms;
-                    realm.ledger.committed(quota.as_slice());
-                }
-                weald.close_excess(slot, fx);
-                let tenant = weald.tenant(slot);
-                if is_deleting {
-                    weald.meter(slot).is_closed = true;
-                    // It is loaded again, without its contents, once its last write has ended.
-                    weald.drop_realm(slot, fx);
-                } else {
-                    weald.unload_if_visited(slot, fx);
-                }
-                reply(tenant);
+            move |_, realm, cx| {
+                realm.terms = terms;
+                realm.ledger.committed(quota.as_slice());
+                cx.tell(Notice::TermsChanged(realm.index));
+                cx.afterwards(realm.index, move |tenants, realm, cx| {
+                    let tenant = tenants.tenant(realm, cx);
+                    if is_deleting {
+                        tenants.meter(realm.index).is_closed = true;
+                        // It is loaded again, without its contents, once its last write has ended.
+                        cx.tell(Notice::Drop(realm.index));
+                    } else {
+                        cx.tell(Notice::UnloadIfVisited(realm.index));
+                    }
+                    cx.reply(reply, tenant);
+                });
             },
         );
     }

@@ -1,0 +1,169 @@
+//! The requests that one node makes of another, and their replies. Fields and variants keep their numbers in all releases.
+
+use super::origin::{ControlResponse, ResponseBody};
+use crate::core::codec;
+use crate::weald::limits::GROUPS_PER_CONNECTION;
+use crate::weald::realm::meter::Totals;
+use crate::weald::realm::sweep::Depth;
+use bytes::Bytes;
+use drover_wire::id::GroupId;
+use drover_wire::weald::error::{Code, Detail, Refusal};
+use minicbor::bytes::{ByteArray, ByteSlice};
+use minicbor::{Decode, Encode};
+
+/// The longest call or reply, in bytes. The largest are a JOIN's body, which is one client message, and its bundles.
+pub(crate) const CALL_BYTES_MAX: usize = 8 << 20;
+
+/// The longest realm id or source address that another node may name, in bytes.
+pub(crate) const NAME_BYTES_MAX: usize = 1024;
+
+/// A request to another node.
+#[derive(Debug, Encode, Decode)]
+pub(crate) enum Call<'a> {
+    /// Whether the realm admits the device. Answered by `VerdictReply`.
+    #[n(0)]
+    Admission {
+        #[b(0)]
+        realm: &'a str,
+        #[n(1)]
+        device: ByteArray<32>,
+    },
+    /// `Request::Join`. This and the next two are answered by `ControlReply`.
+    #[n(1)]
+    Join {
+        #[b(0)]
+        realm: &'a str,
+        #[b(1)]
+        source: &'a str,
+        #[b(2)]
+        body: &'a ByteSlice,
+    },
+    /// `Request::Query`.
+    #[n(2)]
+    Query {
+        #[b(0)]
+        realm: &'a str,
+    },
+    /// `Request::Publish`, with the groups' ids back to back.
+    #[n(3)]
+    Publish {
+        #[b(0)]
+        realm: &'a str,
+        #[b(1)]
+        body: &'a ByteSlice,
+        #[b(2)]
+        groups: &'a ByteSlice,
+    },
+    /// Which of the node's workspaces the device is founding. Answered by `FoundingReply`.
+    #[n(4)]
+    Founding {
+        #[n(0)]
+        device: ByteArray<32>,
+    },
+    /// The former owner has committed a record after it stopped the realm, so the absent devices are still to be woken.
+    #[n(5)]
+    Wake {
+        #[b(0)]
+        realm: &'a str,
+        /// `Category::bit`.
+        #[n(1)]
+        category: u8,
+    },
+    /// What the former owner had counted and not saved when it stopped the realm.
+    #[n(6)]
+    Used {
+        #[b(0)]
+        realm: &'a str,
+        #[n(1)]
+        totals: Totals,
+    },
+    /// The leader of a collector pass has the realm swept. Answered by its progress.
+    #[n(16)]
+    Sweep {
+        #[b(0)]
+        realm: &'a str,
+        #[n(1)]
+        depth: Depth,
+    },
+    /// The leader begins a listing pass. Answered by whether the restore marker was set.
+    #[n(17)]
+    SpendRestoreMarker,
+    /// The leader has ended a pass.
+    #[n(18)]
+    PassEnded,
+}
+
+/// The ids of the groups that a connection has named, back to back.
+pub(crate) fn encode_groups(groups: &[GroupId]) -> Vec<u8> {
+    groups.iter().flat_map(|group| group.0).collect()
+}
+
+pub(crate) fn decode_groups(bytes: &[u8]) -> Option<Box<[GroupId]>> {
+    let ids = bytes.chunks(GroupId::LEN);
+    (ids.len() <= GROUPS_PER_CONNECTION).then(|| ids.map(GroupId::from_slice).collect())?
+}
+
+/// A [`ControlResponse`].
+#[derive(Encode, Decode)]
+enum ControlReply<'a> {
+    #[n(0)]
+    Join(#[b(0)] &'a ByteSlice),
+    #[n(1)]
+    Access(#[b(0)] &'a ByteSlice),
+    /// The refusals of JOIN and ACCESS have no other details than these two.
+    #[n(2)]
+    Refused {
+        #[b(0)]
+        class: &'a str,
+        #[b(1)]
+        code: &'a str,
+        #[n(2)]
+        retry_after_s: u32,
+        #[n(3)]
+        number: Option<u64>,
+        #[n(4)]
+        hash: Option<ByteArray<32>>,
+    },
+}
+
+pub(crate) fn encode_response(response: &ControlResponse) -> Bytes {
+    codec::encode(&match response {
+        Ok(ResponseBody::Join(body)) => ControlReply::Join(body[..].into()),
+        Ok(ResponseBody::Access(body)) => ControlReply::Access(body[..].into()),
+        Err(refusal) => {
+            let (number, hash) = match refusal.detail {
+                Detail::Number(number) => (Some(number), None),
+                Detail::Hash(hash) => (None, Some(hash.into())),
+                _ => (None, None),
+            };
+            ControlReply::Refused {
+                class: refusal.code.class().as_str(),
+                code: refusal.code.as_str(),
+                retry_after_s: refusal.retry_after_s,
+                number,
+                hash,
+            }
+        }
+    })
+}
+
+pub(crate) fn decode_response(reply: &[u8]) -> Option<ControlResponse> {
+    Some(match codec::decode(reply, CALL_BYTES_MAX)? {
+        ControlReply::Join(body) => Ok(ResponseBody::Join(body.to_vec())),
+        ControlReply::Access(body) => Ok(ResponseBody::Access(body.to_vec())),
+        ControlReply::Refused {
+            class,
+            code,
+            retry_after_s,
+            number,
+            hash,
+        } => {
+            let hash = hash.map(|hash| Detail::Hash(*hash));
+            Err(Refusal {
+                code: Code::lookup(class.as_bytes(), code.as_bytes())?,
+                retry_after_s,
+                detail: number.map(Detail::Number).or(hash).unwrap_or_default(),
+            })
+        }
+    })
+}

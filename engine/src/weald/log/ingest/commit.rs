@@ -1,0 +1,226 @@
+//! Submits the open batch with the turn's deletions, and applies or rolls back each realm's part
+//! (docs/architecture.md).
+//!
+//! Each realm's part succeeds or fails on its own. After a success, its records are delivered to subscribers, absent
+//! devices are woken, and the writers are acknowledged. After a failure, the realm's records in this batch and in the
+//! open one are undone, and their writers get `retry/backpressure`. If the outcome is unknown, the realm is also dropped
+//! from memory, to be reloaded.
+
+use super::{Batch, charge};
+use crate::core::Request;
+use crate::core::effects::Effects;
+use crate::core::wake::Category;
+use crate::weald::context::env::Env;
+use crate::weald::ids::RealmIdx;
+use crate::weald::log::parts::Parts;
+use crate::weald::log::{Log, Pending};
+use crate::weald::realm::group::Loaded;
+use crate::weald::realm::loads::Loads;
+use crate::weald::realm::tables::RealmTable;
+use drover_storage::StoreError;
+use drover_storage::stream::{Append, Kind, Stream};
+
+/// How a batch has ended.
+#[derive(Default)]
+pub(crate) struct BatchEnd {
+    /// What is durable now.
+    pub(crate) committed: Option<Batch>,
+    /// What has failed, of this batch and of the open one.
+    pub(crate) lost: Vec<Batch>,
+    /// Realms whose outcome is unknown, and which must be dropped.
+    pub(crate) unknown: Vec<RealmIdx>,
+    /// Whether the deletions that have failed are to be submitted again, alone.
+    pub(crate) retries_deletions: bool,
+}
+
+impl Log {
+    /// Submits the open batch to the store, unless one is in flight.
+    pub(crate) fn submit_batch<W>(
+        &mut self,
+        realms: &mut RealmTable<W>,
+        loads: &Loads,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        if self.ingest.in_flight().is_some() || (self.ingest.open.is_empty() && self.drops.is_idle()) {
+            return;
+        }
+        let mut batch = std::mem::take(&mut self.ingest.open);
+        let mut request = Parts::default();
+        for &group_idx in &batch.groups {
+            let group = &mut self.groups[group_idx];
+            let run = group.run.seal(group_idx);
+            let stream = Stream {
+                kind: Kind::ENVELOPES,
+                key: group.id.0,
+            };
+            let part = request.of(group.realm, &realms[group.realm].id, loads);
+            part.appends.extend(run.items.iter().map(|item| Append {
+                stream,
+                seq: item.seq,
+                id: item.id,
+                bytes: run.bytes.slice(item.envelope as usize..item.end as usize),
+                budget_bytes: item.ct_bytes,
+            }));
+            batch.runs.push(run);
+        }
+        for handshake in &batch.handshakes {
+            let group = &self.groups[handshake.group];
+            let part = request.of(group.realm, &realms[group.realm].id, loads);
+            part.appends.push(Append {
+                stream: Stream {
+                    kind: Kind::HANDSHAKES,
+                    key: group.id.0,
+                },
+                seq: handshake.seq,
+                id: handshake.id,
+                bytes: handshake.message.clone(),
+                budget_bytes: handshake.message.len() as u32,
+            });
+        }
+        batch.parts = self.add_deletions(&mut request, realms, loads, env);
+        for part in &batch.parts {
+            charge(&mut batch.usage, part.realm, 0);
+        }
+        for &(realm_idx, _) in &batch.usage {
+            // The realm's total in memory includes this batch and nothing newer.
+            let total = realms.get_mut(realm_idx).map_or(0, |r| r.log_bytes);
+            request.of(realm_idx, &realms[realm_idx].id, loads).usage = Some(total);
+        }
+        batch.realms = request.realms;
+        self.ingest.open = batch;
+        self.ingest.submit();
+        self.tickets
+            .ask(Pending::Batch, Request::Append(request.parts), fx);
+    }
+
+    /// Ends the batch in flight, if there is one. The store has answered it with one outcome for each realm.
+    pub(crate) fn end_batch(&mut self, outcomes: &[Result<(), StoreError>], env: &Env) -> Option<BatchEnd> {
+        let mut batch = self.ingest.finish()?;
+        let Some(error) = outcomes.iter().find_map(|outcome| outcome.err()) else {
+            return Some(BatchEnd {
+                committed: Some(batch),
+                ..BatchEnd::default()
+            });
+        };
+        env.metrics.commits_failed.add(1);
+        // Throttled: every batch fails while the disk is full.
+        if let Some(suppressed) = self.failures.due(env.now.mono_ms) {
+            tracing::warn!(%error, suppressed, "a commit failed");
+        }
+        let (mut failed, mut unknown) = (Vec::new(), Vec::new());
+        // A single outcome stands for all parts.
+        for (&realm, outcome) in batch.realms.iter().zip(outcomes.iter().cycle()) {
+            if let Err(error) = outcome {
+                failed.push(realm);
+                unknown.extend((*error != StoreError::NotCommitted).then_some(realm));
+            }
+        }
+        // On a full disk, deletions fail together with the appends in their batch, so they are retried alone.
+        let has_appends = !(batch.runs.is_empty() && batch.handshakes.is_empty());
+        let retries_deletions = unknown.is_empty() && has_appends && !batch.parts.is_empty() && !env.draining;
+        // The open batch may hold duplicates of what has failed, so it fails too.
+        let (lost, committed) = if failed.len() == batch.realms.len() {
+            ([batch, self.ingest.skip()], None)
+        } else {
+            let lost = [&mut batch, &mut self.ingest.open].map(|b| b.split_off(&self.groups, &failed));
+            (lost, Some(batch))
+        };
+        Some(BatchEnd {
+            committed,
+            lost: lost.into(),
+            unknown,
+            retries_deletions,
+        })
+    }
+
+    /// Marks a committed batch's records as durable in their indexes, and returns how many there are.
+    pub(crate) fn mark_durable(&mut self, batch: &Batch, env: &Env) -> usize {
+        env.metrics.commits.add(1);
+        let count: usize = batch.runs.iter().map(|r| r.items.len()).sum();
+        env.metrics.envelopes_accepted.add(count as u64);
+        for handshake in &batch.handshakes {
+            if let Loaded::Warm(index) = &mut self.groups[handshake.group].handshakes {
+                index.committed(1);
+            } else {
+                self.broken_group(handshake.group, "a commit found no index");
+            }
+        }
+        for run in &batch.runs {
+            if let Loaded::Warm(index) = &mut self.groups[run.group].envelopes {
+                index.committed(run.items.len());
+            } else {
+                self.broken_group(run.group, "a commit found no index");
+            }
+        }
+        count + batch.handshakes.len()
+    }
+
+    /// The realms whose absent devices a committed batch wakes, once for each category.
+    pub(crate) fn wakes_after(&self, batch: &Batch, env: &Env) -> Vec<(RealmIdx, Category)> {
+        if env.config.push.is_none() {
+            return Vec::new();
+        }
+        let handshakes = batch.handshakes.iter().map(|h| (h.group, Category::Handshake));
+        let messages = batch.runs.iter().map(|r| (r.group, Category::Message));
+        let mut events: Vec<(RealmIdx, Category)> = handshakes
+            .chain(messages)
+            .map(|(group, category)| (self.groups[group].realm, category))
+            .chain(batch.orphaned_wakes.iter().copied())
+            .collect();
+        events.sort_unstable();
+        events.dedup();
+        events
+    }
+
+    /// Undoes a failed batch in memory. The caller fails the replies that have waited for it.
+    pub(crate) fn roll_back<W>(
+        &mut self,
+        batch: &Batch,
+        realms: &mut RealmTable<W>,
+        retries_deletions: bool,
+        env: &Env,
+    ) {
+        for &(realm_idx, bytes) in &batch.usage {
+            if let Some(realm) = realms.get_mut(realm_idx) {
+                realm.log_bytes -= bytes;
+            }
+            env.metrics.log_bytes.sub(bytes);
+        }
+        for part in &batch.parts {
+            if let Some(realm) = realms.get_mut(part.realm) {
+                realm.log_bytes += part.bytes;
+            }
+            env.metrics.log_bytes.add(part.bytes);
+        }
+        for group_idx in batch
+            .groups
+            .iter()
+            .copied()
+            .chain(batch.handshakes.iter().map(|h| h.group))
+        {
+            let group = &mut self.groups[group_idx];
+            let unsealed = std::mem::take(&mut group.run);
+            for item in unsealed.items.iter().chain(
+                batch
+                    .runs
+                    .iter()
+                    .filter(|r| r.group == group_idx)
+                    .flat_map(|r| r.items.iter()),
+            ) {
+                group.backlog.roll_back(item.seq);
+            }
+            for loaded in [&mut group.envelopes, &mut group.handshakes] {
+                if let Loaded::Warm(index) = loaded {
+                    index.roll_back();
+                }
+            }
+        }
+        for part in &batch.parts {
+            match retries_deletions {
+                true => self.drops.requeue_part(part),
+                false => self.part_failed(part.group),
+            }
+        }
+    }
+}

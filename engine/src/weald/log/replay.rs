@@ -1,0 +1,443 @@
+//! SUB (docs/protocol/session.md). Sends SUB_ACK with the head (or the client's cursor, if that is higher), every
+//! handshake from zero, a bounded backfill, and whatever was committed meanwhile. Only then does the subscriber get the
+//! group's live frames.
+//!
+//! The *head* is the group's highest sequence number. The *backfill* is the envelopes from the client's cursor on, as
+//! many as fit in one batch (at most 255, and about 7 MiB); the client fetches the rest with RECON. Handshakes are never
+//! skipped, so the replay waits for room for them. If there is no room for what was committed meanwhile, the subscriber
+//! is *downgraded*: it is told to reconcile. A failed read ends the replay with `retry/backpressure`, but the
+//! subscription stays. The connection's next frame waits until the replay ends.
+
+use super::{Log, Pending};
+use crate::core::Request;
+use crate::core::effects::Effects;
+use crate::core::outbox::{COST_MAX, Room, cost};
+use crate::core::streams::Lane;
+use crate::weald::connection::{Member, Phase, Replay, Session, Waiting};
+use crate::weald::context::env::Env;
+use crate::weald::ids::GroupIdx;
+use crate::weald::limits::{BACKFILL_COST, BACKFILL_FRAMES, BACKFILL_RESERVE};
+use crate::weald::message;
+use crate::weald::realm::group::{Group, Subscriber};
+use drover_storage::StoreError;
+use drover_storage::log::Record;
+use drover_storage::stream::{Kind, Stream};
+use drover_wire::weald::frame::Frame;
+use std::collections::VecDeque;
+
+/// Handshakes read at once.
+const PAGE_RECORDS: usize = 256;
+/// Bytes of handshakes read at once, so that a replay to a slow reader holds little.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The frames and bytes of an outbox that one batch of PUSHes may use.
+pub(crate) fn batch_room(room: Room) -> (usize, usize) {
+    let queued = COST_MAX - room.cost;
+    let frames = room.messages.saturating_sub(1).min(BACKFILL_FRAMES);
+    let bytes = COST_MAX
+        .saturating_sub(queued)
+        .saturating_sub(BACKFILL_RESERVE)
+        .min(BACKFILL_COST);
+    (frames, bytes)
+}
+
+/// How many of these records fit in a batch. If there is any room, the first one counts whatever its size.
+pub(crate) fn batch_len<'a>(records: impl Iterator<Item = &'a Record>, room: Room) -> usize {
+    let (frames, bytes) = batch_room(room);
+    if bytes == 0 {
+        return 0;
+    }
+    let mut total = 0;
+    records
+        .take(frames)
+        .enumerate()
+        .take_while(|(i, record)| {
+            total += cost(record.bytes.len());
+            *i == 0 || total <= bytes
+        })
+        .count()
+}
+
+impl Group {
+    pub(crate) fn head(&self) -> u64 {
+        self.envelopes.head().unwrap_or(0)
+    }
+
+    fn handshake_count(&self) -> u64 {
+        self.handshakes.head().map_or(0, |last| last + 1)
+    }
+}
+
+/// How far a replay has come.
+pub(crate) enum Replayed {
+    /// It waits for the store, for memory or for room.
+    Waiting,
+    /// It has begun to wait for room, so the stall timeout starts.
+    Stalled,
+    /// It is over: the caller calls [`Log::end_replay`].
+    Ended { group: GroupIdx, needs_recon: bool },
+    /// As `Ended`, after the client has been told `retry/backpressure`.
+    Failed(GroupIdx),
+}
+
+impl Log {
+    /// Subscribes to a group whose heads are in memory, and prepares the replay.
+    pub(crate) fn subscribe(
+        &mut self,
+        member: &mut Member<'_>,
+        group_idx: GroupIdx,
+        from_seq: u64,
+        no_backfill: bool,
+    ) {
+        let (head, map, version) = (
+            self.groups[group_idx].head(),
+            member.session.map,
+            member.session.version,
+        );
+        member.session.waiting = Waiting::Replay(Box::new(Replay {
+            group: group_idx,
+            next_handshake: 0,
+            phase: if no_backfill {
+                Phase::CatchUp { above: head }
+            } else {
+                Phase::Handshakes { from_seq, head }
+            },
+            read: VecDeque::new(),
+            reading: None,
+            page_bytes: None,
+            allowance: None,
+        }));
+        if !member.session.subscribed.contains(&group_idx) {
+            member.session.subscribed.push(group_idx);
+        }
+        let place = &mut self.groups[group_idx];
+        match place.subscriber(member.conn) {
+            Some(subscriber) => {
+                subscriber.replaying = true;
+                subscriber.needs_recon = false; // this SUB_ACK replaces a pending downgrade notice
+            }
+            None => place.subscribers.push(Subscriber {
+                conn: member.conn,
+                replaying: true,
+                needs_recon: false,
+                held: false,
+                map,
+                version,
+            }),
+        }
+    }
+
+    /// Sends what fits and requests the next page. Called when the replay begins, a page was read, or the outbox has
+    /// room.
+    pub(crate) fn advance_replay(
+        &mut self,
+        member: &mut Member<'_>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) -> Replayed {
+        loop {
+            let now_ms = env.now.mono_ms;
+            if !member.session.replies.is_empty() {
+                return Replayed::Waiting; // the SUB_ACK itself waits for room; flushing it comes back here
+            }
+            let Waiting::Replay(replay) = &mut member.session.waiting else {
+                return Replayed::Waiting;
+            };
+            if replay.reading.is_some() {
+                return Replayed::Waiting;
+            }
+            let (group_idx, phase, next_handshake) = (replay.group, replay.phase, replay.next_handshake);
+            if env.is_lease_overdue() {
+                return Replayed::Failed(group_idx);
+            }
+            if let Some(record) = replay.read.front().cloned() {
+                let (group, seq) = (self.groups[group_idx].id, record.seq);
+                let out = message::frame(&Frame::Handshake {
+                    group,
+                    seq,
+                    message: &record.bytes,
+                });
+                let room = fx.room_on(member.conn, group_idx.stream_number());
+                let fits = room.messages > 0
+                    && room.cost >= out.cost as usize
+                    && fx.send_on(member.conn, group_idx.stream_number(), Lane::Essential, out);
+                if !fits {
+                    fx.watch_room(member.conn);
+                    // The stall timeout starts anew for each frame.
+                    if member.session.stalled_ms.is_none() {
+                        member.session.stalled_ms = Some(now_ms);
+                        return Replayed::Stalled;
+                    }
+                    return Replayed::Waiting;
+                }
+                member.session.stalled_ms = None;
+                let Waiting::Replay(replay) = &mut member.session.waiting else {
+                    return Replayed::Waiting;
+                };
+                replay.read.pop_front();
+                replay.next_handshake = seq + 1;
+                member.meter.sent(record.bytes.len());
+                continue;
+            }
+            if next_handshake < self.groups[group_idx].handshake_count() {
+                self.read_for_replay(
+                    member,
+                    Kind::HANDSHAKES,
+                    next_handshake,
+                    (PAGE_RECORDS, PAGE_BYTES),
+                    fx,
+                );
+                return Replayed::Waiting;
+            }
+            let above = match phase {
+                Phase::Handshakes { from_seq, head } | Phase::Backfill { from_seq, head } => {
+                    match from_seq.max(1) <= head {
+                        true => {
+                            member.session.set_phase(Phase::Backfill { from_seq, head });
+                            if self.read_envelopes(member, group_idx, from_seq, fx) {
+                                return Replayed::Waiting;
+                            }
+                            member.session.set_phase(Phase::CatchUp { above: head });
+                        }
+                        // The cursor limits only the backfill; everything committed after the SUB is sent.
+                        false => member.session.set_phase(Phase::CatchUp { above: head }),
+                    }
+                    continue;
+                }
+                Phase::CatchUp { above } => above,
+            };
+            if self.groups[group_idx].head() <= above {
+                return Replayed::Ended {
+                    group: group_idx,
+                    needs_recon: false,
+                };
+            }
+            if !self.read_envelopes(member, group_idx, above + 1, fx) {
+                return Replayed::Ended {
+                    group: group_idx,
+                    needs_recon: true,
+                }; // no room to catch up, so downgrade
+            }
+            return Replayed::Waiting;
+        }
+    }
+
+    /// Asks for one batch of envelopes; `false` if there is no room for any.
+    fn read_envelopes(
+        &mut self,
+        member: &mut Member<'_>,
+        group_idx: GroupIdx,
+        from: u64,
+        fx: &mut dyn Effects,
+    ) -> bool {
+        let room = fx.room_on(member.conn, group_idx.stream_number());
+        let (frames, bytes) = batch_room(room);
+        if frames == 0 || bytes == 0 {
+            return false;
+        }
+        // The SUB_ACK and the handshakes are still queued, but normally written by the time that the store answers.
+        let frames = if room.is_half() { BACKFILL_FRAMES } else { frames };
+        self.read_for_replay(member, Kind::ENVELOPES, from, (frames, bytes), fx);
+        true
+    }
+
+    /// Reads as much of a batch as there is memory for. If there is none, the replay resumes when its queue is written.
+    fn read_for_replay(
+        &mut self,
+        member: &mut Member<'_>,
+        kind: Kind,
+        from: u64,
+        (records_max, bytes): (usize, usize),
+        fx: &mut dyn Effects,
+    ) {
+        let Some(replay) = member.session.replay() else {
+            return;
+        };
+        let bytes_max = fx.reserve(member.conn, bytes);
+        if bytes_max == 0 {
+            return fx.watch_written(member.conn);
+        }
+        replay.reading = Some(kind);
+        replay.page_bytes = (bytes_max < bytes).then_some(bytes_max);
+        let group_idx = replay.group;
+        let stream = Stream {
+            kind,
+            key: self.groups[group_idx].id.0,
+        };
+        self.tickets.ask(
+            Pending::Replay { conn: member.conn },
+            Request::Read {
+                stream,
+                from,
+                records_max,
+                bytes_max,
+            },
+            fx,
+        );
+    }
+
+    pub(crate) fn replay_read(
+        &mut self,
+        member: &mut Member<'_>,
+        result: Result<Vec<Record>, StoreError>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) -> Replayed {
+        let Waiting::Replay(replay) = &mut member.session.waiting else {
+            return Replayed::Waiting;
+        };
+        let kind = replay.reading.take();
+        let (page_bytes, allowance) = (replay.page_bytes, replay.allowance);
+        fx.reserve(member.conn, 0);
+        let (group_idx, phase) = (replay.group, replay.phase);
+        let Ok(mut records) = result else {
+            // The subscription stays live; the client reconciles or asks again.
+            return Replayed::Failed(group_idx);
+        };
+        // A read can return records whose commit is not acknowledged yet. Those are delivered after it is.
+        match kind {
+            Some(Kind::HANDSHAKES) => {
+                records.retain(|record| record.seq < self.groups[group_idx].handshake_count())
+            }
+            _ => records.retain(|record| record.seq <= self.groups[group_idx].head()),
+        }
+        let above = match phase {
+            _ if kind == Some(Kind::HANDSHAKES) => {
+                if records.is_empty() {
+                    // The store lacks handshakes that it acknowledged. Report an error instead of skipping them.
+                    return Replayed::Failed(group_idx);
+                }
+                if let Waiting::Replay(replay) = &mut member.session.waiting {
+                    replay.read.extend(records);
+                }
+                return self.advance_replay(member, env, fx);
+            }
+            Phase::Backfill { head, .. } => head,
+            Phase::CatchUp { above } => above,
+            Phase::Handshakes { .. } => return Replayed::Waiting,
+        };
+        let mut room = fx.room_on(member.conn, group_idx.stream_number());
+        if let (Phase::Backfill { .. }, Some(left)) = (phase, allowance) {
+            room = Room {
+                messages: room.messages.min(left.messages),
+                cost: room.cost.min(left.cost),
+            };
+            // Only the first record of the whole backfill may exceed its bound.
+            if records
+                .first()
+                .is_some_and(|first| cost(first.bytes.len()) > batch_room(room).1)
+            {
+                room = Room::NONE;
+            }
+        }
+        let fits = batch_len(records.iter(), room);
+        let sent = &records[..fits];
+        if let (Some(first), Some(last)) = (sent.first(), sent.last()) {
+            let map = member.session.map;
+            let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), map);
+            if fx.send_on(
+                member.conn,
+                group_idx.stream_number(),
+                Lane::Replay,
+                env.metrics.check_sizes(out),
+            ) {
+                self.was_sent(member, group_idx, first.seq, last.seq, env);
+                member
+                    .meter
+                    .sent(sent.iter().map(|record| record.bytes.len()).sum());
+            }
+        }
+        let last = sent.last().map(|r| r.seq);
+        let bytes: usize = sent.iter().map(|record| record.bytes.len()).sum();
+        let is_full_page = page_bytes.is_some_and(|page| bytes >= page);
+        match phase {
+            Phase::Backfill { head, .. } if is_full_page && last < Some(head) => {
+                if let (Some(replay), Some(last)) = (member.session.replay(), last) {
+                    let left = allowance.unwrap_or(room);
+                    replay.allowance = Some(Room {
+                        messages: left.messages - fits,
+                        cost: left.cost.saturating_sub(bytes + fits * cost(0)),
+                    });
+                    replay.phase = Phase::Backfill {
+                        from_seq: last + 1,
+                        head,
+                    };
+                }
+            }
+            // The client can detect a truncated backfill from the head in SUB_ACK. Envelopes above that head are never
+            // skipped without a downgrade notice.
+            Phase::Backfill { .. } => member.session.set_phase(Phase::CatchUp {
+                above: above.max(last.unwrap_or(0)),
+            }),
+            Phase::CatchUp { .. } => match last {
+                Some(last) => member.session.set_phase(Phase::CatchUp { above: last }),
+                None => {
+                    return Replayed::Ended {
+                        group: group_idx,
+                        needs_recon: true,
+                    };
+                }
+            },
+            Phase::Handshakes { .. } => {}
+        }
+        self.advance_replay(member, env, fx)
+    }
+
+    /// Removes envelopes that were sent to a subscriber from their writers' backlog.
+    pub(crate) fn was_sent(
+        &mut self,
+        member: &mut Member<'_>,
+        group_idx: GroupIdx,
+        from: u64,
+        to: u64,
+        env: &Env,
+    ) {
+        if env.config.group_backlog_bytes.is_some() {
+            let reader = Some(member.session.device_idx);
+            self.groups[group_idx].backlog.sent(from, to, reader);
+        }
+    }
+
+    /// Ends the replay and switches the subscriber to live delivery.
+    pub(crate) fn end_replay(
+        &mut self,
+        member: &mut Member<'_>,
+        group_idx: GroupIdx,
+        needs_recon: bool,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        if let Some(subscriber) = self.groups[group_idx].subscriber(member.conn) {
+            subscriber.replaying = false;
+            if needs_recon && !subscriber.needs_recon {
+                subscriber.needs_recon = true;
+                env.metrics.subscriber_downgrades.add(1);
+            }
+        }
+        member.session.waiting = Waiting::No;
+        member.session.stalled_ms = None;
+        note_outbox_filled(member, group_idx, env, fx);
+    }
+}
+
+impl Session {
+    fn replay(&mut self) -> Option<&mut Replay> {
+        match &mut self.waiting {
+            Waiting::Replay(replay) => Some(replay),
+            _ => None,
+        }
+    }
+
+    fn set_phase(&mut self, phase: Phase) {
+        if let Some(replay) = self.replay() {
+            replay.phase = phase;
+        }
+    }
+}
+
+/// Records the time if a replay or RECON answer has left less than a quarter of the outbox free (see `hold_live`).
+pub(super) fn note_outbox_filled(member: &mut Member<'_>, group: GroupIdx, env: &Env, fx: &mut dyn Effects) {
+    if !fx.room_on(member.conn, group.stream_number()).is_quarter() {
+        member.session.filled_ms = Some(env.now.mono_ms);
+    }
+}

@@ -1,0 +1,301 @@
+//! Operator functions for media: quota overrides, the restore marker, and lookups for finding orphaned objects.
+//!
+//! After a restore, the object store may hold objects that the restored records do not know. The *restore marker* is a
+//! stored count of the collector's listing passes that must leave such objects alone; each listing pass uses up one.
+
+use super::SetQuota;
+use super::task::{Notice, Objects};
+use crate::core::{Answer, Request};
+use crate::weald::context::operation::{Commit, Requester};
+use crate::weald::context::{Context, Operation, Part, Reply};
+use crate::weald::realm::bootstrap::realm_key;
+use crate::weald::realm::ledger::{OBJECT, Object, Upload, Usage};
+use crate::weald::realm::names::DELETING;
+use crate::weald::realm::retention::{Retention, chains_partition, manifest_key};
+use crate::weald::realm::{GENERATION, Realm, records};
+use bytes::Bytes;
+use drover_storage::blob::ObjectName;
+use drover_storage::control::{
+    Check, ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome, Write,
+};
+use drover_storage::{Partition, RealmId, Store, StoreError, wait};
+use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::retention::Manifest;
+
+/// Listing passes that the restore marker suppresses by default.
+pub const RESTORE_MARKER_PASSES: u64 = 4;
+const MARKER: &[u8] = b"restore-marker";
+/// Limits of [`References::some_claimed`]: objects (approximate), workspaces, and bytes of records read per workspace.
+const SAMPLE_OBJECTS: usize = 32;
+const SAMPLE_WORKSPACES: usize = 1000;
+const SAMPLE_BYTES: usize = 1024;
+/// Bytes of records that [`References::internal_claimed`] reads at once in a workspace that has many.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// The realm that holds the restore marker. In a cluster only its owner may write it.
+pub fn restore_marker_realm() -> RealmId {
+    RealmId("collector".into())
+}
+
+fn marker_partition() -> Partition {
+    Partition::main(restore_marker_realm())
+}
+
+fn marker(passes: u64) -> ControlBatch {
+    batch(match passes {
+        0 => records::remove(MARKER.to_vec()),
+        _ => records::put(MARKER.to_vec(), &passes),
+    })
+}
+
+fn batch(write: Write) -> ControlBatch {
+    ControlBatch {
+        writes: vec![write],
+        ..ControlBatch::default()
+    }
+}
+
+/// Keeps the next `passes` listing passes from deleting objects without a record; 0 clears the marker. Blocks.
+/// For a store that no relay has open: a running one takes [`Mail::restore_marker`](crate::core::Mail::restore_marker).
+///
+/// # Errors
+/// Those of the store.
+pub fn set_restore_marker(store: &dyn Store, passes: u64) -> Result<(), StoreError> {
+    wait(|done| store.commit(marker_partition(), GENERATION, marker(passes), done)).map(drop)
+}
+
+impl Operation for SetQuota {
+    type Part = Objects;
+
+    fn requester(&self) -> Requester {
+        Requester::Background
+    }
+
+    fn decide(self: Box<Self>, _: &mut Objects, realm: &mut Realm, cx: &mut Context<'_, Objects>) {
+        let Self { record, reply } = *self;
+        cx.commit(
+            realm.index,
+            Commit::writes(Requester::Background, vec![record.clone()]),
+            move |_, realm, cx| {
+                realm.ledger.committed(&[record]);
+                cx.reply(reply, realm.ledger.usage);
+            },
+        );
+    }
+}
+
+pub(crate) fn set_quota(realm: RealmId, quota: SetQuota, cx: &mut Context<'_, Objects>) {
+    if !cx.placement.is_shared() || cx.directory.has_realm(&realm) {
+        return store_quota(realm, quota, cx);
+    }
+    let request = Request::Lookup(vec![realm_key(&realm)]);
+    cx.ask(request, move |_, answer, cx| {
+        if let Answer::Lookup(Ok(entries)) = answer {
+            cx.directory.learn(entries.iter().flatten());
+            store_quota(realm, quota, cx);
+        }
+    });
+}
+
+fn store_quota(realm: RealmId, quota: SetQuota, cx: &mut Context<'_, Objects>) {
+    if cx.directory.has_realm(&realm) {
+        return cx.tell(Notice::SetQuota(realm, quota));
+    }
+    // The limit applies once the workspace is minted.
+    let reply = Box::new(|()| (quota.reply)(Usage::default()));
+    commit_unloaded(realm, batch(quota.record), reply, cx);
+}
+
+pub(crate) fn commit_restore_marker(passes: u64, reply: Reply<()>, cx: &mut Context<'_, Objects>) {
+    commit_unloaded(restore_marker_realm(), marker(passes), reply, cx);
+}
+
+/// Commits to a realm that is no workspace, if it is served here. Calls `applied` only on success.
+fn commit_unloaded(realm: RealmId, batch: ControlBatch, applied: Reply<()>, cx: &mut Context<'_, Objects>) {
+    let Some(generation) = cx.serving(&realm) else {
+        return;
+    };
+    let request = Request::Commit(Partition::main(realm), generation, batch);
+    cx.ask(request, move |_, answer, cx| {
+        if matches!(answer, Answer::Commit(Ok(Outcome::Applied))) {
+            cx.reply(applied, ());
+        }
+    });
+}
+
+/// Decrements the restore marker and tells `then` whether it was set. An unreadable marker counts as set. Only
+/// the owner of [`restore_marker_realm`] decrements it.
+pub(crate) fn spend_restore_marker<P: Part>(
+    cx: &mut Context<'_, P>,
+    then: impl FnOnce(&mut P, bool, &mut Context<'_, P>) + Send + 'static,
+) {
+    cx.ask(
+        Request::Get(marker_partition(), MARKER.to_vec()),
+        move |part, answer, cx| {
+            if let Answer::Get(Ok(Some(stored))) = &answer
+                && let Ok(passes) = records::get::<u64>(stored)
+                && !cx.config.read_only
+                && let Some(generation) = cx.serving(&restore_marker_realm())
+            {
+                let mut batch = marker(passes.saturating_sub(1));
+                batch.checks.push(Check::Equals(MARKER.to_vec(), stored.clone()));
+                let request = Request::Commit(marker_partition(), generation, batch);
+                return cx.ask(request, move |part, _, cx| then(part, true, cx));
+            }
+            then(part, !matches!(answer, Answer::Get(Ok(None))), cx);
+        },
+    );
+}
+
+/// The object that a record of this workspace claims, and its length.
+fn claim(realm: &RealmId, (key, value): &(Vec<u8>, Bytes)) -> Option<(ObjectName, u64)> {
+    let [group, hash] = key.strip_prefix(OBJECT)?.as_chunks().0 else {
+        return None;
+    };
+    let object = records::get::<Object>(value).ok()?;
+    object.claimed_ms?;
+    Some((ObjectName::new(realm, group, hash)?, object.bytes))
+}
+
+/// Looks up in a store whether objects are still referenced. Its methods block, and may be used while the relay runs.
+pub struct References<'a>(pub &'a dyn Store);
+
+impl References<'_> {
+    /// Whether `name` has a record or is in its group's latest manifest. `None` if it is not in the relay's naming
+    /// scheme.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn knows(&self, name: &ObjectName) -> Result<Option<bool>, StoreError> {
+        if let Some((id, _)) = name.as_part() {
+            for workspace in self.workspaces()? {
+                if self
+                    .get(Partition::main(workspace.realm), Upload::record_key(id))?
+                    .is_some()
+                {
+                    return Ok(Some(true));
+                }
+            }
+            return Ok(Some(false));
+        }
+        let Some((realm, group, hash)) = name.split() else {
+            return Ok(None);
+        };
+        let Some(realm) = self.realm(realm)? else {
+            return Ok(Some(false));
+        };
+        let (main, group, hash) = (Partition::main(realm), GroupId(group), Hash(hash));
+        if self
+            .get(main.clone(), Object::record_key((group, hash)))?
+            .is_some()
+        {
+            return Ok(Some(true));
+        }
+        let chains = chains_partition(&main.realm);
+        let chain = self.get(main, records::retention_key(&group))?;
+        let chain = chain
+            .map(|record| Retention::from_record(group, &record))
+            .transpose()?;
+        let Some((sequence, _)) = chain.and_then(|chain| chain.manifest) else {
+            return Ok(Some(false));
+        };
+        // A newer manifest may just have replaced this one. The object then counts as referenced.
+        let manifest = self
+            .get(chains, manifest_key(&group, sequence))?
+            .and_then(|bytes| Manifest::decode(&bytes).ok());
+        Ok(Some(
+            manifest.is_none_or(|manifest| manifest.blobs.contains(&hash)),
+        ))
+    }
+
+    /// A sample of the objects that manifests have claimed.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn some_claimed(&self) -> Result<Vec<ObjectName>, StoreError> {
+        let mut names = Vec::new();
+        for workspace in self.workspaces()?.into_iter().take(SAMPLE_WORKSPACES) {
+            let main = Partition::main(workspace.realm.clone());
+            let found = wait(|done| self.0.scan(main, OBJECT.to_vec(), SAMPLE_BYTES, done))?;
+            let claims = found.iter().filter_map(|record| claim(&workspace.realm, record));
+            names.extend(claims.map(|(name, _)| name));
+            if names.len() >= SAMPLE_OBJECTS {
+                break;
+            }
+        }
+        Ok(names)
+    }
+
+    /// The next claimed objects of all workspaces or of one, ascending within each, with their lengths. There are fewer than
+    /// `count` only at the end. Leaves out workspaces that are being deleted.
+    #[doc(hidden)]
+    pub fn internal_claimed(
+        &self,
+        workspace: Option<&RealmId>,
+        after: Option<&ObjectName>,
+        count: usize,
+    ) -> Result<Vec<(ObjectName, u64)>, StoreError> {
+        let mut entries = match workspace {
+            Some(realm) => Vec::from_iter(
+                wait(|done| self.0.lookup(vec![realm_key(realm)], done))?
+                    .pop()
+                    .flatten(),
+            ),
+            None => self.workspaces()?,
+        };
+        entries.retain(|entry| entry.value != DELETING);
+        entries.sort_by_cached_key(|entry| ObjectName::realm_prefix(&entry.realm));
+        let (after, mut claims) = (after.and_then(ObjectName::split), Vec::new());
+        for DirectoryEntry { realm, .. } in entries {
+            let prefix = ObjectName::realm_prefix(&realm);
+            let mut from = match after {
+                Some((last, ..)) if *prefix < *last => continue,
+                Some((last, group, hash)) if prefix == last => [OBJECT, &group, &hash, &[0]].concat(),
+                _ => OBJECT.to_vec(),
+            };
+            let mut bytes_max = SAMPLE_BYTES;
+            loop {
+                let page = wait(|done| self.0.scan(Partition::main(realm.clone()), from, bytes_max, done))?;
+                claims.extend(page.iter().filter_map(|record| claim(&realm, record)));
+                if claims.len() >= count {
+                    return Ok(claims);
+                }
+                let Some((last, _)) = page.last().filter(|(key, _)| key.starts_with(OBJECT)) else {
+                    break;
+                };
+                (from, bytes_max) = ([&last[..], &[0]].concat(), PAGE_BYTES);
+            }
+        }
+        Ok(claims)
+    }
+
+    /// The workspace that an object's name belongs to, whether or not the object has a record.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn realm_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError> {
+        name.split().map_or(Ok(None), |(prefix, ..)| self.realm(prefix))
+    }
+
+    fn workspaces(&self) -> Result<Vec<DirectoryEntry>, StoreError> {
+        wait(|done| self.0.names(Names::Realms, done))
+    }
+
+    /// The inverse of [`ObjectName::realm_prefix`]; `None` if a hashed prefix matches no workspace.
+    fn realm(&self, prefix: &str) -> Result<Option<RealmId>, StoreError> {
+        let Some(hash) = ObjectName::realm_hash(prefix) else {
+            return Ok(Some(RealmId(prefix.into())));
+        };
+        // The directory lists a workspace under the same hash.
+        let key = DirectoryKey {
+            kind: DirectoryKind::Realm,
+            name: hash.to_vec(),
+        };
+        let mut found = wait(|done| self.0.lookup(vec![key], done))?;
+        Ok(found.pop().flatten().map(|entry| entry.realm))
+    }
+
+    fn get(&self, partition: Partition, key: Vec<u8>) -> Result<Option<Bytes>, StoreError> {
+        wait(|done| self.0.get(partition, key, done))
+    }
+}

@@ -1,0 +1,158 @@
+//! Leads a pass in a cluster: lists the workspaces once, and has the owner of each sweep it ([`orders`](crate::weald::objects::collector::orders)).
+//!
+//! The owner of the first slot starts the scheduled passes, and finishes one even if that slot moves meanwhile. A
+//! requested pass is led by the node that was asked.
+
+use super::orders::{Outcome, Progress};
+use super::{Collector, Note};
+use crate::core::{Answer, Destination, Request, codec, shard_of};
+use crate::weald::context::Context;
+use crate::weald::context::call::{CALL_BYTES_MAX, Call};
+use crate::weald::context::env::Env;
+use crate::weald::objects::blob::operator::{restore_marker_realm, spend_restore_marker};
+use crate::weald::realm::collected::Collected;
+use crate::weald::realm::sweep::Depth;
+use drover_storage::RealmId;
+use drover_storage::control::Names;
+
+/// Workspaces that are being swept at once, in the whole cluster.
+const IN_FLIGHT_MAX: usize = 16;
+/// The pauses before each further attempt at the workspaces whose owner was not reached, or lost them in mid-sweep. Together
+/// they outlast a failover with the default lease.
+const PAUSES_MS: [u64; 5] = [0, 1000, 2000, 4000, 8000];
+
+/// The workspaces that a pass has still to sweep.
+pub(super) struct Roster {
+    depth: Depth,
+    unsent: Vec<RealmId>,
+    in_flight: usize,
+    /// For the next round.
+    missed: Vec<RealmId>,
+    rounds: usize,
+    /// Monotonic time of the next round, during a pause.
+    pub(super) resume_ms: Option<u64>,
+}
+
+impl Collector {
+    /// [`spend_restore_marker`], on the node that may write the marker.
+    pub(super) fn spend_restore_marker_at_owner(
+        cx: &mut Context<'_, Self>,
+        then: fn(&mut Self, bool, &mut Context<'_, Self>),
+    ) {
+        let realm = restore_marker_realm();
+        if !cx.is_elsewhere(&realm) {
+            return spend_restore_marker(cx, then);
+        }
+        cx.call_node(
+            Destination::owner(&realm),
+            &Call::SpendRestoreMarker,
+            move |collector, reply, cx| {
+                let was_set = reply.and_then(|reply| codec::decode(&reply, CALL_BYTES_MAX));
+                then(collector, was_set.unwrap_or(true), cx);
+            },
+        );
+    }
+
+    pub(super) fn lead_pass(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
+        cx.ask(Request::Names(Names::Realms), move |collector, answer, cx| {
+            let (Answer::Names(Ok(entries)), Some(pass)) = (answer, &mut collector.pass) else {
+                return collector.end_led_pass(1, cx);
+            };
+            pass.roster = Some(Roster {
+                depth,
+                unsent: entries.into_iter().map(|entry| entry.realm).collect(),
+                in_flight: 0,
+                missed: Vec::new(),
+                rounds: 0,
+                resume_ms: None,
+            });
+            collector.continue_roster(cx);
+        });
+    }
+
+    /// Sends out further workspaces, starts the next round when it is due, or ends the pass.
+    pub(super) fn continue_roster(&mut self, cx: &mut Context<'_, Self>) {
+        let now_ms = cx.now.mono_ms;
+        while let Some(roster) = self.pass.as_mut().and_then(|pass| pass.roster.as_mut()) {
+            roster.resume_ms.take_if(|at_ms| now_ms >= *at_ms);
+            if cx.draining {
+                roster.missed.append(&mut roster.unsent);
+            } else if roster.resume_ms.is_some() || roster.in_flight >= IN_FLIGHT_MAX {
+                return;
+            }
+            if let Some(realm) = roster.unsent.pop() {
+                roster.in_flight += 1;
+                let depth = roster.depth;
+                Self::send_order(realm, depth, cx);
+                continue;
+            }
+            let missed = roster.missed.len();
+            match PAUSES_MS.get(roster.rounds) {
+                _ if roster.in_flight > 0 => return,
+                Some(pause_ms) if missed > 0 && !cx.draining => {
+                    roster.unsent = std::mem::take(&mut roster.missed);
+                    (roster.rounds, roster.resume_ms) = (roster.rounds + 1, Some(now_ms + pause_ms));
+                }
+                _ => return self.end_led_pass(missed as u64, cx),
+            }
+        }
+    }
+
+    fn send_order(realm: RealmId, depth: Depth, cx: &mut Context<'_, Self>) {
+        if !cx.is_elsewhere(&realm) {
+            let shard = shard_of(&realm, cx.config.shards);
+            return cx.post(shard, Note::Order(realm, depth));
+        }
+        let (to, asked) = (Destination::owner(&realm), realm.clone());
+        let call = Call::Sweep {
+            realm: &realm.0,
+            depth,
+        };
+        cx.call_node(to, &call, |collector, reply, cx| {
+            let progress = reply.and_then(|reply| codec::decode(&reply, CALL_BYTES_MAX));
+            collector.order_answered(asked, &progress.unwrap_or(Progress::of(Outcome::Missed)), cx);
+        });
+    }
+
+    pub(crate) fn order_answered(&mut self, realm: RealmId, progress: &Progress, cx: &mut Context<'_, Self>) {
+        let Some(pass) = &mut self.pass else {
+            return;
+        };
+        let Some(roster) = &mut pass.roster else {
+            return;
+        };
+        pass.sum += progress.counts;
+        roster.in_flight -= 1;
+        match progress.outcome {
+            Outcome::Swept => {}
+            Outcome::Running => roster.unsent.push(realm),
+            Outcome::Missed => roster.missed.push(realm),
+        }
+        self.continue_roster(cx);
+    }
+
+    /// Ends the pass. If it has missed any workspace, those who asked for it get no result, which would mislead them.
+    fn end_led_pass(&mut self, missed: u64, cx: &mut Context<'_, Self>) {
+        let Some(pass) = &mut self.pass else {
+            return;
+        };
+        pass.sum += Collected {
+            steps_failed: missed,
+            ..Collected::default()
+        };
+        if missed > 0 {
+            pass.replies.clear();
+        }
+        for peer in Vec::from_iter(cx.placement.peers()) {
+            cx.call_node(Destination::Node(peer), &Call::PassEnded, |_, _, _| {});
+        }
+        self.end_pass(cx);
+    }
+}
+
+/// Another node has ended a pass.
+pub(crate) fn pass_ended_elsewhere(env: &Env) {
+    if let Some(blobs) = env.directory.blobs() {
+        (blobs.on_pass)(&Collected::default());
+    }
+}

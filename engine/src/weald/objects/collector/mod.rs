@@ -1,0 +1,353 @@
+//! The collector deletes expired records and media, never envelopes (docs/protocol/retention.md). Shard 0 schedules
+//! passes and sums the results. Each shard sweeps one realm at a time, starting each in a new turn, which bounds both
+//! pauses and memory.
+//!
+//! A *pass* sweeps every workspace once, on a timer or at the operator's request, and a node leads only one at a time. A
+//! *listing* pass (every 96th scheduled one, or on request) also reads the large partitions in full and lists the object
+//! store, to find leftovers. A realm that was loaded only for its sweep is unloaded again, unless it was used meanwhile.
+//! A read-only relay deletes nothing, and neither is a workspace swept that is not active.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`leader`] | in a cluster, sends the workspaces of a pass to their owners |
+//! | [`orders`] | in a cluster, sweeps the workspaces that a leader names |
+//! | [`realm`] | runs the steps of one realm's sweep |
+//! | [`steps`] | computes the writes of each step |
+//! | [`overdue`] | counts envelopes older than the retention window |
+
+pub(crate) mod leader;
+pub(crate) mod orders;
+mod overdue;
+pub(crate) mod realm;
+mod steps;
+
+pub use crate::weald::realm::collected::{Collected, Overdue};
+
+use crate::core::shard_of;
+use crate::weald::context::env::Env;
+use crate::weald::context::{Context, Part, Reply};
+use crate::weald::control::keys::TakenPackages;
+use crate::weald::ids::RealmIdx;
+use crate::weald::limits::PASSES_PER_LISTING;
+use crate::weald::realm::object_store::Blobs;
+use crate::weald::realm::sweep::Depth;
+use drover_storage::RealmId;
+use drover_storage::cluster::{Owner, Slot};
+use orders::{Asker, Progress};
+use std::sync::Arc;
+
+/// The schedule, and this shard's share of the pass in progress.
+#[derive(Default)]
+pub(crate) struct Collector {
+    /// Monotonic time of the next pass. Set only on shard 0, from its first turn.
+    next_ms: Option<u64>,
+    /// The number of scheduled passes that have come due.
+    passes: u64,
+    /// The running pass; shard 0 only.
+    pass: Option<Pass>,
+    /// Requests that arrived during a pass, each with whether it wants a listing. They share the next pass.
+    queued: Vec<(bool, Reply<Collected>)>,
+    share: Option<Share>,
+    orders: orders::Orders,
+}
+
+/// A pass over all shards, or over all nodes.
+struct Pass {
+    /// Shards that have not reported.
+    left: usize,
+    /// In a cluster, this takes the place of `left`.
+    roster: Option<leader::Roster>,
+    sum: Collected,
+    replies: Vec<Reply<Collected>>,
+}
+
+/// One shard's part of a pass. In a cluster, one order.
+struct Share {
+    depth: Depth,
+    /// Realms still to be swept.
+    realms: Vec<RealmId>,
+    /// The realm being swept.
+    current: Option<RealmId>,
+    /// The realm being swept, if it was loaded only for the sweep.
+    temporary: Option<RealmId>,
+    /// The count of overdue envelopes, which starts after the last realm.
+    overdue: Option<overdue::Count>,
+    sum: Collected,
+}
+
+impl Collector {
+    pub(crate) fn lists_objects(&self) -> bool {
+        self.share.as_ref().is_some_and(|share| share.depth.lists_objects)
+    }
+
+    /// Monotonic time at which [`Collector::collect_if_due`] has work.
+    pub(crate) fn next_ms(&self) -> Option<u64> {
+        let round_ms = self
+            .pass
+            .as_ref()
+            .and_then(|pass| pass.roster.as_ref()?.resume_ms);
+        [self.next_ms, round_ms, self.orders.next_ms()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// If the realm is being swept, has it unloaded at the end of that. Returns whether it is.
+    pub(crate) fn unload_after_sweep(&mut self, realm: &RealmId) -> bool {
+        let is_ordered = self.orders.current() == Some(realm);
+        let share = self.share.as_mut();
+        let share = share.filter(|share| is_ordered || share.current.as_ref() == Some(realm));
+        share.map(|share| share.temporary = Some(realm.clone())).is_some()
+    }
+
+    pub(crate) fn tally(&mut self, found: &Collected) {
+        if let Some(share) = &mut self.share {
+            share.sum += *found;
+        }
+    }
+
+    fn step_failed(&mut self) {
+        self.tally(&Collected {
+            steps_failed: 1,
+            ..Collected::default()
+        });
+    }
+}
+
+impl Collector {
+    pub(crate) fn on_note(&mut self, note: Note, cx: &mut Context<'_, Self>) {
+        match note {
+            Note::Request { listing, reply } => self.collect_now(listing, reply, cx),
+            Note::Share(depth) => self.begin_share(depth, cx),
+            Note::Continue => self.continue_share(cx),
+            Note::Done(sum) => self.share_done(&sum, cx),
+            Note::Order(realm, depth) => self.take_order(realm, depth, Asker::ThisNode, cx),
+            Note::Answer(realm, progress) => self.order_answered(realm, &progress, cx),
+        }
+    }
+
+    /// Schedules the first pass, one interval after the first turn.
+    pub(crate) fn begin_schedule(&mut self, env: &Env) {
+        if env.shard == 0 && self.next_ms.is_none() {
+            self.schedule_pass(env);
+        }
+    }
+
+    /// Schedules the next pass after the interval plus up to 10% jitter.
+    fn schedule_pass(&mut self, env: &Env) {
+        let interval_ms = env.config.janitor_interval_ms;
+        let draw = (env.secret ^ self.passes).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+        let jitter_ms = draw % (interval_ms / 10).max(1);
+        let wait_ms = interval_ms.saturating_add(jitter_ms);
+        self.next_ms = Some(env.now.mono_ms.saturating_add(wait_ms));
+    }
+
+    /// Starts the scheduled pass if it is due, or skips it if another pass is still running or another node leads.
+    pub(crate) fn collect_if_due(&mut self, cx: &mut Context<'_, Self>) {
+        self.orders.answer_due_calls(cx.now.mono_ms, cx);
+        self.continue_roster(cx);
+        if self.next_ms.is_none_or(|at_ms| cx.now.mono_ms < at_ms) {
+            return;
+        }
+        self.passes += 1;
+        self.schedule_pass(cx);
+        let leads = matches!(cx.placement.owner_of(|| Slot::FIRST), Owner::Here(_));
+        if self.pass.is_none() && leads {
+            let listing = self.passes.is_multiple_of(PASSES_PER_LISTING);
+            self.begin_pass(listing, Vec::new(), cx);
+        }
+    }
+
+    /// Starts a requested pass. If one is running, the request waits for a new pass after it.
+    fn collect_now(&mut self, listing: bool, reply: Reply<Collected>, cx: &mut Context<'_, Self>) {
+        if self.pass.is_some() {
+            self.queued.push((listing, reply));
+        } else {
+            self.begin_pass(listing, vec![reply], cx);
+        }
+    }
+
+    fn begin_pass(&mut self, listing: bool, replies: Vec<Reply<Collected>>, cx: &mut Context<'_, Self>) {
+        if cx.draining || cx.is_lease_overdue() {
+            return; // dropping the replies tells the callers that no pass ran
+        }
+        self.pass = Some(Pass {
+            left: cx.config.shards,
+            roster: None,
+            sum: Collected::default(),
+            replies,
+        });
+        if !listing || cx.directory.blobs().is_none() {
+            return self.post_shares(listing, false, cx);
+        }
+        Self::spend_restore_marker_at_owner(cx, |collector, was_set, cx| {
+            if let Some(pass) = &mut collector.pass {
+                pass.sum.storage_listing_suppressed = was_set;
+            }
+            collector.post_shares(true, !was_set, cx);
+        });
+    }
+
+    fn post_shares(&mut self, listing: bool, lists_objects: bool, cx: &mut Context<'_, Self>) {
+        let depth = Depth {
+            listing,
+            lists_objects,
+        };
+        if cx.placement.is_shared() {
+            return self.lead_pass(depth, cx);
+        }
+        for shard in 0..cx.config.shards {
+            cx.post(shard, Note::Share(depth));
+        }
+    }
+
+    /// Starts this shard's part of a pass.
+    fn begin_share(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
+        let mut realms = cx.directory.realms();
+        realms.retain(|realm| shard_of(realm, cx.config.shards) == cx.shard);
+        realms.reverse();
+        self.open_share(depth, realms, cx);
+        self.continue_share(cx);
+    }
+
+    fn open_share(&mut self, depth: Depth, mut realms: Vec<RealmId>, env: &Env) {
+        if env.config.read_only {
+            realms.clear(); // a read-only relay sweeps nothing and only counts overdue envelopes
+        }
+        self.share = Some(Share {
+            depth,
+            realms,
+            current: None,
+            temporary: None,
+            overdue: None,
+            sum: Collected::default(),
+        });
+    }
+
+    /// Sweeps the next realm. After the last one, counts the overdue envelopes.
+    fn continue_share(&mut self, cx: &mut Context<'_, Self>) {
+        self.unload_temporary(cx);
+        let draining = cx.draining;
+        let Some(share) = &mut self.share else {
+            return;
+        };
+        share.current = share.realms.pop().filter(|_| !draining);
+        match share.current.clone() {
+            Some(realm) => cx.tell(Notice::Load(realm)),
+            None if draining => self.end_share(cx),
+            None => self.count_overdue(cx),
+        }
+    }
+
+    /// Unloads a realm that was loaded only for the sweep, unless it has been used since.
+    fn unload_temporary(&mut self, cx: &mut Context<'_, Self>) {
+        let temporary = self.share.as_mut().and_then(|share| share.temporary.take());
+        if let Some(realm) = temporary {
+            cx.tell(Notice::Unload(realm));
+        }
+    }
+
+    fn end_share(&mut self, cx: &mut Context<'_, Self>) {
+        self.unload_temporary(cx);
+        match self.share.take() {
+            Some(share) if self.orders.current().is_some() => self.end_order(share.sum, cx),
+            Some(share) => cx.post(0, Note::Done(Box::new(share.sum))),
+            None => {}
+        }
+    }
+
+    /// Adds a shard's results to the pass, and ends the pass after the last shard.
+    fn share_done(&mut self, sum: &Collected, cx: &mut Context<'_, Self>) {
+        let Some(pass) = &mut self.pass else {
+            return;
+        };
+        pass.sum += *sum;
+        pass.left -= 1;
+        if pass.left == 0 {
+            self.end_pass(cx);
+        }
+    }
+
+    fn end_pass(&mut self, cx: &mut Context<'_, Self>) {
+        let Some(Pass { sum, replies, .. }) = self.pass.take() else {
+            return;
+        };
+        cx.metrics.collected(&sum, cx.now.wall_ms);
+        if let Some(blobs) = cx.directory.blobs() {
+            cx.effect(move |_| (blobs.on_pass)(&sum));
+        }
+        log(&sum);
+        for reply in replies {
+            cx.reply(reply, sum);
+        }
+        let queued = std::mem::take(&mut self.queued);
+        if !queued.is_empty() {
+            let listing = queued.iter().any(|(listing, _)| *listing);
+            self.begin_pass(listing, queued.into_iter().map(|(_, reply)| reply).collect(), cx);
+        }
+    }
+}
+
+fn log(sum: &Collected) {
+    tracing::info!(
+        scopes = sum.scopes,
+        blobs_deleted = sum.blobs_deleted,
+        bytes_released = sum.bytes_released,
+        multipart_aborted = sum.multipart_aborted,
+        push_handles_dropped = sum.push_handles_dropped,
+        recovery_wraps_dropped = sum.recovery_wraps_dropped,
+        handoffs_dropped = sum.handoffs_dropped,
+        key_packages_expired = sum.key_packages_expired,
+        invite_seats_released = sum.invite_seats_released,
+        invites_expired = sum.invites_expired,
+        storage_listings = sum.storage_listings,
+        storage_listing_suppressed = sum.storage_listing_suppressed,
+        steps_failed = sum.steps_failed,
+        "collector pass"
+    );
+    let overdue = &sum.retention_overdue;
+    if overdue.envelopes > 0 {
+        tracing::warn!(
+            envelopes = overdue.envelopes,
+            workspaces = overdue.workspaces,
+            oldest_days = overdue.oldest_days,
+            "envelopes are older than WEALD_RELAY_RETENTION_DAYS; nothing is deleted for it"
+        );
+    }
+}
+
+/// Mail between the collectors of a node's shards.
+pub(crate) enum Note {
+    /// To shard 0: start a pass now.
+    Request { listing: bool, reply: Reply<Collected> },
+    /// To each shard: run your share of a pass.
+    Share(Depth),
+    /// From a shard to itself: continue its share.
+    Continue,
+    /// To shard 0: a shard has finished its share, with these counts.
+    Done(Box<Collected>),
+    /// In a cluster, from the leading shard: sweep this workspace.
+    Order(RealmId, Depth),
+    /// The answer to `Order`.
+    Answer(RealmId, Box<Progress>),
+}
+
+/// What the collector needs of other parts.
+pub(crate) enum Notice {
+    /// Load this realm, and have it swept then.
+    Load(RealmId),
+    /// Unload this realm, unless it has been used since it was loaded.
+    Unload(RealmId),
+    /// The sweep of this realm has reached its media objects.
+    SweepBlobs(RealmIdx, Arc<Blobs>),
+}
+
+impl Part for Collector {
+    type Notice = Notice;
+    type Reads = TakenPackages;
+}
+
+/// Continues the pass in a later turn, so that a run of realms with nothing to sweep cannot make one turn long.
+pub(crate) fn collect_later(cx: &mut Context<'_, Collector>) {
+    cx.post(cx.shard, Note::Continue);
+}

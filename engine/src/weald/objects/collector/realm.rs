@@ -1,0 +1,213 @@
+//! Sweeps one realm. Each step is a control operation with its own commit, so steps fail independently.
+
+use super::steps::{Change, Found};
+use super::{Collector, Notice, collect_later, steps};
+use crate::core::{Answer, Request};
+use crate::weald::context::operation::{Commit, Requester};
+use crate::weald::context::{Context, Operation};
+use crate::weald::control::bundles::delete_bundles;
+use crate::weald::control::keys::delete_packages;
+use crate::weald::ids::RealmIdx;
+use crate::weald::realm::Realm;
+use crate::weald::realm::collected::Collected;
+use crate::weald::realm::sweep::Sweep;
+use bytes::Bytes;
+use drover_storage::{Partition, StoreError};
+use std::collections::VecDeque;
+
+/// A step's commit that is in flight.
+#[derive(Debug)]
+pub(crate) struct Swept {
+    step: Sweep,
+    change: Change,
+    found: Collected,
+    /// The step's remaining commits. They were computed from the same records, so they run before any other operation.
+    rest: VecDeque<Found>,
+}
+
+/// Queues the realm's next step, or goes on with the pass if there is none.
+pub(crate) fn continue_sweep(realm: RealmIdx, step: Option<Sweep>, cx: &mut Context<'_, Collector>) {
+    match step {
+        Some(step) => cx.enqueue(realm, step),
+        None => collect_later(cx),
+    }
+}
+
+impl Collector {
+    /// Starts a realm's sweep. `realm` is `None` if it could not be loaded.
+    pub(crate) fn sweep_realm(&mut self, realm: Option<RealmIdx>, cx: &mut Context<'_, Self>) {
+        match realm {
+            Some(realm) => cx.enqueue(realm, Sweep::ALL[0]),
+            None => self.sweep_ended(cx),
+        }
+    }
+
+    /// Handles a failed step. If the realm is still loaded, the sweep continues with the next step. If it was dropped because
+    /// a commit's outcome is unknown, `realm` is `None`, and its sweep ends.
+    pub(crate) fn sweep_uncommitted(
+        &mut self,
+        realm: Option<RealmIdx>,
+        step: Sweep,
+        cx: &mut Context<'_, Self>,
+    ) {
+        match realm {
+            Some(realm) => self.sweep_failed(realm, step, cx),
+            None => self.sweep_ended(cx),
+        }
+    }
+
+    /// Skips a realm that was dropped or could not be loaded. The next pass retries it.
+    fn sweep_ended(&mut self, cx: &mut Context<'_, Self>) {
+        self.step_failed();
+        collect_later(cx);
+    }
+
+    /// Continues a step once its partition has been read. The realm's other operations are still waiting.
+    fn sweep_read(
+        &mut self,
+        realm: &Realm,
+        step: Sweep,
+        records: Result<Vec<(Vec<u8>, Bytes)>, StoreError>,
+        cx: &mut Context<'_, Self>,
+    ) {
+        let wall_ms = cx.now.wall_ms;
+        let in_use = cx.reads.of_realm(realm.index);
+        let found = records.and_then(|records| steps::in_partition(realm, step, &records, &in_use, wall_ms));
+        match found {
+            Ok(mut rest) => match rest.pop_front() {
+                Some(first) => Self::commit_sweep(realm, step, first, rest, cx),
+                None => continue_sweep(realm.index, step.next(), cx),
+            },
+            Err(_) => self.sweep_failed(realm.index, step, cx),
+        }
+    }
+
+    fn commit_sweep(
+        realm: &Realm,
+        step: Sweep,
+        found: Found,
+        rest: VecDeque<Found>,
+        cx: &mut Context<'_, Self>,
+    ) {
+        let partition = found
+            .partition
+            .unwrap_or_else(|| Partition::main(realm.id.clone()));
+        let swept = Swept {
+            step,
+            change: found.change,
+            found: found.counts,
+            rest,
+        };
+        let commit = Commit::new(Requester::Collector(step), found.batch).in_partition(partition);
+        cx.commit(realm.index, commit, move |collector, realm, cx| {
+            collector.swept(realm, swept, cx)
+        });
+    }
+
+    /// Applies a step's durable commit to memory and continues the sweep.
+    pub(crate) fn swept(&mut self, realm: &mut Realm, swept: Swept, cx: &mut Context<'_, Self>) {
+        let Swept {
+            step,
+            change,
+            found,
+            mut rest,
+        } = swept;
+        self.tally(&found);
+        match change {
+            Change::Nothing => {}
+            Change::Wakes(entries) => entries.iter().for_each(|entry| realm.wakes.remove(entry)),
+            Change::Handoff => {
+                realm.handoff = None;
+                realm.note_founders(&cx.directory, cx.now.wall_ms);
+            }
+            Change::Shelves { shelves, packages } => {
+                realm.shelves.extend(shelves);
+                // If this fails, the `Orphans` step deletes them later.
+                delete_packages(realm, packages, cx);
+            }
+            Change::Seats { seats, invites } => {
+                realm.seats.extend(seats);
+                realm.invites.extend(invites);
+                realm.note_founders(&cx.directory, cx.now.wall_ms);
+            }
+            Change::Invites(invites) => {
+                for (token, invite) in invites {
+                    if let Some(ended) = realm.invites.insert(token, invite) {
+                        delete_bundles(realm, &token, &ended, cx);
+                    }
+                }
+            }
+            Change::Tombstones(tokens) => {
+                realm.invites.retain(|token, _| !tokens.contains(token));
+                realm.seats.retain(|(token, _), _| !tokens.contains(token));
+                realm.commits.retain(|(token, _, _)| !tokens.contains(token));
+                realm.attempts.retain(|(token, _), _| !tokens.contains(token));
+                cx.directory.released_tokens(&tokens);
+            }
+            Change::Attempts(attempts) => {
+                for attempt in &attempts {
+                    realm.attempts.remove(attempt);
+                }
+            }
+        }
+        match rest.pop_front() {
+            Some(found) => Self::commit_sweep(realm, step, found, rest, cx),
+            // Repeat an in-memory step, since it may have more work than fits in one commit.
+            None if steps::whole_partition(step, &realm.id).is_none() => {
+                continue_sweep(realm.index, Some(step), cx);
+            }
+            None => continue_sweep(realm.index, step.next(), cx),
+        }
+    }
+
+    fn sweep_failed(&mut self, realm_idx: RealmIdx, step: Sweep, cx: &mut Context<'_, Self>) {
+        tracing::warn!(?step, "a step of the collector failed");
+        self.step_failed();
+        continue_sweep(realm_idx, step.next(), cx);
+    }
+}
+
+impl Operation for Sweep {
+    type Part = Collector;
+
+    fn requester(&self) -> Requester {
+        Requester::Collector(*self)
+    }
+
+    fn decide(
+        self: Box<Self>,
+        collector: &mut Collector,
+        realm: &mut Realm,
+        cx: &mut Context<'_, Collector>,
+    ) {
+        let first = *self;
+        let wall_ms = cx.now.wall_ms;
+        let listing = collector.share.as_ref().is_some_and(|s| s.depth.listing);
+        let mut next = Some(first).filter(|_| !cx.draining);
+        while let Some(step) = next {
+            if step == Sweep::Blobs
+                && let Some(blobs) = cx.directory.blobs()
+            {
+                return cx.tell(Notice::SweepBlobs(realm.index, blobs));
+            }
+            if let Some(partition) = steps::whole_partition(step, &realm.id) {
+                if listing {
+                    let (requester, request) = (Requester::Collector(step), Request::Load(partition));
+                    return cx.await_answer(
+                        realm.index,
+                        requester,
+                        request,
+                        move |collector, realm, answer, cx| match answer {
+                            Answer::Load(records) => collector.sweep_read(realm, step, records, cx),
+                            _ => collector.sweep_failed(realm.index, step, cx),
+                        },
+                    );
+                }
+            } else if let Some(found) = steps::in_memory(realm, step, wall_ms) {
+                return Collector::commit_sweep(realm, step, found, VecDeque::new(), cx);
+            }
+            next = step.next();
+        }
+        collect_later(cx);
+    }
+}

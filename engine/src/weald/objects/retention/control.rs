@@ -1,0 +1,167 @@
+//! Controls (BLOB form 6), which name each epoch's retention key, and resolutions (form 11), which end the freeze that
+//! two conflicting controls cause.
+//!
+//! A control must follow from that of the previous epoch; the one for epoch 0 must come from a device in the access set.
+//! A repeat is acknowledged. A different valid control for an epoch that already has one is refused; unless that is epoch
+//! 0, it also *freezes* the group, which then refuses new envelopes and DROP. A resolution must be signed with the key of
+//! the accepted or of a conflicting control of the epoch that it names.
+
+use super::{Change, Kind, RetentionRequest, read_chain, store_change};
+use crate::weald::context::Context;
+use crate::weald::objects::blob::answer_blob;
+use crate::weald::objects::blob::task::Objects;
+use crate::weald::realm::retention::{ChainPosition, Retention, control_key};
+use crate::weald::realm::{Admission, Realm, records};
+use bytes::Bytes;
+use drover_storage::StoreError;
+use drover_wire::weald::blob::Response;
+use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::retention::{Control, Resolution};
+
+/// Decodes a control read from the store. Its epoch is known to have one, so a missing record means corruption.
+fn stored(value: Option<&Option<Bytes>>) -> Result<Control, StoreError> {
+    let bytes = value.and_then(Option::as_ref).ok_or(StoreError::Damaged)?;
+    Control::decode(bytes).map_err(|_| StoreError::Damaged)
+}
+
+pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &mut Context<'_, Objects>) {
+    let wall_ms = cx.now.wall_ms;
+    let Kind::Control(control) = &pending.kind else {
+        return;
+    };
+    // Only a device in the access set may send the first control. An invite's grant is not enough.
+    if control.epoch == 0 && realm.admits(&pending.device, wall_ms).0 != Admission::InSet {
+        return answer_blob(pending.origin, Err(Code::WriterNotInAccessSet.into()), cx);
+    }
+    let newest = realm.retention(&pending.group).and_then(|r| r.control.clone());
+    let newest = match newest {
+        Some(newest) if control.epoch <= newest.epoch => newest,
+        newest => return control_validated(realm, &pending, control, None, newest.as_ref(), cx),
+    };
+    // The epoch already has a control. Read that one for comparison, and the previous epoch's for validation.
+    let is_newest = control.epoch == newest.epoch;
+    let mut keys = Vec::new();
+    if !is_newest {
+        keys.push(control_key(&pending.group, control.epoch));
+    }
+    if let Some(before) = control.epoch.checked_sub(1).filter(|_| newest != *control) {
+        keys.push(control_key(&pending.group, before));
+    }
+    if keys.is_empty() {
+        return control_validated(realm, &pending, control, Some(&newest), None, cx);
+    }
+    read_chain(realm, keys, pending, cx);
+}
+
+pub(super) fn control_read(
+    realm: &Realm,
+    pending: &RetentionRequest,
+    control: &Control,
+    values: &[Option<Bytes>],
+    cx: &mut Context<'_, Objects>,
+) {
+    let newest = realm
+        .retention(&pending.group)
+        .and_then(|chain| chain.control.clone());
+    let mut values = values.iter();
+    let accepted = match newest {
+        Some(newest) if newest.epoch == control.epoch => Ok(newest),
+        _ => stored(values.next()),
+    };
+    let before = match control.epoch {
+        0 => Ok(None),
+        _ => stored(values.next()).map(Some),
+    };
+    match (accepted, before) {
+        (Ok(accepted), Ok(before)) => {
+            control_validated(realm, pending, control, Some(&accepted), before.as_ref(), cx);
+        }
+        _ => answer_blob(pending.origin, Err(Code::Backpressure.into()), cx),
+    }
+}
+
+/// Acknowledges, stores or refuses a control, or freezes the group. `accepted` and `before` are the accepted controls
+/// of its epoch and of the previous one.
+fn control_validated(
+    realm: &Realm,
+    pending: &RetentionRequest,
+    control: &Control,
+    accepted: Option<&Control>,
+    before: Option<&Control>,
+    cx: &mut Context<'_, Objects>,
+) {
+    let wall_ms = cx.now.wall_ms;
+    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
+    let ack = Ok(Response::Ack(control.digest()));
+    match Retention::validate_control(control, accepted, before) {
+        Err(code) => answer_blob(pending.origin, Err(code.into()), cx),
+        Ok(ChainPosition::Repeated) => answer_blob(pending.origin, ack, cx),
+        Ok(ChainPosition::Next) => {
+            let mut next = now;
+            next.control = Some(control.clone());
+            let mut change = Change::of(pending, next, ack);
+            let key = control_key(&pending.group, control.epoch);
+            change.record = Some(records::put_raw(key, control.encode()));
+            store_change(realm, change, cx);
+        }
+        Ok(ChainPosition::Conflicting) => {
+            let mut next = now.clone();
+            next.freeze(control, wall_ms);
+            let frozen = Err(next.frozen_refusal());
+            if next == now {
+                return answer_blob(pending.origin, frozen, cx);
+            }
+            store_change(realm, Change::of(pending, next, frozen), cx);
+        }
+    }
+}
+
+pub(super) fn start_resolution(realm: &Realm, pending: Box<RetentionRequest>, cx: &mut Context<'_, Objects>) {
+    let Kind::Resolution(resolution) = &pending.kind else {
+        return;
+    };
+    if !resolution.verifies() {
+        return answer_blob(pending.origin, Err(Code::MalformedHeader.into()), cx);
+    }
+    let chain = realm.retention(&pending.group);
+    let newest = chain.and_then(|r| r.control.as_ref());
+    let may = chain.is_some_and(|r| r.is_conflicting(resolution.epoch, &resolution.verifier))
+        || newest.is_some_and(|c| c.epoch == resolution.epoch && c.verifier == resolution.verifier);
+    let is_older = newest.is_some_and(|newest| resolution.epoch < newest.epoch);
+    if is_older && !may {
+        let keys = vec![control_key(&pending.group, resolution.epoch)];
+        return read_chain(realm, keys, pending, cx);
+    }
+    resolution_validated(realm, &pending, may, cx);
+}
+
+pub(super) fn resolution_read(
+    realm: &Realm,
+    pending: &RetentionRequest,
+    resolution: &Resolution,
+    values: &[Option<Bytes>],
+    cx: &mut Context<'_, Objects>,
+) {
+    match stored(values.first()) {
+        Ok(control) => {
+            resolution_validated(realm, pending, control.verifier == resolution.verifier, cx);
+        }
+        Err(_) => answer_blob(pending.origin, Err(Code::Backpressure.into()), cx),
+    }
+}
+
+/// Ends the freeze if `may`: the resolution's key is that of the epoch's accepted control or of a conflicting one.
+fn resolution_validated(realm: &Realm, pending: &RetentionRequest, may: bool, cx: &mut Context<'_, Objects>) {
+    if !may {
+        let refusal =
+            Refusal::plain(Code::WriterNotInAccessSet).with(Detail::Word("unknown_retention_verifier"));
+        return answer_blob(pending.origin, Err(refusal), cx);
+    }
+    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
+    if now.frozen.is_none() {
+        return answer_blob(pending.origin, Ok(Response::Resolved), cx);
+    }
+    let mut next = now;
+    next.frozen = None;
+    store_change(realm, Change::of(pending, next, Ok(Response::Resolved)), cx);
+}

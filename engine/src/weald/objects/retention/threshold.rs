@@ -1,0 +1,93 @@
+//! Retention records that the workspace's authorizers sign jointly: policies (BLOB form 8) and destructions (form 9).
+//!
+//! A *policy* says after how many days a group's media and text may be deleted, and replaces the previous one. A
+//! *destruction* allows the deletion of one target. Each names a time before which it has no effect. This module only
+//! validates and stores them; DROP and the collector delete. The relay enforces only the days for media: a DROP does not
+//! check the age of what it deletes.
+
+use super::{Change, RetentionRequest, store_change};
+use crate::weald::context::Context;
+use crate::weald::objects::blob::answer_blob;
+use crate::weald::objects::blob::task::Objects;
+use crate::weald::realm::Realm;
+use crate::weald::realm::retention::{Destruction as Stored, destruction_name};
+use drover_wire::id::PublicKey;
+use drover_wire::weald::blob::Response;
+use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::retention::{Destruction, Policy};
+
+/// The authorizers of the current access set.
+fn authorizers(realm: &Realm) -> &[PublicKey] {
+    realm
+        .chain
+        .head
+        .as_ref()
+        .map_or(&[], |head| &head.set.authorizers)
+}
+
+pub(super) fn start_policy(
+    realm: &Realm,
+    pending: &RetentionRequest,
+    policy: &Policy,
+    cx: &mut Context<'_, Objects>,
+) {
+    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
+    let ack = Ok(Response::Ack(policy.digest()));
+    let active = now.policy.as_ref();
+    let validated = if policy.media_after_days < Policy::MEDIA_DAYS_MIN {
+        Err(Code::MalformedHeader.into())
+    } else if active.is_some_and(|active| policy.repeats(active)) {
+        return answer_blob(pending.origin, ack, cx);
+    } else {
+        policy.check_terms(active).map_err(Refusal::from).and_then(|()| {
+            policy
+                .authorize(authorizers(realm), cx.now_s())
+                .map_err(Refusal::from)
+        })
+    };
+    if let Err(refusal) = validated {
+        return answer_blob(pending.origin, Err(refusal), cx);
+    }
+    let mut next = now;
+    next.policy = Some(Policy {
+        authorizers: Vec::new(),
+        sigs: Vec::new(),
+        ..*policy
+    });
+    store_change(realm, Change::of(pending, next, ack), cx);
+}
+
+/// Records a destruction. The first one for a target stays in force. A repeat is acknowledged without authorizing it
+/// again, because a sole authorizer's "not before" time may no longer be far enough ahead.
+pub(super) fn start_destruction(
+    realm: &Realm,
+    pending: &RetentionRequest,
+    destruction: &Destruction,
+    cx: &mut Context<'_, Objects>,
+) {
+    let wall_ms = cx.now.wall_ms;
+    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
+    let (digest, name) = (
+        destruction.digest(),
+        destruction_name(&destruction.kind, &destruction.target),
+    );
+    let ack = Ok(Response::Ack(digest));
+    let known = realm.destructions.get(&(pending.group, name)).copied();
+    if known.is_some_and(|known| known.digest == digest.0) {
+        return answer_blob(pending.origin, ack, cx);
+    }
+    if let Err(refused) = destruction.authorize(authorizers(realm), cx.now_s()) {
+        return answer_blob(pending.origin, Err(refused.into()), cx);
+    }
+    if known.is_some() {
+        return answer_blob(pending.origin, ack, cx);
+    }
+    let mut change = Change::of(pending, now, ack);
+    let stored = Stored {
+        not_before_s: destruction.not_before_s,
+        recorded_ms: wall_ms,
+        digest: digest.0,
+    };
+    change.destruction = Some((name, stored));
+    store_change(realm, change, cx);
+}

@@ -1,0 +1,148 @@
+//! A shard's realms and groups, found by id and then addressed by typed index ([`crate::weald::ids`]).
+
+use super::Realm;
+use super::group::Group;
+use crate::core::{RealmSlot, Realms};
+use crate::weald::ids::{GroupIdx, RealmIdx, Table};
+use drover_storage::RealmId;
+use drover_wire::id::GroupId;
+use hashbrown::HashMap;
+use std::ops::{Index, IndexMut};
+
+/// A shard's realms. The methods below are those of [`Realms`], with a typed index. `W` is work that waits for a load.
+pub(crate) struct RealmTable<W> {
+    realms: Realms<Realm, W>,
+}
+
+impl<W> Default for RealmTable<W> {
+    fn default() -> Self {
+        Self {
+            realms: Realms::default(),
+        }
+    }
+}
+
+impl<W> RealmTable<W> {
+    pub(crate) fn find(&self, id: &RealmId) -> Option<RealmIdx> {
+        self.realms.find(id).map(RealmIdx::from_core)
+    }
+
+    pub(crate) fn add(&mut self, id: &RealmId) -> RealmIdx {
+        RealmIdx::from_core(self.realms.slot(id))
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, realm_idx: RealmIdx) -> Option<&Realm> {
+        self.realms.get(realm_idx.to_core())
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, realm_idx: RealmIdx) -> Option<&mut Realm> {
+        self.realms.get_mut(realm_idx.to_core())
+    }
+
+    /// The claimed and reserved media bytes of all realms in memory.
+    pub(crate) fn media_bytes(&self) -> u64 {
+        self.realms.iter().map(|(_, realm)| realm.ledger.bytes()).sum()
+    }
+
+    pub(crate) fn begin_load(&mut self, realm_idx: RealmIdx) -> bool {
+        self.realms.begin_load(realm_idx.to_core())
+    }
+
+    pub(crate) fn wait(&mut self, realm_idx: RealmIdx, waiter: W) -> Option<W> {
+        self.realms.wait(realm_idx.to_core(), waiter)
+    }
+
+    pub(crate) fn end_load(&mut self, realm_idx: RealmIdx, realm: Option<Realm>) -> Vec<W> {
+        self.realms.end_load(realm_idx.to_core(), realm)
+    }
+
+    pub(crate) fn unload(&mut self, realm_idx: RealmIdx) -> Option<Box<Realm>> {
+        self.realms.unload(realm_idx.to_core())
+    }
+}
+
+impl<W> Index<RealmIdx> for RealmTable<W> {
+    type Output = RealmSlot<Realm, W>;
+
+    #[inline]
+    fn index(&self, realm_idx: RealmIdx) -> &Self::Output {
+        &self.realms[realm_idx.to_core()]
+    }
+}
+
+impl<W> IndexMut<RealmIdx> for RealmTable<W> {
+    #[inline]
+    fn index_mut(&mut self, realm_idx: RealmIdx) -> &mut Self::Output {
+        &mut self.realms[realm_idx.to_core()]
+    }
+}
+
+/// The groups that have been used on a shard. A group keeps its index when its realm is dropped.
+#[derive(Default)]
+pub(crate) struct GroupTable {
+    groups: Table<GroupIdx, Group>,
+    by_id: HashMap<GroupId, GroupIdx>,
+}
+
+impl GroupTable {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn find(&self, id: &GroupId) -> Option<GroupIdx> {
+        self.by_id.get(id).copied()
+    }
+
+    /// Adds a group that has no index yet.
+    pub(crate) fn add(&mut self, group: Group) -> GroupIdx {
+        let id = group.id;
+        let group_idx = self.groups.push(group);
+        self.by_id.insert(id, group_idx);
+        group_idx
+    }
+
+    /// Makes the ids of a removed workspace's groups unknown again.
+    pub(crate) fn forget(&mut self, ids: &[GroupId]) {
+        for id in ids {
+            self.by_id.remove(id);
+        }
+    }
+
+    pub(crate) fn get_mut(&mut self, group_idx: GroupIdx) -> Option<&mut Group> {
+        self.groups.get_mut(group_idx)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupIdx, &Group)> {
+        self.groups.iter()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (GroupIdx, &mut Group)> {
+        self.groups.iter_mut()
+    }
+
+    /// Discards the state of these realms' groups.
+    pub(crate) fn reset_realms(&mut self, is_reset: impl Fn(RealmIdx) -> bool, now_ms: u64) {
+        for (_, group) in self.iter_mut().filter(|(_, group)| is_reset(group.realm)) {
+            *group = Group::new(group.id, group.realm, now_ms);
+        }
+    }
+}
+
+impl Index<GroupIdx> for GroupTable {
+    type Output = Group;
+
+    #[inline]
+    fn index(&self, group_idx: GroupIdx) -> &Self::Output {
+        &self.groups[group_idx]
+    }
+}
+
+impl IndexMut<GroupIdx> for GroupTable {
+    #[inline]
+    fn index_mut(&mut self, group_idx: GroupIdx) -> &mut Self::Output {
+        &mut self.groups[group_idx]
+    }
+}

@@ -1,0 +1,194 @@
+//! CALL and MEDIA: call membership, signalling and audio (docs/protocol/calls.md). Both frames are forwarded unchanged
+//! and never stored.
+//!
+//! An offer or an answer joins the call, and a decline or a bye leaves it. A CALL goes to all other subscribers of its
+//! group, and an offer also wakes absent devices. MEDIA is accepted only from a participant, and goes only to the other
+//! participants. A recipient who has no room misses a CALL; a slow one loses its oldest MEDIA. Clients below protocol
+//! version 3 receive neither.
+
+use super::Realtime;
+use super::live::send_sheddable;
+use crate::core::effects::Effects;
+use crate::core::event::{ConnId, Inbound};
+use crate::core::refusal_log::FIXED;
+use crate::core::wake::Category;
+use crate::weald::config::Config;
+use crate::weald::connection::{Member, Session};
+use crate::weald::context::env::Env;
+use crate::weald::ids::GroupIdx;
+use crate::weald::message;
+use crate::weald::metrics::Limit;
+use crate::weald::realm::group::Group;
+use crate::weald::realm::meter::Meter;
+use bytes::Bytes;
+use drover_media::limits::{BODY_BYTES_MAX, CT_BYTES_MAX, JOIN_RETRY_S};
+use drover_media::{MediaFrame, Participant};
+use drover_wire::id::{CallId, GroupId};
+use drover_wire::weald::error::{Code, Refusal};
+
+/// The first protocol version that is sent CALL and MEDIA.
+const CALL_VERSION: u16 = 3;
+
+const OFFER: u8 = 1;
+const ANSWER: u8 = 2;
+const DECLINE: u8 = 3;
+const BYE: u8 = 4;
+
+/// The fields of a CALL that the relay uses.
+pub(crate) struct Call {
+    pub(crate) call_id: CallId,
+    pub(crate) group: GroupId,
+    pub(crate) kind: u8,
+    pub(crate) body_bytes: usize,
+}
+
+impl Call {
+    /// The checks that need no state, which come first. Returns the relay's limit on calls.
+    pub(crate) fn check(&self, config: &Config) -> Result<usize, Refusal> {
+        let Some(calls_max) = config.max_concurrent_calls else {
+            return Err(Code::ProtocolUnsupported.into());
+        };
+        if !(OFFER..=BYE).contains(&self.kind) {
+            return Err(Code::MalformedHeader.into());
+        }
+        if self.body_bytes > BODY_BYTES_MAX {
+            return Err(Refusal::number(Code::EnvelopeTooLarge, BODY_BYTES_MAX as u64));
+        }
+        Ok(calls_max)
+    }
+}
+
+impl Realtime {
+    /// Handles a CALL that has passed [`Call::check`]. The checks run in the order of docs/protocol/calls.md.
+    pub(crate) fn call(
+        &mut self,
+        member: &mut Member<'_>,
+        call: &Call,
+        calls_max: usize,
+        env: &Env,
+    ) -> Result<(), Refusal> {
+        let (conn, mono_ms) = (member.conn, env.now.mono_ms);
+        if matches!(call.kind, DECLINE | BYE) {
+            let left = self.calls.leave(mono_ms, call.call_id, call.group, conn);
+            left.map_err(|refused| refused.refusal(calls_max))?;
+            member.meter.count_calls(&self.calls, mono_ms, None);
+        } else {
+            debug_assert!(matches!(call.kind, OFFER | ANSWER));
+            self.require_room_for_call(member, call.call_id, env)?;
+            member.session.media.get_or_insert_default();
+            let who = Participant {
+                id: conn,
+                hears: member.session.version >= CALL_VERSION,
+            };
+            let joined = self.calls.join(mono_ms, call.call_id, call.group, who, calls_max);
+            joined.map_err(|refused| {
+                let is_share = refused == drover_media::JoinRefused::ShareTaken;
+                env.metrics.calls_share_refused.add(u64::from(is_share));
+                if is_share || refused == drover_media::JoinRefused::TableFull {
+                    env.reached(Limit::Calls);
+                }
+                refused.refusal(calls_max)
+            })?;
+            member.meter.count_calls(&self.calls, mono_ms, Some(call.call_id));
+        }
+
+        Ok(())
+    }
+
+    /// Refuses to open a call beyond the workspace's own limit. An open one can always be joined.
+    fn require_room_for_call(&self, member: &Member<'_>, call_id: CallId, env: &Env) -> Result<(), Refusal> {
+        let meter = &member.meter;
+        match member.realm.terms.calls {
+            Some(limit)
+                if meter.active_calls(&self.calls, env.now.mono_ms).count() as u64 >= limit
+                    && !meter
+                        .active_calls(&self.calls, env.now.mono_ms)
+                        .any(|open| open == call_id) =>
+            {
+                env.reached(Limit::WorkspaceCalls);
+                Err(Refusal::number(Code::RateLimited, limit).after(JOIN_RETRY_S))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Forwards a CALL to the group's other subscribers, whether or not they are in a call. An offer also wakes absent devices.
+    pub(crate) fn forward_call(
+        &mut self,
+        member: &mut Member<'_>,
+        (group, place): (GroupIdx, &mut Group),
+        call: &Call,
+        message: &Bytes,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        let mut out = None;
+        let (mut offered, mut shed) = (0, 0);
+        for subscriber in &mut place.subscribers {
+            // Replaying subscribers are included: a device that was just woken must get the call that woke it.
+            if subscriber.conn == member.conn || subscriber.version < CALL_VERSION {
+                continue;
+            }
+            let out = out.get_or_insert_with(|| message::forwarded(message, call.body_bytes));
+            offered += 1;
+            shed += u64::from(!send_sheddable(subscriber, call.group, group, out, fx));
+        }
+        env.metrics.live_shed.add(shed);
+        member.meter.sent((offered - shed) as usize * message.len());
+        if call.kind == OFFER {
+            self.wake_absent(member.realm, Category::Call, env);
+        }
+    }
+
+    /// Handles MEDIA, with checks in the order of docs/protocol/calls.md. `message` is forwarded by reference. Returns the
+    /// bytes that were queued for the other participants, or the error that the sender is to be told.
+    pub(crate) fn media(
+        &mut self,
+        conn: ConnId,
+        session: &mut Session,
+        frame: &MediaFrame,
+        message: Inbound,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) -> Result<usize, Refusal> {
+        if env.config.max_concurrent_calls.is_none() {
+            return Err(Code::ProtocolUnsupported.into());
+        }
+        if frame.ct_bytes > CT_BYTES_MAX {
+            return Err(Refusal::number(Code::EnvelopeTooLarge, CT_BYTES_MAX as u64));
+        }
+        let (now, metrics) = (env.now, &env.metrics);
+        let sender = session.media.get_or_insert_default();
+        let refusal = match sender.charge(now.wall_ms, frame) {
+            Err(refusal) if !env.directory.calls().is_uncapped() => refusal,
+            _ => {
+                let (message, copied) = message.into_framed();
+                let deliver = |to| fx.media(to, &message);
+                if let Some(count) = self.calls.forward(now.mono_ms, frame.call_id, conn, deliver) {
+                    metrics.media_forwarded.add(count as u64);
+                    metrics.media_forwarded_bytes.add((count * message.len()) as u64);
+                    metrics.media_copied_bytes.add(copied as u64);
+                    return Ok(count * message.len());
+                }
+                metrics.media_denied.add(1);
+                Code::WriterNotInAccessSet.into()
+            }
+        };
+        // Errors about the rate and about not being in the call share one throttle per connection.
+        if !sender.may_complain(now.wall_ms) {
+            return Ok(0);
+        }
+        if refusal.code == Code::GroupIngressLimited {
+            env.log_limit("media_rate", FIXED);
+        }
+        Err(refusal)
+    }
+
+    /// Removes a connection from all its calls. `meter` is that of its realm.
+    pub(crate) fn leave_calls(&mut self, conn: ConnId, meter: Option<&mut Meter>, mono_ms: u64) {
+        self.calls.gone(conn);
+        if let Some(meter) = meter {
+            meter.count_calls(&self.calls, mono_ms, None);
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Calls to the node that serves a workspace, their replies, and the encoding of both ([`codec`]).
+//!
+//! Calls carry admission queries, JOIN and ACCESS requests, the search for a founder's workspace, late wakes, unsaved
+//! totals and the collector's orders. A call that is malformed, or names a realm that is not served here, gets an empty reply.
+//!
+//! Fields and variants keep their numbers in all releases. The caller takes an empty reply, or none, as a temporary
+//! failure.
+
+use crate::core::wake::Category;
+use crate::core::{Caller, ConnId, Destination, Effects, codec};
+use crate::weald::context::call::{
+    CALL_BYTES_MAX, Call, NAME_BYTES_MAX, decode_groups, decode_response, encode_groups,
+};
+use crate::weald::context::origin::Origin;
+use crate::weald::control::Request;
+use crate::weald::objects::blob::operator::spend_restore_marker;
+use crate::weald::objects::collector::leader::pass_ended_elsewhere;
+use crate::weald::objects::collector::{Collector, orders};
+use crate::weald::realm::{Admission, Verdict};
+use crate::weald::session::founders::Asker;
+use crate::weald::{Pending, Waiter, Weald};
+use bytes::Bytes;
+use drover_storage::RealmId;
+use drover_wire::id::{EntryHash, PublicKey};
+use drover_wire::weald::error::Code;
+use minicbor::bytes::ByteArray;
+use minicbor::{Decode, Encode};
+
+/// [`Verdict::Decided`].
+#[derive(Encode, Decode)]
+struct VerdictReply {
+    #[n(0)]
+    admission: Admission,
+    #[n(1)]
+    entry: ByteArray<32>,
+}
+
+pub(crate) fn encode_verdict(verdict: Verdict) -> Bytes {
+    match verdict {
+        Verdict::Decided(admission, entry) => codec::encode(&VerdictReply {
+            admission,
+            entry: entry.0.into(),
+        }),
+        Verdict::StoreDown => Bytes::new(),
+    }
+}
+
+fn decode_verdict(reply: &[u8]) -> Option<Verdict> {
+    let reply: VerdictReply = codec::decode(reply, CALL_BYTES_MAX)?;
+    Some(Verdict::Decided(reply.admission, EntryHash(*reply.entry)))
+}
+
+impl Weald {
+    /// Calls another node. `then` gets the reply, or `None` if none came.
+    pub(crate) fn call_node(
+        &mut self,
+        to: Destination,
+        call: Bytes,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, Option<Bytes>, &mut dyn Effects) + Send + 'static,
+    ) {
+        let ticket = self.pending.issue(Pending::Call(Box::new(then)));
+        fx.call(ticket, to, call);
+    }
+
+    /// Asks the realm's owner whether it admits the connection's device.
+    pub(crate) fn call_admission(
+        &mut self,
+        conn: ConnId,
+        realm: RealmId,
+        device: PublicKey,
+        fx: &mut dyn Effects,
+    ) {
+        let call = Call::Admission {
+            realm: &realm.0,
+            device: device.0.into(),
+        };
+        let asked = realm.clone();
+        self.call_node(
+            Destination::owner(&realm),
+            codec::encode(&call),
+            fx,
+            move |weald, reply, fx| {
+                let verdict = reply.and_then(|reply| decode_verdict(&reply));
+                weald.verdict(conn, asked, verdict.unwrap_or(Verdict::StoreDown), fx);
+            },
+        );
+    }
+
+    /// Sends a connection's control request to the realm's owner.
+    pub(crate) fn call_control(
+        &mut self,
+        conn: ConnId,
+        id: &RealmId,
+        request: &Request,
+        fx: &mut dyn Effects,
+    ) {
+        let ids;
+        let realm = &*id.0;
+        let call = match request {
+            Request::Join { source, body } => Call::Join {
+                realm,
+                source,
+                body: body[..].into(),
+            },
+            Request::Query => Call::Query { realm },
+            Request::Publish { body, groups } => {
+                ids = encode_groups(groups);
+                Call::Publish {
+                    realm,
+                    body: body[..].into(),
+                    groups: ids[..].into(),
+                }
+            }
+        };
+        self.call_node(
+            Destination::owner(id),
+            codec::encode(&call),
+            fx,
+            move |weald, reply, fx| {
+                let response = reply.and_then(|reply| decode_response(&reply));
+                weald.receive_response(conn, response.unwrap_or(Err(Code::Failover.into())), fx);
+            },
+        );
+    }
+
+    /// Has the realm's new owner wake its absent devices.
+    pub(crate) fn call_wake(&mut self, realm: &RealmId, category: Category, fx: &mut dyn Effects) {
+        let call = Call::Wake {
+            realm: &realm.0,
+            category: category.bit(),
+        };
+        self.call_node(Destination::owner(realm), codec::encode(&call), fx, |_, _, _| {});
+    }
+
+    /// Serves a call. `None` if it is malformed or not for this shard; it has not been answered then.
+    pub(crate) fn on_called(&mut self, caller: Caller, bytes: &Bytes, fx: &mut dyn Effects) -> Option<()> {
+        let origin = Origin::of_call(caller);
+        let control = |request| Waiter::Remote { origin, request };
+        let (realm, waiter) = match codec::decode(bytes, CALL_BYTES_MAX)? {
+            Call::Admission { realm, device } => {
+                let device = PublicKey(*device);
+                (realm, Waiter::AdmissionQuery { origin, device })
+            }
+            Call::Join { realm, source, body } => {
+                let source = (source.len() <= NAME_BYTES_MAX).then(|| source.into())?;
+                let body = bytes.slice_ref(body);
+                (realm, control(Request::Join { source, body }))
+            }
+            Call::Query { realm } => (realm, control(Request::Query)),
+            Call::Publish { realm, body, groups } => {
+                let (body, groups) = (bytes.slice_ref(body), decode_groups(groups)?);
+                (realm, control(Request::Publish { body, groups }))
+            }
+            Call::Founding { device } => {
+                self.asked_who_founds(Asker::Node(caller), PublicKey(*device), fx);
+                return Some(());
+            }
+            Call::Sweep { realm, depth } => {
+                let (realm, asker) = (self.env.own_realm(realm)?, orders::Asker::Node(caller));
+                self.run(fx, |collector: &mut Collector, cx| {
+                    collector.take_order(realm, depth, asker, cx)
+                });
+                return Some(());
+            }
+            Call::SpendRestoreMarker => {
+                self.run(fx, |_: &mut Collector, cx| {
+                    spend_restore_marker(cx, move |_, was_set, cx| {
+                        cx.effect(move |fx| fx.reply(caller, codec::encode(&was_set)))
+                    })
+                });
+                return Some(());
+            }
+            Call::PassEnded => {
+                pass_ended_elsewhere(&self.env);
+                fx.reply(caller, Bytes::new());
+                return Some(());
+            }
+            Call::Used { realm, totals } => {
+                self.while_loaded(&self.env.own_realm(realm)?, Waiter::Used(totals), fx);
+                fx.reply(caller, Bytes::new());
+                return Some(());
+            }
+            Call::Wake { realm, category } => {
+                let stored = [Category::Message, Category::Handshake];
+                let category = stored.into_iter().find(|known| known.bit() == category)?;
+                let realm = self.env.own_realm(realm)?;
+                self.when_loaded(&realm, Waiter::Wake(category), fx);
+                fx.reply(caller, Bytes::new());
+                return Some(());
+            }
+        };
+        let realm = self.env.own_realm(realm)?;
+        self.when_loaded(&realm, waiter, fx);
+        Some(())
+    }
+}

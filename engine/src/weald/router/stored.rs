@@ -1,0 +1,56 @@
+//! Routes the store's answers to the code that asked. Each request has a ticket, under which a [`Pending`] says what to
+//! do with its answer; calls to other nodes and code hashes use the same tickets. An answer with an unknown ticket is
+//! ignored.
+
+use crate::core::effects::Effects;
+use crate::core::event::Ticket;
+use crate::core::{Answer, Request, invariant};
+use crate::weald::{Pending, Weald};
+
+impl Weald {
+    /// Sends a request to the store and calls `then` with the answer.
+    pub(crate) fn ask(
+        &mut self,
+        request: Request,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, Answer, &mut dyn Effects) + Send + 'static,
+    ) {
+        self.pending.ask(Pending::Then(Box::new(then)), request, fx);
+    }
+
+    pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+        if ticket.is_of_second() {
+            return self.log_stored(ticket, answer, fx);
+        }
+        match (self.pending.redeem(ticket), answer) {
+            (Some(Pending::Usage { realm }), Answer::Usage(result)) => {
+                self.realm_read(realm, result.map(|u| (None, Some(u))), fx)
+            }
+            (Some(Pending::Claim { conn, groups }), Answer::Claim(result)) => {
+                self.groups_claimed(conn, &groups, result, fx)
+            }
+            (Some(Pending::Then(then)), answer) => then(self, answer, fx),
+            (Some(_), _) => invariant::violated("an answer of another shape than its request"),
+            (None, _) => {}
+        }
+    }
+
+    fn log_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+        use crate::weald::log::Pending;
+        match (self.log.tickets.redeem(ticket), answer) {
+            (Some(Pending::Batch), Answer::Append(result)) => self.batch_done(&result, fx),
+            (Some(Pending::Index { group }), answer) => self.index_read(ticket, group, answer, fx),
+            (Some(Pending::Replay { conn }), Answer::Read(result)) => self.replay_read(conn, result, fx),
+            (Some(Pending::Recon { conn }), Answer::Read(result)) => self.recon_read(conn, result, fx),
+            (Some(Pending::Duplicate { conn }), Answer::Read(result)) => {
+                self.duplicate_read(conn, result, fx)
+            }
+            (Some(Pending::Drop { group }), answer) => {
+                self.log.drop_stored(ticket, group, answer, &self.env, fx);
+                self.answer_drops(fx);
+            }
+            (Some(_), _) => invariant::violated("an answer of another shape than its request"),
+            (None, _) => {}
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! A workspace as a tenant (docs/hosting.md): the state and limits that the operator gives it, and what it has used.
+//!
+//! State and limits are its *terms*, one record of the main partition that exists only while they differ from the
+//! defaults. The media limit is the ledger's quota record. Totals have a partition of their own, which a release that does
+//! not know them never reads.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `orders` | the operator's requests: show, change, delete |
+//! | `operator` | creating a workspace, and reporting its counts and its transparency log |
+//! | `meter` | saves the usage that was counted in memory |
+//! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
+
+pub(crate) mod handoffs;
+pub(crate) mod import;
+pub(crate) mod meter;
+pub(crate) mod operator;
+pub(crate) mod orders;
+pub(crate) mod removal;
+pub(crate) mod transfer;
+
+pub use crate::weald::realm::meter::Totals;
+pub use crate::weald::realm::terms::{Limit, State};
+
+use crate::core::ConnId;
+use crate::weald::context::{Part, Reply};
+use crate::weald::ids::{RealmIdx, Table};
+use crate::weald::objects::blob::operator::References;
+use crate::weald::realm::directory::Directory;
+use crate::weald::realm::inspect::{RealmReport, read_realm};
+use crate::weald::realm::meter::Meter;
+use crate::weald::realm::terms::Terms;
+use crate::weald::realm::{Realm, records};
+use drover_media::Calls;
+use drover_storage::blob::ObjectName;
+use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
+use meter::{Saves, totals_partition};
+
+/// The highest limit. Every JSON reader represents it exactly.
+pub const LIMIT_MAX: u64 = (1 << 53) - 1;
+/// What the operator sees of a workspace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tenant {
+    /// Its counts.
+    pub report: RealmReport,
+    /// Bytes of its stored and reserved media objects.
+    pub media_bytes: u64,
+    /// Entries of its access set that are not recovery keys.
+    pub devices: usize,
+    /// Its authenticated connections.
+    pub connections: usize,
+    /// What it has used.
+    pub totals: Totals,
+    /// The generation under which this node serves it.
+    pub generation: Generation,
+    terms: Terms,
+    media_limit: Option<Option<u64>>,
+}
+
+impl Tenant {
+    /// Its totals are left at zero.
+    pub(crate) fn of(realm: &Realm, groups: usize, generation: Generation) -> Self {
+        let set = realm.chain.head.as_ref().map(|head| &head.set);
+        Self {
+            report: RealmReport::of(realm, groups),
+            media_bytes: realm.ledger.bytes(),
+            devices: set.map_or(0, |set| set.entries.len().saturating_sub(set.recovery.len())),
+            connections: realm.connections().count(),
+            totals: Totals::default(),
+            generation,
+            terms: realm.terms,
+            media_limit: realm.ledger.limit_override,
+        }
+    }
+
+    /// Reads a workspace from a store that this process does not serve. It has no connections, and the totals are those
+    /// that were last saved. Blocks.
+    ///
+    /// # Errors
+    /// When the store does not answer or the workspace's state can't be read.
+    pub fn read(store: &dyn Store, directory: &Directory, realm: &RealmId) -> Result<Self, StoreError> {
+        let loaded = read_realm(store, directory, realm)?;
+        let stored = wait(|done| store.get(totals_partition(realm), meter::TOTALS.to_vec(), done))?;
+        Ok(Self {
+            totals: Totals::stored(stored)?,
+            ..Self::of(&loaded, directory.group_count(realm), Generation::FIRST)
+        })
+    }
+
+    /// Its state.
+    pub fn state(&self) -> State {
+        self.terms.state
+    }
+
+    /// Its own value of a limit; `None` if the relay's applies. A media quota of "no limit" is [`LIMIT_MAX`].
+    pub fn limit(&self, limit: Limit) -> Option<u64> {
+        match limit {
+            Limit::LogBytes => self.terms.log_bytes,
+            Limit::MediaBytes => self.media_limit.map(|bytes| bytes.unwrap_or(LIMIT_MAX)),
+            Limit::Connections => self.terms.connections,
+            Limit::Calls => self.terms.calls,
+            Limit::IngressBytesPerMinute => self.terms.ingress_bytes_per_minute,
+        }
+    }
+}
+
+/// What the operator changes in one step. The rest stays.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Change {
+    /// The new state.
+    pub state: Option<State>,
+    /// New limits. `None` restores the relay's.
+    pub limits: Vec<(Limit, Option<u64>)>,
+}
+
+/// The operator's request about a tenant. Each is answered with the [`Tenant`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Order {
+    /// Changes nothing. If the answer says [`State::Deleting`], the shard has no write of the workspace in flight and
+    /// begins none, so its [`Removal`](crate::weald::tenant::removal::Removal) may run.
+    Show,
+    /// Is answered once the change is durable and in force.
+    Change(Change),
+    /// Changes the state to [`State::Deleting`], unless it is that already.
+    Delete,
+    /// Frees the name, after the removal has cleared everything else.
+    Free,
+}
+
+/// Why an [`Order`] was not carried out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refused {
+    /// There is no workspace of that name.
+    #[error("no such workspace")]
+    Gone,
+    /// The workspace can no longer be changed.
+    #[error("the workspace is being deleted")]
+    Deleting,
+    /// The store failed, or this node does not serve the workspace. A change may have been made all the same.
+    #[error("its state can't be read or written")]
+    Unavailable,
+}
+
+/// Whether the stored state of an object's workspace lets a URL be used that was signed earlier. A part of a multipart
+/// upload names no workspace; it is the completion that is refused. Blocks.
+///
+/// # Errors
+/// Those of the store.
+pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) -> Result<bool, StoreError> {
+    let Some(realm) = References(store).realm_of(name)? else {
+        return Ok(name.split().is_none());
+    };
+    let get = |key: &[u8]| wait(|done| store.get(Partition::main(realm.clone()), key.to_vec(), done));
+    match get(records::TERMS)? {
+        Some(terms) => Ok(records::get::<Terms>(&terms)?.state.refusal(is_upload).is_none()),
+        None => Ok(!is_upload || get(records::SALT)?.is_some()),
+    }
+}
+
+/// What a shard keeps about its workspaces as tenants, whether or not they are in memory.
+#[derive(Default)]
+pub(crate) struct Tenants {
+    accounts: Table<RealmIdx, Account>,
+    saves: Saves,
+}
+
+struct Account {
+    id: RealmId,
+    meter: Meter,
+    /// What it showed when it was unloaded unused. That holds until the next load, under the same generation.
+    unloaded: Option<Box<Tenant>>,
+}
+
+/// What the tenants need of other parts.
+pub(crate) enum Notice {
+    /// Give this realm its index on the shard.
+    Add(RealmId),
+    /// Load this workspace, which has just been created.
+    Load(RealmId),
+    /// Report this workspace's counts.
+    Report(RealmId, Generation, Reply<Option<RealmReport>>),
+    /// Load this workspace for an order, and unload it afterwards.
+    Order(RealmId, orders::Request),
+    /// Close the connections that the realm's terms no longer allow.
+    TermsChanged(RealmIdx),
+    /// Drop the realm from memory.
+    Drop(RealmIdx),
+    /// Unload the realm if it was loaded only for an order.
+    UnloadIfVisited(RealmIdx),
+    /// A removal's last commit has ended.
+    Freed { realm: RealmIdx, is_applied: bool },
+}
+
+impl Part for Tenants {
+    type Notice = Notice;
+    type Reads = Calls<ConnId>;
+}
+
+impl Tenants {
+    /// Adds the account of the shard's next realm.
+    pub(crate) fn add(&mut self, id: RealmId) {
+        self.accounts.push(Account {
+            id,
+            meter: Meter::default(),
+            unloaded: None,
+        });
+    }
+
+    #[inline]
+    pub(crate) fn meter(&mut self, realm_idx: RealmIdx) -> &mut Meter {
+        &mut self.accounts[realm_idx].meter
+    }
+
+    /// What a workspace showed when it was unloaded unused, if that was under this generation.
+    pub(crate) fn unloaded(&self, realm_idx: RealmIdx, generation: Generation) -> Option<&Tenant> {
+        self.accounts[realm_idx]
+            .unloaded
+            .as_deref()
+            .filter(|tenant| tenant.generation == generation)
+    }
+
+    pub(crate) fn set_unloaded(&mut self, realm_idx: RealmIdx, tenant: Option<Tenant>) {
+        self.accounts[realm_idx].unloaded = tenant.map(Box::new);
+    }
+}
