@@ -6,7 +6,6 @@ use drover_storage::RealmId;
 use drover_transport::Certificates;
 
 pub(crate) const SECTION: Section = Section {
-    intro: "See [certificates.md](certificates.md).",
     check,
     ..Section::new("Names and certificates", "relay", KEYS)
 };
@@ -20,7 +19,7 @@ const HTTPS: Kind = Kind::Checked("an https address", |text| {
 
 settings! {
     TlsCertDir "DROVER_TLS_CERT_DIR": Kind::Path, None, Plain,
-        "A folder of further certificates, chosen by server name and reloaded when they change: `HOST.pem` with chain and key, or `HOST/fullchain.pem` and `HOST/privkey.pem`. A workspace named `HOST` uses that name in its links and blob URLs.";
+        "A [folder of further certificates](certificates.md#a-hostname-for-each-workspace), chosen by server name and reloaded when they change: `HOST.pem` with chain and key, or `HOST/fullchain.pem` and `HOST/privkey.pem`. A workspace named `HOST` uses that name in its links and blob URLs.";
     WorkspaceHostnames "DROVER_WORKSPACE_HOSTNAMES": Kind::Flag, Some("off"), Plain,
         "Every workspace whose name is a DNS name uses it in its links and blob URLs. With `WEALD_RELAY_TLS=acme` it also gets a certificate and a key of its own.";
     AcmeDirectoryUrl "DROVER_ACME_DIRECTORY_URL": HTTPS, Some("https://acme-v02.api.letsencrypt.org/directory"), Plain,
@@ -82,11 +81,18 @@ pub(crate) fn is_in_folder(config: &Config, host: &str) -> bool {
     folder.is_some_and(|folder| Certificates::is_in_folder(folder.as_ref(), host))
 }
 
-/// The workspace's own host name with the relay's port, if it has one.
+/// The workspace's own host name, if it has one.
+pub(crate) fn workspace_host<'a>(config: &Config, realm: &'a RealmId) -> Option<&'a str> {
+    dns_name(config, realm).filter(|name| config.on(Key::WorkspaceHostnames) || is_in_folder(config, name))
+}
+
+/// The same with the relay's port.
 pub(crate) fn workspace_hostname(config: &Config, realm: &RealmId) -> Option<String> {
-    let name = dns_name(config, realm)?;
-    (config.on(Key::WorkspaceHostnames) || is_in_folder(config, name))
-        .then(|| format!("{name}{}", split_port(config).1))
+    Some(format!(
+        "{}{}",
+        workspace_host(config, realm)?,
+        split_port(config).1
+    ))
 }
 
 /// The host name in a workspace's invite links.
