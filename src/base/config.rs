@@ -13,6 +13,7 @@
 //! | [`secrets`] | secrets in files; values that are probably no secrets |
 //! | [`hints`] | the name that was meant, and the form that is wanted |
 //! | [`rules`] | rules over several settings |
+//! | [`tokens`] | lists of bearer tokens |
 //! | [`unused`] | settings of features that are off |
 //! | [`relative`] | relative paths in the wrong working directory |
 //! | [`mod@report`] | `--check-config` |
@@ -35,6 +36,7 @@ mod stated;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod typed;
 mod unused;
 
@@ -334,6 +336,7 @@ impl Config {
         let mut warnings = self.warnings.clone();
         warnings.extend(self.proxy().err().map(|unusable| unusable.to_string()));
         warnings.extend(self.secret_warnings());
+        warnings.extend(self.token_warnings());
         warnings.extend(unused::warnings(self, serves_weald));
         warnings.extend(
             self.hostname_warning()
@@ -421,7 +424,8 @@ impl Config {
         names.filter_map(|name| Some((name.to_owned(), self.variable(name)?.to_owned())))
     }
 
-    fn value(&self, key: Key) -> &Value {
+    /// Its value, of whatever kind.
+    pub(crate) fn value(&self, key: Key) -> &Value {
         self.values
             .get(key.name)
             .map_or(&Value::Unset, |(value, _)| value)

@@ -4,14 +4,16 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | `nodes` | starting, watching and harming nodes |
-//! | `proxy` | the TCP proxy between a node and the database |
+//! | `proxy` | the TCP proxy between a node and the database, and the UDP proxy before its node port |
 //! | `clients` | single steps of clients that expect a failover |
 //! | `load` | clients of all four protocols that run through faults, and the check of what they saw |
 //! | `members` | tests: joining, refusals, draining, the upgrade |
+//! | `partial` | tests: nodes that lack links or have another policy, and two releases side by side |
 //! | `forwarding` | tests: clients of one realm on different nodes |
 //! | `routes` | tests: operator routes, pages, blob URLs and archives through every node |
 //! | `fencing` | tests: a former owner that still has clients |
 //! | `faults` | tests: each fault under load, and faults at random |
+//! | `database` | tests: a restored snapshot, another datacenter, a damaged row |
 //! | `bench` | test: `drover bench cluster` |
 #![allow(clippy::unwrap_used)] // A test that can't go on should stop.
 
@@ -21,12 +23,14 @@ mod bench;
 #[path = "../operations/browser.rs"]
 mod browser;
 mod clients;
+mod database;
 mod faults;
 mod fencing;
 mod forwarding;
 mod load;
 mod members;
 mod nodes;
+mod partial;
 mod proxy;
 mod routes;
 

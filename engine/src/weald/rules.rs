@@ -101,6 +101,14 @@ impl Rules for Weald {
         slots.extend(self.connected_slots());
     }
 
+    fn internal_call_slots(&self, now: Now, slots: &mut SlotSet) {
+        let calling = self.loads.io.iter().filter(|(_, io)| {
+            let mut calls = io.meter.active_calls(&self.realtime.calls, now.mono_ms);
+            calls.next().is_some()
+        });
+        slots.extend(calling.filter_map(|(_, io)| io.slot));
+    }
+
     fn realm_of(&self, conn: ConnId) -> Option<RealmId> {
         Some(self.realms.get(self.sessions.get(conn)?.realm?)?.id.clone())
     }

@@ -52,6 +52,7 @@ pub(super) enum Output {
     Publish(Arc<View>, Box<dyn FnOnce() + Send>),
     Renew(u64),
     Survey(Box<dyn FnOnce(Survey) + Send>),
+    Calls(Box<dyn FnOnce(SlotSet) + Send>),
     Stored(usize, Ticket, Answer),
     Exited(String),
 }
@@ -66,6 +67,8 @@ struct Surroundings {
 /// The store's [`Environment`] and the membership's [`Host`].
 struct Boundary {
     surroundings: Mutex<Surroundings>,
+    /// One or three. With one, no late request is overtaken by a copy.
+    coordinators: usize,
     outputs: mpsc::Sender<Output>,
 }
 
@@ -100,6 +103,10 @@ impl Environment for Boundary {
         database::token(statement, values)
     }
 
+    fn coordinators(&self) -> usize {
+        self.coordinators
+    }
+
     fn send(
         &self,
         request: Request,
@@ -126,6 +133,10 @@ impl Host for Boundary {
 
     fn survey(&self, done: Box<dyn FnOnce(Survey) + Send>) {
         self.output(Output::Survey(done));
+    }
+
+    fn internal_call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
+        self.output(Output::Calls(done));
     }
 
     fn reaches(&self, node: NodeId) -> bool {
@@ -273,6 +284,7 @@ impl Io {
                 reachable: Vec::new(),
                 rng: Rng::new(self.plan.seed.seed, &format!("process {process}")),
             }),
+            coordinators: 1 + 2 * (process % 2),
             outputs: sender,
         });
         let mut options = simulated::options(boundary.clone());
@@ -283,6 +295,7 @@ impl Io {
         let mut node = NodeOptions::default();
         node.address = Some(([192, 0, 2, machine as u8], 7800).into());
         node.lease = Duration::from_millis(self.lease_ms);
+        node.internal_set_policy(self.policy(machine));
 
         let runtime = Builder::new_current_thread()
             .enable_time()

@@ -20,6 +20,11 @@ impl Key {
         self.shown != Shown::Plain || self == Key::PushUrl
     }
 
+    /// Whether its value is a list, so that its file may have several lines.
+    pub(super) fn is_list(self) -> bool {
+        matches!(self.kind, Kind::List(..)) || self == Key::OperatorToken || self == Key::ReadToken
+    }
+
     /// The name that takes the path of a file with its value.
     pub(super) fn file_name(self) -> Option<String> {
         self.is_secret().then(|| format!("{}{SUFFIX}", self.name))
@@ -27,7 +32,7 @@ impl Key {
 }
 
 /// The secret in a file, without surrounding blanks and line ends. The lines of a list are its items.
-pub(super) fn read(name: &str, kind: Kind, path: &str, source: Source) -> Result<String, ConfigError> {
+pub(super) fn read(name: &str, is_list: bool, path: &str, source: Source) -> Result<String, ConfigError> {
     let refuse = |what: &str| ConfigError::of_name(&format!("{name}{SUFFIX}"), what);
     let path = typed::clean(Kind::Path, path, source).map_err(|what| refuse(&what))?;
     let read = || {
@@ -45,7 +50,7 @@ pub(super) fn read(name: &str, kind: Kind, path: &str, source: Source) -> Result
     let lines = Vec::from_iter(text.lines().map(typed::trim).filter(|line| !line.is_empty()));
     match lines.len() {
         0 => Err(refuse("names an empty file")),
-        2.. if !matches!(kind, Kind::List(..)) => Err(refuse(
+        2.. if !is_list => Err(refuse(
             "names a file with several lines: it must hold only the value",
         )),
         _ => Ok(lines.join(",")),
@@ -89,7 +94,7 @@ impl Config {
                 && self.variable(name).is_none()
                 && let Some(path) = self.raw_variable(&format!("{name}{SUFFIX}"))
             {
-                let secret = read(name, Kind::Text, path, Source::Environment)?;
+                let secret = read(name, false, path, Source::Environment)?;
                 self.environment.push((name.into(), secret.into()));
             }
         }

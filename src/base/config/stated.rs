@@ -49,7 +49,7 @@ impl Place {
             Written::File(path) => {
                 let value = key
                     .kind
-                    .parse(&secrets::read(key.name, key.kind, path, self.source)?);
+                    .parse(&secrets::read(key.name, key.is_list(), path, self.source)?);
                 let value = value.map_err(|what| {
                     ConfigError(format!(
                         "{}{} names a file whose content {what}",

@@ -5,13 +5,13 @@
 //! `STATUS CONTENT-TYPE` and its body.
 
 use super::body::Body as Fields;
-use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{FromRequestParts as _, RawPathParams, Request};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
+use axum::{Extension, Router};
 use drover_engine::core::{CallError, Destination};
 use drover_storage::RealmId;
 use drover_storage::cluster::HUB_REALM;
@@ -19,7 +19,7 @@ use drover_transport::link::{CALL_BYTES_MAX, Link};
 use std::sync::{Arc, Weak};
 use tower_service::Service as _;
 
-const UNREACHED: (StatusCode, &str) = (
+pub(crate) const UNREACHED: (StatusCode, &str) = (
     StatusCode::SERVICE_UNAVAILABLE,
     "the node that serves this cannot be reached; try again\n",
 );
@@ -27,6 +27,11 @@ const UNANSWERED: (StatusCode, &str) = (
     StatusCode::SERVICE_UNAVAILABLE,
     "the node that serves this did not answer; the request may have had its effect\n",
 );
+
+/// Marks a response that [`ask`] made because the node gave none.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("the node that serves it cannot be reached")]
+pub(crate) struct NoAnswer;
 
 /// The parts of a request that can name its realm.
 pub(crate) struct Asked<'a> {
@@ -115,7 +120,7 @@ pub(crate) async fn ask(
         Err(CallError::NotDelivered) => UNREACHED,
         Err(CallError::Unknown) => UNANSWERED,
     };
-    let refusal = (status, text).into_response();
+    let refusal = (status, Extension(NoAnswer), text).into_response();
     refusal.map(|_| Bytes::from_static(text.as_bytes()))
 }
 

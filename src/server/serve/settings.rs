@@ -8,6 +8,7 @@ use crate::base::logging::{self, AUDIT};
 use crate::protocols::service::unraised;
 use crate::protocols::weald::blob;
 use crate::protocols::weald::handoff::HandoffPage;
+use crate::server::policy;
 use crate::server::running::Running;
 use drover_engine::core::Mail;
 use drover_transport::Relay;
@@ -18,6 +19,7 @@ use std::sync::{Arc, Weak};
 pub(super) fn reloader(
     running: &Arc<Running>,
     handoff: Option<&Arc<HandoffPage>>,
+    alone: Option<Key>,
 ) -> Arc<dyn Fn() + Send + Sync> {
     let (running, handoff) = (Arc::downgrade(running), handoff.map(Arc::downgrade));
     Arc::new(move || {
@@ -34,6 +36,10 @@ pub(super) fn reloader(
             .is_none()
         {
             tracing::warn!("SIGHUP: the relay is starting or stopping, and the settings were not reloaded");
+        } else if let Some(member) = running.member.as_ref().filter(|it| it.link.is_some()) {
+            member
+                .node
+                .internal_set_policy(policy::of(&running.current(), alone));
         }
     })
 }
@@ -66,7 +72,7 @@ fn apply(
         blobs.set_limit(blob::default_quota(&config));
     }
     if let Some(handoff) = handoff {
-        handoff.set_token(config.text(Key::OperatorToken));
+        handoff.set_tokens(&config.tokens(Key::OperatorToken));
     }
     running.set_current(config.clone());
     for key in fixed {
