@@ -102,10 +102,9 @@ impl Rules for Weald {
     }
 
     fn internal_call_slots(&self, now: Now, slots: &mut SlotSet) {
-        let calling = self.loads.io.iter().filter(|(_, io)| {
-            let mut calls = io.meter.active_calls(&self.realtime.calls, now.mono_ms);
-            calls.next().is_some()
-        });
+        let calls = &self.realtime.calls;
+        let has_call = |realm| self.tenants.has_call(realm, calls, now.mono_ms);
+        let calling = self.loads.io.iter().filter(|(realm, _)| has_call(*realm));
         slots.extend(calling.filter_map(|(_, io)| io.slot));
     }
 

@@ -214,6 +214,12 @@ impl Tenants {
         &mut self.accounts[realm_idx].meter
     }
 
+    /// Whether one of the workspace's calls is not idle at this time.
+    pub(crate) fn has_call(&self, realm_idx: RealmIdx, calls: &Calls<ConnId>, mono_ms: u64) -> bool {
+        let meter = &self.accounts[realm_idx].meter;
+        meter.active_calls(calls, mono_ms).next().is_some()
+    }
+
     /// What a workspace showed when it was unloaded unused, if that was under this generation.
     pub(crate) fn unloaded(&self, realm_idx: RealmIdx, generation: Generation) -> Option<&Tenant> {
         self.accounts[realm_idx]
