@@ -18,12 +18,10 @@
 //! | `version` | raising the keyspace's version once every member knows the new one |
 //! | `admin` | listing, draining and balancing from outside |
 //! | `offline` | raising the floors and moving the home, while every node is stopped |
-//! | `damage` | rows that lack cells |
 //! | `metrics` | counters and gauges |
 
 mod admin;
 mod beats;
-mod damage;
 mod detector;
 mod map;
 mod metrics;

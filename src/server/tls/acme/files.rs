@@ -25,6 +25,8 @@ use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 /// The lifetime of the certificate that stands in until the first is issued. It is short, so that expiry alerts fire.
 const STAND_IN: Duration = Duration::from_secs(86_400);
 
+/// In place of a name: the plan whose pause applies to all, after a failure that has nothing to do with a name.
+pub(super) const ALL_NAMES: &str = "";
 const PLAN: &str = "state.json";
 
 /// When a certificate with this validity period is due without the authority's advice, in Unix seconds.
@@ -60,7 +62,7 @@ impl Files {
     /// The file of a name's plan.
     pub(super) fn plan(&self, host: &str) -> PathBuf {
         match host {
-            super::plan::ALL_NAMES => self.0.join(PLAN),
+            ALL_NAMES => self.0.join(PLAN),
             _ => self.hosts_folder().join(host).join(PLAN),
         }
     }

@@ -4,13 +4,10 @@
 //! week, of which one comes back every 34 hours. All times are Unix seconds.
 
 use super::fault::{Fault, Kind};
-use super::files::{self, Files, Issued};
+use super::files::{self, ALL_NAMES, Files, Issued};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// In place of a name: the plan whose pause applies to all, after a failure that has nothing to do with a name.
-pub(super) const ALL_NAMES: &str = "";
 
 const HOUR_S: u64 = 3600;
 const WEEK_S: u64 = 7 * 24 * HOUR_S;

@@ -3,8 +3,8 @@
 
 use super::authority::{Authority, Job};
 use super::fault::{Fault, Kind, one_line};
-use super::files::{self, Issued, Pair};
-use super::plan::{ALL_NAMES, OpenOrder, Plan};
+use super::files::{self, ALL_NAMES, Issued, Pair};
+use super::plan::{OpenOrder, Plan};
 use super::{Acme, now_s};
 use crate::base::logging::Safe;
 use drover_transport::{Certificates, ChallengeAnswer};
