@@ -144,10 +144,10 @@ impl Service for Arc<Coverage> {
             self.workspaces_without() as f64,
         );
         #[cfg(feature = "acme")]
-        let counts = self.acme.as_ref().map(|acme| acme.counts());
+        let counts = self.acme.as_ref().map_or([0; 3], |acme| acme.counts());
         #[cfg(not(feature = "acme"))]
-        let counts: Option<[u64; 3]> = None;
-        let [issued, failures, failing] = counts.unwrap_or_default().map(|count| count as f64);
+        let counts = [0_u64; 3];
+        let [issued, failures, failing] = counts.map(|count| count as f64);
         page.counter(
             "drover_acme_certificates_total",
             "Certificates obtained by ACME.",
