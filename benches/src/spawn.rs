@@ -4,14 +4,14 @@ use crate::error::{Doing, Error};
 use crate::keys::{hex, random};
 use crate::options::{Options, Transport};
 use crate::{children, network};
+use drover_client::internal::launch::{self, Banner, Process};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{self, Receiver};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -29,9 +29,6 @@ pub(crate) const DRIVER: &str = "DROVER_IO";
 /// The setting that lifts the caps on calls.
 const LAB: &str = "DROVER_LAB";
 
-const LINK_PREFIX: &str = "weald:   invite link";
-const CODE_PREFIX: &str = "weald:   invite code";
-
 /// The limits that are lifted.
 pub(crate) const SETTINGS: [(&str, &str); 7] = [
     ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "1000000000"),
@@ -45,7 +42,7 @@ pub(crate) const SETTINGS: [(&str, &str); 7] = [
 
 /// A running relay; dropping it kills it and removes its data.
 pub(crate) struct Relay {
-    child: Child,
+    child: Process,
     /// Its program, with the environment it was started in.
     command: Command,
     dir: TempDir,
@@ -66,19 +63,25 @@ pub(crate) struct Relay {
 impl Relay {
     /// Starts one with `args.env`, and with a self-signed certificate if the transport needs TLS.
     pub(crate) fn start(args: &Options) -> Result<Self, Error> {
-        let (mut relay, lines) = Self::spawn(args)?;
+        let mut relay = Self::spawn(args)?;
         let deadline = Instant::now() + START_TIMEOUT;
-        relay
-            .read_banner(&lines, deadline)
-            .and_then(|()| wait_for_listener(&relay.address, deadline))
-            .map_err(|what| relay.failure(what))?;
+        let printed = relay
+            .child
+            .await_output(|lines| Banner::find(lines).is_some(), START_TIMEOUT, drop);
+        let Some(Banner { link, code }) = printed.ok().and_then(|lines| Banner::find(&lines)) else {
+            return Err(relay.failure("no invite link and code on its standard output"));
+        };
+        (relay.invite, relay.code) = (link, code);
+        wait_for_listener(&relay.address, deadline).map_err(|what| relay.failure(what))?;
         note_quic_profiles(args, &relay.private, Some(&relay.token));
         Ok(relay)
     }
 
     /// Starts one and waits until it is ready. For the nodes of a cluster, of which only one prints an invite.
     pub(crate) fn start_without_invite(args: &Options) -> Result<Self, Error> {
-        let (mut relay, _) = Self::spawn(args)?;
+        let mut relay = Self::spawn(args)?;
+        // Only discards its output.
+        let _ = relay.child.await_output(|_| true, Duration::ZERO, drop);
         relay.await_ready()?;
         Ok(relay)
     }
@@ -101,8 +104,7 @@ impl Relay {
         Error::Spawn(format!("{what}\n{}", log_tail(&self.dir.path().join("stderr"))))
     }
 
-    /// Returns the process and the lines of its standard output.
-    fn spawn(args: &Options) -> Result<(Self, Receiver<String>), Error> {
+    fn spawn(args: &Options) -> Result<Self, Error> {
         let tls = args.transport() != Transport::Ws;
         let program = match &args.spawn_command {
             Some(program) => program.clone(),
@@ -118,23 +120,15 @@ impl Relay {
         let private = free_address()?;
         let token = hex(&random::<16>());
         let mut command = Command::new(program);
-        command
+        launch::place(&mut command, &dir.path().join("data"), &address, &private)
             .arg("serve")
             .envs(SETTINGS)
-            .envs([
-                ("WEALD_RELAY_LISTEN", &*address),
-                ("WEALD_RELAY_OBSERVABILITY_LISTEN", &*private),
-                ("WEALD_RELAY_OPERATOR_TOKEN", &*token),
-                ("WEALD_RELAY_TLS", if tls { "dev" } else { "off" }),
-            ])
-            .env("DROVER_DATA_DIR", dir.path().join("data"))
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
+            .env("WEALD_RELAY_OPERATOR_TOKEN", &token)
+            .env("WEALD_RELAY_TLS", if tls { "dev" } else { "off" })
             .stderr(log);
         if takes_lab(command.get_program(), &args.env) {
             command.env(LAB, "on");
         }
-        let mut again = Command::new(command.get_program());
         for pair in &args.env {
             let (name, value) = pair
                 .split_once('=')
@@ -145,17 +139,11 @@ impl Relay {
                 value.replace("{name}", &format!("bench_{:x}", u64::from_le_bytes(random()))),
             );
         }
-        again.envs(
-            command
-                .get_envs()
-                .filter_map(|(name, value)| Some((name, value?))),
-        );
-        let mut child = network::at_relay(|| command.spawn().doing("spawn the relay"))?;
+        let child = network::at_relay(|| Process::start(&mut command).doing("spawn the relay"))?;
         children::remember(child.id(), Some(dir.path()));
-        let lines = lines_of(&mut child)?;
-        let relay = Self {
+        Ok(Self {
             child,
-            command: again,
+            command,
             private,
             token,
             url: format!("{}://{address}/relay", if tls { "wss" } else { "ws" }),
@@ -163,8 +151,7 @@ impl Relay {
             code: String::new(),
             dir,
             address,
-        };
-        Ok((relay, lines))
+        })
     }
 
     /// Creates another workspace and returns the link and code of its invite.
@@ -175,12 +162,8 @@ impl Relay {
                 .doing("create a workspace")
         })?;
         let said = String::from_utf8_lossy(&minted.stdout);
-        let after = |prefix| {
-            said.lines()
-                .find_map(|line| Some(line.strip_prefix(prefix)?.trim().to_owned()))
-        };
-        after(LINK_PREFIX)
-            .zip(after(CODE_PREFIX))
+        Banner::find(&Vec::from_iter(said.lines()))
+            .map(|banner| (banner.link, banner.code))
             .ok_or_else(|| Error::Spawn(String::from_utf8_lossy(&minted.stderr).into_owned()))
     }
 
@@ -214,8 +197,7 @@ impl Relay {
 
     /// Kills it and starts it again on the same data and addresses.
     pub(crate) fn restart(&mut self) -> Result<(), Error> {
-        self.child.kill().doing("kill the relay")?;
-        self.child.wait().doing("wait for the relay")?;
+        self.child.end();
         self.start_again()
     }
 
@@ -253,7 +235,7 @@ impl Relay {
         let log = File::create(self.dir.path().join("stderr")).doing("make the relay's log")?;
         let mut command = self.command(&["serve"]);
         command.stdout(Stdio::null()).stderr(log);
-        self.child = network::at_relay(|| command.spawn().doing("spawn the relay"))?;
+        self.child = network::at_relay(|| command.spawn().map(Process).doing("spawn the relay"))?;
         children::remember(self.child.id(), Some(self.dir.path()));
         wait_for_listener(&self.address, Instant::now() + START_TIMEOUT).map_err(|what| self.failure(what))
     }
@@ -308,21 +290,6 @@ impl Relay {
         let ready: serde_json::Value = serde_json::from_str(&ready).ok()?;
         Some(ready["io_driver"].as_str()?.to_owned())
     }
-
-    fn read_banner(&mut self, lines: &Receiver<String>, deadline: Instant) -> Result<(), &'static str> {
-        while self.invite.is_empty() || self.code.is_empty() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let line = lines
-                .recv_timeout(left)
-                .map_err(|_| "no invite link and code on its standard output")?;
-            if let Some(link) = line.strip_prefix(LINK_PREFIX) {
-                self.invite = link.trim().to_owned();
-            } else if let Some(code) = line.strip_prefix(CODE_PREFIX) {
-                self.code = code.trim().to_owned();
-            }
-        }
-        Ok(())
-    }
 }
 
 impl Drop for Relay {
@@ -332,7 +299,7 @@ impl Drop for Relay {
             .command
             .get_envs()
             .any(|(name, _)| name == crate::options::network::QLOG_DIR);
-        let is_running = |child: &mut Child| matches!(child.try_wait(), Ok(None));
+        let is_running = |child: &mut Process| matches!(child.try_wait(), Ok(None));
         if is_traced && is_running(&mut self.child) {
             let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
             let deadline = Instant::now() + START_TIMEOUT;
@@ -340,9 +307,7 @@ impl Drop for Relay {
                 thread::sleep(Duration::from_millis(10));
             }
         }
-        // Both calls fail only if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.end();
         children::forget(self.child.id());
     }
 }
@@ -416,22 +381,6 @@ fn private_request(
     head.starts_with("HTTP/1.1 2").then(|| page.to_owned())
 }
 
-/// Lines of the child's standard output. Read to the end, so that it never blocks on a full pipe.
-fn lines_of(child: &mut Child) -> Result<Receiver<String>, Error> {
-    let stdout = child
-        .stdout
-        .take()
-        .ok_or_else(|| Error::Spawn("its standard output is not piped".into()))?;
-    let (sender, lines) = mpsc::channel();
-    thread::spawn(move || {
-        for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-            // The receiver is gone once the banner has been read.
-            let _ = sender.send(line);
-        }
-    });
-    Ok(lines)
-}
-
 pub(crate) fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), &'static str> {
     while TcpStream::connect(address).is_err() {
         if Instant::now() > deadline {
@@ -442,19 +391,9 @@ pub(crate) fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), 
     Ok(())
 }
 
-/// A free loopback address. The port is left in TIME_WAIT, so that the kernel does not hand it out again meanwhile.
+/// A free loopback address.
 pub(crate) fn free_address() -> Result<String, Error> {
-    let attempt = || {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        let address = listener.local_addr()?;
-        let _client = TcpStream::connect(address)?;
-        drop(listener.accept()?);
-        std::net::UdpSocket::bind(address).map(|_| address.to_string())
-    };
-    // A free TCP port may be taken for UDP.
-    (0..8)
-        .fold(attempt(), |found, _| found.or_else(|_| attempt()))
-        .doing("find a free port")
+    launch::free_address().doing("find a free port")
 }
 
 /// A free address for a listener that the load generator reaches, through the lossy link if there is one.

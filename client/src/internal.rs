@@ -1,3 +1,5 @@
 //! What Drover's other crates need from this one. It may change in any release.
 
+pub mod launch;
+
 pub use crate::net::proxy::{Proxy, UnusableProxy};

@@ -2,11 +2,12 @@
 //!
 //! This process serves the page on loopback and speaks in the call. The page gets the keys of two throwaway devices.
 
-use super::relay::{Relay, free_address};
+use super::relay::Relay;
 use crate::base::output::Output;
 use aws_lc_rs::digest::{SHA256, digest};
 use axum::routing::get;
 use axum::{Json, Router, response::Html};
+use drover_client::internal::launch::free_address;
 use drover_client::wire::id::{CallId, GroupId};
 use drover_client::{Call, Connection, Founding, Hello, Identity, call};
 use std::io::Write;

@@ -1,12 +1,11 @@
 //! The demo's relay: a `drover serve` process in a temporary folder, without this machine's settings.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
+use drover_client::internal::launch::{self, Banner, Process, free_address};
 use drover_client::wire::id::GroupId;
 use drover_client::{Client, Endpoint, Identity, Tls, Transport};
-use std::io::{BufRead, BufReader};
-use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 use tempfile::TempDir;
 
@@ -29,16 +28,10 @@ impl Relay {
     pub(super) fn start(quic: bool, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let (data, listen) = (tempfile::tempdir()?, free_address()?);
         let mut command = Command::new(std::env::current_exe()?);
-        command
+        launch::place(command.env_clear(), data.path(), &listen, "127.0.0.1:0")
             .arg("serve")
-            .env_clear()
-            .env("WEALD_RELAY_LISTEN", &listen)
-            .env("WEALD_RELAY_OBSERVABILITY_LISTEN", "127.0.0.1:0")
-            .env("DROVER_DATA_DIR", data.path())
             .envs(settings.iter().copied())
-            .current_dir(&data)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped());
+            .current_dir(&data);
         let certificate = quic.then(|| enable_quic(&mut command, data.path())).transpose()?;
         let endpoint = Endpoint {
             url: format!("{}://{listen}", if quic { "quic" } else { "ws" }).parse()?,
@@ -47,18 +40,11 @@ impl Relay {
                 .map(|own| Tls::ca_pem(own.pem().as_bytes()))
                 .transpose()?,
         };
-        let (process, banner) = Process::start(&mut command)?;
-        let word = |label: &str| {
-            let line = banner
-                .iter()
-                .find(|line| line.starts_with("weald:") && line.contains(label));
-            let word = line.and_then(|line| line.split_whitespace().last());
-            word.map(str::to_owned)
-                .with_context(|| format!("the relay printed no {label}"))
-        };
+        let (process, printed) = serve(&mut command)?;
+        let Banner { link, code } = Banner::find(&printed).context("the relay printed no invite link")?;
         Ok(Self {
-            link: word("invite link")?,
-            code: word("invite code")?,
+            link,
+            code,
             certificate: certificate.map_or_else(Vec::new, |own| own.der().to_vec()),
             command,
             process,
@@ -82,21 +68,10 @@ impl Relay {
     }
 
     pub(super) fn kill_and_restart(&mut self) -> anyhow::Result<()> {
-        self.process.kill();
-        (self.process, _) = Process::start(&mut self.command)?;
+        self.process.end();
+        (self.process, _) = serve(&mut self.command)?;
         Ok(())
     }
-}
-
-/// A loopback address whose TCP and UDP ports are free at this moment.
-pub(super) fn free_address() -> anyhow::Result<String> {
-    for _ in 0..16 {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        if UdpSocket::bind(address).is_ok() {
-            return Ok(address.to_string());
-        }
-    }
-    bail!("found no free UDP port")
 }
 
 /// Browsers pin a self-signed certificate only if it has a P-256 key and is valid for less than two weeks.
@@ -118,35 +93,11 @@ fn enable_quic(command: &mut Command, folder: &Path) -> anyhow::Result<rcgen::Ce
     Ok(certificate)
 }
 
-struct Process(Child);
-
-impl Process {
-    /// Waits until the relay listens, and returns the lines it printed before.
-    fn start(command: &mut Command) -> anyhow::Result<(Self, Vec<String>)> {
-        let mut process = Self(command.spawn()?);
-        let mut lines = BufReader::new(process.0.stdout.take().context("the relay has no output")?).lines();
-        let mut printed = Vec::new();
-        for line in lines.by_ref() {
-            let line = line?;
-            if line.contains("wealdrelay listening") {
-                // Keeps the pipe from filling up.
-                std::thread::spawn(move || lines.for_each(drop));
-                return Ok((process, printed));
-            }
-            printed.push(line);
-        }
-        bail!("the relay ended before it was listening: {}", printed.join(" / "))
-    }
-
-    fn kill(&mut self) {
-        // It may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.kill();
-    }
+/// Waits until the relay listens, and returns what it has printed.
+fn serve(command: &mut Command) -> anyhow::Result<(Process, Vec<String>)> {
+    let mut process = Process::start(command)?;
+    let printed = process
+        .await_output(launch::is_listening, Duration::MAX, drop)
+        .map_err(|printed| anyhow!("the relay ended before it was listening: {}", printed.join(" / ")))?;
+    Ok((process, printed))
 }

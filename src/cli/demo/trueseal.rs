@@ -1,9 +1,9 @@
 //! `drover demo trueseal`: a push to an absent device, a crash, and the delivery.
 
-use super::relay::free_address;
 use super::{Relay, SENTINEL, Sealer, search};
 use crate::base::output::Output;
 use anyhow::{Context as _, ensure};
+use drover_client::internal::launch::free_address;
 use drover_client::trueseal::{Keypair, PushSession, ReceiveSession, RelayAddress, envelope};
 use std::io::Write;
 
