@@ -65,10 +65,7 @@ async fn a_running_relay_moves_through_a_pipe() {
     assert!(new.member.download(hash).await.is_some());
     assert_eq!(new.member.usage().await, (9 << 20, 0));
     assert_eq!(new.sweep()["storage_listing_suppressed"], true);
-    assert_eq!(
-        reply(new.operator("DELETE", "/gc/restore-marker", "")).status,
-        200
-    );
+    assert_eq!(new.operator("DELETE", "/gc/restore-marker", "").status, 200);
     assert_eq!(new.sweep()["storage_listing_suppressed"], false);
 }
 

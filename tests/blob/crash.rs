@@ -2,6 +2,7 @@
 
 use crate::support::*;
 use drover_client::retention;
+use drover_test_support::http;
 use drover_wire::weald::blob::Request;
 use drover_wire::weald::frame::Frame;
 use std::time::Duration;
@@ -71,7 +72,13 @@ async fn nothing_claimed_is_lost() {
         for unclaimed in 1..20 {
             site.member.upload(&content(unclaimed)).await.unwrap();
         }
-        let _sweep = site.operator("POST", "/gc/sweep", "");
+        let _sweep = http::send(
+            site.relay.private_address(),
+            "POST /gc/sweep",
+            &http::bearer(TOKEN),
+            "",
+        )
+        .unwrap();
         crash(&mut site, delay_us).await;
         assert_eq!(site.sweep()["steps_failed"], 0);
         assert_eq!(site.member.usage().await, (stored, 0));

@@ -6,10 +6,11 @@ use crate::support::*;
 use drover_backends::objects::BlobStore;
 use drover_client::{SealedEnvelope, retention};
 use drover_storage::blob::{Access, Job, ObjectName, Output, UploadId};
+use drover_test_support::wait::until;
 use drover_wire::weald::blob::Request;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn versioned(refusal: Option<(u16, &'static str)>) -> Double {
     let double = Double::start(Provider::Aws);
@@ -24,14 +25,6 @@ fn versions(double: &Double) -> Vec<Option<usize>> {
 fn upload(store: &BlobStore, name: &ObjectName, content: &[u8]) {
     let url = store.url(name, Access::Put(content.len() as u64), 0).unwrap();
     assert_eq!(put(&url, content), 200);
-}
-
-fn await_log(site: &Site, text: &str) {
-    let began = Instant::now();
-    while !site.relay.log().contains(text) {
-        assert!(began.elapsed().as_secs() < 60, "{}", site.relay.log());
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 #[test]
@@ -82,7 +75,7 @@ fn an_upload_is_hidden_if_the_bucket_refuses_to_delete_its_version() {
 async fn the_log_names_the_permission_to_delete_versions() {
     let mut site = site(&versioned(Some((403, "AccessDenied"))), &[]).await;
     site.member.upload_and_claim(b"data").await;
-    await_log(&site, "allow s3:DeleteObjectVersion");
+    until(|| site.relay.has_said("allow s3:DeleteObjectVersion"));
 }
 
 #[test]
@@ -108,7 +101,7 @@ async fn a_full_bucket_serves_an_upload_which_is_claimed_once_there_is_room() {
         assert_eq!(site.member.put_url(b"data").await, "", "it exists");
         assert_eq!(site.member.download(hash(b"data")).await.unwrap(), b"data");
     }
-    await_log(&site, "403 QuotaExceeded: it is full");
+    until(|| site.relay.has_said("403 QuotaExceeded: it is full"));
     assert_eq!(double.count("GetObject"), 2, "the relay downloaded it in vain");
 
     let manifest = site.member.manifest(hash(b"data")).await;
@@ -206,7 +199,7 @@ async fn a_slow_copy_holds_up_no_send() {
         assert!(matches!(answer.frame(), Ok(Frame::SendAck { .. })));
     }
     let early = member.get_url(hash).await;
-    assert_eq!(http("GET", &early, "", b"").body, b"data");
+    assert_eq!(http("GET", &early, "", b"").body, "data");
     assert_eq!(member.usage().await, (0, 4));
 
     drop(copies);
@@ -214,7 +207,7 @@ async fn a_slow_copy_holds_up_no_send() {
         .await
         .unwrap();
     assert_eq!(double.count("CopyObject"), 1);
-    assert_eq!(http("GET", &early, "", b"").body, b"data");
+    assert_eq!(http("GET", &early, "", b"").body, "data");
     assert_eq!(put(&url, b"evil"), 200);
     assert_eq!(member.download(hash).await.unwrap(), b"data");
 }

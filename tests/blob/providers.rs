@@ -4,6 +4,7 @@ use crate::double::{Double, Provider};
 use crate::support::*;
 use drover_backends::objects::BlobStore;
 use drover_storage::blob::{Access, Job, ObjectName, Output, UploadId};
+use drover_test_support::wait::until;
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::error::Code;
 use std::sync::Arc;
@@ -298,11 +299,7 @@ async fn a_refusal_is_explained_in_the_log_the_readiness_report_and_commands() {
             Some(Code::Backpressure)
         );
         let is_logged = |line: &str| line.contains("request failed") && line.contains(told);
-        let began = std::time::Instant::now();
-        while !site.relay.log().lines().any(is_logged) {
-            assert!(began.elapsed().as_secs() < 60, "{}", site.relay.log());
-            std::thread::yield_now();
-        }
+        until(|| site.relay.log().lines().any(is_logged));
         let export = site.relay.prepare(&["export", "backup.tar"]).output().unwrap();
         let said = String::from_utf8(export.stderr).unwrap();
         assert!(export.status.code() == Some(69) && said.contains(told), "{said}");

@@ -2,17 +2,18 @@
 
 use crate::support::*;
 use drover_client::SealedEnvelope;
-use drover_test_support::relay::{Banner, free_address};
+use drover_test_support::relay::{Banner, Process, free_address};
+use drover_test_support::wait::until;
 use drover_wire::weald::blob::Request;
 use drover_wire::weald::error::Code;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 const SECRET: &str = "secret-of-the-test";
 
-struct Gateway(Child, tempfile::TempDir);
+struct Gateway(Process, tempfile::TempDir);
 
 impl Gateway {
     fn start(address: &str) -> Option<Self> {
@@ -40,22 +41,12 @@ impl Gateway {
             "--sidecar",
         ]);
         command.args(["meta", "data"].map(|folder| root.path().join(folder)));
-        let mut gateway = Self(command.stdout(Stdio::null()).spawn().unwrap(), root);
-        for _ in 0..6000 {
-            if TcpStream::connect(address).is_ok() {
-                return Some(gateway);
-            }
+        let mut gateway = Self(Process(command.stdout(Stdio::null()).spawn().unwrap()), root);
+        until(|| {
             assert_eq!(gateway.0.try_wait().unwrap(), None);
-            std::thread::sleep(std::time::Duration::from_millis(10));
-        }
-        panic!("versitygw does not listen")
-    }
-}
-
-impl Drop for Gateway {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+            TcpStream::connect(address).is_ok()
+        });
+        Some(gateway)
     }
 }
 
@@ -123,8 +114,7 @@ async fn a_deleted_workspace_leaves_no_object_or_part_and_takes_none_of_another(
     let kept = site.member.upload_and_claim(b"kept").await;
     let bucket = gateway.1.path().join("data/media");
     // Its name is the start of the other's.
-    let created = reply(site.operator("POST", "/workspaces", r#"{"name":"relay"}"#));
-    let created: serde_json::Value = serde_json::from_slice(&created.body).unwrap();
+    let created = site.operator("POST", "/workspaces", r#"{"name":"relay"}"#).json();
     let [link, code] = ["link", "code"].map(|key| created[key].as_str().unwrap().to_owned());
     let (workspace, founder) = site.relay.found_with(&Banner { link, code }, &[]).await;
     let before = objects(&bucket);
@@ -150,15 +140,8 @@ async fn a_deleted_workspace_leaves_no_object_or_part_and_takes_none_of_another(
     assert_eq!(put(str::from_utf8(&url).unwrap(), b"x"), 200);
     assert_eq!(objects(&bucket), before + 2);
 
-    assert_eq!(
-        reply(site.operator("DELETE", "/workspaces/relay", "")).status,
-        202
-    );
-    let began = std::time::Instant::now();
-    while reply(site.operator("GET", "/workspaces/relay", "")).status != 404 {
-        assert!(began.elapsed().as_secs() < 60, "{}", site.relay.log());
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    assert_eq!(site.operator("DELETE", "/workspaces/relay", "").status, 202);
+    until(|| site.operator("GET", "/workspaces/relay", "").status == 404);
     assert_eq!(objects(&bucket), before);
     assert_eq!(site.member.download(kept).await.unwrap(), b"kept");
 }

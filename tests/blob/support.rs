@@ -3,13 +3,14 @@
 use drover_client::blob::Transfer;
 use drover_client::connection::encode;
 use drover_client::{Connection, Error, Exchange, Hello, Identity, retention};
+use drover_test_support::http::{self, Answer};
 use drover_test_support::relay::Relay;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::retention::{Control, Manifest};
 use ed25519_dalek::SigningKey;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 use tempfile::NamedTempFile;
 
@@ -65,22 +66,19 @@ impl Site {
         self.member = Member::connect(&self.relay, &self.founder, self.member.group).await;
     }
 
-    /// Sends a request to the private listener; [`reply`] reads its answer.
-    pub(crate) fn operator(&self, method: &str, path: &str, body: &str) -> TcpStream {
-        let headers = format!(
-            "Authorization: Bearer {TOKEN}\r\nContent-Length: {}\r\n",
-            body.len()
-        );
-        send(
-            method,
-            &format!("http://{}{path}", self.relay.private_address()),
-            &headers,
-            body.as_bytes(),
+    /// Sends a request to the private listener.
+    pub(crate) fn operator(&self, method: &str, path: &str, body: &str) -> Answer {
+        http::ask(
+            self.relay.private_address(),
+            &format!("{method} {path}"),
+            &http::bearer(TOKEN),
+            body,
         )
+        .unwrap()
     }
 
     pub(crate) fn sweep(&self) -> serde_json::Value {
-        serde_json::from_slice(&reply(self.operator("POST", "/gc/sweep", "")).body).unwrap()
+        self.operator("POST", "/gc/sweep", "").json()
     }
 }
 
@@ -248,35 +246,13 @@ pub(crate) fn file(content: &[u8]) -> NamedTempFile {
     file
 }
 
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    pub(crate) head: String,
-    pub(crate) body: Vec<u8>,
-}
-
 pub(crate) fn send(method: &str, url: &str, headers: &str, body: &[u8]) -> TcpStream {
     let (host, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
-    let mut stream = TcpStream::connect(host).unwrap();
-    let head = format!("{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{headers}\r\n");
-    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-    stream
+    http::send(host, &format!("{method} /{path}"), headers, body).unwrap()
 }
 
-pub(crate) fn reply(mut stream: TcpStream) -> Reply {
-    let mut all = Vec::new();
-    // A server may reset the connection after a refusal.
-    let _ = stream.read_to_end(&mut all);
-    let body = all.split_off(all.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4);
-    let head = String::from_utf8(all).unwrap();
-    Reply {
-        status: head[9..12].parse().unwrap(),
-        head,
-        body,
-    }
-}
-
-pub(crate) fn http(method: &str, url: &str, headers: &str, body: &[u8]) -> Reply {
-    reply(send(method, url, headers, body))
+pub(crate) fn http(method: &str, url: &str, headers: &str, body: &[u8]) -> Answer {
+    Answer::read_despite_reset(send(method, url, headers, body))
 }
 
 pub(crate) fn put(url: &str, body: &[u8]) -> u16 {
@@ -292,5 +268,5 @@ pub(crate) fn broken_put(url: &str, body: &[u8], sent: usize) {
         &body[..sent],
     );
     stream.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(reply(stream).status, 400);
+    assert_eq!(Answer::read_despite_reset(stream).status, 400);
 }

@@ -3,6 +3,7 @@
 use crate::support::*;
 use drover_client::wire::weald::error::Code;
 use drover_storage::blob::{Access, Grant, ObjectName, UrlSigner};
+use drover_test_support::http::Answer;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::sync::mpsc::channel;
@@ -82,7 +83,7 @@ async fn a_url_allows_only_what_it_was_signed_for() {
 
     site.restart().await;
     assert_eq!(chunked("1\r\nd\r\n3\r\nata\r\n0\r\n\r\n"), 200);
-    assert_eq!(get().body, b"data");
+    assert_eq!(get().body, "data");
     fs::rename(&blobs, blobs.with_file_name("away")).unwrap();
     assert_eq!([get().status, put(&url, b"data")], [503; 2]);
 }
@@ -101,7 +102,7 @@ async fn browsers_get_ranges_and_cors() {
         ("4-2", 200, "0123456789", "Accept-Ranges: bytes"),
     ] {
         let reply = http("GET", &url, &format!("Range: bytes={range}\r\n"), b"");
-        assert_eq!((reply.status, &reply.body[..]), (status, body.as_bytes()));
+        assert_eq!((reply.status, &reply.body[..]), (status, body));
         assert!(reply.head.contains(header) && reply.head.contains("Allow-Origin: *"));
     }
     let head = http("HEAD", &url, "", b"");
@@ -143,7 +144,7 @@ async fn an_upload_resumes_where_it_broke() {
     let hash = site.member.upload(&content).await.unwrap();
     assert!(progress.try_iter().min().unwrap() > 2_000_000);
     stalled.write_all(b"late").unwrap();
-    assert_eq!(reply(stalled).status, 409);
+    assert_eq!(Answer::read_despite_reset(stalled).status, 409);
     assert!(site.member.download(hash).await == Some(content));
 }
 
@@ -196,7 +197,7 @@ async fn an_operators_quota_outlasts_a_restart() {
         ("null", 200, None),
     ] {
         let body = format!(r#"{{"workspace": "ws:relay.example", "limit_bytes": {limit}}}"#);
-        assert_eq!(reply(site.operator("POST", "/media/quota", &body)).status, status);
+        assert_eq!(site.operator("POST", "/media/quota", &body).status, status);
         site.restart().await;
         assert_eq!(
             site.member

@@ -4,8 +4,8 @@
 use crate::ledger::{Fate, Ledger, OPEN_BUDGETS};
 use drover_test_support::faults::{Faults, until};
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::{Wait, eventually};
 use std::net::TcpStream;
-use std::time::Instant;
 
 /// Far more sockets than files, while tables are written and merged.
 #[tokio::test(flavor = "multi_thread")]
@@ -34,10 +34,7 @@ async fn a_flood_of_sockets_takes_no_file_from_the_store() {
     assert!(relay.private("/readyz").starts_with("HTTP/1.1 200"));
     drop(flood);
     // Their places are free again.
-    let end = Instant::now() + drover_test_support::faults::PATIENCE;
-    while ledger.connect(&relay).await.is_err() {
-        assert!(Instant::now() < end, "nobody is let in after the flood");
-    }
+    eventually(async || ledger.connect(&relay).await.is_ok()).await;
     ledger.check(&relay).await;
 }
 
@@ -64,10 +61,9 @@ async fn a_store_without_files_refuses_and_loses_nothing() {
     let mut relay = faults.start(&OPEN_BUDGETS);
     let mut ledger = Ledger::open(&relay).await;
     faults.begin("open EMFILE in /store/log/");
-    let end = Instant::now() + drover_test_support::faults::PATIENCE;
-    while ledger.send(&relay, 900_000).await == Fate::Acknowledged {
-        assert!(Instant::now() < end, "it never needed a file");
-    }
+    Wait::BUSY
+        .eventually(async || ledger.send(&relay, 900_000).await != Fate::Acknowledged)
+        .await;
     assert!(faults.has_hit());
     assert!(relay.child.try_wait().unwrap().is_none());
     faults.end();

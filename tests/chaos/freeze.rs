@@ -5,7 +5,7 @@ use drover_client::wire::frame::Frame;
 use drover_client::{Cursor, Event, SealedEnvelope};
 use drover_test_support::faults::until;
 use drover_test_support::relay::Relay;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::time::Duration;
 
 /// Longer than the longest deadline nobody can configure: ten seconds, of a reader that stalls.
@@ -33,8 +33,7 @@ async fn a_process_that_stood_still_goes_on() {
     let mut events = reader.subscribe(ledger.root, Cursor::Stored).await.unwrap();
     while events.next().await.unwrap() != Event::CaughtUp {}
 
-    let pid = Pid::from_child(&relay.child);
-    kill_process(pid, Signal::STOP).unwrap();
+    relay.signal(Signal::STOP);
     let mut sent = Vec::new();
     for n in 0..50u8 {
         let envelope = SealedEnvelope::new(ledger.root, 1, vec![n; 200]).unwrap();
@@ -43,7 +42,7 @@ async fn a_process_that_stood_still_goes_on() {
         sent.push(envelope);
     }
     tokio::time::sleep(STOPPED).await;
-    kill_process(pid, Signal::CONT).unwrap();
+    relay.signal(Signal::CONT);
 
     let mut acknowledged = 0;
     while acknowledged < sent.len() {

@@ -6,7 +6,7 @@ use drover_client::keys::{WrapStored, store_wrap};
 use drover_client::wire::id::WrapTag;
 use drover_client::wire::wrap::Wrap;
 use drover_test_support::faults::Faults;
-use drover_test_support::relay::{Relay, program, settings};
+use drover_test_support::relay::{Process, Relay, free_address, program, settings};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -36,15 +36,16 @@ async fn a_start_may_be_killed_at_any_moment() {
         for _ in 0..3 {
             let mut start = Command::new(program());
             start.arg("serve").stdout(Stdio::null());
-            let (listen, private) = (
-                drover_test_support::relay::free_address(),
-                drover_test_support::relay::free_address(),
+            settings(
+                &mut start,
+                relay.data.path(),
+                &free_address(),
+                &free_address(),
+                &[],
             );
-            settings(&mut start, relay.data.path(), &listen, &private, &[]);
-            let mut start = start.spawn().unwrap();
+            let mut start = Process(start.spawn().unwrap());
             tokio::time::sleep(moment(250)).await;
-            start.kill().unwrap();
-            start.wait().unwrap();
+            start.end();
         }
         relay.restart();
         ledger.send_until_acknowledged(&relay).await;

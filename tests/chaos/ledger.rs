@@ -4,6 +4,7 @@ use drover_client::wire::error::Code;
 use drover_client::wire::id::GroupId;
 use drover_client::{Connection, Error, Hello, Identity, MemoryStore, SealedEnvelope, Store};
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::eventually;
 use std::collections::BTreeMap;
 
 /// Budgets that this test's writer would meet.
@@ -97,11 +98,7 @@ impl Ledger {
 
     /// Sends until one is acknowledged.
     pub(crate) async fn send_until_acknowledged(&mut self, relay: &Relay) {
-        let end = std::time::Instant::now() + drover_test_support::faults::PATIENCE;
-        while self.send(relay, 100).await != Fate::Acknowledged {
-            assert!(std::time::Instant::now() < end, "writes never worked again");
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
+        eventually(async || self.send(relay, 100).await == Fate::Acknowledged).await;
     }
 
     pub(crate) fn acknowledged(&self) -> usize {

@@ -2,7 +2,8 @@
 
 use drover_client::Error::Closed;
 use drover_client::skald::{self, Agent, Error, Event, Keys, Message};
-use drover_test_support::faults::{Faults, PATIENCE};
+use drover_test_support::faults::Faults;
+use drover_test_support::wait::soon;
 
 #[tokio::test]
 async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
@@ -34,7 +35,7 @@ async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
     let echo = skald::redial(7, || async {
         let mut agent = Agent::connect(&at, &keys).await?;
         agent.send(&message).await?;
-        tokio::time::timeout(PATIENCE, agent.next()).await.unwrap()
+        soon(agent.next()).await
     });
     assert_eq!(echo.await.unwrap(), Event::Message(message.clone()));
 }

@@ -3,7 +3,7 @@
 
 use crate::ledger::{Fate, Ledger, OPEN_BUDGETS};
 use drover_test_support::faults::{Faults, until};
-use std::time::Instant;
+use drover_test_support::wait::Wait;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_failed_sync_nothing_is_acknowledged() {
@@ -22,9 +22,8 @@ async fn after_a_failed_sync_nothing_is_acknowledged() {
             assert_eq!(ledger.send(&relay, 5_000).await, Fate::Acknowledged);
         }
         faults.begin(words);
-        let end = Instant::now() + drover_test_support::faults::PATIENCE;
         let mut refused = 0;
-        let ended = loop {
+        let send_and_look = async || {
             // Looked at before the SEND: what is acknowledged then was synced before the fault or not at all.
             let hit = faults.has_hit();
             let fate = ledger.send(&relay, 5_000).await;
@@ -36,11 +35,9 @@ async fn after_a_failed_sync_nothing_is_acknowledged() {
                 );
                 refused += 1;
             }
-            if let Some(ended) = relay.child.try_wait().unwrap() {
-                break ended;
-            }
-            assert!(Instant::now() < end, "{words}: it lingers");
+            relay.child.try_wait().unwrap().ok_or(words)
         };
+        let ended = Wait::BUSY.eventually(send_and_look).await;
         assert!(faults.has_hit() && refused > 0, "{words}");
         assert_eq!(ended.code(), Some(69), "{words}");
         faults.end();

@@ -1,7 +1,7 @@
 //! Single steps of the four protocols' clients. A temporary failure is retried; a permanent refusal fails the test.
 
+use crate::WAIT;
 use crate::nodes::Node;
-use crate::{PATIENCE, soon};
 use drover_client::federation::{Link, Options};
 use drover_client::skald::{self, Agent, Device, Keys, Message, NamespaceId};
 use drover_client::trueseal::{self, Keypair, PushSession, ReceiveSession, RelayAddress};
@@ -15,7 +15,7 @@ use drover_wire::weald::frame::{Frame, Wake};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The pause before a client tries again.
 pub(crate) const PACE: Duration = Duration::from_millis(200);
@@ -78,15 +78,8 @@ impl From<trueseal::Reason> for Temporary {
 }
 
 /// Repeats an attempt until its realm is served.
-pub(crate) async fn served<T>(mut attempt: impl AsyncFnMut() -> Result<T, Temporary>) -> T {
-    let began = Instant::now();
-    loop {
-        match soon(attempt()).await {
-            Ok(value) => return value,
-            Err(Temporary(cause)) => assert!(began.elapsed() < PATIENCE, "not served: {cause}"),
-        }
-        tokio::time::sleep(PACE).await;
-    }
+pub(crate) async fn served<T>(attempt: impl AsyncFnMut() -> Result<T, Temporary>) -> T {
+    WAIT.every_ms(PACE.as_millis() as u64).eventually(attempt).await
 }
 
 pub(crate) fn number(bytes: &[u8]) -> u64 {

@@ -3,10 +3,9 @@
 use crate::load::Load;
 use crate::nodes::{Cluster, Node};
 use crate::until;
+use drover_test_support::http;
 use drover_test_support::relay::CASSANDRA;
 use serde_json::Value;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -119,16 +118,7 @@ fn restart(cluster: &mut Cluster, load: &mut Load, node: usize) {
 }
 
 fn takes_clients(node: &Node) -> bool {
-    let mut stream = TcpStream::connect(node.target.public).unwrap();
-    let headers = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==";
-    let (request, mut status) = (
-        format!("GET /relay HTTP/1.1\r\nHost: relay\r\n{headers}\r\n\r\n"),
-        [0; 12],
-    );
-    let answered = stream
-        .write_all(request.as_bytes())
-        .and_then(|()| stream.read_exact(&mut status));
-    answered.is_ok() && status.ends_with(b"101")
+    http::ask(node.target.public, "GET /relay", http::UPGRADE, "").is_ok_and(|answer| answer.status == 101)
 }
 
 fn drain(cluster: &mut Cluster, load: &mut Load, node: usize) {

@@ -4,13 +4,13 @@
 
 use crate::clients::{self, EDGES, Edge, HUB, Home, PACE, Target, Team, Temporary, number};
 use crate::nodes::Cluster;
-use crate::{PATIENCE, until};
+use crate::{WAIT, until};
 use drover_client::skald::{Agent, Event};
 use drover_client::trueseal::{Keypair, PushSession, Reason, ReceiveSession};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -199,18 +199,18 @@ impl Load {
             .streams
             .iter()
             .map(|(name, stream)| (name.clone(), stream.clone(), stream.get().sent));
-        let (mut behind, began) = (Vec::from_iter(marks), Instant::now());
-        while let Some((name, stream, _)) = behind.first() {
-            let failure = stream.get().last_failure.clone();
-            assert!(began.elapsed() < PATIENCE, "{name} is not served: {failure}");
-            std::thread::sleep(PACE);
+        let mut behind = Vec::from_iter(marks);
+        WAIT.every_ms(PACE.as_millis() as u64).until(|| {
             self.check_clients();
             behind.retain(|(_, stream, mark)| {
                 let history = stream.get();
                 history.acknowledged.last() < Some(mark)
                     || history.has_reader && history.delivered.last() < Some(mark)
             });
-        }
+            behind.first().map_or(Ok(()), |(name, stream, _)| {
+                Err(format!("{name} is not served: {}", stream.get().last_failure))
+            })
+        });
     }
 
     /// Stops the writers, restarts all nodes, reads everything back, and checks each stream.

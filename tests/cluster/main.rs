@@ -34,24 +34,20 @@ mod partial;
 mod proxy;
 mod routes;
 
+use drover_test_support::wait::Wait;
 use std::io::Write as _;
-use std::time::{Duration, Instant};
 
-/// After this a test fails instead of waiting on.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Failovers take long, and many conditions run a command.
+const WAIT: Wait = Wait::USUAL.at_most_s(120).every_ms(100);
 
 /// Blocks until the condition holds. Tasks on the runtime's workers keep running.
 #[track_caller]
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    WAIT.until(|| condition().then_some(()).ok_or(what));
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("timed out")
+    WAIT.soon(future).await
 }
 
 /// Reports a skipped test, also while output is captured.

@@ -4,17 +4,18 @@ use crate::clients::{EDGES, HUB, Target, identity};
 use crate::proxy::{Gate, Proxy};
 use crate::{skip, until};
 use drover_client::trueseal::Keypair;
-use drover_test_support::relay::{CASSANDRA, program, settings};
+use drover_test_support::http;
+use drover_test_support::relay::{CASSANDRA, Process, print_end_of, program, settings};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::{Index, IndexMut};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard, watch};
@@ -74,7 +75,7 @@ pub(crate) struct Node {
     folder: PathBuf,
     pub(crate) private: String,
     env: BTreeMap<String, String>,
-    child: Option<Child>,
+    child: Option<Process>,
     offered: watch::Sender<BTreeMap<usize, Target>>,
 }
 
@@ -324,10 +325,8 @@ impl Drop for Cluster {
         for node in &mut self.nodes {
             node.kill();
             if std::thread::panicking() {
-                let log = node.log();
-                let last: Vec<_> = log.lines().rev().take(25).collect();
                 println!("--- node {}", node.index);
-                last.iter().rev().for_each(|line| println!("{line:.300}"));
+                print_end_of(&node.log());
             }
         }
         let keyspace = format!("{}/{}", self.database, self.keyspace);
@@ -405,13 +404,8 @@ impl Node {
             .open(self.folder.join("log"))
             .unwrap();
         let mut command = self.prepare(arguments);
-        self.child = Some(
-            command
-                .stdout(log.try_clone().unwrap())
-                .stderr(log)
-                .spawn()
-                .unwrap(),
-        );
+        command.stdout(log.try_clone().unwrap()).stderr(log);
+        self.child = Some(Process(command.spawn().unwrap()));
     }
 
     /// Waits for readiness, and offers the node to clients.
@@ -461,8 +455,7 @@ impl Node {
     pub(crate) fn kill(&mut self) {
         self.withdraw();
         if let Some(mut child) = self.child.take() {
-            _ = child.kill();
-            _ = child.wait();
+            child.end();
             // libfaketime removes these only at an orderly exit.
             for name in ["faketime_shm", "sem.faketime_sem"] {
                 _ = fs::remove_file(format!("/dev/shm/{name}_{}", child.id()));
@@ -511,18 +504,14 @@ impl Node {
 
     /// The status and body of a request to the private listener.
     pub(crate) fn operator(&self, method: &str, path: &str, body: &str) -> io::Result<(u16, String)> {
-        let mut stream = TcpStream::connect(&self.private)?;
-        stream.set_read_timeout(Some(crate::PATIENCE))?;
-        let headers = format!(
-            "Authorization: Bearer {TOKEN}\r\nContent-Type: application/json\r\nContent-Length: {}",
-            body.len()
-        );
-        stream.write_all(format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes())?;
-        let answer = io::read_to_string(stream)?;
-        let (head, body) = answer
-            .split_once("\r\n\r\n")
-            .ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok((head[9..12].parse().unwrap(), body.into()))
+        let headers = http::bearer(TOKEN) + "Content-Type: application/json\r\n";
+        let answer = http::ask(
+            &self.private,
+            &format!("{method} {path} HTTP/1.0"),
+            &headers,
+            body,
+        )?;
+        Ok((answer.status, answer.body))
     }
 
     pub(crate) fn readiness(&self) -> Option<u16> {

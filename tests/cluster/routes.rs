@@ -3,15 +3,14 @@
 use crate::browser::Browser;
 use crate::clients::{Team, create_workspace, next, oldest_blob, push_to_all};
 use crate::nodes::{Cluster, Node, SECRET, TOKEN};
-use crate::{PATIENCE, soon, until};
+use crate::{soon, until};
 use drover_client::Connection;
 use drover_storage::blob::PART_BYTES;
+use drover_test_support::http;
 use drover_wire::id::Hash;
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::frame::Frame;
 use serde_json::{Value, json};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 
 /// A public key for sealed invites, and the page of the invites that are sealed to it.
 const HANDOFF_KEY: &str = "e06Qm75//kTEZaIgA31gjuNYl9Me+XLwf3SJLLD3PxM=";
@@ -54,7 +53,7 @@ async fn every_node_serves_the_sealed_invites() {
     else {
         return;
     };
-    let bearer = format!("Authorization: Bearer {TOKEN}\r\n");
+    let bearer = http::bearer(TOKEN);
     let page = |path: &str, headers: &str| {
         let pages = Vec::from_iter(
             cluster
@@ -82,19 +81,8 @@ async fn every_node_serves_the_sealed_invites() {
 
 /// The status and body of a request to the public listener.
 fn public(node: &Node, method: &str, target: &str, headers: &str, body: &[u8]) -> (u16, Vec<u8>) {
-    let mut stream = TcpStream::connect(node.target.public).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let head = format!(
-        "{method} {target} HTTP/1.1\r\nHost: relay\r\n{headers}Content-Length: {}\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(head.as_bytes()).unwrap();
-    stream.write_all(body).unwrap();
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response).unwrap();
-    let end = response.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
-    let status = String::from_utf8_lossy(&response[9..12]).parse().unwrap();
-    (status, response.split_off(end + 4))
+    let answer = http::ask(node.target.public, &format!("{method} {target}"), headers, body).unwrap();
+    (answer.status, answer.bytes)
 }
 
 /// A response without a workspace's usage, which changes by itself.

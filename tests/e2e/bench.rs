@@ -1,11 +1,12 @@
 //! `drover bench media` as a user runs it: against relays it starts, against one that runs already, over ws and wss, in
 //! one process and in two, with the files it writes.
 
+use drover_test_support::relay::Process;
 use drover_test_support::relay::{Relay, program};
+use drover_test_support::wait::until;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Few frames: tests share the machine, and the relay is a debug build.
@@ -167,7 +168,7 @@ fn a_relay_that_runs_already_is_measured_by_its_url_in_one_process_and_in_two() 
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-        let mut far = Ended(far);
+        let mut far = Process(far);
         let mut lines = std::io::BufRead::lines(std::io::BufReader::new(far.0.stderr.take().unwrap()));
         let ready = lines.next().unwrap().unwrap();
         assert!(ready.starts_with("answering in 2 calls"), "{ready}");
@@ -188,16 +189,6 @@ fn a_relay_that_runs_already_is_measured_by_its_url_in_one_process_and_in_two() 
             (&near["settings"]["side"], &far["settings"]["side"]),
             (&"near".into(), &"far".into())
         );
-    }
-}
-
-/// A process that does not outlive its test.
-pub(crate) struct Ended(pub(crate) std::process::Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -357,11 +348,7 @@ fn an_interrupted_bench_leaves_nothing_behind() {
         let log = entry.unwrap().path().join("data/store/log");
         Some(std::fs::read_dir(log).ok()?.count()).filter(|files| *files > 1)
     };
-    let end = Instant::now() + Duration::from_secs(60);
-    while relay().is_none() {
-        assert!(Instant::now() < end, "it never stored anything");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    until(relay);
     let pid = rustix::process::Pid::from_child(&bench);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     assert_eq!(bench.wait().unwrap().code(), Some(143));

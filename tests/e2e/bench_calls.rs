@@ -1,7 +1,8 @@
 //! What makes `drover bench media` trustworthy and realistic: invalid runs, kinds of traffic, lifted caps, several
 //! generators, and the pages in a browser.
 
-use crate::bench::{Ended, Files, bench, command, figure, measured, read, rows};
+use crate::bench::{Files, bench, command, figure, measured, read, rows};
+use drover_test_support::relay::Process;
 use drover_test_support::relay::Relay;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read};
@@ -15,7 +16,7 @@ fn a_generator_that_was_stopped_reports_the_wait_and_an_invalid_row() {
     let files = Files::new();
     let (json, html) = (files.shown("a.json"), files.shown("a.html"));
     let line = format!("{SMALL} --calls 1 --participants 2 --seconds 8 --runs 1 --json {json} --html {html}");
-    let mut child = Ended(
+    let mut child = Process(
         command(&line)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -134,7 +135,7 @@ fn two_generators_share_a_relay_and_their_reports_merge() {
         0,
     );
     let line = |json| format!("{load} --seconds 1.5 --keys {keys} --json {json}");
-    let mut other = Ended(command(&line(&a)).stdout(Stdio::null()).spawn().unwrap());
+    let mut other = Process(command(&line(&a)).stdout(Stdio::null()).spawn().unwrap());
     bench(&line(&b), 0);
     assert!(other.0.wait().unwrap().success());
     bench(&format!("merge {a} {b} --json {both}"), 0);

@@ -2,14 +2,12 @@
 
 use drover_client::{Connection, Cursor, Event, Hello, Identity, MemoryStore, SealedEnvelope, Subscription};
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::Wait;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 async fn next(subscription: &mut Subscription) -> Event {
-    tokio::time::timeout(Duration::from_secs(30), subscription.next())
-        .await
-        .expect("an event in time")
-        .unwrap()
+    Wait::USUAL.at_most_s(30).soon(subscription.next()).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@ use drover_client::wire::error::Code;
 use drover_client::wire::frame::Frame;
 use drover_client::{Connection, Hello, SealedEnvelope};
 use drover_test_support::relay::{CASSANDRA, Relay, free_address, program, settings, test_database};
+use drover_test_support::wait::until;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -16,16 +17,8 @@ fn cassandra(action: &str) {
 
 fn await_readiness(relay: &Relay, status: &str) -> Duration {
     let began = Instant::now();
-    while !relay
-        .private("/readyz")
-        .starts_with(&format!("HTTP/1.1 {status}"))
-    {
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "readiness is not {status}"
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let line = format!("HTTP/1.1 {status}");
+    until(|| relay.private("/readyz").starts_with(&line));
     began.elapsed()
 }
 

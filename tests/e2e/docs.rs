@@ -2,7 +2,6 @@
 
 use drover_test_support::relay::{Relay, free_address, program};
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -140,12 +139,7 @@ fn the_page_of_metrics_is_what_a_relay_serves() {
         return eprintln!("skipped: the page lists the metrics of a relay on the embedded store");
     }
     let relay = Relay::start(&[("WEALD_RELAY_TLS", "dev"), ("DROVER_QUIC_LISTEN", "127.0.0.1:0")]);
-    let (mut socket, mut metrics) = (
-        std::net::TcpStream::connect(relay.private_address()).unwrap(),
-        String::new(),
-    );
-    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    socket.read_to_string(&mut metrics).unwrap();
+    let metrics = relay.private("/metrics");
     let families = between(&metrics, "# HELP ", "\n").zip(between(&metrics, "# TYPE ", "\n"));
     let rows: BTreeSet<String> = families
         .map(|(help, kind)| {

@@ -1,8 +1,9 @@
 //! The relay raises its resource limits where it may. `tests/chaos` covers the cases where it can't.
 
-use drover_test_support::relay::{free_address, program, settings};
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use drover_client::internal::launch::is_listening;
+use drover_test_support::relay::{Process, free_address, program, settings};
+use drover_test_support::wait::PATIENCE;
+use std::process::Command;
 
 /// Operators rarely know the soft limit; where the hard one is too low as well, they are told both numbers.
 #[test]
@@ -15,22 +16,11 @@ fn open_files_are_raised_and_too_few_are_told() {
         let data = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
         let script = format!("{limits}; exec \"$0\" serve");
-        command.args(["-c", &script, program()]).stdout(Stdio::piped());
+        command.args(["-c", &script, program()]);
         settings(&mut command, data.path(), &free_address(), &free_address(), &[]);
-        let mut child = command.spawn().unwrap();
-        let mut said = Vec::new();
-        for line in BufReader::new(child.stdout.take().unwrap()).lines() {
-            said.push(line.unwrap());
-            if said
-                .last()
-                .is_some_and(|line| line.contains("wealdrelay listening"))
-            {
-                break;
-            }
-        }
+        let mut child = Process::start(&mut command).unwrap();
+        let said = child.await_output(is_listening, PATIENCE, drop).unwrap();
         let now = std::fs::read_to_string(format!("/proc/{}/limits", child.id())).unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
         let soft = now
             .lines()
             .find(|line| line.starts_with("Max open files"))

@@ -5,31 +5,24 @@ use drover_client::wire::error::Code;
 use drover_client::wire::frame::Frame;
 use drover_client::wire::id::{GroupId, Hash};
 use drover_client::{Connection, Dialer, Endpoint, Error, Hello, Identity, SealedEnvelope, Transport};
+use drover_test_support::http;
 use drover_test_support::relay::{Banner, Relay};
+use drover_test_support::wait::{soon, until};
 use serde_json::{Value, json};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 const TOKEN: (&str, &str) = ("WEALD_RELAY_OPERATOR_TOKEN", "operator-secret-0123456789abcdef");
 const TEAM: &str = "/workspaces/team";
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The status and body of a request.
 fn http(address: &str, method: &str, target: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let request = format!(
-        "{method} {target} HTTP/1.1\r\nHost: relay\r\nAuthorization: Bearer {}\r\nConnection: close\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        TOKEN.1,
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    let body = response.split_once("\r\n\r\n").unwrap().1;
-    (response[9..12].parse().unwrap(), body.to_owned())
+    let answer = http::ask(
+        address,
+        &format!("{method} {target}"),
+        &http::bearer(TOKEN.1),
+        body,
+    )
+    .unwrap();
+    (answer.status, answer.body)
 }
 
 /// The JSON that an operator's request is answered with, which must have this status.
@@ -84,8 +77,8 @@ fn refusal<T>(result: Result<T, Error>) -> (Code, u32) {
 
 /// The payload of the next frame, a BLOB; or the code of an ERROR.
 async fn next(connection: &mut Connection) -> Result<Vec<u8>, Code> {
-    let incoming = tokio::time::timeout(PATIENCE, connection.recv()).await;
-    match incoming.unwrap().unwrap().frame().unwrap() {
+    let incoming = soon(connection.recv()).await;
+    match incoming.unwrap().frame().unwrap() {
         Frame::Blob { payload } => Ok(payload.to_vec()),
         Frame::Error { code, .. } => Err(code),
         other => panic!("{other:?}"),
@@ -302,16 +295,8 @@ async fn a_tenant_is_limited_suspended_billed_moved_and_deleted() {
     relay.kill();
     std::fs::rename(&away, &blobs).unwrap();
     relay.restart();
-    let began = Instant::now();
     // On a database the name is gone a moment before the relay has forgotten the workspace.
-    while !relay.has_said("a workspace was removed") {
-        assert!(
-            began.elapsed() < PATIENCE,
-            "the removal does not end: {}",
-            relay.log()
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    until(|| relay.has_said("a workspace was removed"));
     ask(&relay, "GET", TEAM, "", 404);
     assert_eq!((object.exists(), transfers()), (false, [403, 404]));
     assert!(connect(&relay, &team).await.is_err());

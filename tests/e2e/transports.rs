@@ -7,12 +7,12 @@ use drover_client::{
     Transport, call,
 };
 use drover_test_support::relay::{Relay, program};
+use drover_test_support::wait::soon;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 const QUIC: [(&str, &str); 2] = [("WEALD_RELAY_TLS", "dev"), ("DROVER_QUIC", "on")];
 
@@ -65,8 +65,8 @@ async fn a_quic_client_catches_up_and_resumes_after_restarts() {
     let mut seen = BTreeSet::new();
     let mut receive = async |count| {
         while seen.len() < count {
-            let event = tokio::time::timeout(Duration::from_secs(60), events.next()).await;
-            if let Event::Envelope(envelope) = event.unwrap().unwrap() {
+            let event = soon(events.next()).await;
+            if let Event::Envelope(envelope) = event.unwrap() {
                 assert!(seen.insert(envelope.seq()));
             }
         }
@@ -133,8 +133,8 @@ async fn a_call_carries_frames_that_fit_a_datagram_and_frames_that_do_not() {
     let (mut speaker, mut listener) = (join(&founder).await, join(&member).await);
     for size in [160, 1500] {
         speaker.send([0; 4], size as u64, &vec![7; size]).await.unwrap();
-        let event = tokio::time::timeout(Duration::from_secs(60), listener.next()).await;
-        assert!(matches!(event, Ok(Ok(CallEvent::Media { ct, .. })) if ct == vec![7; size]));
+        let event = soon(listener.next()).await;
+        assert!(matches!(event, Ok(CallEvent::Media { ct, .. }) if ct == vec![7; size]));
     }
 }
 

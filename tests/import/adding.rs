@@ -3,6 +3,7 @@
 use crate::tenants::*;
 use drover_client::trueseal::{Keypair, ReceiveSession};
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::eventually;
 use drover_wire::hex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,12 +63,7 @@ async fn a_running_relay_takes_all_three_kinds_of_tenants_while_a_client_keeps_s
     let earlier = soon(session.next()).await.unwrap().id;
     session.ack(earlier).await.unwrap();
     let mut check = new.relay.prepare(&["import", "--add", "--check", &archive]);
-    soon(async {
-        while !check.output().unwrap().status.success() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually(async || check.output().unwrap().status.success()).await;
 
     beside_a_sender(&new, async || {
         let said = new.relay.command(&["import", "--add", &archive]);
@@ -79,12 +75,7 @@ async fn a_running_relay_takes_all_three_kinds_of_tenants_while_a_client_keeps_s
     })
     .await;
     let audited = ["add.workspace=a/b", "add.namespaces=1", "add.inboxes=1"];
-    soon(async {
-        while !audited.iter().all(|change| new.relay.has_said(change)) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+    eventually(async || audited.iter().all(|change| new.relay.has_said(change))).await;
     for key in [device.public().to_string(), hex::encode(&home.id.0)] {
         assert!(!new.relay.has_said(&key));
     }

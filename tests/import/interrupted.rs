@@ -7,9 +7,9 @@ use drover_import::sample::Sample;
 use drover_storage::control::{ControlBatch, Write};
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
+use drover_test_support::wait::{Wait, eventually};
 use std::io::Read as _;
 use std::process::Stdio;
-use std::time::Duration;
 
 /// The relay is killed once it has written a part: first a new workspace, then the same over itself.
 #[tokio::test(flavor = "multi_thread")]
@@ -40,9 +40,8 @@ async fn a_workspace_is_whole_or_absent_after_kill_9() {
         };
         // A database has no such count, so there the kill comes at the first write.
         let has_written = |site: &Site| site.relay.database.is_some() || syncs(site) >= before + 5;
-        while !(is_writing(&new) && has_written(&new)) && import.try_wait().unwrap().is_none() {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        let is_due = || is_writing(&new) && has_written(&new) || import.try_wait().unwrap().is_some();
+        Wait::USUAL.every_ms(1).until(is_due);
         new.relay.kill();
         let has_finished = import.wait().unwrap().success();
         new.relay.restart();
@@ -72,12 +71,8 @@ async fn delete(site: &Site, name: &str) {
 
 async fn gone(site: &Site, name: &str) {
     let mut show = site.relay.prepare(&["workspace", "show", name]);
-    soon(async {
-        while !String::from_utf8_lossy(&show.output().unwrap().stderr).contains("no workspace") {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+    eventually(async || String::from_utf8_lossy(&show.output().unwrap().stderr).contains("no workspace"))
+        .await;
 }
 
 /// The store is put in the state that a node finds when it takes over from one that was killed during an import.

@@ -10,6 +10,7 @@ use drover_storage::embedded::Embedded;
 use drover_storage::stream::{Kind, Stream};
 use drover_storage::{Store as _, wait};
 use drover_test_support::faults::Faults;
+use drover_test_support::wait::Wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -218,9 +219,8 @@ impl Model {
                 .count()
         };
         let (before, mut export) = (partials(self.place.path()), self.timer().spawn().unwrap());
-        while partials(self.place.path()) <= before && export.try_wait().unwrap().is_none() {
-            std::thread::sleep(std::time::Duration::from_millis(1));
-        }
+        let is_due = || partials(self.place.path()) > before || export.try_wait().unwrap().is_some();
+        Wait::USUAL.every_ms(1).until(is_due);
         match self.random.bool() {
             true => export.kill().unwrap(),
             false => self.site.relay.kill(),

@@ -3,6 +3,7 @@
 use crate::tenants::*;
 use drover_client::skald::{Agent, Keys};
 use drover_client::trueseal::{Keypair, ReceiveSession};
+use drover_test_support::wait::eventually;
 use drover_wire::hex;
 use drover_wire::trueseal::BlobId;
 
@@ -107,12 +108,7 @@ async fn acknowledge(site: &Site, device: &Keypair, blobs: &[(u64, String)]) {
         assert_eq!(soon(session.next()).await.unwrap().id, BlobId(*id));
         session.ack(BlobId(*id)).await.unwrap();
     }
-    soon(async {
-        while count() < wanted {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually(async || count() >= wanted).await;
 }
 
 fn old(ids: [u64; 2]) -> Vec<(u64, String)> {

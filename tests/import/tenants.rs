@@ -4,17 +4,10 @@ use drover_client::skald::{self, Agent, Device, Event, Keys, Message, NamespaceI
 use drover_client::trueseal::{Keypair, PushSession, ReceiveSession, RelayAddress, envelope};
 use drover_client::{Connection, Hello, Identity, SealedEnvelope};
 use drover_test_support::relay::{Relay, banner, free_address};
+pub(crate) use drover_test_support::wait::soon;
 use drover_wire::id::GroupId;
 use drover_wire::weald::frame::{Frame, Wake};
-use std::time::Duration;
 use tempfile::TempDir;
-
-/// Fails a test that would otherwise hang.
-pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future)
-        .await
-        .expect("in time")
-}
 
 /// A relay that serves Weald, Skald and TrueSeal.
 pub(crate) struct Site {
@@ -44,8 +37,7 @@ impl Site {
 
     /// Stops the relay, which then leaves a keyspace at once.
     pub(crate) fn stop(&mut self) {
-        let pid = rustix::process::Pid::from_child(&self.relay.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+        self.relay.signal(rustix::process::Signal::TERM);
         self.relay.child.wait().unwrap();
     }
 

@@ -6,7 +6,7 @@ use drover_client::Connection;
 use drover_client::blob::quota;
 use drover_client::wire::error::Code;
 use drover_test_support::relay::Relay;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::json;
 use std::fs;
 
@@ -83,7 +83,7 @@ fn hang_up(relay: &Relay, settings: &str) {
         format!("[relay]\n{settings}"),
     )
     .unwrap();
-    kill_process(Pid::from_child(&relay.child), Signal::HUP).unwrap();
+    relay.signal(Signal::HUP);
 }
 
 fn reload(relay: &Relay, settings: &str) {
@@ -146,7 +146,7 @@ async fn sighup_changes_limits_under_an_open_connection() {
             r#""limit":"{limit}","setting":"WEALD_RELAY_{}"#,
             setting.to_uppercase()
         );
-        eventually(async || relay.has_said(&fields).then_some(())).await;
+        eventually(async || relay.has_said(&fields)).await;
     };
     for (setting, limit, code) in [
         ("send_bytes_per_minute", "send_bytes", Code::RateLimited),

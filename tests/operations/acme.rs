@@ -82,15 +82,9 @@ impl Authority {
         );
         until(|| TcpStream::connect(&dns).is_ok());
         let pebble = spawn(PROGRAMS[0], &format!("-config=pebble.json -dnsserver={dns}"));
-        let (trust, mut stream) = (
-            Tls::ca_pem(&fs::read(here.join("cert.pem")).unwrap()).unwrap(),
-            None,
-        );
-        until(|| {
-            stream = connect(&control, "127.0.0.1", &trust);
-            stream.is_some()
-        });
-        let response = request(stream.unwrap(), "GET /roots/0", "");
+        let trust = Tls::ca_pem(&fs::read(here.join("cert.pem")).unwrap()).unwrap();
+        let stream = until(|| connect(&control, "127.0.0.1", &trust));
+        let response = request(stream, "GET /roots/0", "");
         Pebble {
             root: Tls::ca_pem(&response.as_bytes()[response.find("-----BEGIN").unwrap()..]).unwrap(),
             _servers: [pebble, names],

@@ -1,5 +1,6 @@
 //! Headless Chromium, driven over its DevTools protocol.
 
+use drover_test_support::wait::{Wait, soon};
 use futures_util::{SinkExt as _, StreamExt as _};
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::{Value, json};
@@ -7,12 +8,9 @@ use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Chromium's processes, which are killed when this is dropped.
 struct Processes(Child);
@@ -103,9 +101,7 @@ impl Browser {
         }
         self.socket.send(command.to_string().into()).await.unwrap();
         loop {
-            let message = tokio::time::timeout(PATIENCE, self.socket.next())
-                .await
-                .expect(method);
+            let message = soon(self.socket.next()).await;
             let mut message: Value = message.unwrap().unwrap().to_text().unwrap().parse().unwrap();
             if message["id"] == self.calls {
                 return message["result"].take();
@@ -126,20 +122,20 @@ impl Browser {
              ({script}) || null }}"
         );
         let evaluate = |expression: &str| json!({ "expression": expression, "returnByValue": true });
-        let end = Instant::now() + PATIENCE;
-        loop {
+        let value = async || {
             let mut result = self.call("Runtime.evaluate", evaluate(&expression)).await;
             if !result["result"]["value"].is_null() {
-                return result["result"]["value"].take();
+                return Ok(result["result"]["value"].take());
             }
-            if Instant::now() > end {
-                let page = self
-                    .call("Runtime.evaluate", evaluate("document.body.innerText"))
-                    .await;
-                panic!("never true: {script}\n{result}\n{:?}\n{page}", self.faults);
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            let page = self
+                .call("Runtime.evaluate", evaluate("document.body.innerText"))
+                .await;
+            Err(format!(
+                "never true: {script}; {result}; {:?}; {page}",
+                self.faults
+            ))
+        };
+        Wait::USUAL.every_ms(50).eventually(value).await
     }
 
     /// Runs `action` on the element `e`, once it is visible and enabled.

@@ -5,10 +5,10 @@ use crate::{assert_ends, until};
 use drover_client::wire::id::GroupId;
 use drover_client::{Connection, Hello, SealedEnvelope};
 use drover_test_support::relay::{Banner, Relay, program};
+use drover_test_support::wait::soon;
 use serde_json::{Value, json};
 use std::io::Read as _;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 const TOKEN: &str = "the-operator-token-of-this-test-0123456789";
 const READ_TOKEN: &str = "the-read-only-token-of-this-test-0123456789";
@@ -53,10 +53,7 @@ impl Founder {
     }
 
     async fn await_close(&mut self) {
-        let closed = async { while self.connection.recv().await.is_ok() {} };
-        tokio::time::timeout(Duration::from_secs(60), closed)
-            .await
-            .unwrap();
+        soon(async { while self.connection.recv().await.is_ok() {} }).await;
     }
 }
 

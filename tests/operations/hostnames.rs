@@ -3,13 +3,14 @@
 use crate::{assert_ends, until};
 use drover_client::connection::encode;
 use drover_client::{Connection, Exchange as _, Hello, Tls};
+use drover_test_support::http::{self, Answer};
 use drover_test_support::relay::{Banner, Relay, banner};
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::frame::Frame;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConnection, StreamOwned};
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
@@ -31,15 +32,8 @@ pub(crate) fn served(relay: &Relay, host: &str, trust: &Tls) -> Option<Certifica
 
 /// Sends one HTTP request, and returns the response.
 pub(crate) fn request(mut stream: Stream, line: &str, body: &str) -> String {
-    let length = body.len();
-    let head = format!("{line} HTTP/1.1\r\nHost: test\r\nConnection: close\r\nContent-Length: {length}");
-    stream
-        .write_all(format!("{head}\r\n\r\n{body}").as_bytes())
-        .unwrap();
-    let mut response = Vec::new();
-    // The peer may close without saying so in TLS.
-    let _ = stream.read_to_end(&mut response);
-    String::from_utf8(response).unwrap()
+    stream.write_all(&http::request("test", line, "", body)).unwrap();
+    Answer::read_despite_reset(stream).text()
 }
 
 pub(crate) fn new_workspace(relay: &Relay, name: &str) -> Banner {

@@ -26,24 +26,15 @@ mod proxies;
 mod running;
 mod systemd;
 
+use drover_test_support::relay::Process;
+use drover_test_support::wait::until;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The commit of the last release.
 const RELEASE: &str = "588bd21a";
-
-/// A server that is killed when the test ends.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Whether one of the programs is not installed. If so, says that the test is skipped.
 fn lacks(programs: &[&str]) -> bool {
@@ -90,16 +81,6 @@ fn output(command: &mut Command) -> String {
     let [out, said] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(done.status.success(), "{}: {out}{said}", done.status);
     out.into_owned()
-}
-
-/// Polls until the condition holds.
-#[track_caller]
-fn until(mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < end, "it never happened");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 /// Runs a command, and checks its exit code and what it says on standard error.

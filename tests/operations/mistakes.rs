@@ -2,7 +2,7 @@
 
 use crate::{assert_ends, certificate, tls_settings, until};
 use drover_test_support::relay::{Relay, banner};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::fs;
 
 #[test]
@@ -168,7 +168,7 @@ fn sighup_names_a_changed_setting_of_a_quic_profile() {
     fs::write(&file, profile).unwrap();
     relay.kill_and_restart();
     fs::write(&file, format!("{profile}congestion = 'bbr'")).unwrap();
-    kill_process(Pid::from_child(&relay.child), Signal::HUP).unwrap();
+    relay.signal(Signal::HUP);
     until(|| relay.has_said("DROVER_QUIC_CONGESTION has changed"));
 }
 

@@ -251,7 +251,7 @@ async fn the_server_answers_as_described() {
         .send_envelope(&envelope(workspace.root(), 8))
         .await
         .unwrap();
-    eventually(async || (ask(&relay, "", "GET /readyz", "").status == 200).then_some(())).await;
+    eventually(async || ask(&relay, "", "GET /readyz", "").status == 200).await;
 
     let description = Description(read("src/server/private/openapi.json").parse().unwrap());
     let mut checker = Checker {

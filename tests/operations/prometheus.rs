@@ -1,5 +1,6 @@
 //! The alert rules and the dashboard in deploy/, against Prometheus where that is installed.
 
+use crate::Process;
 use crate::operator::{envelope, eventually, http};
 use drover_client::wire::id::Hash;
 use drover_client::wire::weald::blob::Request;
@@ -11,7 +12,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring");
 
@@ -61,15 +62,6 @@ fn every_alert_is_tested_and_uses_documented_metrics() {
         };
         let [out, said] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(done.status.success(), "{out}{said}");
-    }
-}
-
-struct Prometheus(Child);
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -132,7 +124,7 @@ async fn every_query_of_the_dashboard_has_data() {
         .current_dir(folder.path())
         .stderr(Stdio::null())
         .spawn();
-    let Ok(_prometheus) = spawned.map(Prometheus) else {
+    let Ok(_prometheus) = spawned.map(Process) else {
         return skip("prometheus");
     };
 
@@ -174,7 +166,7 @@ async fn every_query_of_the_dashboard_has_data() {
         .map(String::from),
     );
     let page = read("../../docs/monitoring.md");
-    eventually(async || has_data(&address, "up").then_some(())).await;
+    eventually(async || has_data(&address, "up")).await;
     for query in queries {
         // This relay has no such series, so the query must only be valid and name a documented metric.
         let mut words = query.split(['(', '{', ')']);

@@ -1,18 +1,14 @@
 //! A running relay: signals, its log, renewal, short memory.
 
-use crate::{assert_ends, certificate, tls_settings, until};
+use crate::{Process, assert_ends, certificate, tls_settings, until};
 use drover_client::wire::weald::frame::Frame;
 use drover_client::{Connection, Endpoint, Hello, MemoryStore, SealedEnvelope, Tls};
 use drover_test_support::relay::Relay;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::fs;
 use std::io::Write as _;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-
-fn signal(relay: &Relay, signal: Signal) {
-    kill_process(Pid::from_child(&relay.child), signal).unwrap();
-}
 
 #[test]
 fn sighup_reloads_and_user_signals_do_nothing() {
@@ -24,7 +20,7 @@ fn sighup_reloads_and_user_signals_do_nothing() {
     )
     .unwrap();
     for kind in [Signal::USR1, Signal::USR2, Signal::HUP] {
-        signal(&relay, kind);
+        relay.signal(kind);
     }
     until(|| relay.has_said(r#""log_level":"debug""#));
     assert!(relay.has_said("WEALD_RELAY_LIVE has changed and needs a restart"));
@@ -41,22 +37,18 @@ async fn a_relay_whose_output_is_blocked_starts_serves_and_stops() {
     while full.write(b"x").is_ok() {}
     full.set_nonblocking(false).unwrap();
     let full = OwnedFd::from(full);
-    relay.child = relay
-        .prepare(&[])
-        .stdout(full.try_clone().unwrap())
-        .stderr(full)
-        .spawn()
-        .unwrap();
+    let mut command = relay.prepare(&[]);
+    relay.child = Process(
+        command
+            .stdout(full.try_clone().unwrap())
+            .stderr(full)
+            .spawn()
+            .unwrap(),
+    );
     until(|| relay.prepare(&["healthcheck"]).output().unwrap().status.success());
     relay.found(&[]).await;
-    signal(&relay, Signal::TERM);
-    until(|| {
-        relay
-            .child
-            .try_wait()
-            .unwrap()
-            .is_some_and(|status| status.success())
-    });
+    relay.signal(Signal::TERM);
+    assert!(until(|| relay.child.try_wait().unwrap()).success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

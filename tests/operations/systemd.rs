@@ -1,20 +1,18 @@
 //! Socket activation, readiness notices and the journal, with the test in systemd's place.
 
 use crate::{Process, assert_ends, skip, until};
+use drover_test_support::http::{self, Answer};
 use drover_test_support::relay::{free_address, program, settings};
+use drover_test_support::wait::PATIENCE;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
-
-const PATIENCE: Option<Duration> = Some(Duration::from_secs(60));
 
 /// The relay with `socket` as descriptor 3.
 fn activated(socket: impl Into<OwnedFd>, listen: &str, data: &Path) -> Command {
@@ -27,19 +25,12 @@ fn activated(socket: impl Into<OwnedFd>, listen: &str, data: &Path) -> Command {
 
 /// Connects and asks for a WebSocket, without waiting for the answer.
 fn upgrade(address: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(address).unwrap();
-    let head = "GET /relay HTTP/1.1\r\nHost: relay\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
-                Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
-    stream.write_all(head.as_bytes()).unwrap();
-    stream
+    http::send(address, "GET /relay", http::UPGRADE, "").unwrap()
 }
 
 #[track_caller]
 fn assert_upgraded(stream: &TcpStream) {
-    let mut status = String::new();
-    stream.set_read_timeout(PATIENCE).unwrap();
-    BufReader::new(stream).read_line(&mut status).unwrap();
-    assert!(status.starts_with("HTTP/1.1 101"), "{status}");
+    assert_eq!(Answer::read(stream).unwrap().status, 101);
 }
 
 #[test]
@@ -53,7 +44,7 @@ fn connections_during_a_restart_are_served_by_the_next_process() {
         socket.local_addr().unwrap().to_string(),
         UnixDatagram::bind(&notify).unwrap(),
     );
-    notices.set_read_timeout(PATIENCE).unwrap();
+    notices.set_read_timeout(Some(PATIENCE)).unwrap();
     let notice = || {
         let mut text = [0; 64];
         let length = notices.recv(&mut text).unwrap();

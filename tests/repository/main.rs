@@ -6,6 +6,7 @@ mod features;
 mod interface;
 mod layers;
 mod paths;
+mod waits;
 mod wording;
 
 use std::path::{Path, PathBuf};

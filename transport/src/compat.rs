@@ -98,7 +98,7 @@ impl Codec {
 mod tests {
     use super::*;
     use drover_storage::embedded::Embedded;
-    use std::io::{Read as _, Write as _};
+    use drover_test_features::http;
 
     #[test]
     fn the_earlier_configuration_still_serves() {
@@ -123,12 +123,11 @@ mod tests {
             wakes: None,
         };
         let relay = Relay::bind(config).unwrap().start().unwrap();
-        let mut client = std::net::TcpStream::connect(relay.local_addr()).unwrap();
-        client
-            .write_all(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n")
-            .unwrap();
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        assert_eq!(
+            http::ask(relay.local_addr(), "GET /healthz", "", "")
+                .unwrap()
+                .status,
+            200
+        );
     }
 }

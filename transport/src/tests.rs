@@ -8,6 +8,8 @@ mod tls;
 use crate::{Bound, Io, PublicListener, Relay, RelayOptions, Snapshot, TlsSource};
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;
+use drover_test_features::http::{self, Answer};
+use drover_test_features::wait::Wait;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -83,25 +85,20 @@ impl Served {
 
     /// Sends one HTTP request and reads until EOF.
     fn http(&self, request: &str) -> String {
-        let mut stream = TcpStream::connect(self.address).unwrap();
+        let stream = http::send_raw(self.address, request.as_bytes()).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        stream.write_all(request.as_bytes()).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+        Answer::read(stream).unwrap().text()
     }
 
     /// Waits until the metrics satisfy `what`; fails after ten seconds.
     fn until(&self, what: impl Fn(&Snapshot) -> bool) -> Snapshot {
-        let end = Instant::now() + Duration::from_secs(10);
-        loop {
-            let snapshot = self.relay().metrics();
-            if what(&snapshot) {
-                return snapshot;
-            }
-            assert!(Instant::now() < end, "never: {snapshot:?}");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        Wait::USUAL
+            .at_most_s(10)
+            .every_ms(5)
+            .until(|| match self.relay().metrics() {
+                snapshot if what(&snapshot) => Ok(snapshot),
+                snapshot => Err(Box::new(snapshot)),
+            })
     }
 }
 
@@ -414,10 +411,7 @@ fn connection_permits_are_limited_and_always_released() {
     let served = Served::with(|config, _| config.max_connections = Some(8));
     let mut first = served.client();
     let _second = served.client();
-    let refused = served.http(
-        "GET /relay HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
-         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
-    );
+    let refused = served.http(&format!("GET /relay HTTP/1.1\r\n{}\r\n", http::UPGRADE));
     assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains("\r\nRetry-After: 5\r\n"));
     assert!(refused.ends_with("\r\n\r\nat capacity\n"));
     say(&mut first, "authenticated");

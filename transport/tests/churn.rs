@@ -5,12 +5,14 @@
 
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;
+use drover_test_features::http::{self, Answer};
+use drover_test_features::wait::Wait;
 use drover_transport::{Bound, Io, PublicListener, Relay, RelayOptions, Snapshot};
 use socket2::SockRef;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tungstenite::{Message, WebSocket};
 
 /// Concurrent connections: below the half-open limit of one address.
@@ -25,15 +27,13 @@ fn io() -> Io {
 }
 
 fn until(relay: &Relay, what: impl Fn(&Snapshot) -> bool) -> Snapshot {
-    let end = Instant::now() + Duration::from_secs(30);
-    loop {
-        let snapshot = relay.metrics();
-        if what(&snapshot) {
-            return snapshot;
-        }
-        assert!(Instant::now() < end, "never: {snapshot:?}, held {:?}", held());
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    Wait::USUAL
+        .at_most_s(30)
+        .every_ms(5)
+        .until(|| match relay.metrics() {
+            snapshot if what(&snapshot) => Ok(snapshot),
+            snapshot => Err(Box::new((snapshot, held()))),
+        })
 }
 
 fn open(address: SocketAddr) -> TcpStream {
@@ -59,12 +59,9 @@ fn come(kind: usize, address: SocketAddr) -> TcpStream {
         }
         // A complete request and response.
         1 => {
-            let mut stream = open(address);
-            stream.write_all(b"GET /healthz HTTP/1.1\r\n\r\n").unwrap();
+            let stream = http::send(address, "GET /healthz", "", "").unwrap();
             stream.shutdown(Shutdown::Write).unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).unwrap();
-            assert!(answer.starts_with("HTTP/1.1 200 "));
+            assert_eq!(Answer::read(&stream).unwrap().status, 200);
             stream
         }
         // A closing handshake.

@@ -4,10 +4,12 @@
 
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;
+use drover_test_features::http;
+use drover_test_features::wait::until;
 use drover_transport::{Bound, Io, PublicListener, RelayOptions};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +17,6 @@ use std::time::Duration;
 /// `DROVER_IO` selects the driver, as it does for the relay.
 fn io() -> Io {
     std::env::var("DROVER_IO").map_or(Io::Auto, |word| Io::of_word(&word).unwrap())
-}
-
-fn healthz(address: SocketAddr) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-    stream.write_all(b"GET /healthz HTTP/1.1\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
 }
 
 #[test]
@@ -37,12 +30,11 @@ fn at_the_descriptor_limit_connections_are_closed_without_spinning() {
     bound.listen(PublicListener::new("127.0.0.1:0")).unwrap();
     let relay = bound.start().unwrap();
     let address = relay.local_addr();
-    assert!(healthz(address).unwrap().contains(" 200 "));
+    let health = || http::ask(address, "GET /healthz", "", "").unwrap().status;
+    assert_eq!(health(), 200);
 
     // Waits for that socket to close; otherwise its descriptor would become free during the test.
-    while relay.metrics().sockets > 0 {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    until(|| relay.metrics().sockets == 0);
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = Some(256);
     setrlimit(Resource::Nofile, limit).unwrap();
@@ -67,13 +59,11 @@ fn at_the_descriptor_limit_connections_are_closed_without_spinning() {
         filler.push(File::open("/dev/null").unwrap());
     }
     // A client may see the close before the shard has counted it.
-    while relay.metrics().accept_descriptor_limit < 3 {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    until(|| relay.metrics().accept_descriptor_limit >= 3);
     // The listener backs off between attempts. A spinning shard would have run thousands of turns.
     assert!(relay.metrics().turns - turns < 50);
 
     filler.clear();
-    assert!(healthz(address).unwrap().contains(" 200 "));
+    assert_eq!(health(), 200);
     assert!(!relay.has_failed());
 }

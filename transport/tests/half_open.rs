@@ -5,13 +5,15 @@
 
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;
+use drover_test_features::http::{self, Answer};
+use drover_test_features::wait::Wait;
 use drover_transport::{Bound, Io, PublicListener, Relay, RelayOptions, Snapshot};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// `DROVER_IO` selects the driver, as it does for the relay.
 fn io() -> Io {
@@ -71,14 +73,13 @@ impl Served {
     /// Whether a new connection from that address gets a response, instead of being closed.
     fn answers(&self, from: u8) -> bool {
         let mut stream = self.connect(from);
-        let _ = stream.write_all(b"GET /healthz HTTP/1.1\r\n\r\n");
-        let mut answer = String::new();
-        match stream.read_to_string(&mut answer) {
-            Ok(_) => answer.contains(" 200 "),
+        let _ = stream.write_all(&http::request("relay", "GET /healthz", "", ""));
+        match Answer::read(stream) {
+            Ok(answer) => answer.status == 200,
             Err(error) => {
                 assert!(matches!(
                     error.kind(),
-                    ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+                    ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof
                 ));
                 false
             }
@@ -93,15 +94,13 @@ impl Served {
 
     /// Waits until the metrics satisfy `what`; fails after ten seconds.
     fn until(&self, what: impl Fn(&Snapshot) -> bool) {
-        let end = Instant::now() + Duration::from_secs(10);
-        loop {
-            let snapshot = self.relay.metrics();
-            if what(&snapshot) {
-                return;
-            }
-            assert!(Instant::now() < end, "never: {snapshot:?}");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        Wait::USUAL
+            .at_most_s(10)
+            .every_ms(5)
+            .until(|| match self.relay.metrics() {
+                snapshot if what(&snapshot) => Ok(()),
+                snapshot => Err(Box::new(snapshot)),
+            });
     }
 }
 

@@ -1,7 +1,6 @@
 //! Outages, unknown outcomes, competing writers and unusable keyspaces.
 
 use crate::Keyspace;
-use crate::nodes::until;
 use crate::proxy::{Fault, Proxy};
 use drover_backends::scylla::{ConnectError, Options, Scylla};
 use drover_storage::StoreError::{self, NotCommitted, Unknown};
@@ -9,6 +8,7 @@ use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wa
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Outcome, Write};
 use drover_storage::stream::{Delete, Part};
 use drover_storage::{Generation, Health, Partition, Store};
+use drover_test_features::wait::until;
 use std::time::{Duration, Instant};
 
 /// In every control record, and in nothing else.

@@ -1,6 +1,6 @@
 //! Joining, refusals, takeovers, handovers and leaving. The hosts also check that no slot is ever served twice.
 
-use crate::nodes::{Cluster, IN_MAP, Running, await_shares, block_on, boot_ms, until};
+use crate::nodes::{Cluster, IN_MAP, Running, await_shares, block_on, boot_ms};
 use crate::proxy::Fault;
 use drover_backends::scylla::{AdminError, ConnectError, NodeOptions, NodeState, Scylla};
 use drover_storage::cluster::{Membership, NodeId, Owner, SLOTS, Slot};
@@ -9,6 +9,7 @@ use drover_storage::control::{ControlBatch, Outcome, Write};
 use drover_storage::internal::formats::{Formats, Introduced};
 use drover_storage::stream::Part;
 use drover_storage::{Health, Partition, RealmId, Store, StoreError};
+use drover_test_features::wait::until;
 
 fn secrets(list: &'static str) -> impl FnOnce(&mut NodeOptions) {
     |options| options.require("THE_SECRET", list.split(','))

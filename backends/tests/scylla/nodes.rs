@@ -5,10 +5,11 @@ use crate::proxy::Proxy;
 use drover_backends::scylla::{Admin, ConnectError, Node, NodeOptions, Scylla};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, NodeId, Owner, Slot, Survey, View};
+use drover_test_features::wait::until;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// In every write of the map, and in no other.
 pub(crate) const IN_MAP: &[u8] = b"127.0.0.1:";
@@ -16,15 +17,6 @@ pub(crate) const IN_MAP: &[u8] = b"127.0.0.1:";
 pub(crate) fn boot_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
-}
-
-#[track_caller]
-pub(crate) fn until(mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < Duration::from_secs(60));
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {

@@ -1,7 +1,7 @@
 //! Several writers on one keyspace: what a former owner can still do, and what others may do beside an owner.
 
 use crate::Keyspace;
-use crate::nodes::{block_on, until};
+use crate::nodes::block_on;
 use crate::proxy::{Fault, Proxy};
 use drover_backends::scylla::{Node, NodeOptions, Scylla};
 use drover_storage::StoreError::{self, NotCommitted, Unknown};
@@ -12,6 +12,7 @@ use drover_storage::control::{Check, ControlBatch, DirectoryKey, DirectoryKind, 
 use drover_storage::memory::Memory;
 use drover_storage::stream::{Delete, Kind, Part};
 use drover_storage::{Generation, Partition, Store};
+use drover_test_features::wait::until;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;

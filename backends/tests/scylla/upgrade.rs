@@ -1,11 +1,12 @@
 //! Opening a keyspace of schema 2.
 
 use crate::Keyspace;
-use crate::nodes::{Cluster, await_shares, until};
+use crate::nodes::{Cluster, await_shares};
 use drover_backends::scylla::{ConnectError, Scylla};
 use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wait};
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Write};
 use drover_storage::{Generation, Partition, Store};
+use drover_test_features::wait::until;
 use std::collections::BTreeMap;
 
 /// The tables and columns of schema 2.

@@ -1,5 +1,6 @@
 //! The client over real sockets, against a relay in memory with faults.
 
+use drover_test_features::wait::Wait;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,10 +33,7 @@ fn envelope(n: u64) -> SealedEnvelope {
 }
 
 async fn next(subscription: &mut Subscription) -> Event {
-    tokio::time::timeout(Duration::from_secs(20), subscription.next())
-        .await
-        .expect("an event in time")
-        .unwrap()
+    Wait::USUAL.at_most_s(20).soon(subscription.next()).await.unwrap()
 }
 
 async fn until_caught_up(subscription: &mut Subscription) {
@@ -172,10 +170,7 @@ async fn a_revoked_device_stops_and_says_why() {
     relay.lock().admitted = Some(vec![]);
     relay.kick(None);
     let why = loop {
-        if let Err(error) = tokio::time::timeout(Duration::from_secs(10), events.next())
-            .await
-            .unwrap()
-        {
+        if let Err(error) = Wait::USUAL.at_most_s(10).soon(events.next()).await {
             break error;
         }
     };

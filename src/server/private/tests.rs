@@ -13,6 +13,7 @@ use crate::server::serve::Server;
 use drover_client::wire::id::GroupId;
 use drover_client::{Founding, Identity, RelayUrl};
 use drover_storage::embedded::Embedded;
+use drover_test_support::wait::Wait;
 use serde_json::Value;
 use std::ffi::OsString;
 use std::path::Path;
@@ -253,11 +254,10 @@ async fn readiness_tells_of_the_ringer() {
         category: drover_engine::weald::wake::Category::Message,
     };
     ringer.sink()(vec![wake]);
-    let begun = std::time::Instant::now();
-    while ringer.is_reachable() {
-        assert!(begun.elapsed() < std::time::Duration::from_secs(20));
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
+    Wait::USUAL
+        .at_most_s(20)
+        .eventually(async || !ringer.is_reachable())
+        .await;
     let answer = get(&server, "/readyz", Some(TOKEN)).await;
     assert_eq!(
         (answer.status, &json(&answer)["push"]),

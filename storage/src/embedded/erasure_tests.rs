@@ -6,12 +6,13 @@ use crate::control::{ControlBatch, Outcome, Write};
 use crate::stream::Delete;
 use crate::{Generation, Partition, Store, StoreError};
 use bytes::Bytes;
+use drover_test_features::wait::until;
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tracing::span;
 
 fn open(folder: &Path) -> Embedded {
@@ -82,11 +83,7 @@ fn a_quiet_store_erases_deleted_data_by_itself() {
     let store = open(folder.path());
     let data = deleted_data(&store, folder.path());
     store.set_erase_interval(Duration::from_millis(20));
-    let begun = Instant::now();
-    while data.iter().any(|bytes| holds(folder.path(), bytes)) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "it is still there");
-        thread::sleep(Duration::from_millis(10));
-    }
+    until(|| !data.iter().any(|bytes| holds(folder.path(), bytes)));
     drop(store);
     assert_eq!(Embedded::verify(folder.path()).expect("verifies").damage, []);
     let store = open(folder.path());

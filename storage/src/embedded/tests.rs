@@ -5,10 +5,9 @@ use crate::Store;
 use crate::contract::{Subject, a_snapshot_is_one_moment, append_part, part, realm, sample, stream_of, wait};
 use crate::control::Write;
 use crate::stream::Delete;
+use drover_test_features::wait::Wait;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::thread;
-use std::time::Duration;
 
 const GROUPS: u8 = 3;
 const RECORDS: u64 = 40;
@@ -348,14 +347,13 @@ fn an_answer_that_panics_or_closes_the_store_does_no_harm() {
         closed.recv().expect("closes");
     }
     // The reader thread may still be exiting.
-    for _ in 0..500 {
-        match Embedded::open(folder.path()) {
-            Ok(_) => return,
-            Err(OpenError::Locked(_)) => thread::sleep(Duration::from_millis(10)),
+    Wait::USUAL
+        .at_most_s(5)
+        .until(|| match Embedded::open(folder.path()) {
+            Ok(_) => true,
+            Err(OpenError::Locked(_)) => false,
             Err(other) => panic!("{other}"),
-        }
-    }
-    panic!("stays locked");
+        });
 }
 
 /// An independent reader, written from docs/storage-format.md alone, finds what was written.
@@ -400,9 +398,7 @@ fn the_files_match_the_documented_format() {
                     .is_some_and(|e| e == "idx")
             })
         };
-        while !has_index() {
-            thread::yield_now();
-        }
+        Wait::BUSY.until(has_index);
         let mut lines = Vec::new();
         for stream in streams {
             let index = wait(|done| store.index(stream, 0, usize::MAX, done)).expect("reads");

@@ -12,6 +12,7 @@ use drover_client::{Connection, Hello, Identity, SealedEnvelope};
 use drover_test_support::faults::until;
 use drover_test_support::memory::Gauge;
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::eventually;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -188,14 +189,7 @@ async fn headers_without_end() {
     // One line more is too many.
     let last = &mut open[0];
     last.push(line.as_bytes()).await;
-    until_ended(last).await;
-}
-
-async fn until_ended(raw: &mut Raw) {
-    let end = std::time::Instant::now() + drover_test_support::faults::PATIENCE;
-    while !raw.is_ended().await {
-        assert!(std::time::Instant::now() < end, "it was not let go of");
-    }
+    eventually(async || last.is_ended().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -487,7 +481,7 @@ async fn huge_declared_lengths() {
     for length in [1_056_769, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX] {
         let mut raw = raw::upgraded(&scene.relay, 10).await.unwrap();
         raw.push(&head(0x82, length)).await;
-        until_ended(&mut raw).await;
+        eventually(async || raw.is_ended().await).await;
     }
     let strangers = scene.strangers(250).await;
     let gauge = Gauge::start(&scene.relay);

@@ -1,26 +1,17 @@
 //! Commands, drafts and trust files as people and programs write them.
 
-use crate::federation::programs::{Gateway, Home, Hub, post, until};
+use crate::federation::programs::{Gateway, Home, Hub, post};
 use crate::federation::*;
+use drover_test_support::http;
 use drover_test_support::relay::free_address;
+use drover_test_support::wait::until;
 use std::io::Write;
-use std::net::TcpStream;
 
 const NO_HUB: &str = "ws://127.0.0.1:0";
 
 /// The whole HTTP response to a command.
 fn http(address: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream
-        .set_read_timeout(Some(crate::federation::programs::DEADLINE))
-        .unwrap();
-    write!(
-        stream,
-        "POST /v1 HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
-    .unwrap();
-    std::io::read_to_string(stream).unwrap()
+    http::ask(address, "POST /v1 HTTP/1.0", "", body).unwrap().text()
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! The hub's connections and the gateway's long polls each have a limit of their own.
 
-use crate::federation::programs::{Gateway, Home, Hub, post, until};
+use crate::federation::programs::{Gateway, Home, Hub, post};
 use crate::federation::*;
 use drover_client::federation::{Link, Options};
+use drover_test_support::http;
 use drover_test_support::relay::free_address;
-use std::io::Write;
-use std::net::TcpStream;
+use drover_test_support::wait::until;
 use tokio_tungstenite::tungstenite::{self, ClientRequestBuilder};
 
 /// An upgraded connection, or the HTTP status that refused it.
@@ -85,20 +85,6 @@ async fn websocket_and_quic_share_a_limit_that_defaults_to_the_number_of_wealds(
     assert_eq!(hub.relay.metric("drover_federation_connections_refused_total"), 1);
 }
 
-fn request(address: &str, line: &str, body: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream
-        .set_read_timeout(Some(crate::federation::programs::DEADLINE))
-        .unwrap();
-    write!(
-        stream,
-        "{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
-    .unwrap();
-    stream
-}
-
 #[test]
 fn long_polls_are_refused_above_their_limit_and_block_nothing_else() {
     for count in [8, 80] {
@@ -111,10 +97,10 @@ fn long_polls_are_refused_above_their_limit_and_block_nothing_else() {
             ],
         );
         let waiting = || gateway.call(json!({ "op": "status" }))["polls"].take();
-        let ask = |line, body: &str| std::io::read_to_string(request(&address, line, body)).unwrap();
+        let ask = |line, body: &str| http::ask(&address, line, "", body).unwrap().text();
         until(|| gateway.line("event")["event"] == "disconnected");
         let poll = r#"{"op":"inbox","wait_ms":60000,"ref":"r"}"#;
-        let polls = Vec::from_iter((0..count).map(|_| request(&address, "POST /v1", poll)));
+        let polls = Vec::from_iter((0..count).map(|_| http::send(&address, "POST /v1", "", poll).unwrap()));
         until(|| waiting() == count);
 
         let refused = ask("POST /v1", poll);

@@ -2,28 +2,19 @@
 
 use crate::federation::*;
 use drover_client::federation::{Link, Options};
-use drover_test_support::relay::{Relay, free_address, program};
+use drover_test_support::http;
+use drover_test_support::relay::{Process, Relay, free_address, program};
+use drover_test_support::wait::{PATIENCE, Wait, soon, until};
 use futures_util::{SinkExt, StreamExt};
 use std::fs::{self, Permissions};
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
 
 const EDGES: [&str; 3] = [ALPHA, BETA, GAMMA];
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-
-#[track_caller]
-pub(crate) fn until(mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < DEADLINE);
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
 
 /// The folder of one party, with a relay.toml that names its files.
 pub(crate) struct Home(TempDir);
@@ -84,10 +75,7 @@ impl Hub {
 
     pub(crate) fn start_with(tls: bool, env: &[(&str, &str)]) -> Self {
         let home = Home::new(HUB, "");
-        let address = std::iter::repeat_with(free_address)
-            .take(100)
-            .find(|address| std::net::UdpSocket::bind(address).is_ok())
-            .unwrap();
+        let address = free_address();
         let (key, trust) = (home.path("key"), home.path("trust"));
         let settings = [
             ("DROVER_SHARDS", "2"),
@@ -121,7 +109,7 @@ impl Hub {
 
 /// The next frame, or the close code.
 async fn next(link: &mut Link) -> Value {
-    match tokio::time::timeout(DEADLINE, link.receive()).await.unwrap() {
+    match soon(link.receive()).await {
         Err(drover_client::Error::Closed { code }) => code.into(),
         frame => serde_json::from_slice(&frame.unwrap()).unwrap(),
     }
@@ -133,7 +121,7 @@ async fn ask(link: &mut Link, frame: String) -> Value {
 }
 
 pub(crate) struct Gateway {
-    child: Child,
+    child: Process,
     lines: mpsc::Receiver<Value>,
 }
 
@@ -145,7 +133,7 @@ impl Gateway {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        let mut child = command.spawn().unwrap();
+        let mut child = Process(command.spawn().unwrap());
         let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), mpsc::channel());
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
@@ -159,7 +147,7 @@ impl Gateway {
 
     /// The next line of output that has this key.
     pub(crate) fn line(&self, key: &str) -> Value {
-        std::iter::repeat_with(|| self.lines.recv_timeout(DEADLINE).unwrap())
+        std::iter::repeat_with(|| self.lines.recv_timeout(PATIENCE).unwrap())
             .find(|line| line.get(key).is_some())
             .unwrap()
     }
@@ -172,17 +160,6 @@ impl Gateway {
             .write_all((command.to_string() + "\n").as_bytes())
             .unwrap();
         self.line("ok")
-    }
-
-    fn kill(&mut self) {
-        _ = self.child.kill();
-        _ = self.child.wait();
-    }
-}
-
-impl Drop for Gateway {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
@@ -224,7 +201,7 @@ fn three_edges_apply_everything_once_and_in_order_despite_random_kills() {
         }
         match edges.get_mut(victim) {
             Some(edge) => {
-                edge.kill();
+                edge.child.end();
                 *edge = Gateway::start(&homes[victim], &env);
             }
             None => hub.relay.kill_and_restart(),
@@ -272,9 +249,7 @@ fn the_gateway_listens_on_every_address_of_a_name_and_is_not_ready_without_its_f
     fs::rename(home.path("data"), home.path("away")).unwrap();
     let addresses = std::net::ToSocketAddrs::to_socket_addrs(&name).unwrap();
     for address in addresses.filter(|address| std::net::TcpListener::bind((address.ip(), 0)).is_ok()) {
-        let mut stream = std::net::TcpStream::connect(address).unwrap();
-        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
-        let answer = std::io::read_to_string(stream).unwrap();
+        let answer = http::ask(address, "GET /readyz HTTP/1.0", "", "").unwrap().text();
         assert!(answer.contains(" 503 ") && answer.contains("moved"), "{answer}");
     }
 }
@@ -298,19 +273,9 @@ fn the_gateway_serves_http_and_survives_bad_commands() {
     let gateway = Gateway::start(&home, &[("DROVER_FEDERATION_EDGE_LISTEN", &address)]);
     assert_eq!(gateway.call("x".repeat(3 << 20))["code"], "TOO_LARGE");
     let http = |header: &str, command: Value| {
-        let (mut stream, body, mut answer) = (
-            std::net::TcpStream::connect(&address).unwrap(),
-            command.to_string(),
-            String::new(),
-        );
-        write!(
-            stream,
-            "POST /v1 HTTP/1.0\r\n{header}Content-Length: {}\r\n\r\n{body}",
-            body.len()
-        )
-        .unwrap();
-        stream.read_to_string(&mut answer).unwrap();
-        answer.lines().last().unwrap().parse::<Value>().unwrap()
+        http::ask(&address, "POST /v1 HTTP/1.0", header, command.to_string())
+            .unwrap()
+            .json()
     };
     assert_eq!(http("Origin: null\r\n", post(BETA, ""))["code"], "FORBIDDEN");
     let id = http("", post("nobody", &"x".repeat(65_536)))["event_id"].take();
@@ -430,11 +395,9 @@ async fn sighup_changes_limits_under_an_open_connection() {
     ] {
         hub.relay.reload(&format!("[federation]\n{settings}"));
         // The hub's shard takes the new limits in its next turn.
-        let started = Instant::now();
-        while ask(&mut alpha, submit_frame(message(ALPHA, BETA))).await[field] != verdict {
-            assert!(started.elapsed() < DEADLINE);
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        let has_verdict =
+            async || ask(&mut alpha, submit_frame(message(ALPHA, BETA))).await[field] == verdict;
+        Wait::USUAL.every_ms(200).eventually(has_verdict).await;
         assert_eq!(Link::connect(&url, &Options::default()).await.is_ok(), has_room);
     }
 }

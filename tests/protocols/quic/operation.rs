@@ -4,6 +4,7 @@ use crate::quic::peer::*;
 use drover_client::Tls;
 use drover_test_support::faults::until;
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::Wait;
 use drover_wire::quic::Features;
 use serde_json::Value;
 use std::fs;
@@ -69,18 +70,15 @@ async fn a_new_certificate_serves_new_connections() {
         dialer.workspace,
         dialer.device,
     );
-    soon(async {
-        while dialer
+    let connect = async || {
+        dialer
             .endpoint()
             .connect(dialer.address, "localhost")
             .unwrap()
             .await
-            .is_err()
-        {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
-    })
-    .await;
+            .is_ok()
+    };
+    Wait::USUAL.every_ms(100).eventually(connect).await;
     dialer.session(Features::ALL).await;
     old.sync().await;
 

@@ -2,6 +2,7 @@
 
 use drover_client::{Identity, Workspace};
 use drover_test_support::relay::Relay;
+pub(crate) use drover_test_support::wait::soon;
 use drover_wire::id::{CallId, GroupId, Hash};
 use drover_wire::quic::{self, CloseCode, Features, StreamHeader};
 use drover_wire::weald::envelope::Envelope;
@@ -14,7 +15,6 @@ use quinn::{
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 pub(crate) const A: GroupId = GroupId([0xa; 32]);
 pub(crate) const B: GroupId = GroupId([0xb; 32]);
@@ -27,13 +27,6 @@ pub(crate) const JOIN_CALL: Frame<'_> = Frame::Call {
     kind: 1,
     body: b"offer",
 };
-
-/// Fails instead of waiting for ever.
-pub(crate) async fn soon<T>(future: impl IntoFuture<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future)
-        .await
-        .expect("in time")
-}
 
 /// A relay with a founded workspace, and a dialer for its founder.
 pub(crate) async fn start(settings: &[(&str, &str)]) -> (Relay, Dialer) {

@@ -3,6 +3,7 @@
 use crate::quic::peer::*;
 use drover_client::Identity;
 use drover_test_support::faults::until;
+use drover_test_support::wait;
 use drover_wire::quic::{CloseCode, Features};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
@@ -53,13 +54,8 @@ async fn an_idle_peer_is_probed() {
     until("two probes", || peer.quic.stats().frame_rx.ping >= pings + 2).await;
     peer.sync().await;
     // Blocking this thread stops the client.
-    let is_dropped = || {
-        std::thread::sleep(std::time::Duration::from_millis(50));
-        relay
-            .private_as(TOKEN, "/readyz")
-            .contains("\"connections_closed_idle_deadline\":1")
-    };
-    assert!((0..1200).any(|_| is_dropped()));
+    let dropped = "\"connections_closed_idle_deadline\":1";
+    wait::until(|| relay.private_as(TOKEN, "/readyz").contains(dropped));
     peer.fails_with(Code::RateLimited).await;
 }
 

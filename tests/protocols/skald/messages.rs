@@ -236,13 +236,9 @@ async fn the_61st_message_in_a_minute_closes_the_connection() {
     }
     assert_eq!(socket.outcome().await, "Error rate_limited, closed");
     assert_eq!(collect(&home).await.len(), 60);
-    soon(async {
-        while !home
-            .relay
+    eventually(async || {
+        home.relay
             .has_said(r#""setting":"DROVER_SKALD_CONN_MSG_PER_MIN""#)
-        {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
     })
     .await;
 

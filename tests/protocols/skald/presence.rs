@@ -77,11 +77,6 @@ async fn the_sweep_finds_a_namespace_that_is_not_in_memory() {
     ])
     .await;
     home.relay.kill_and_restart();
-    soon(async {
-        while home.relay.metric("drover_skald_namespaces_removed_total") == 0 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
+    eventually(async || home.relay.metric("drover_skald_namespaces_removed_total") > 0).await;
     assert_eq!(refusal(home.try_login(&home.a).await), "not_found");
 }

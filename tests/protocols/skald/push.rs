@@ -106,22 +106,11 @@ pub(crate) async fn wait_for_outcome(home: &Home, outcome: &str, count: u64) {
 
 /// Waits until the series with this end of its name has reached `count`.
 async fn wait_for_metric(home: &Home, series: &str, count: u64) {
-    soon(async {
-        while home.relay.metric(&format!("drover_skald_pushes_{series}")) < count {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+    eventually(async || home.relay.metric(&format!("drover_skald_pushes_{series}")) >= count).await;
 }
 
 pub(crate) async fn wait_for_log(home: &Home, text: &str) {
-    let said = async {
-        while !home.relay.has_said(text) {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-    };
-    let waited = tokio::time::timeout(std::time::Duration::from_secs(60), said).await;
-    assert!(waited.is_ok(), "{text} is not in {}", home.relay.log());
+    eventually(async || home.relay.has_said(text).then_some(()).ok_or(text)).await;
 }
 
 /// The header and the claims of a JWT, if `key` has signed it.

@@ -2,6 +2,7 @@
 
 use crate::skald::support::*;
 use base64::prelude::*;
+use drover_test_support::relay::Process;
 use drover_wire::{hex, skald::Platform};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read};
@@ -85,12 +86,16 @@ async fn the_log_holds_no_secret_and_shutdown_sends_close_frames() {
     let mut relay = start(&[("RUST_LOG", "trace")]);
     relay.kill();
     let (reader, writer) = std::io::pipe().unwrap();
-    relay.child = relay
-        .prepare(&["serve"])
-        .stdout(writer.try_clone().unwrap())
-        .stderr(writer)
-        .spawn()
-        .unwrap();
+    let mut command = relay.prepare(&["serve"]);
+    relay.child = Process(
+        command
+            .stdout(writer.try_clone().unwrap())
+            .stderr(writer)
+            .spawn()
+            .unwrap(),
+    );
+    // It holds the pipe open.
+    drop(command);
     let (mut reader, mut log) = (BufReader::new(reader), String::new());
     while !log.contains("wealdrelay listening") {
         assert!(reader.read_line(&mut log).unwrap() > 0, "{log}");
@@ -103,7 +108,7 @@ async fn the_log_holds_no_secret_and_shutdown_sends_close_frames() {
     home.store(77..78, 30).await;
     assert_eq!(collect(&home).await, [77]);
     let mut socket = home.socket(&home.b).await;
-    kill_process(Pid::from_child(&home.relay.child), Signal::TERM).unwrap();
+    home.relay.signal(Signal::TERM);
     assert_eq!(socket.outcome().await, "closed");
 
     let (log, message) = (log.join().unwrap().unwrap(), numbered(&home.a, 77, 30));

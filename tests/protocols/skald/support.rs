@@ -8,8 +8,8 @@ pub(crate) use drover_test_support::relay::{Relay, free_address};
 pub(crate) use drover_wire::skald::{Frame, Login, Role, Sealed, challenge_bytes, proto};
 pub(crate) use tokio_tungstenite::tungstenite::Message as Ws;
 
+pub(crate) use drover_test_support::wait::{eventually, soon};
 use futures_util::{SinkExt, StreamExt};
-use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::{WebSocketStream, client_async, tungstenite};
@@ -18,13 +18,6 @@ use tokio_tungstenite::{WebSocketStream, client_async, tungstenite};
 pub(crate) const TOKEN: &str = "f00dfeed-push-token";
 /// Makes [`Home::pass_a_second`] take a second.
 pub(crate) const CLOCK: [(&str, &str); 1] = [("DROVER_SKALD_PING_INTERVAL_SECS", "1")];
-
-/// Fails a test that would otherwise hang.
-pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future)
-        .await
-        .expect("timed out")
-}
 
 /// A relay with Skald on and raised rate limits. `settings` take precedence.
 pub(crate) fn start(settings: &[(&str, &str)]) -> Relay {

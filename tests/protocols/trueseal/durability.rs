@@ -92,7 +92,7 @@ fn an_acknowledged_blob_and_its_inbox_leave_the_disk_and_ids_go_on() {
     assert!(holds(&data, b"to be erased"));
     relay.process.set("DROVER_ERASE_INTERVAL", "50ms");
     relay.restart();
-    eventually(|| !holds(&data, b"to be erased"));
+    until(|| !holds(&data, b"to be erased"));
     relay.restart();
     relay.store(device, &["next"]);
     assert_eq!(relay.receiver(device).blob(), (id + 1, "next".into()));
@@ -123,7 +123,7 @@ fn an_expired_blob_is_neither_delivered_nor_counted() {
     let (mut pusher, began) = (relay.pusher(), Instant::now());
     assert_eq!(pusher.ask(push(device, "brief")), ACK);
     assert_eq!(inbox(), ["lasting", "brief"]);
-    eventually(|| pusher.ask(push(device, "later")) == ACK);
+    until(|| pusher.ask(push(device, "later")) == ACK);
     assert!(began.elapsed() > Duration::from_millis(2900));
     assert_eq!(inbox(), ["lasting", "later"]);
 }
@@ -132,7 +132,7 @@ fn an_expired_blob_is_neither_delivered_nor_counted() {
 fn the_sweep_deletes_blobs_that_nobody_came_for() {
     let relay = Fixture::start("TTL=200ms REAP_INTERVAL=100ms");
     relay.store(Device::new(), &["a", "b"]);
-    eventually(|| relay.process.metric("drover_trueseal_blobs_expired_total") == 2);
+    until(|| relay.process.metric("drover_trueseal_blobs_expired_total") == 2);
 }
 
 #[test]
@@ -141,5 +141,5 @@ fn expiry_frees_the_store_limit_without_a_sweep() {
     relay.store(Device::new(), &["a"]);
     relay.restart();
     let (mut pusher, device) = (relay.pusher(), Device::new());
-    eventually(|| pusher.ask(push(device, "b")) == ACK);
+    until(|| pusher.ask(push(device, "b")) == ACK);
 }

@@ -10,10 +10,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
 
-/// How long an event that must come is waited for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) use drover_test_support::wait::{PATIENCE, until};
+
 pub(crate) const SECRET: Key = [0x5a; 32];
 
 /// The first eight characters of each spelling of each private value.
@@ -51,15 +50,6 @@ pub(crate) fn leak(text: &str) -> Option<String> {
         .map(|window| &window[1..])
         .find(|window| private.contains(*window));
     found.map(|window| String::from_utf8_lossy(window).into_owned())
-}
-
-#[track_caller]
-pub(crate) fn eventually(mut happened: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !happened() {
-        assert!(began.elapsed() < PATIENCE, "it never happened");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 /// Distinct payloads of at least this size.
@@ -173,10 +163,8 @@ impl Fixture {
     /// SIGTERM; waits for a clean exit.
     pub(crate) fn stop(&mut self) {
         self.audit();
-        let pid = rustix::process::Pid::from_child(&self.process.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        assert!(self.process.child.wait().unwrap().success());
-        eventually(|| self.process.log().contains("stopped"));
+        self.process.stop();
+        until(|| self.process.log().contains("stopped"));
     }
 
     fn audit(&mut self) {

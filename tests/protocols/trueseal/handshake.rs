@@ -136,7 +136,7 @@ fn each_listener_has_its_own_connection_limit() {
     receivers.iter_mut().for_each(Session::beat);
     assert_eq!(relay.connect("receive").rest(), b"");
     pushers.pop();
-    eventually(|| relay.session(None, PREFIX).is_some());
+    until(|| relay.session(None, PREFIX).is_some());
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::trueseal::fixture::*;
 use drover_client::trueseal::*;
+use drover_test_support::wait::soon;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::SystemTime;
@@ -54,7 +55,7 @@ async fn the_outbox_retries_temporary_refusals_in_order_and_reports_permanent_on
     });
     let address = address(&relay);
     let flushed = outbox.flush(&address, |id, outcome| outcomes.push((id, outcome)));
-    tokio::time::timeout(PATIENCE, flushed).await.unwrap().unwrap();
+    soon(flushed).await.unwrap();
     assert_eq!(
         outcomes,
         [
@@ -84,7 +85,7 @@ async fn the_latest_hundred_blobs_of_a_newer_version_stay_in_the_inbox() {
         &Keypair::from_secret(device.secret),
         Verdict::NewerVersion,
     );
-    eventually(|| relay.process.metric("drover_trueseal_blobs_acknowledged_total") == 3);
+    until(|| relay.process.metric("drover_trueseal_blobs_acknowledged_total") == 3);
     assert_eq!(relay.receiver(device).blob().1, envelopes[3]);
 }
 

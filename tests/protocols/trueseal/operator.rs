@@ -2,11 +2,11 @@
 
 use crate::trueseal::device::*;
 use crate::trueseal::fixture::*;
+use drover_test_support::http::{self, Answer};
+use drover_test_support::relay::Process;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 fn files(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     match fs::read_dir(path) {
@@ -16,13 +16,11 @@ fn files(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 fn get(relay: &Fixture, path: &str) -> (u16, String) {
+    // This socket has the source address that the log is searched for.
     let mut socket = relay.connect("health");
-    socket.write(format!("GET {path} HTTP/1.1\r\nHost: relay\r\nConnection: close\r\n\r\n").as_bytes());
-    let answer = String::from_utf8(socket.rest()).unwrap();
-    (
-        answer[9..12].parse().unwrap(),
-        answer.split_once("\r\n\r\n").unwrap().1.to_owned(),
-    )
+    socket.write(&http::request("relay", &format!("GET {path}"), "", ""));
+    let answer = Answer::read_despite_reset(socket.stream);
+    (answer.status, answer.body)
 }
 
 #[test]
@@ -37,13 +35,14 @@ fn served_alone_it_has_the_same_inboxes_and_nothing_of_weald() {
     command
         .env("WEALD_RELAY_LISTEN", taken.local_addr().unwrap().to_string())
         .env("WEALD_RELAY_OBSERVABILITY_LISTEN", "127.0.0.1:0");
-    relay.process.child = command.stdout(Stdio::piped()).spawn().unwrap();
-    let lines = BufReader::new(relay.process.child.stdout.as_mut().unwrap())
-        .lines()
-        .map(Result::unwrap);
-    let log: String = lines
-        .take_while(|line| !line.contains("drover listening"))
-        .collect();
+    relay.process.child = Process::start(&mut command).unwrap();
+    let is_listening = |lines: &[String]| lines.iter().any(|line| line.contains("drover listening"));
+    let log = relay
+        .process
+        .child
+        .await_output(is_listening, PATIENCE, drop)
+        .unwrap()
+        .concat();
     assert!(
         log.contains("DEV MODE") && log.contains(&hex(&relay.key)) && !log.contains("invite"),
         "{log}"
@@ -81,9 +80,9 @@ fn health_follows_the_store() {
     relay.store(device, &["before"]);
     limit_files(Some(1));
     assert_eq!(relay.pusher().ask(push(device, "refused")), error(0x83));
-    eventually(|| get(&relay, "/healthz") == (503, body("unavailable", false)));
+    until(|| get(&relay, "/healthz") == (503, body("unavailable", false)));
     limit_files(None);
-    eventually(|| get(&relay, "/healthz").0 == 200);
+    until(|| get(&relay, "/healthz").0 == 200);
     relay.store(device, &["after"]);
     relay.restart();
     assert_eq!(relay.inbox(device), ["before", "after"]);

@@ -122,6 +122,6 @@ fn the_recipient_is_checked_after_the_size_and_before_the_rate() {
 fn a_busy_push_session_ends_at_its_deadline() {
     let (relay, began) = (Fixture::start("PUSH_SESSION_DEADLINE=2s"), Instant::now());
     let (mut session, device) = (relay.pusher(), Device::new());
-    eventually(|| session.ask(push(device, "")).is_empty());
+    until(|| session.ask(push(device, "")).is_empty());
     assert!((Duration::from_millis(1900)..Duration::from_secs(29)).contains(&began.elapsed()));
 }

@@ -13,7 +13,7 @@ fn a_recipient_takes_a_burst_of_500_and_then_20_a_second() {
     assert!(replies.contains(&error(0x82)));
     relay.store(Device::new(), &[""; 500]);
     let mut accepted = replies.iter().filter(|reply| *reply == ACK).count();
-    eventually(|| {
+    until(|| {
         accepted += usize::from(session.ask(push(device, "")) == ACK);
         accepted >= 520
     });
@@ -39,7 +39,7 @@ fn quotas_are_exact_survive_a_crash_and_are_freed_by_an_ack() {
         let mut receiver = relay.receiver(device);
         let (id, _) = receiver.blob();
         receiver.ack(id);
-        eventually(|| pusher.ask(push) == ACK);
+        until(|| pusher.ask(push) == ACK);
         assert_eq!(pusher.ask(push), error(0x81));
     }
 }
@@ -70,7 +70,7 @@ fn an_envelope_that_exceeds_a_quota_by_itself_is_refused_for_good() {
         let relay = Fixture::start(&format!("{setting}=39"));
         let pushes = ["xx", "x"].map(|payload| push(Device::new(), payload));
         assert_eq!(relay.pusher().pipeline(&pushes), [&error(0x01), ACK]);
-        eventually(|| {
+        until(|| {
             relay
                 .process
                 .has_said(&format!(r#""setting":"DROVER_TRUESEAL_{setting}""#))
@@ -87,7 +87,7 @@ fn a_rate_may_be_below_one_a_second() {
     );
     let mut pusher = relay.pusher();
     assert_eq!(pusher.ask(push(device, "")), ACK);
-    eventually(|| pusher.ask(push(device, "")) == ACK);
+    until(|| pusher.ask(push(device, "")) == ACK);
     assert!(began.elapsed() > Duration::from_millis(1900));
 }
 
@@ -136,18 +136,18 @@ fn below_the_free_space_limit_only_pushes_are_refused() {
 fn sighup_changes_limits_under_an_open_connection() {
     let (relay, device) = (Fixture::start("PUSH_SESSION_DEADLINE=10m"), Device::new());
     let mut pusher = relay.pusher();
-    let mut until = |settings: &str, reply: &[u8]| {
+    let mut reload = |settings: &str, reply: &[u8]| {
         relay.process.reload(&format!("[trueseal]\n{settings}"));
-        eventually(|| pusher.ask(push(device, "x")) == reply);
+        until(|| pusher.ask(push(device, "x")) == reply);
     };
-    until("", ACK);
-    until("max_blobs_per_inbox = 1", &error(0x81));
+    reload("", ACK);
+    reload("max_blobs_per_inbox = 1", &error(0x81));
     // The empty bucket would take a day to gain a token, and must not keep that debt.
-    until(
+    reload(
         "push_rate_burst = 1\npush_rate_per_second = '0.00001'",
         &error(0x82),
     );
-    until("max_connections = 1\nmax_store_bytes = 1", ACK);
+    reload("max_connections = 1\nmax_store_bytes = 1", ACK);
     assert!(relay.session(None, PREFIX).is_none());
     assert!(relay.process.has_said("MAX_STORE_BYTES needs a restart"));
 }
@@ -161,6 +161,6 @@ fn sighup_resizes_the_store_limit_and_keeps_what_it_has_counted() {
     let mut ask = || pusher.ask(push(Device::new(), "x"));
     assert_eq!([ask(), ask()], [ACK.to_vec(), error(0x83)]);
     relay.process.reload("[trueseal]\nmax_store_bytes = 78");
-    eventually(|| ask() == ACK);
+    until(|| ask() == ACK);
     assert_eq!(ask(), error(0x83));
 }

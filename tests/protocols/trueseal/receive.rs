@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 fn only_whole_messages_keep_a_session_open() {
     let (relay, began) = (Fixture::start("RECEIVE_IDLE_DEADLINE=3s"), Instant::now());
     let [mut beating, mut silent, mut trickling] = [(); 3].map(|()| relay.receiver(Device::new()));
-    eventually(|| {
+    until(|| {
         beating.beat();
         !trickling.socket.write(&[0xff])
     });
@@ -111,5 +111,5 @@ fn a_device_that_never_reads_is_dropped() {
     relay.store(device, &envelopes);
     let mut stuck = relay.receiver(device);
     assert!(relay.inbox(device) == envelopes);
-    eventually(|| !stuck.send(&[frame(6, &[0; 8])]));
+    until(|| !stuck.send(&[frame(6, &[0; 8])]));
 }

@@ -1,23 +1,16 @@
 //! Controls the fault-injection library in `faults/` from a test.
 
 use crate::relay::Relay;
+use crate::wait::eventually;
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// The timeout of [`until`].
-pub const PATIENCE: Duration = Duration::from_secs(60);
-/// The polling interval of [`until`].
-const LOOK: Duration = Duration::from_millis(10);
+pub use crate::wait::PATIENCE;
 
-/// Polls for a condition that has no event to wait on.
+/// [`eventually`], for a condition with a name.
 pub async fn until(what: &str, mut is_there: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !is_there() {
-        assert!(Instant::now() < end, "it never came: {what}");
-        tokio::time::sleep(LOOK).await;
-    }
+    eventually(async || is_there().then_some(()).ok_or(what)).await;
 }
 
 /// The control file. Nothing fails until [`Faults::begin`].

@@ -3,6 +3,7 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | [`relay`] | the relay as a child process |
+//! | [`http`], [`wait`] | raw HTTP requests, and waiting for an event |
 //! | [`faults`] | control of the failing file layer |
 //! | [`memory`] | peak memory against a bound |
 #![allow(missing_docs, clippy::unwrap_used)]
@@ -10,3 +11,5 @@
 pub mod faults;
 pub mod memory;
 pub mod relay;
+
+pub use drover_test_features::{http, wait};

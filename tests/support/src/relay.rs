@@ -1,15 +1,20 @@
 //! The relay as a process: started, killed, started again on the same folder.
 
+use crate::http;
+use crate::wait::{PATIENCE, until};
+use drover_client::internal::launch;
 use drover_client::wire::id::{GroupId, PublicKey};
 use drover_client::{
     Client, Endpoint, Founding, Identity, InviteLink, MemoryStore, RelayUrl, Tls, Workspace,
 };
-use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
+use rustix::process::{Pid, Signal, kill_process};
+use std::io::Read;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, LazyLock, Mutex};
 use tempfile::TempDir;
+
+pub use launch::{Banner, Process};
 
 /// The program under test. Cargo builds it one folder above the test programs.
 pub fn program() -> &'static str {
@@ -44,7 +49,7 @@ pub struct Relay {
     /// The URL of its keyspace on the test database.
     pub database: Option<String>,
     pub data: TempDir,
-    pub child: Child,
+    pub child: Process,
     listen: String,
     private: String,
     env: Vec<(String, String)>,
@@ -55,12 +60,6 @@ pub struct Relay {
 
 /// The lines a process has printed so far.
 type Said = Arc<Mutex<Vec<String>>>;
-
-/// The invite link and code that a relay prints on its first start.
-pub struct Banner {
-    pub link: String,
-    pub code: String,
-}
 
 impl Relay {
     /// Starts a relay on a fresh folder with these further settings.
@@ -144,8 +143,17 @@ impl Relay {
 
     /// SIGKILL.
     pub fn kill(&mut self) {
-        let _ = self.child.kill();
-        self.child.wait().unwrap();
+        self.child.end();
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    /// Sends SIGTERM, and waits for a clean exit.
+    pub fn stop(&mut self) {
+        self.signal(Signal::TERM);
+        assert!(self.child.wait().unwrap().success());
     }
 
     /// A new process on the same folder and ports.
@@ -173,23 +181,17 @@ impl Relay {
 
     /// Sends SIGTERM, waits for the exit, and starts a new process.
     pub fn restart_cleanly(&mut self) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        assert!(self.child.wait().unwrap().success());
+        self.stop();
         self.restart();
     }
 
     /// Replaces `relay.toml`, sends SIGHUP, and waits until the settings are applied.
     pub fn reload(&self, settings: &str) {
         let reloads = || self.log().matches("SIGHUP: reloaded").count();
-        let (before, began) = (reloads(), std::time::Instant::now());
+        let before = reloads();
         std::fs::write(self.data.path().join("relay.toml"), settings).unwrap();
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
-        while reloads() == before {
-            assert!(began.elapsed().as_secs() < 60, "{}", self.log());
-            std::thread::sleep(std::time::Duration::from_millis(10));
-        }
+        self.signal(Signal::HUP);
+        until(|| reloads() > before);
     }
 
     /// Like `kill_and_restart`, but first runs the shell command `limits`, such as `ulimit -f 100`.
@@ -288,28 +290,23 @@ impl Relay {
 
     /// Like `private`, with this token.
     pub fn private_as(&self, token: &str, path: &str) -> String {
-        self.private_with("GET", path, &format!("Authorization: Bearer {token}\r\n"))
+        self.private_with("GET", path, &http::bearer(token))
     }
 
     /// Sends a request without a body to the private listener.
     pub fn private_with(&self, method: &str, path: &str, header: &str) -> String {
-        use std::io::Write;
-        let mut stream = std::net::TcpStream::connect(&self.private).unwrap();
-        write!(
-            stream,
-            "{method} {path} HTTP/1.1\r\nHost: relay\r\n{header}Connection: close\r\n\r\n"
-        )
-        .unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+        http::ask(&self.private, &format!("{method} {path}"), header, "")
+            .unwrap()
+            .text()
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.kill();
+        if std::thread::panicking() {
+            print_end_of(&self.log());
+        }
         if let Some(url) = &self.database {
             let _ = Command::new(CASSANDRA).args(["drop", url]).status();
         }
@@ -318,32 +315,23 @@ impl Drop for Relay {
 
 /// Finds the invite link and code in the output of a first start.
 pub fn banner(lines: &[String]) -> Option<Banner> {
-    let word = |label: &str| {
-        let line = lines.iter().find(|l| l.contains(label))?;
-        line.split_whitespace().last().map(str::to_owned)
-    };
-    Some(Banner {
-        link: word("invite link")?,
-        code: word("invite code")?,
-    })
+    Banner::find(lines)
 }
 
-/// The port is left in TIME_WAIT, so that the kernel gives it to no other test meanwhile.
+/// Shows the last lines of a log, for a test that has failed.
+pub fn print_end_of(log: &str) {
+    let lines = log.lines().skip(log.lines().count().saturating_sub(50));
+    lines.for_each(|line| println!("{line:.500}"));
+}
+
+/// A loopback address that no other test gets meanwhile.
 pub fn free_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    let _client = std::net::TcpStream::connect(address).unwrap();
-    drop(listener.accept().unwrap());
-    address.to_string()
+    launch::free_address().unwrap()
 }
 
 pub fn settings(command: &mut Command, data: &Path, listen: &str, private: &str, env: &[(String, String)]) {
-    command
-        .env_clear()
-        .env("WEALD_RELAY_LISTEN", listen)
-        .env("WEALD_RELAY_OBSERVABILITY_LISTEN", private)
+    launch::place(command.env_clear(), data, listen, private)
         .env("WEALD_RELAY_HOSTNAME", "relay.example")
-        .env("DROVER_DATA_DIR", data)
         // Pass on `DROVER_IO`, so that the whole suite can run on each I/O driver.
         .envs(std::env::var_os("DROVER_IO").map(|io| ("DROVER_IO", io)))
         .envs(env.iter().map(|(k, v)| (k, v)))
@@ -366,16 +354,11 @@ fn spawn_by(
     listen: &str,
     private: &str,
     env: &[(String, String)],
-) -> Result<(Child, Said), (Option<i32>, String)> {
-    command
-        .arg("serve")
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+) -> Result<(Process, Said), (Option<i32>, String)> {
     settings(&mut command, data, listen, private, env);
-    let mut child = command.spawn().unwrap();
+    let mut child = Process::start(command.arg("serve").stderr(Stdio::piped())).unwrap();
     let mut stderr = child.stderr.take().unwrap();
-    // Drain both pipes so that neither fills up.
+    // Drain this pipe too, so that it never fills up.
     let errors = std::thread::spawn(move || {
         let mut said = String::new();
         let mut line = [0; 4096];
@@ -386,17 +369,15 @@ fn spawn_by(
         }
         said
     });
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let said = Said::default();
-    for line in lines.by_ref() {
-        let line = line.unwrap();
-        if line.contains("wealdrelay listening") {
-            let later = said.clone();
-            std::thread::spawn(move || lines.for_each(|line| later.lock().unwrap().extend(line)));
-            return Ok((child, said));
-        }
-        said.lock().unwrap().push(line);
-    }
-    let ended = child.wait().unwrap();
-    Err((ended.code(), errors.join().unwrap()))
+    let later = said.clone();
+    let keep = move |line| later.lock().unwrap().push(line);
+    // On a database, a start may create tables and wait for a lease.
+    let Ok(mut first) = child.await_output(launch::is_listening, 5 * PATIENCE, keep) else {
+        let ended = until(|| child.try_wait().unwrap());
+        return Err((ended.code(), errors.join().unwrap()));
+    };
+    first.pop();
+    said.lock().unwrap().splice(..0, first);
+    Ok((child, said))
 }

@@ -101,11 +101,7 @@ fn at_the_limit_a_reader_that_has_stopped_makes_room() {
     let served = served(1, |policy| policy.dead_after_ms = 600);
     let mut stopped = member(&served);
     say(&mut stopped, "flood 1500");
-    let end = Instant::now() + Duration::from_secs(60);
-    while served.try_client().is_err() {
-        assert!(Instant::now() < end);
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    Wait::USUAL.every_ms(100).until(|| served.try_client().is_ok());
 }
 
 #[test]
@@ -145,16 +141,12 @@ fn a_backlog_in_the_kernel_that_drains_is_activity() {
     let mut raw = tcp(&client).try_clone().unwrap();
     raw.read_exact(&mut vec![0; 900_000]).unwrap();
     let mut bytes = std::io::BufReader::new(tcp(&client)).bytes().map(Result::unwrap);
-    let end = Instant::now() + Duration::from_secs(10);
-    loop {
+    Wait::BUSY.at_most_s(10).until(|| {
         raw.write_all(b"\x82\x88\0\0\0\0activity").unwrap();
         // The only byte with value 1 is the reply's length.
         bytes.find(|byte| *byte == 1);
-        if bytes.next() > Some(0) {
-            break;
-        }
-        assert!(Instant::now() < end);
-    }
+        bytes.next() > Some(0)
+    });
 }
 
 #[test]

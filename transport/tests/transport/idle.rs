@@ -3,6 +3,7 @@
 
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;
+use drover_test_features::wait::Wait;
 use drover_transport::{Bound, Io, PublicListener, RelayOptions, TlsSource};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -87,14 +88,14 @@ fn measure(tls: bool) {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    while relay.metrics().upgraded < CONNECTIONS {
+    Wait::USUAL.at_most_s(600).until(|| {
+        let metrics = relay.metrics();
         assert!(
             child.try_wait().unwrap().is_none(),
-            "the client has ended: {:?}",
-            relay.metrics()
+            "the client has ended: {metrics:?}"
         );
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        metrics.upgraded >= CONNECTIONS
+    });
     std::thread::sleep(Duration::from_millis(500));
     let each = resident_bytes().saturating_sub(before) / CONNECTIONS;
     println!(

@@ -5,6 +5,7 @@ use drover_engine::{Config, Directory};
 use drover_storage::control::Outcome;
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store};
+use drover_test_features::wait::Wait;
 use drover_transport::{Bound, Io, PublicListener, Relay, RelayOptions, TlsSource};
 use drover_wire::id::{PublicKey, Signature};
 use drover_wire::weald::error::Code;
@@ -17,7 +18,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use tungstenite::protocol::frame::coding::CloseCode;
 use tungstenite::{Message, WebSocket};
@@ -199,9 +200,9 @@ fn a_connection_migrates_with_its_buffered_input() {
     let m = served.relay.metrics();
     assert!(m.migrated > 0 && m.migrated < 17, "{}", m.migrated);
     // The connection that made the reservation has closed.
-    until(|| served.relay.metrics().connections == 16);
+    WAIT.until(|| served.relay.metrics().connections == 16);
     drop(clients);
-    until(|| served.relay.metrics().sockets == 0 && served.relay.metrics().connections == 0);
+    WAIT.until(|| served.relay.metrics().sockets == 0 && served.relay.metrics().connections == 0);
 }
 
 #[test]
@@ -227,13 +228,8 @@ fn a_tls_connection_migrates() {
     assert!(served.relay.metrics().migrated > 0);
 }
 
-fn until(what: impl Fn() -> bool) {
-    let end = Instant::now() + Duration::from_secs(10);
-    while !what() {
-        assert!(Instant::now() < end, "never");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
+/// Shorter than the default deadlines, so that none of those can be what ends a connection.
+const WAIT: Wait = Wait::USUAL.at_most_s(10).every_ms(5);
 
 /// The handshake deadline ends a connection with an ERROR, then a close frame without status.
 #[test]
@@ -248,7 +244,7 @@ fn silence_before_authentication_ends_with_an_error() {
         assert_eq!(error(client), Code::RateLimited);
         assert_eq!(client.read().unwrap(), Message::Close(None));
     }
-    until(|| served.relay.metrics().sockets == 0);
+    WAIT.until(|| served.relay.metrics().sockets == 0);
     assert_eq!(served.relay.metrics().closed[1], 2);
 }
 
@@ -274,7 +270,7 @@ fn a_request_before_a_half_close_is_answered() {
     let answer = client.read().unwrap().into_data();
     assert!(matches!(Frame::decode(&answer), Ok(Frame::Join { .. })));
     assert_eq!(client.read().unwrap(), Message::Close(None));
-    until(|| served.relay.metrics().sockets == 0);
+    WAIT.until(|| served.relay.metrics().sockets == 0);
 }
 
 /// Shutdown is announced with an ERROR and a close frame with status 1012.

@@ -6,11 +6,12 @@ use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use drover_engine::weald::wake::Category;
+use drover_test_support::wait::Wait;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::time::timeout;
 
 /// A timeout that no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT: Wait = Wait::USUAL.at_most_s(PATIENCE.as_secs()).every_ms(2);
 const BEARER: &str = "ringer-bearer-42";
 
 /// How the fake push gateway handles the next request.
@@ -110,21 +111,12 @@ fn wake(n: u8, category: Category) -> Wake {
 }
 
 async fn within<T>(what: impl Future<Output = Option<T>>) -> T {
-    timeout(PATIENCE, what)
-        .await
-        .expect("in time")
-        .expect("it goes on")
+    WAIT.soon(what).await.expect("it goes on")
 }
 
 /// Waits until the counters satisfy `is`.
 async fn counted(ringer: &Ringer, is: impl Fn(&Counted) -> bool) -> Counted {
-    let look = async {
-        while !is(&ringer.counted()) {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        Some(ringer.counted())
-    };
-    within(look).await
+    WAIT.eventually(async || Some(ringer.counted()).filter(&is)).await
 }
 
 /// The exact body and headers, with and without a bearer token.
@@ -261,13 +253,8 @@ async fn silence_is_told_from_refusal() {
         b.ringer.push(vec![wake(n, Category::Message)]);
         within(b.got.recv()).await;
         counted(&b.ringer, |c| c.failed == u64::from(n)).await;
-        let settled = async {
-            while b.ringer.is_reachable() != reachable {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-            Some(())
-        };
-        within(settled).await;
+        WAIT.eventually(async || b.ringer.is_reachable() == reachable)
+            .await;
     }
 }
 

@@ -13,6 +13,7 @@ use crate::segments::verify;
 use crate::segments::{Options, SegmentLog};
 use crate::stream::{Append, Delete, Kind, Stream};
 use bytes::Bytes;
+use drover_test_features::wait::Wait;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -69,9 +70,7 @@ fn filled() -> (Sim, String) {
     SegmentLog::create(&sim, Path::new(FOLDER), &STORE).expect("creates");
     let log = open(&sim, options()).expect("opens");
     fill(&log, 0..12);
-    while sim.paths("idx").is_empty() {
-        std::thread::yield_now();
-    }
+    Wait::BUSY.until(|| !sim.paths("idx").is_empty());
     let expected = everything(&log).expect("reads");
     drop(log);
     // Remove a spare segment that was created too late for the shutdown to remove it.

@@ -10,6 +10,7 @@ use crate::segments::Batch;
 use crate::segments::disk::Disk;
 use crate::segments::{Options, SegmentLog};
 use crate::stream::{Delete, Stream};
+use drover_test_features::wait::Wait;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -75,9 +76,7 @@ fn a_full_disk_refuses_writes_and_recovers() {
     assert!(log.ailment().is_some() && !log.has_failed());
     // The readiness check alone must detect that writes work again, since an unready relay gets no traffic.
     sim.state().capacity = Some(100_000);
-    while log.ailment().is_some() {
-        std::thread::yield_now();
-    }
+    Wait::BUSY.until(|| log.ailment().is_none());
     for seq in seq..seq + 30 {
         append(&log, seq).expect("appends");
     }
@@ -182,9 +181,7 @@ fn a_log_that_filled_its_disk_gets_room_by_deletions() {
     let (newest, old) = index.split_last().expect("records");
     // Retry, since a compaction may be in progress.
     let patiently = |batch: &dyn Fn() -> Batch| {
-        while commit(batch()) == Err(StoreError::NotCommitted) {
-            std::thread::yield_now();
-        }
+        Wait::BUSY.until(|| commit(batch()) != Err(StoreError::NotCommitted));
     };
     patiently(&|| deleting(stream, old));
     for seq in seq..seq + 10 {

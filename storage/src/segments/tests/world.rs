@@ -12,14 +12,12 @@ use crate::segments::tests::stream;
 use crate::segments::verify::verify;
 use crate::segments::{Options, SegmentLog, manifest};
 use crate::stream::{Append, Delete, Kind, Stream};
+use drover_test_features::wait::Wait;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
-/// Timeout for anything that must eventually happen.
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Commits in flight at once.
 const WINDOW: usize = 3;
 
@@ -200,11 +198,7 @@ pub(super) fn seeds(crashes: u64) -> std::ops::Range<u64> {
 /// Waits until maintenance is idle or the disk has crashed.
 pub(super) fn settle(log: &SegmentLog, sim: &Sim) {
     let is_done = || log.core.view.read().hot.len() <= 1 && candidates(&log.core).is_empty();
-    let begun = Instant::now();
-    while !sim.is_dead() && !is_done() {
-        assert!(begun.elapsed() < TIMEOUT, "sealing or compaction did not finish");
-        std::thread::yield_now();
-    }
+    Wait::BUSY.until(|| sim.is_dead() || is_done());
 }
 
 /// Finds which of the possible states the log is in, and returns that one with all newer ones.

@@ -1,6 +1,6 @@
 //! A forwarded WebSocket behaves as a local one. Most tests make the same steps with one of each.
 
-use crate::cluster::nodes::{Client, Node, pair, until};
+use crate::cluster::nodes::{Client, Node, WAIT, pair};
 use crate::cluster::script::{LIMITS, Order, numbered};
 use std::io::Write as _;
 use std::time::Duration;
@@ -73,7 +73,7 @@ fn written_means_that_the_clients_socket_took_the_bytes() {
     client.send("pause");
     client.send("fill 3 1000");
     owner.logged("paused");
-    until(|| first.relay.metrics().messages_in == 3);
+    WAIT.until(|| first.relay.metrics().messages_in == 3);
     // Makes sure that the turn which read the command has ended.
     first.follow(&first.link.view().unwrap().map);
     let (release_other, hang_other) = std::sync::mpsc::channel();
@@ -82,7 +82,7 @@ fn written_means_that_the_clients_socket_took_the_bytes() {
     let before = first.link.metrics().bytes_in;
     owner.order(0, Order::ResumeAll);
     // The bytes are on the accepting node, whose shards do not write them.
-    until(|| first.link.metrics().bytes_in > before + 3000);
+    WAIT.until(|| first.link.metrics().bytes_in > before + 3000);
     owner.follow(&owner.link.view().unwrap().map);
     assert!(!owner.log.try_iter().any(|line| line == "written"));
     drop((release, release_other));
@@ -109,7 +109,7 @@ fn a_paused_connection_is_read_no_further_than_the_window() {
     };
     let writing =
         std::thread::spawn(move || (0..50).for_each(|number| writer.write_all(&frame(number)).unwrap()));
-    until(|| owner.link.metrics().bytes_in > 200_000);
+    WAIT.until(|| owner.link.metrics().bytes_in > 200_000);
     assert_eq!(first.join().ask("quick"), "quick");
     assert!(owner.link.metrics().bytes_in < 400_000);
     owner.order(0, Order::ResumeAll);
@@ -191,7 +191,7 @@ fn a_reset_ends_the_connection_on_the_owner() {
             .unwrap();
         drop(client);
         owner.logged("closed");
-        until(|| owner.link.metrics().connections_in == 0);
+        WAIT.until(|| owner.link.metrics().connections_in == 0);
     });
 }
 

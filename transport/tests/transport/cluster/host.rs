@@ -3,8 +3,8 @@
 use crate::cluster::nodes::{LEASE, Node, TIMEOUT, map, pair};
 use crate::cluster::script::Order;
 use drover_storage::cluster::{Slot, Survey, View};
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::TcpStream;
+use drover_test_features::http;
+use std::io::{ErrorKind, Read as _};
 use std::sync::mpsc::{self, Receiver};
 
 fn alone() -> Node {
@@ -38,10 +38,8 @@ fn a_node_starts_lapsed_and_a_sleeping_shard_wakes_when_its_lease_ends() {
 #[test]
 fn a_client_that_comes_before_the_node_has_joined_waits_for_that() {
     let node = alone();
-    let (mut early, mut answer) = (TcpStream::connect(node.relay.local_addr()).unwrap(), [0; 8]);
-    early
-        .write_all(b"GET /unknown HTTP/1.1\r\nHost: relay\r\n\r\n")
-        .unwrap();
+    let mut early = http::send(node.relay.local_addr(), "GET /unknown", "", "").unwrap();
+    let mut answer = [0; 8];
     // Each survey takes a turn of every shard.
     for _ in 0..10 {
         survey(&node).recv_timeout(TIMEOUT).unwrap();

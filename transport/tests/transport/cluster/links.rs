@@ -1,10 +1,10 @@
 //! Who gets a link, and how links end.
 
-use crate::cluster::nodes::{LEASE, Node, SECRET, TIMEOUT, form, map, pair, until};
+use crate::cluster::nodes::{LEASE, Node, SECRET, TIMEOUT, WAIT, form, map, pair};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const OTHER_SECRET: &str = "another secret, of the same length....";
 
@@ -49,7 +49,7 @@ fn both_ends_must_prove_the_key() {
     let map = map(1, &[&member, &stranger], &member);
     member.follow(&map);
     stranger.follow(&map);
-    until(|| member.link.metrics().peers_refused > 0 && stranger.link.metrics().peers_refused > 0);
+    WAIT.until(|| member.link.metrics().peers_refused > 0 && stranger.link.metrics().peers_refused > 0);
     let mut client = stranger.connect();
     assert_eq!(client.ask("calls 0 1"), "0 NotDelivered");
     assert!(!member.host.reaches(stranger.id) && !stranger.host.reaches(member.id));
@@ -78,9 +78,9 @@ fn a_silent_link_ends_its_connections_on_both_nodes_and_heals() {
     path.lost_from_bytes.store(0, Relaxed);
     client.assert_stranded();
     owner.logged("closed");
-    until(|| !first.host.reaches(owner.id) && first.link.metrics().links_lost > 0);
+    WAIT.until(|| !first.host.reaches(owner.id) && first.link.metrics().links_lost > 0);
     path.lost_from_bytes.store(usize::MAX, Relaxed);
-    until(|| first.host.reaches(owner.id));
+    WAIT.until(|| first.host.reaches(owner.id));
     first.join();
 }
 
@@ -91,19 +91,15 @@ fn media_that_no_longer_fits_the_path_takes_the_stream() {
     owner.address = Some(address);
     form(&[&first, &owner]);
     // The second probe is sent when the first, of 3800 bytes, has been acknowledged.
-    until(|| path.largest_bytes.load(Relaxed) > 4000);
+    WAIT.until(|| path.largest_bytes.load(Relaxed) > 4000);
     let mut client = first.join();
     path.lost_from_bytes.store(1500, Relaxed);
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        assert!(Instant::now() < deadline, "no frame arrives");
+    WAIT.every_ms(0).until(|| {
         // The small packets that do arrive tell the owner which ones are lost.
         client.send("media 1 3000");
         client.send("echo");
-        if client.bytes().len() == 3000 {
-            break;
-        }
-    }
+        client.bytes().len() == 3000
+    });
 }
 
 #[test]
@@ -149,5 +145,5 @@ fn a_link_takes_more_connections_than_its_first_limit_on_streams() {
     let clients: Vec<_> = (0..140).map(|_| first.join()).collect();
     assert_eq!(owner.link.metrics().connections_in, 140);
     drop(clients);
-    until(|| owner.link.metrics().connections_in + first.link.metrics().connections_out == 0);
+    WAIT.until(|| owner.link.metrics().connections_in + first.link.metrics().connections_out == 0);
 }

@@ -7,28 +7,21 @@ use drover_engine::{Config, Directory};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, Map, Member, Membership, NodeId, SLOTS, SlotSet, Tenure, View};
 use drover_storage::memory::Memory;
+use drover_test_features::wait::Wait;
 use drover_transport::link::Link;
 use drover_transport::{Bound, Io, PublicListener, Relay, RelayOptions, Route};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tungstenite::{Message, WebSocket};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const SECRET: &str = "a secret that all nodes have in common";
 /// Long enough that a slow machine breaks no link.
 pub(crate) const LEASE: Duration = Duration::from_secs(60);
-
-/// Polls a state that has no event.
-#[track_caller]
-pub(crate) fn until(holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "it did not happen");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
+/// For a state that has no event. It ends before a lease does.
+pub(crate) const WAIT: Wait = Wait::USUAL.at_most_s(TIMEOUT.as_secs()).every_ms(5);
 
 /// Logs that it was asked to read the map.
 struct Refreshes(Sender<String>);
@@ -205,7 +198,7 @@ pub(crate) fn map(version: u64, members: &[&Node], owner: &Node) -> Arc<Map> {
 pub(crate) fn form(nodes: &[&Node]) {
     let map = map(1, nodes, nodes[nodes.len() - 1]);
     nodes.iter().for_each(|node| node.follow(&map));
-    until(|| {
+    WAIT.until(|| {
         nodes
             .iter()
             .all(|from| nodes.iter().all(|to| from.host.reaches(to.id)))
