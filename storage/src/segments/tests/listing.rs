@@ -83,7 +83,7 @@ fn a_sweep_reads_an_index_page_per_segment_and_listing_page_not_per_stream() {
         // One batch fills a segment.
         let (visited, bytes) = sweep(count, 24_000);
         let (segments, pages) = (u64::from(count / BATCH), u64::from(count) / 2 / PAGE as u64 + 1);
-        assert_eq!(visited, count.into());
+        assert_eq!(visited, u64::from(count));
         assert!(
             bytes <= segments * (pages + 4) * 4096 + u64::from(count) * 64,
             "{count}: {bytes}"
