@@ -16,12 +16,13 @@ use crate::server::snapshot;
 use arc_swap::ArcSwap;
 use drover_engine::Directory;
 use drover_engine::core::Mail;
+use drover_engine::internal::{Answered, Request};
+use drover_engine::weald::Reply;
 use drover_engine::weald::collector::Collected;
-use drover_engine::weald::inspect::{RealmReport, TransparencyLog};
+use drover_engine::weald::inspect::RealmReport;
 use drover_engine::weald::metrics::{LimitMetrics, Metrics as EngineMetrics};
-use drover_engine::weald::tenant::Limit;
+use drover_engine::weald::tenant::{Limit, Refused};
 use drover_engine::weald::wake::WakeHandle;
-use drover_engine::weald::{MintOutcome, Operator};
 use drover_storage::embedded::{Embedded, OpenError};
 use drover_storage::folder::Space;
 use drover_storage::{RealmId, Store};
@@ -223,16 +224,11 @@ impl Running {
             workspace::mint(&id, workspace::now_ms(), first, &linked, handoff.as_ref())
         });
         let minted = minted.await??.with_limits(limits);
-        let outcome = self
-            .ask(realm, |reply| Operator::Mint {
-                minted: Box::new(minted),
-                reply,
-            })
-            .await?;
-        match outcome {
-            MintOutcome::Minted(banner) => Ok(Mint::Minted(Banner::fresh(&hostname, &banner, is_sealed))),
-            MintOutcome::Existed => Ok(Mint::Existed),
-            MintOutcome::Failed => match self.store.cause() {
+        let mail = |reply| Request::Create(Box::new(minted), reply).mail(realm.clone(), self.config.shards());
+        match self.post(TIMEOUT, mail).await? {
+            Ok(Some(banner)) => Ok(Mint::Minted(Banner::fresh(&hostname, &banner, is_sealed))),
+            Ok(None) => Ok(Mint::Existed),
+            Err(_) => match self.store.cause() {
                 Some(cause) if !self.config.is_embedded() => {
                     anyhow::bail!("the store refused the write: {cause}")
                 }
@@ -263,17 +259,8 @@ impl Running {
     /// # Errors
     /// When its state can't be read, or the relay is stopping.
     pub(crate) async fn report(&self, realm: &RealmId) -> anyhow::Result<RealmReport> {
-        let report = self.ask(realm, |reply| Operator::Report { reply }).await?;
-        report.ok_or_else(|| anyhow::anyhow!("its state can't be read"))
-    }
-
-    /// The transparency log of a workspace.
-    ///
-    /// # Errors
-    /// As [`Running::report`].
-    pub(crate) async fn log(&self, realm: &RealmId) -> anyhow::Result<TransparencyLog> {
-        let log = self.ask(realm, |reply| Operator::Log { reply }).await?;
-        log.ok_or_else(|| anyhow::anyhow!("its log can't be read"))
+        let report = self.ask(realm, Request::Report).await;
+        report.map_err(|_| anyhow::anyhow!("its state can't be read"))
     }
 
     /// The link to the other nodes. `None` for a relay that serves alone.
@@ -311,19 +298,33 @@ impl Running {
         Ok(tokio::task::spawn_blocking(move || directory.find_workspace(&*store, &realm)).await??)
     }
 
-    async fn ask<T: Send + 'static>(
+    /// Makes a request about a workspace that this node serves.
+    ///
+    /// # Errors
+    /// See [`Refused`].
+    pub(crate) async fn ask<T: Send + 'static>(
         &self,
         realm: &RealmId,
-        operator: impl FnOnce(Box<dyn FnOnce(T) + Send>) -> Operator,
+        request: impl FnOnce(Answered<T>) -> Request,
+    ) -> Result<T, Refused> {
+        let mail = |reply| request(reply).mail(realm.clone(), self.config.shards());
+        self.post(TIMEOUT, mail)
+            .await
+            .unwrap_or(Err(Refused::Unavailable))
+    }
+
+    /// Posts mail to a shard, and waits for its reply.
+    async fn post<T: Send + 'static>(
+        &self,
+        patience: Duration,
+        mail: impl FnOnce(Reply<T>) -> (usize, Mail),
     ) -> anyhow::Result<T> {
         let (sender, receiver) = oneshot::channel();
-        let reply = Box::new(move |answer| drop(sender.send(answer)));
-        let shards = self.config.shards();
-        let (shard, message) = Mail::operator(realm.clone(), operator(reply), shards);
-        if self.with_relay(|relay| relay.post(shard, message)).is_none() {
+        let (shard, mail) = mail(Box::new(move |answer| drop(sender.send(answer))));
+        if self.with_relay(|relay| relay.post(shard, mail)).is_none() {
             anyhow::bail!("the relay is not serving");
         }
-        Ok(tokio::time::timeout(TIMEOUT, receiver).await??)
+        Ok(tokio::time::timeout(patience, receiver).await??)
     }
 
     /// Copies the store into a folder, while it is in use. One at a time: `None` if another copy is being made.
@@ -352,15 +353,8 @@ impl Running {
     /// # Errors
     /// When the relay is stopping, or the pass does not end.
     pub(crate) async fn collect(&self, listing: bool) -> anyhow::Result<Collected> {
-        let (sender, receiver) = oneshot::channel();
-        let reply = Box::new(move |collected| {
-            let _ = sender.send(collected);
-        });
-        let (shard, message) = Mail::collect(listing, reply);
-        if self.with_relay(|relay| relay.post(shard, message)).is_none() {
-            anyhow::bail!("the relay is not serving");
-        }
-        Ok(tokio::time::timeout(PASS_TIMEOUT, receiver).await??)
+        self.post(PASS_TIMEOUT, |reply| Mail::collect(listing, reply))
+            .await
     }
 
     /// Deletes the registration of a handle that the push gateway no longer knows.

@@ -1,16 +1,17 @@
-//! Tenants on a running relay (docs/hosting.md): the operator's orders, and the background task that has their totals
+//! Tenants on a running relay (docs/hosting.md): the background task that has their totals
 //! saved and removes those that are being deleted.
 //!
-//! The task looks for such workspaces at the start, after an order to delete one, and whenever the cluster's map changes.
+//! The task looks for such workspaces at the start, after a request to delete one, and whenever the cluster's map changes.
 //! It removes those that this node serves, one at a time, and rests between the steps. It also keeps trying to give the
 //! store an [identity](super::identity), if the start could not.
 
-use super::running::{Running, TIMEOUT};
+use super::running::Running;
 use crate::protocols::weald::blob::removal::delete_objects;
 use drover_backends::objects::cause;
 use drover_engine::core::Mail;
+use drover_engine::internal::Request;
 use drover_engine::weald::removal::{self, Removal};
-use drover_engine::weald::tenant::{Order, Refused, State, Tenant};
+use drover_engine::weald::tenant::{Refused, State, Tenant};
 use drover_storage::cluster::{Owner, Slot};
 use drover_storage::control::Names;
 use drover_storage::{Generation, RealmId, StoreError, wait};
@@ -18,7 +19,6 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
@@ -35,25 +35,15 @@ const REST_FACTOR: u32 = 4;
 const REST_MAX: Duration = Duration::from_millis(250);
 
 impl Running {
-    /// Carries out an order about a workspace that this node serves.
+    /// Begins the deletion of a workspace that this node serves.
     ///
     /// # Errors
     /// See [`Refused`].
-    pub(crate) async fn tenant(&self, realm: &RealmId, order: Order) -> Result<Tenant, Refused> {
-        let (sender, receiver) = oneshot::channel();
-        let reply = Box::new(move |answer| drop(sender.send(answer)));
-        let is_deletion = order == Order::Delete;
-        let (shard, mail) = Mail::tenant(realm.clone(), order, reply, self.config.shards());
-        self.with_relay(|relay| relay.post(shard, mail));
-        let answer = timeout(TIMEOUT, receiver).await;
+    pub(crate) async fn delete(&self, realm: &RealmId) -> Result<Tenant, Refused> {
+        let answer = self.ask(realm, Request::Delete).await;
         // Also after a failure, whose commit may have been made.
-        if is_deletion {
-            self.deletions.notify_one();
-        }
+        self.deletions.notify_one();
         answer
-            .ok()
-            .and_then(Result::ok)
-            .unwrap_or(Err(Refused::Unavailable))
     }
 
     /// Why this relay removes no workspace, if it does not.
@@ -175,14 +165,14 @@ async fn remove_marked(running: &Arc<Running>) -> bool {
 }
 
 async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
-    let tenant = running.tenant(realm, Order::Show).await?;
+    let tenant = running.ask(realm, Request::Show).await?;
     anyhow::ensure!(
         tenant.state() == State::Deleting,
         "its name is marked, but its state is not"
     );
     let (relay, id) = (running.clone(), realm.clone());
     spawn_blocking(move || clear(&relay, &id, tenant.generation)).await??;
-    running.tenant(realm, Order::Free).await?;
+    running.ask(realm, Request::Free).await?;
     Ok(())
 }
 

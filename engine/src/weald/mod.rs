@@ -42,7 +42,7 @@ pub use ids::PROTOCOL;
 pub use log::reapply_drops::repeat_drops;
 pub use objects::{blob, collector};
 pub use realm::{bootstrap, code, directory, wake};
-pub use tenant::operator::{MintOutcome, Operator};
+pub use tenant::public::{MintOutcome, Operator};
 
 use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Now};
@@ -62,11 +62,9 @@ use hashbrown::HashSet;
 use ids::{RealmIdx, Table};
 use log::Log;
 use metrics::{LimitMetrics, Metrics};
-use objects::blob::SetQuota;
 use objects::blob::task::Objects;
 use realm::Verdict;
 use realm::directory::Directory;
-use realm::inspect::RealmReport;
 use realm::loads::Loads;
 use realm::tables::RealmTable;
 use realtime::Realtime;
@@ -125,7 +123,7 @@ pub(crate) enum Posted {
     /// The answer to `Remote`.
     Response { conn: ConnId, answer: ControlResponse },
     /// A request from the operator's routes.
-    Operator { realm: RealmId, operator: Operator },
+    Operator(RealmId, tenant::request::Request),
     /// The push gateway (ringer) does not know this handle, so its registration is deleted.
     ForgetHandle { realm: RealmId, handle: WakeHandle },
     /// A step of a collector pass.
@@ -134,8 +132,6 @@ pub(crate) enum Posted {
     Unload(RealmId),
     /// The object store has finished a job.
     Blob(Ticket, drover_storage::blob::Output),
-    /// The operator sets a workspace's media quota.
-    SetQuota(RealmId, SetQuota),
     /// The operator sets the restore marker to this many passes.
     SetRestoreMarker(u64, Reply<()>),
 
@@ -143,8 +139,6 @@ pub(crate) enum Posted {
     Reconfigure(Arc<Config>),
     /// A step of finding the workspace that a device is founding.
     Founders(session::founders::Note),
-    /// The operator shows, changes or deletes a workspace.
-    Tenant(RealmId, tenant::orders::Request),
     /// To each shard: save the totals that have changed.
     SaveTotals,
 }
@@ -164,9 +158,7 @@ pub(crate) enum Waiter {
         origin: Origin,
         request: control::Request,
     },
-    Report(Reply<Option<RealmReport>>),
-    SetQuota(SetQuota),
-    Tenant(tenant::orders::Request),
+    Operator(tenant::request::Request),
     /// What the realm's former owner had counted and not saved.
     Used(tenant::Totals),
     ForgetHandle(WakeHandle),

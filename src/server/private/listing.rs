@@ -12,8 +12,8 @@ use axum::http::{Method, StatusCode};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use drover_engine::core::Destination;
-use drover_engine::internal::workspace_id;
-use drover_engine::weald::tenant::{Order, Refused, Tenant};
+use drover_engine::internal::{Request, workspace_id};
+use drover_engine::weald::tenant::{Refused, Tenant};
 use drover_storage::RealmId;
 use drover_storage::cluster::{NodeId, Slot};
 use drover_transport::link::Link;
@@ -60,7 +60,7 @@ impl Detail {
                 Err(_) if !running.exists(realm).await? => Ok(None),
                 Err(error) => Err(error),
             },
-            Self::Document => match running.tenant(realm, Order::Show).await {
+            Self::Document => match running.ask(realm, Request::Show).await {
                 Err(Refused::Gone) => Ok(None),
                 shown => Ok(Some(document(running, realm, &shown?))),
             },

@@ -13,7 +13,8 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use drover_engine::weald::tenant::{self, Change, LIMIT_MAX, Limit, Order, Refused};
+use drover_engine::internal::Request;
+use drover_engine::weald::tenant::{self, Change, LIMIT_MAX, Limit, Refused, Tenant};
 use drover_storage::RealmId;
 use serde_json::{Map, Value, json};
 use std::fmt::Display;
@@ -74,11 +75,10 @@ async fn existing(running: &Running, name: &str) -> Result<RealmId, Refusal> {
     }
 }
 
-/// Carries out an order, and answers with the workspace's document.
-async fn order(running: &Running, name: &str, order: Order) -> Answer {
-    let realm = existing(running, name).await?;
-    let tenant = running.tenant(&realm, order).await.map_err(refusal)?;
-    Ok(sorted(listing::document(running, &realm, &tenant)))
+/// The answer with a workspace's document.
+fn document(running: &Running, tenant: Result<Tenant, Refused>) -> Answer {
+    let tenant = tenant.map_err(refusal)?;
+    Ok(sorted(listing::document(running, &tenant.report.realm, &tenant)))
 }
 
 /// Without parameters, the summaries of all workspaces. With any, one page of documents.
@@ -99,13 +99,15 @@ async fn list(State(surface): State<Arc<Surface>>, RawQuery(query): RawQuery) ->
 }
 
 async fn show(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {
-    order(&surface.running, &name, Order::Show).await
+    let running = &surface.running;
+    let realm = existing(running, &name).await?;
+    document(running, running.ask(&realm, Request::Show).await)
 }
 
 async fn log(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {
     let realm = existing(&surface.running, &name).await?;
-    let log = surface.running.log(&realm).await.map_err(unavailable)?;
-    Ok(sorted(inspect::log(&log)))
+    let log = surface.running.ask(&realm, Request::Log).await;
+    Ok(sorted(inspect::log(&log.map_err(refusal)?)))
 }
 
 /// `{"name": …, "limits": {…}}`: creates a workspace and returns its bootstrap invite. One that exists is not changed.
@@ -126,7 +128,7 @@ async fn create(
         Mint::Minted(banner) => Ok((StatusCode::CREATED, body.reply(banner.to_json()))),
         Mint::Existed => {
             body.ignore("limits");
-            let shown = surface.running.tenant(&realm, Order::Show).await;
+            let shown = surface.running.ask(&realm, Request::Show).await;
             match shown.map(|tenant| tenant.state()) {
                 Ok(tenant::State::Deleting) | Err(Refused::Gone) => Err(refusal(Refused::Deleting)),
                 _ => Ok((StatusCode::OK, body.reply(json!({ "existed": true })))),
@@ -143,8 +145,12 @@ async fn change(
     body: Bytes,
 ) -> Answer {
     Query::parse(query.as_deref(), &[])?;
-    let change = parse_change(&body)?;
-    order(&surface.running, &name, Order::Change(change)).await
+    let (running, change) = (&surface.running, parse_change(&body)?);
+    let realm = existing(running, &name).await?;
+    document(
+        running,
+        running.ask(&realm, |reply| Request::Change(change, reply)).await,
+    )
 }
 
 fn parse_change(body: &[u8]) -> Result<Change, Refusal> {
@@ -194,9 +200,11 @@ async fn delete(
     if let Ok(realm) = workspace::realm(&name) {
         super::transfer::abandon(&surface, &realm).await?;
     }
+    let running = &surface.running;
+    let realm = existing(running, &name).await?;
     Ok((
         StatusCode::ACCEPTED,
-        order(&surface.running, &name, Order::Delete).await?,
+        document(running, running.delete(&realm).await)?,
     ))
 }
 

@@ -9,13 +9,11 @@ use super::remote;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::{Answer, Mail, RealmState, Request, invariant};
-use crate::weald::context::Reply;
 use crate::weald::control::wake;
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::LOADS_MAX;
 use crate::weald::objects::collector::{Collector, collect_later};
 use crate::weald::realm::bootstrap::realm_key;
-use crate::weald::realm::inspect::RealmReport;
 use crate::weald::realm::loads::{PAGE_BYTES, Pages, RealmIo};
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::terms::State;
@@ -24,7 +22,7 @@ use crate::weald::tenant::{Refused, Tenant, Tenants};
 use crate::weald::{Pending, Posted, Waiter, Weald, control};
 use drover_storage::cluster::Slot;
 use drover_storage::control::Names;
-use drover_storage::{Generation, Partition, RealmId, StoreError};
+use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::EntryHash;
 use drover_wire::weald::error::{Code, Refusal};
 use std::collections::VecDeque;
@@ -307,14 +305,13 @@ impl Weald {
                 self.call_wake(&self.realms[realm_idx].id.clone(), category, fx);
             }
             Waiter::Wake(_) => {} // a failed read wakes nobody
-            Waiter::SetQuota(quota) => self.enqueue(realm_idx, Box::new(quota), fx),
-            Waiter::Tenant(request) if is_there => {
+            Waiter::Operator(request) if is_there => {
                 self.run_in(realm_idx, fx, |tenants: &mut Tenants, realm, cx| {
-                    tenants.serve_order(realm, request, cx)
+                    tenants.serve(realm, request, cx)
                 })
             }
-            Waiter::Tenant(request) if self.loads.io[realm_idx].is_gone => request.refuse(Refused::Gone),
-            Waiter::Tenant(request) => request.refuse(Refused::Unavailable),
+            Waiter::Operator(request) if self.loads.io[realm_idx].is_gone => request.refuse(Refused::Gone),
+            Waiter::Operator(request) => request.refuse(Refused::Unavailable),
             Waiter::Used(totals) => {
                 if let Some(realm) = self.realms.get(realm_idx) {
                     self.tenants.take_over_totals(realm, totals);
@@ -340,11 +337,6 @@ impl Weald {
             }
             Waiter::Remote { origin, request } => {
                 self.send_response(origin, control::load_failure_response(&request), fx)
-            }
-            Waiter::Report(reply) => {
-                let groups = self.env.directory.group_count(&self.realms[realm_idx].id);
-                let realm = self.realms.get(realm_idx).filter(|_| is_there);
-                reply(realm.map(|realm| RealmReport::of(realm, groups)));
             }
         }
     }
@@ -452,25 +444,6 @@ impl Weald {
             self.tenants.add(id.clone());
             self.realms.add(id)
         })
-    }
-
-    /// Reports a workspace's counts. A shared store may hold far more workspaces than fit in memory, so there one that is not
-    /// in use is loaded once, and only its counts are kept.
-    pub(crate) fn report(
-        &mut self,
-        id: &RealmId,
-        generation: Generation,
-        reply: Reply<Option<RealmReport>>,
-        fx: &mut dyn Effects,
-    ) {
-        if !self.env.placement.is_shared() {
-            return self.when_loaded(id, Waiter::Report(reply), fx);
-        }
-        let realm_idx = self.add_realm(id);
-        match self.tenants.unloaded(realm_idx, generation) {
-            Some(tenant) => reply(Some(tenant.report.clone())),
-            None => self.while_loaded(id, Waiter::Report(reply), fx),
-        }
     }
 
     pub(crate) fn unload_reported(&mut self, id: &RealmId) {

@@ -6,17 +6,15 @@ use crate::core::{Mail, shard_of};
 use crate::weald::config::Config;
 use crate::weald::context::Reply;
 use crate::weald::ids::PROTOCOL;
-use crate::weald::objects::blob::SetQuota;
-use crate::weald::objects::blob::operator::{commit_restore_marker, set_quota};
+use crate::weald::objects::blob::operator::commit_restore_marker;
 use crate::weald::objects::blob::task::Objects;
 use crate::weald::objects::collector;
 use crate::weald::objects::collector::Collector;
 use crate::weald::realm::collected::Collected;
-use crate::weald::realm::ledger::{QUOTA, Usage};
+use crate::weald::realm::ledger::Usage;
 use crate::weald::realm::object_store::{Completion, Unmoved};
-use crate::weald::realm::records;
-use crate::weald::tenant::operator::{Operator, operate};
-use crate::weald::tenant::orders::Request;
+use crate::weald::tenant::public::Operator;
+use crate::weald::tenant::request::Request;
 use crate::weald::tenant::{Order, Refused, Tenant, Tenants};
 use crate::weald::{Posted, Waiter, Weald};
 use drover_storage::RealmId;
@@ -32,10 +30,7 @@ impl From<Posted> for Mail {
 impl Mail {
     /// Wraps an operator's request to a workspace. Returns the shard to post it to, and the mail.
     pub fn operator(realm: RealmId, operator: Operator, shards: usize) -> (usize, Self) {
-        (
-            shard_of(&realm, shards),
-            Self::from(Posted::Operator { realm, operator }),
-        )
+        operator.into_request().mail(realm, shards)
     }
 
     /// Gives a shard new limits: see [`Config::with_limits_of`]. Post it to every shard.
@@ -57,11 +52,8 @@ impl Mail {
         reply: Reply<Usage>,
         shards: usize,
     ) -> (usize, Self) {
-        let record = records::put(QUOTA.to_vec(), &limit_bytes);
-        (
-            shard_of(&realm, shards),
-            Posted::SetQuota(realm, SetQuota { record, reply }).into(),
-        )
+        let reply = Box::new(|usage: Result<Usage, Refused>| _ = usage.map(reply));
+        Request::SetQuota(limit_bytes, reply).mail(realm, shards)
     }
 
     /// The mail that requests an immediate pass, with or without a listing, and the shard to post it to.
@@ -88,8 +80,7 @@ impl Mail {
         reply: Reply<Result<Tenant, Refused>>,
         shards: usize,
     ) -> (usize, Self) {
-        let shard = shard_of(&realm, shards);
-        (shard, Posted::Tenant(realm, Request { order, reply }).into())
+        order.into_request(reply).mail(realm, shards)
     }
 }
 
@@ -128,7 +119,7 @@ impl Weald {
                 self.when_loaded(&realm, Waiter::Remote { origin, request }, fx);
             }
             Posted::Response { conn, answer } => self.receive_response(conn, answer, fx),
-            Posted::Operator { realm, operator } => self.run(fx, |_, cx| operate(realm, operator, cx)),
+            Posted::Operator(realm, request) => self.on_request(realm, request, fx),
             Posted::ForgetHandle { realm, handle } => {
                 self.when_loaded(&realm, Waiter::ForgetHandle(handle), fx)
             }
@@ -139,7 +130,6 @@ impl Weald {
             Posted::Blob(ticket, output) => self.run(fx, |objects: &mut Objects, cx| {
                 objects.job_done(ticket, output, cx)
             }),
-            Posted::SetQuota(realm, quota) => self.run(fx, |_, cx| set_quota(realm, quota, cx)),
             Posted::SetRestoreMarker(passes, reply) => {
                 self.run(fx, |_, cx| commit_restore_marker(passes, reply, cx))
             }
@@ -148,15 +138,6 @@ impl Weald {
             }
 
             Posted::Founders(note) => self.on_founders_note(note, fx),
-            Posted::Tenant(realm, request) => match self.env.serving(&realm) {
-                Some(generation) => {
-                    let realm_idx = self.add_realm(&realm);
-                    self.run(fx, |tenants: &mut Tenants, cx| {
-                        tenants.take_order(realm_idx, generation, request, cx)
-                    });
-                }
-                None => request.refuse(Refused::Unavailable),
-            },
             Posted::SaveTotals => self.run(fx, Tenants::save_totals),
         }
     }

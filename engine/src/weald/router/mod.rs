@@ -7,4 +7,5 @@ pub(crate) mod operations;
 pub(crate) mod parts;
 pub(crate) mod placement;
 pub(crate) mod remote;
+pub(crate) mod requests;
 pub(crate) mod stored;

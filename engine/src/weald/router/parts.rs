@@ -139,7 +139,6 @@ impl Routed for Objects {
             Notice::Swept(realm_idx) => {
                 weald.run(fx, |_, cx| continue_sweep(realm_idx, Sweep::Blobs.next(), cx))
             }
-            Notice::SetQuota(id, quota) => weald.when_loaded(&id, Waiter::SetQuota(quota), fx),
         }
     }
 }
@@ -197,8 +196,7 @@ impl Routed for Tenants {
         match notice {
             Notice::Add(id) => _ = weald.add_realm(&id),
             Notice::Load(id) => _ = weald.load_realm(&id, fx),
-            Notice::Report(id, generation, reply) => weald.report(&id, generation, reply, fx),
-            Notice::Order(id, request) => weald.while_loaded(&id, Waiter::Tenant(request), fx),
+            Notice::LoadFor(id, request) => weald.load_for(&id, request, fx),
             Notice::TermsChanged(realm_idx) => weald.close_excess(realm_idx, fx),
             Notice::Drop(realm_idx) => weald.drop_realm(realm_idx, fx),
             Notice::UnloadIfVisited(realm_idx) => weald.unload_if_visited(realm_idx, fx),

@@ -6,8 +6,8 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | `orders` | the operator's requests: show, change, delete |
-//! | `operator` | creating a workspace, and reporting its counts and its transparency log |
+//! | `request`, `public` | what the operator can ask, and the public forms of that |
+//! | `orders`, `operator` | carry out the requests that need the workspace in memory, and those that do not |
 //! | `meter` | saves the usage that was counted in memory |
 //! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
@@ -16,14 +16,17 @@ pub(crate) mod import;
 pub(crate) mod meter;
 pub(crate) mod operator;
 pub(crate) mod orders;
+pub(crate) mod public;
 pub(crate) mod removal;
+pub(crate) mod request;
 pub(crate) mod transfer;
 
 pub use crate::weald::realm::meter::Totals;
 pub use crate::weald::realm::terms::{Limit, State};
+pub use public::Order;
 
 use crate::core::ConnId;
-use crate::weald::context::{Part, Reply};
+use crate::weald::context::Part;
 use crate::weald::ids::{RealmIdx, Table};
 use crate::weald::objects::blob::operator::References;
 use crate::weald::realm::directory::Directory;
@@ -35,6 +38,7 @@ use drover_media::Calls;
 use drover_storage::blob::ObjectName;
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
 use meter::{Saves, totals_partition};
+use request::Request;
 
 /// The highest limit. Every JSON reader represents it exactly.
 pub const LIMIT_MAX: u64 = (1 << 53) - 1;
@@ -114,22 +118,7 @@ pub struct Change {
     pub limits: Vec<(Limit, Option<u64>)>,
 }
 
-/// The operator's request about a tenant. Each is answered with the [`Tenant`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Order {
-    /// Changes nothing. If the answer says [`State::Deleting`], the shard has no write of the workspace in flight and
-    /// begins none, so its [`Removal`](crate::weald::tenant::removal::Removal) may run.
-    Show,
-    /// Is answered once the change is durable and in force.
-    Change(Change),
-    /// Changes the state to [`State::Deleting`], unless it is that already.
-    Delete,
-    /// Frees the name, after the removal has cleared everything else.
-    Free,
-}
-
-/// Why an [`Order`] was not carried out.
+/// Why an operator's request was not carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refused {
@@ -180,15 +169,13 @@ pub(crate) enum Notice {
     Add(RealmId),
     /// Load this workspace, which has just been created.
     Load(RealmId),
-    /// Report this workspace's counts.
-    Report(RealmId, Generation, Reply<Option<RealmReport>>),
-    /// Load this workspace for an order, and unload it afterwards.
-    Order(RealmId, orders::Request),
+    /// Load this workspace for a request.
+    LoadFor(RealmId, Request),
     /// Close the connections that the realm's terms no longer allow.
     TermsChanged(RealmIdx),
     /// Drop the realm from memory.
     Drop(RealmIdx),
-    /// Unload the realm if it was loaded only for an order.
+    /// Unload the realm if it was loaded only for a request.
     UnloadIfVisited(RealmIdx),
     /// A removal's last commit has ended.
     Freed { realm: RealmIdx, is_applied: bool },

@@ -1,80 +1,30 @@
-//! Operator requests: create ("mint") a workspace, report its counts, or read its transparency log. They run on the
-//! workspace's shard, and fail if this node does not serve it. The *transparency log* is the hash-chained record of its
-//! founding, removals, recoveries and ended probations. The requests never reveal content or reissue a bootstrap invite.
+//! The operator's requests that need no loaded workspace: creating one, reading its transparency log, and setting the quota
+//! of one that does not exist yet. The *transparency log* is the hash-chained record of its founding, removals, recoveries
+//! and ended probations.
 
-use super::{Notice, Tenants};
-use crate::core::{Answer, Request, invariant};
-use crate::weald::context::{Context, Reply};
-use crate::weald::realm::bootstrap::{Banner, Minted};
-use crate::weald::realm::inspect::{RealmReport, TransparencyLog};
-use drover_storage::control::Outcome;
+use super::request::{Answered, Request};
+use super::{Notice, Refused, Tenants};
+use crate::core::{self, Answer, invariant};
+use crate::weald::context::Context;
+use crate::weald::objects::blob::operator::commit_unloaded;
+use crate::weald::realm::bootstrap::{Banner, Minted, realm_key};
+use crate::weald::realm::inspect::TransparencyLog;
+use crate::weald::realm::ledger::{QUOTA, Usage};
+use crate::weald::realm::records;
+use drover_storage::control::{Outcome, Write};
 use drover_storage::{Generation, Partition, RealmId};
 
-/// An operator's request about one workspace.
-pub enum Operator {
-    /// Creates the workspace.
-    Mint {
-        /// Its initial records, built off the shard because hashing the invite code is slow.
-        minted: Box<Minted>,
-        /// Receives the outcome.
-        reply: Reply<MintOutcome>,
-    },
-    /// Reports the workspace's counts.
-    Report {
-        /// Receives the report, or `None` if the workspace cannot be loaded.
-        reply: Reply<Option<RealmReport>>,
-    },
-    /// Reads the transparency log from the store, since it is not kept in memory.
-    Log {
-        /// Receives the log, or `None` if it cannot be read.
-        reply: Reply<Option<TransparencyLog>>,
-    },
-}
-
-/// The outcome of creating a workspace.
-pub enum MintOutcome {
-    /// The workspace was created. Print the banner once.
-    Minted(Banner),
-    /// The workspace already existed. Nothing was written, and its invite code is not shown again.
-    Existed,
-    /// The store failed, or this node does not serve the workspace.
-    Failed,
-}
-
-pub(crate) fn operate(realm: RealmId, operator: Operator, cx: &mut Context<'_, Tenants>) {
-    let Some(generation) = cx.serving(&realm) else {
-        return match operator {
-            Operator::Mint { reply, .. } => cx.reply(reply, MintOutcome::Failed),
-            Operator::Report { reply } => cx.reply(reply, None),
-            Operator::Log { reply } => cx.reply(reply, None),
-        };
-    };
-    match operator {
-        // A shared store's cache may list a workspace that another node has removed, so there the commit decides.
-        Operator::Mint { reply, .. } if !cx.placement.is_shared() && cx.directory.has_realm(&realm) => {
-            cx.reply(reply, MintOutcome::Existed)
-        }
-        Operator::Mint { minted, reply } => mint(realm, generation, *minted, reply, cx),
-        Operator::Log { reply } => cx.ask(
-            Request::Load(Partition::main(realm)),
-            |_, answer, cx| match answer {
-                Answer::Load(stored) => {
-                    cx.reply(reply, stored.and_then(|stored| TransparencyLog::of(&stored)).ok())
-                }
-                _ => invariant::violated("an answer of another shape than its request"),
-            },
-        ),
-        Operator::Report { reply } => cx.tell(Notice::Report(realm, generation, reply)),
-    }
-}
-
-fn mint(
+pub(crate) fn create(
     id: RealmId,
     generation: Generation,
     minted: Minted,
-    reply: Reply<MintOutcome>,
+    reply: Answered<Option<Banner>>,
     cx: &mut Context<'_, Tenants>,
 ) {
+    // A shared store's cache may list a workspace that another node has removed, so there the commit decides.
+    if !cx.placement.is_shared() && cx.directory.has_realm(&id) {
+        return cx.reply(reply, Ok(None));
+    }
     let Minted {
         batch,
         first,
@@ -83,7 +33,7 @@ fn mint(
         ..
     } = minted;
     cx.tell(Notice::Add(id.clone()));
-    let request = Request::Commit(Partition::main(id.clone()), generation, batch);
+    let request = core::Request::Commit(Partition::main(id.clone()), generation, batch);
     cx.ask(request, move |_, answer, cx| match answer {
         Answer::Commit(Ok(Outcome::Applied)) => {
             cx.directory.claimed_realm(&id, first);
@@ -92,9 +42,53 @@ fn mint(
                 cx.directory.set_handoff(&id, handoff);
                 cx.tell(Notice::Load(id));
             }
-            cx.reply(reply, MintOutcome::Minted(banner));
+            cx.reply(reply, Ok(Some(banner)));
         }
-        Answer::Commit(Ok(Outcome::Refused)) => cx.reply(reply, MintOutcome::Existed),
-        _ => cx.reply(reply, MintOutcome::Failed),
+        Answer::Commit(Ok(Outcome::Refused)) => cx.reply(reply, Ok(None)),
+        _ => cx.reply(reply, Err(Refused::Unavailable)),
+    });
+}
+
+/// The log is not kept in memory.
+pub(crate) fn read_log(id: RealmId, reply: Answered<TransparencyLog>, cx: &mut Context<'_, Tenants>) {
+    cx.ask(core::Request::Load(Partition::main(id)), |_, answer, cx| {
+        let Answer::Load(stored) = answer else {
+            return invariant::violated("an answer of another shape than its request");
+        };
+        let log = stored.and_then(|stored| TransparencyLog::of(&stored));
+        cx.reply(reply, log.or(Err(Refused::Unavailable)));
+    });
+}
+
+pub(super) fn quota_record(limit: Option<u64>) -> Write {
+    records::put(QUOTA.to_vec(), &limit)
+}
+
+/// Has a workspace loaded for its new quota. Otherwise the quota is stored, and applies once the workspace is created.
+pub(crate) fn set_quota(
+    id: RealmId,
+    limit: Option<u64>,
+    reply: Answered<Usage>,
+    cx: &mut Context<'_, Tenants>,
+) {
+    let is_known = !cx.placement.is_shared() || cx.directory.has_realm(&id);
+    let lookup = core::Request::Lookup(vec![realm_key(&id)]);
+    let set = move |cx: &mut Context<'_, Tenants>| match cx.directory.has_realm(&id) {
+        true => cx.tell(Notice::LoadFor(id, Request::SetQuota(limit, reply))),
+        false => commit_unloaded(
+            id,
+            quota_record(limit),
+            Box::new(|()| reply(Ok(Usage::default()))),
+            cx,
+        ),
+    };
+    if is_known {
+        return set(cx);
+    }
+    cx.ask(lookup, move |_, answer, cx| {
+        if let Answer::Lookup(Ok(entries)) = answer {
+            cx.directory.learn(entries.iter().flatten());
+            set(cx);
+        }
     });
 }

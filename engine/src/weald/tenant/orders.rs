@@ -1,34 +1,24 @@
-//! Carries out the operator's [`Order`]s on the workspace's shard. A workspace that is loaded only for an order is
-//! unloaded again, and what it showed is kept for the next one.
+//! Carries out the operator's requests that need the workspace in memory. One that is loaded only for a request is unloaded
+//! again, and what it showed is kept for the next one.
 
-use super::{Change, Notice, Order, Refused, Tenant, Tenants, removal};
+use super::operator::quota_record;
+use super::request::{Answered, Request};
+use super::{Change, Notice, Refused, Tenant, Tenants, removal};
 use crate::core;
-use crate::core::Answer;
+use crate::core::{Answer, invariant};
 use crate::weald::context::operation::{Commit, Requester};
-use crate::weald::context::{Context, Operation, Reply};
+use crate::weald::context::{Context, Operation};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
+use crate::weald::realm::inspect::RealmReport;
+use crate::weald::realm::ledger::Usage;
 use crate::weald::realm::terms::State;
 use drover_storage::control::{ControlBatch, Outcome};
 use drover_storage::{Generation, Partition};
 
-type Answered = Reply<Result<Tenant, Refused>>;
-
-/// An order and who waits for it.
-pub(crate) struct Request {
-    pub(crate) order: Order,
-    pub(crate) reply: Answered,
-}
-
-impl Request {
-    pub(crate) fn refuse(self, why: Refused) {
-        (self.reply)(Err(why));
-    }
-}
-
 impl Tenants {
-    /// Takes an order for a workspace that is served here under `generation`.
-    pub(crate) fn take_order(
+    /// Takes a request that is answered with the [`Tenant`], for a workspace that is served here under `generation`.
+    pub(crate) fn take_request(
         &mut self,
         realm_idx: RealmIdx,
         generation: Generation,
@@ -39,42 +29,43 @@ impl Tenants {
             let account = &tenants.accounts[realm_idx];
             let is_served = cx.serving(&account.id) == Some(generation);
             let Some(totals) = account.meter.totals(generation).filter(|_| is_served) else {
-                return cx.reply(request.reply, Err(Refused::Unavailable));
+                return cx.effect(|_| request.refuse(Refused::Unavailable));
             };
-            match tenants.unloaded(realm_idx, generation) {
-                Some(tenant) if request.order == Order::Show => cx.reply(
-                    request.reply,
+            match (request, tenants.unloaded(realm_idx, generation)) {
+                (Request::Show(reply), Some(tenant)) => cx.reply(
+                    reply,
                     Ok(Tenant {
                         totals,
                         ..tenant.clone()
                     }),
                 ),
-                _ => cx.tell(Notice::Order(account.id.clone(), request)),
+                (request, _) => cx.tell(Notice::LoadFor(account.id.clone(), request)),
             }
         });
     }
 
-    /// Carries out an order once the realm is loaded.
-    pub(crate) fn serve_order(
-        &mut self,
-        realm: &Realm,
-        Request { order, reply }: Request,
-        cx: &mut Context<'_, Self>,
-    ) {
+    /// Carries out a request once the realm is loaded.
+    pub(crate) fn serve(&mut self, realm: &Realm, request: Request, cx: &mut Context<'_, Self>) {
         let is_deleting = realm.terms.state == State::Deleting;
-        match order {
-            Order::Change(_) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
-            Order::Change(change) => cx.enqueue(realm.index, Changing { change, reply }),
-            Order::Delete if !is_deleting => {
+        match request {
+            Request::Change(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
+            Request::Change(change, reply) => cx.enqueue(realm.index, Changing { change, reply }),
+            Request::SetQuota(limit, reply) => cx.enqueue(realm.index, SettingQuota { limit, reply }),
+            Request::Delete(reply) if !is_deleting => {
                 let change = Change {
                     state: Some(State::Deleting),
                     limits: Vec::new(),
                 };
                 cx.enqueue(realm.index, Changing { change, reply });
             }
-            Order::Free if is_deleting => self.free(realm, reply, cx),
-            Order::Free => cx.reply(reply, Err(Refused::Unavailable)),
-            Order::Show | Order::Delete => cx.reply(reply, self.tenant(realm, cx)),
+            Request::Free(reply) if is_deleting => self.free(realm, reply, cx),
+            Request::Free(reply) => cx.reply(reply, Err(Refused::Unavailable)),
+            Request::Show(reply) | Request::Delete(reply) => cx.reply(reply, self.tenant(realm, cx)),
+            Request::Report(reply) => {
+                let groups = cx.directory.group_count(&realm.id);
+                cx.reply(reply, Ok(RealmReport::of(realm, groups)));
+            }
+            Request::Create(..) | Request::Log(_) => invariant::violated("a needless load for a request"),
         }
     }
 
@@ -88,7 +79,7 @@ impl Tenants {
     }
 
     /// Makes a removal's last commit. Doing that here keeps it in order with a new workspace of the same name.
-    fn free(&mut self, realm: &Realm, reply: Answered, cx: &mut Context<'_, Self>) {
+    fn free(&mut self, realm: &Realm, reply: Answered<Tenant>, cx: &mut Context<'_, Self>) {
         let (last_seen, batch) = (self.tenant(realm, cx), removal::last_batch(&realm.id));
         let request = core::Request::Commit(Partition::main(realm.id.clone()), realm.generation, batch);
         let realm = realm.index;
@@ -110,7 +101,7 @@ impl Tenants {
 /// A [`Change`] in the realm's queue.
 struct Changing {
     change: Change,
-    reply: Answered,
+    reply: Answered<Tenant>,
 }
 
 impl Operation for Changing {
@@ -150,6 +141,32 @@ impl Operation for Changing {
                     }
                     cx.reply(reply, tenant);
                 });
+            },
+        );
+    }
+}
+
+/// A new media quota in the realm's queue.
+struct SettingQuota {
+    limit: Option<u64>,
+    reply: Answered<Usage>,
+}
+
+impl Operation for SettingQuota {
+    type Part = Tenants;
+
+    fn requester(&self) -> Requester {
+        Requester::Background
+    }
+
+    fn decide(self: Box<Self>, _: &mut Tenants, realm: &mut Realm, cx: &mut Context<'_, Tenants>) {
+        let (record, reply) = (quota_record(self.limit), self.reply);
+        cx.commit(
+            realm.index,
+            Commit::writes(Requester::Background, vec![record.clone()]),
+            move |_, realm, cx| {
+                realm.ledger.committed(&[record]);
+                cx.reply(reply, Ok(realm.ledger.usage));
             },
         );
     }

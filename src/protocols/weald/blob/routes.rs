@@ -14,7 +14,7 @@ use axum::http::{Method, StatusCode};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use drover_engine::core::Mail;
-use drover_engine::internal::workspace_name;
+use drover_engine::internal::{Request, workspace_name};
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, restore_marker_realm};
 use drover_storage::RealmId;
 use serde_json::{Value, json};
@@ -77,13 +77,9 @@ async fn quota(State(media): State<Arc<Media>>, body: Bytes) -> Result<Json<Valu
         body.required("limit_bytes", "a whole number from 0, or null for no limit")?;
     let realm = quota_realm(&workspace).map_err(|cause| body.refuse(cause))?;
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    media.post(Mail::media_quota(
-        realm,
-        limit_bytes,
-        Box::new(|usage| _ = sender.send(usage)),
-        media.shards,
-    ));
-    let usage = receiver.await.map_err(|_| no_database())?;
+    let request = Request::SetQuota(limit_bytes, Box::new(|usage| _ = sender.send(usage)));
+    media.post(request.mail(realm, media.shards));
+    let usage = receiver.await.ok().and_then(Result::ok).ok_or_else(no_database)?;
     Ok(body.reply(json!({
         "workspace": workspace,
         "stored_bytes": usage.stored_bytes,

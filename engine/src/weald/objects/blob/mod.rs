@@ -13,7 +13,7 @@
 //! | `claim` | turns reservations into claims when a manifest lists them |
 //! | `collect` | the collector's media step |
 //! | `deletion` | deletes objects, safely beside a former owner |
-//! | `operator` | quota overrides, the restore marker, orphans |
+//! | `operator` | the restore marker, orphans |
 
 mod claim;
 mod collect;
@@ -27,10 +27,9 @@ pub use crate::weald::realm::ledger::{Usage, ledger_prefixes};
 pub use crate::weald::realm::object_store::{Blobs, Completion};
 pub use operator::{RESTORE_MARKER_PASSES, References, restore_marker_realm, set_restore_marker};
 
+use crate::weald::context::Context;
 use crate::weald::context::origin::Origin;
-use crate::weald::context::{Context, Reply};
 use crate::weald::message;
-use drover_storage::control::Write;
 use drover_wire::weald::blob::Response;
 use drover_wire::weald::error::Refusal;
 use drover_wire::weald::frame::Frame;
@@ -38,12 +37,6 @@ use task::Objects;
 
 /// The largest object.
 pub const OBJECT_BYTES_MAX: u64 = 2 << 30;
-
-/// An operator's limit for one workspace.
-pub(crate) struct SetQuota {
-    pub(crate) record: Write,
-    pub(crate) reply: Reply<Usage>,
-}
 
 pub(crate) fn answer_blob(
     origin: Origin,

@@ -1,18 +1,16 @@
-//! Operator functions for media: quota overrides, the restore marker, and lookups for finding orphaned objects.
+//! Operator functions for media: the restore marker, and lookups for finding orphaned objects.
 //!
 //! After a restore, the object store may hold objects that the restored records do not know. The *restore marker* is a
 //! stored count of the collector's listing passes that must leave such objects alone; each listing pass uses up one.
 
-use super::SetQuota;
-use super::task::{Notice, Objects};
+use super::task::Objects;
 use crate::core::{Answer, Request};
-use crate::weald::context::operation::{Commit, Requester};
-use crate::weald::context::{Context, Operation, Part, Reply};
+use crate::weald::context::{Context, Part, Reply};
 use crate::weald::realm::bootstrap::realm_key;
-use crate::weald::realm::ledger::{OBJECT, Object, Upload, Usage};
+use crate::weald::realm::ledger::{OBJECT, Object, Upload};
 use crate::weald::realm::names::DELETING;
 use crate::weald::realm::retention::{Retention, chains_partition, manifest_key};
-use crate::weald::realm::{GENERATION, Realm, records};
+use crate::weald::realm::{GENERATION, records};
 use bytes::Bytes;
 use drover_storage::blob::ObjectName;
 use drover_storage::control::{
@@ -41,11 +39,11 @@ fn marker_partition() -> Partition {
     Partition::main(restore_marker_realm())
 }
 
-fn marker(passes: u64) -> ControlBatch {
-    batch(match passes {
+fn marker(passes: u64) -> Write {
+    match passes {
         0 => records::remove(MARKER.to_vec()),
         _ => records::put(MARKER.to_vec(), &passes),
-    })
+    }
 }
 
 fn batch(write: Write) -> ControlBatch {
@@ -61,49 +59,7 @@ fn batch(write: Write) -> ControlBatch {
 /// # Errors
 /// Those of the store.
 pub fn set_restore_marker(store: &dyn Store, passes: u64) -> Result<(), StoreError> {
-    wait(|done| store.commit(marker_partition(), GENERATION, marker(passes), done)).map(drop)
-}
-
-impl Operation for SetQuota {
-    type Part = Objects;
-
-    fn requester(&self) -> Requester {
-        Requester::Background
-    }
-
-    fn decide(self: Box<Self>, _: &mut Objects, realm: &mut Realm, cx: &mut Context<'_, Objects>) {
-        let Self { record, reply } = *self;
-        cx.commit(
-            realm.index,
-            Commit::writes(Requester::Background, vec![record.clone()]),
-            move |_, realm, cx| {
-                realm.ledger.committed(&[record]);
-                cx.reply(reply, realm.ledger.usage);
-            },
-        );
-    }
-}
-
-pub(crate) fn set_quota(realm: RealmId, quota: SetQuota, cx: &mut Context<'_, Objects>) {
-    if !cx.placement.is_shared() || cx.directory.has_realm(&realm) {
-        return store_quota(realm, quota, cx);
-    }
-    let request = Request::Lookup(vec![realm_key(&realm)]);
-    cx.ask(request, move |_, answer, cx| {
-        if let Answer::Lookup(Ok(entries)) = answer {
-            cx.directory.learn(entries.iter().flatten());
-            store_quota(realm, quota, cx);
-        }
-    });
-}
-
-fn store_quota(realm: RealmId, quota: SetQuota, cx: &mut Context<'_, Objects>) {
-    if cx.directory.has_realm(&realm) {
-        return cx.tell(Notice::SetQuota(realm, quota));
-    }
-    // The limit applies once the workspace is minted.
-    let reply = Box::new(|()| (quota.reply)(Usage::default()));
-    commit_unloaded(realm, batch(quota.record), reply, cx);
+    wait(|done| store.commit(marker_partition(), GENERATION, batch(marker(passes)), done)).map(drop)
 }
 
 pub(crate) fn commit_restore_marker(passes: u64, reply: Reply<()>, cx: &mut Context<'_, Objects>) {
@@ -111,11 +67,16 @@ pub(crate) fn commit_restore_marker(passes: u64, reply: Reply<()>, cx: &mut Cont
 }
 
 /// Commits to a realm that is no workspace, if it is served here. Calls `applied` only on success.
-fn commit_unloaded(realm: RealmId, batch: ControlBatch, applied: Reply<()>, cx: &mut Context<'_, Objects>) {
+pub(crate) fn commit_unloaded<P: Part>(
+    realm: RealmId,
+    write: Write,
+    applied: Reply<()>,
+    cx: &mut Context<'_, P>,
+) {
     let Some(generation) = cx.serving(&realm) else {
         return;
     };
-    let request = Request::Commit(Partition::main(realm), generation, batch);
+    let request = Request::Commit(Partition::main(realm), generation, batch(write));
     cx.ask(request, move |_, answer, cx| {
         if matches!(answer, Answer::Commit(Ok(Outcome::Applied))) {
             cx.reply(applied, ());
@@ -137,7 +98,7 @@ pub(crate) fn spend_restore_marker<P: Part>(
                 && !cx.config.read_only
                 && let Some(generation) = cx.serving(&restore_marker_realm())
             {
-                let mut batch = marker(passes.saturating_sub(1));
+                let mut batch = batch(marker(passes.saturating_sub(1)));
                 batch.checks.push(Check::Equals(MARKER.to_vec(), stored.clone()));
                 let request = Request::Commit(marker_partition(), generation, batch);
                 return cx.ask(request, move |part, _, cx| then(part, true, cx));

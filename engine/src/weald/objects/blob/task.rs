@@ -4,7 +4,7 @@
 //! delays no other operation. In between, locks keep other tasks away from its objects: the collector cannot delete what
 //! a manifest is claiming. A step ends with a method that consumes its [`Running`], or with a refusal.
 
-use super::{SetQuota, answer_blob};
+use super::answer_blob;
 use crate::core::{Answer, ConnId, Request, Ticket, Tickets};
 use crate::weald::context::env::Env;
 use crate::weald::context::operation::{Commit, Requester};
@@ -14,9 +14,9 @@ use crate::weald::realm::Realm;
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::ledger::{Key, Ledger};
 use crate::weald::realm::object_store::{Blobs, Completion, Unmoved};
+use drover_storage::Generation;
 use drover_storage::blob::{Access, Job, ObjectName, Output, url_lifetime_s};
 use drover_storage::control::Write;
-use drover_storage::{Generation, RealmId};
 use drover_wire::weald::blob::Response;
 use drover_wire::weald::error::{Code, Detail, Refusal};
 use std::collections::BTreeSet;
@@ -51,8 +51,6 @@ pub(crate) enum Notice {
     Collected(Collected),
     /// The collector's media step has ended.
     Swept(RealmIdx),
-    /// The workspace must be loaded for the operator's quota.
-    SetQuota(RealmId, SetQuota),
 }
 
 impl Part for Objects {

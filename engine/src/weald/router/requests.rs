@@ -1,0 +1,57 @@
+//! Takes the operator's [`Request`]s, and loads a workspace for those that need it.
+
+use crate::core::{Effects, Mail, shard_of};
+use crate::weald::tenant::operator::{create, read_log, set_quota};
+use crate::weald::tenant::request::Request;
+use crate::weald::tenant::{Refused, Tenants};
+use crate::weald::{Posted, Waiter, Weald};
+use drover_storage::RealmId;
+
+impl Request {
+    /// The mail that takes this to a workspace, and the shard to post it to.
+    pub fn mail(self, realm: RealmId, shards: usize) -> (usize, Mail) {
+        (shard_of(&realm, shards), Posted::Operator(realm, self).into())
+    }
+}
+
+impl Weald {
+    pub(crate) fn on_request(&mut self, id: RealmId, request: Request, fx: &mut dyn Effects) {
+        let Some(generation) = self.env.serving(&id) else {
+            return request.refuse(Refused::Unavailable);
+        };
+        match request {
+            Request::Create(minted, reply) => {
+                self.run(fx, |_, cx| create(id, generation, *minted, reply, cx))
+            }
+            Request::Log(reply) => self.run(fx, |_, cx| read_log(id, reply, cx)),
+            Request::SetQuota(limit, reply) => self.run(fx, |_, cx| set_quota(id, limit, reply, cx)),
+            Request::Report(reply) => {
+                let realm_idx = self.add_realm(&id);
+                match self.tenants.unloaded(realm_idx, generation) {
+                    Some(tenant) if self.env.placement.is_shared() => reply(Ok(tenant.report.clone())),
+                    _ => self.load_for(&id, Request::Report(reply), fx),
+                }
+            }
+            request => {
+                let realm_idx = self.add_realm(&id);
+                self.run(fx, |tenants: &mut Tenants, cx| {
+                    tenants.take_request(realm_idx, generation, request, cx)
+                });
+            }
+        }
+    }
+
+    /// Serves a request once its workspace is in memory. A shared store may hold far more workspaces than fit there, so
+    /// most requests unload it again.
+    pub(crate) fn load_for(&mut self, id: &RealmId, request: Request, fx: &mut dyn Effects) {
+        let stays = match request {
+            Request::Report(_) => !self.env.placement.is_shared(),
+            Request::SetQuota(..) => true,
+            _ => false,
+        };
+        match stays {
+            true => self.when_loaded(id, Waiter::Operator(request), fx),
+            false => self.while_loaded(id, Waiter::Operator(request), fx),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The operator's requests about one workspace. Each travels unchanged from its route to the code that carries it out.
+
+use super::{Change, Refused, Tenant};
+use crate::weald::context::Reply;
+use crate::weald::realm::bootstrap::{Banner, Minted};
+use crate::weald::realm::inspect::{RealmReport, TransparencyLog};
+use crate::weald::realm::ledger::Usage;
+
+/// Receives the outcome of a [`Request`]. If a commit fails, it may be dropped without a call, which means
+/// [`Refused::Unavailable`].
+pub type Answered<T> = Reply<Result<T, Refused>>;
+
+/// What the operator asks of a workspace's shard, and who waits for the answer. No request reveals content.
+pub enum Request {
+    /// Creates the workspace from these records. The answer is `None`, and nothing is written, if it exists.
+    Create(Box<Minted>, Answered<Option<Banner>>),
+    /// Reports its counts.
+    Report(Answered<RealmReport>),
+    /// Reads its transparency log from the store.
+    Log(Answered<TransparencyLog>),
+    /// Changes nothing. If the answer says that it is being deleted, the shard has no write of the workspace in flight and
+    /// begins none, so its removal may run.
+    Show(Answered<Tenant>),
+    /// Is answered once the change is durable and in force.
+    Change(Change, Answered<Tenant>),
+    /// Sets its media quota, even before it is created. `None` is no limit.
+    SetQuota(Option<u64>, Answered<Usage>),
+    /// Marks it as being deleted, unless it is already.
+    Delete(Answered<Tenant>),
+    /// Frees its name, after the removal has cleared everything else.
+    Free(Answered<Tenant>),
+}
+
+impl Request {
+    pub(crate) fn refuse(self, why: Refused) {
+        match self {
+            Self::Create(_, reply) => reply(Err(why)),
+            Self::Report(reply) => reply(Err(why)),
+            Self::Log(reply) => reply(Err(why)),
+            Self::SetQuota(_, reply) => reply(Err(why)),
+            Self::Show(reply) | Self::Change(_, reply) | Self::Delete(reply) | Self::Free(reply) => {
+                reply(Err(why))
+            }
+        }
+    }
+}
