@@ -23,6 +23,7 @@
 mod digest;
 pub(crate) mod identity;
 mod key_log;
+mod last_bills;
 mod node;
 pub(crate) mod operator_key;
 mod policy;

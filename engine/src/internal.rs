@@ -2,4 +2,5 @@
 
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::weald::ids::{workspace_id, workspace_name};
+pub use crate::weald::realm::names::placeholder;
 pub use crate::weald::tenant::request::{Answered, Request};

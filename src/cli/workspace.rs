@@ -41,6 +41,11 @@ pub(crate) enum Action {
         /// Its name, such as team.example
         name: String,
     },
+    /// Replace the lost or expired invite of an unclaimed workspace on the running relay, and print the new one
+    Invite {
+        /// Its name
+        name: String,
+    },
     /// List all workspaces with their state, access entries, groups and log size
     List(live::Listing),
     /// Show one workspace with its state, limits and usage
@@ -87,6 +92,7 @@ impl Command {
         let named = |name: &str| workspace::realm(name).map_err(Failure::usage);
         let answer = match action {
             Action::New { name } => return new_workspace(&config, &name, json, out),
+            Action::Invite { name } => return replace_invite(&config, named(&name)?, json, out),
             Action::Remove { name, yes } => remove(&config, &name, yes)?,
             Action::List(listing) if listing.is_paged() => listing.run(&config)?,
             Action::List(_) => see(&config, &Question::List)?,
@@ -156,6 +162,27 @@ fn new_workspace(config: &Config, name: &str, json: bool, out: &mut Output<'_>) 
     Answer { document, text }.print(json, out).map_err(|error| {
         Failure::output(format!(
             "the workspace was made, and its invite is lost, because it could not be printed: {error}; make another"
+        ))
+    })
+}
+
+fn replace_invite(
+    config: &Config,
+    realm: drover_storage::RealmId,
+    json: bool,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let answer = ask_as_operator(config, "POST", &(Question::Show(realm).path() + "/invite"), "")?;
+    let document: Value = serde_json::from_str(&answer.body).unwrap_or_default();
+    let text = match (answer.status, workspace::Banner::from_json(&document)) {
+        (201, Some(banner)) => banner.to_string(),
+        (404 | 409, _) if !answer.body.is_empty() => return Err(Failure::usage(answer.body.trim())),
+        _ => return Err(unexpected(&answer)),
+    };
+    let printed = Answer { document, text }.print(json, out);
+    printed.map_err(|error| {
+        Failure::output(format!(
+            "the new invite could not be printed: {error}; run the command again"
         ))
     })
 }

@@ -92,6 +92,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         let routes = routes.merge(listing::peer_routes());
         let routes = routes.merge(connections::peer_routes());
         let routes = routes.route(transfer::PEER_PATH, post(transfer::for_peer));
+        let routes = routes.route(transfer::SAVE_PATH, post(transfer::save_for_peer));
         let routes = routes.route(nodes::PATH, get(nodes::for_peer));
         peers::serve(link, routes.with_state(surface.clone()))
     });

@@ -18,6 +18,7 @@ use drover_engine::Directory;
 use drover_engine::core::Mail;
 use drover_engine::internal::{Answered, Request};
 use drover_engine::weald::Reply;
+use drover_engine::weald::bootstrap::Minted;
 use drover_engine::weald::collector::Collected;
 use drover_engine::weald::inspect::RealmReport;
 use drover_engine::weald::metrics::{LimitMetrics, Metrics as EngineMetrics};
@@ -216,17 +217,11 @@ impl Running {
         first: bool,
         limits: &[(Limit, Option<u64>)],
     ) -> anyhow::Result<Mint> {
-        let hostname = link_hostname(&self.config, realm);
-        let (id, linked) = (realm.clone(), hostname.clone());
-        let handoff = self.config.handoff_key().cloned();
-        let is_sealed = handoff.is_some();
-        let minted = tokio::task::spawn_blocking(move || {
-            workspace::mint(&id, workspace::now_ms(), first, &linked, handoff.as_ref())
-        });
-        let minted = minted.await??.with_limits(limits);
+        let (minted, banner) = self.new_invite(realm, first).await?;
+        let minted = minted.with_limits(limits);
         let mail = |reply| Request::Create(Box::new(minted), reply).mail(realm.clone(), self.config.shards());
         match self.post(TIMEOUT, mail).await? {
-            Ok(Some(banner)) => Ok(Mint::Minted(Banner::fresh(&hostname, &banner, is_sealed))),
+            Ok(Some(_)) => Ok(Mint::Minted(banner)),
             Ok(None) => Ok(Mint::Existed),
             Err(_) => match self.store.cause() {
                 Some(cause) if !self.config.is_embedded() => {
@@ -236,6 +231,23 @@ impl Running {
                 None => anyhow::bail!("the store refused the write{}", self.room()),
             },
         }
+    }
+
+    /// The records of a new workspace, and what is shown of its invite.
+    ///
+    /// # Errors
+    /// When the system's randomness fails.
+    pub(crate) async fn new_invite(&self, realm: &RealmId, first: bool) -> anyhow::Result<(Minted, Banner)> {
+        let hostname = link_hostname(&self.config, realm);
+        let (id, linked) = (realm.clone(), hostname.clone());
+        let handoff = self.config.handoff_key().cloned();
+        let is_sealed = handoff.is_some();
+        let minted = tokio::task::spawn_blocking(move || {
+            workspace::mint(&id, workspace::now_ms(), first, &linked, handoff.as_ref())
+        });
+        let minted = minted.await??;
+        let banner = Banner::fresh(&hostname, &minted.banner, is_sealed);
+        Ok((minted, banner))
     }
 
     /// The free space on the store's disk, as a suffix for an error message. A full disk is the likeliest cause of a
@@ -314,7 +326,7 @@ impl Running {
     }
 
     /// Posts mail to a shard, and waits for its reply.
-    async fn post<T: Send + 'static>(
+    pub(super) async fn post<T: Send + 'static>(
         &self,
         patience: Duration,
         mail: impl FnOnce(Reply<T>) -> (usize, Mail),
@@ -335,6 +347,7 @@ impl Running {
         let Ok(permit) = self.copying.clone().try_lock_owned() else {
             return Ok(None);
         };
+        self.save_totals().await;
         let store = self.store.clone();
         let exports = std::path::absolute(self.config.data_dir().join(snapshot::EXPORT_FOLDER))?;
         // The copy runs to completion even if the client disconnects.

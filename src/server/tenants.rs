@@ -5,8 +5,10 @@
 //! It removes those that this node serves, one at a time, and rests between the steps. It also keeps trying to give the
 //! store an [identity](super::identity), if the start could not.
 
-use super::running::Running;
+use super::last_bills;
+use super::running::{Running, TIMEOUT};
 use crate::protocols::weald::blob::removal::delete_objects;
+use crate::protocols::weald::inspect;
 use drover_backends::objects::cause;
 use drover_engine::core::Mail;
 use drover_engine::internal::Request;
@@ -15,6 +17,8 @@ use drover_engine::weald::tenant::{Refused, State, Tenant};
 use drover_storage::cluster::{Owner, Slot};
 use drover_storage::control::Names;
 use drover_storage::{Generation, RealmId, StoreError, wait};
+use futures_util::future::join_all;
+use serde_json::Value;
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
@@ -35,15 +39,48 @@ const REST_FACTOR: u32 = 4;
 const REST_MAX: Duration = Duration::from_millis(250);
 
 impl Running {
-    /// Begins the deletion of a workspace that this node serves.
+    /// Begins the deletion of a workspace that this node serves, and returns its last document.
     ///
     /// # Errors
     /// See [`Refused`].
-    pub(crate) async fn delete(&self, realm: &RealmId) -> Result<Tenant, Refused> {
-        let answer = self.ask(realm, Request::Delete).await;
-        // Also after a failure, whose commit may have been made.
-        self.deletions.notify_one();
-        answer
+    pub(crate) async fn delete(&self, realm: &RealmId) -> Result<Value, Refused> {
+        let _removal = WakeOnDrop(&self.deletions);
+        let tenant = self.ask(realm, Request::Delete).await?;
+        // A full disk must not keep the operator from deleting. The removal tries again.
+        let kept = timeout(TIMEOUT, self.keep_bill(&tenant)).await.ok().flatten();
+        Ok(kept.unwrap_or_else(|| inspect::document(&tenant)))
+    }
+
+    async fn keep_bill(&self, tenant: &Tenant) -> Option<Value> {
+        let (store, tenant) = (self.store.clone(), tenant.clone());
+        spawn_blocking(move || last_bills::keep(&*store, &tenant))
+            .await
+            .ok()?
+            .ok()
+    }
+
+    /// The last document of a workspace that was deleted, while it is kept.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub(crate) async fn last_bill(&self, realm: &RealmId) -> anyhow::Result<Option<Value>> {
+        let (store, realm) = (self.store.clone(), realm.clone());
+        Ok(spawn_blocking(move || last_bills::find(&*store, &realm)).await??)
+    }
+
+    /// Saves what this node has counted so far, for a copy of the store. Returns whether that has worked. The copy is made
+    /// all the same, since a relay whose disk is full needs it most.
+    pub(crate) async fn save_totals(&self) -> bool {
+        if self.media.get().is_none() {
+            return true;
+        }
+        let save = |shard| self.post(TIMEOUT, move |reply| (shard, Mail::internal_save_totals(reply)));
+        let saved = join_all((0..self.config.shards()).map(save)).await;
+        let is_saved = saved.iter().all(|saved| matches!(saved, Ok(true)));
+        if !is_saved {
+            tracing::warn!("the latest usage could not be saved, so a copy of the store lacks it");
+        }
+        is_saved
     }
 
     /// Why this relay removes no workspace, if it does not.
@@ -71,6 +108,15 @@ impl Running {
                 _ => None,
             },
         }
+    }
+}
+
+/// Wakes the removal also if a deletion fails or its client hangs up, since the commit may have been made.
+struct WakeOnDrop<'a>(&'a tokio::sync::Notify);
+
+impl Drop for WakeOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.notify_one();
     }
 }
 
@@ -170,8 +216,12 @@ async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
         tenant.state() == State::Deleting,
         "its name is marked, but its state is not"
     );
-    let (relay, id) = (running.clone(), realm.clone());
-    spawn_blocking(move || clear(&relay, &id, tenant.generation)).await??;
+    let is_kept = running.keep_bill(&tenant).await.is_some();
+    let (relay, id, generation) = (running.clone(), realm.clone(), tenant.generation);
+    spawn_blocking(move || clear(&relay, &id, generation)).await??;
+    if !is_kept && running.keep_bill(&tenant).await.is_none() {
+        tracing::warn!("the final usage of a deleted workspace could not be stored; the audit log has it");
+    }
     running.ask(realm, Request::Free).await?;
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Tenants through the operator's routes (docs/hosting.md), on whichever store the suite runs on.
 
+mod bills;
+
 use drover_client::wire::blob::{Request, Response};
 use drover_client::wire::error::Code;
 use drover_client::wire::frame::Frame;
@@ -268,6 +270,7 @@ async fn a_tenant_is_limited_suspended_billed_moved_and_deleted() {
         ("connections", 0),
         ("envelopes", 2),
         ("bytes_out", 4),
+        ("url_bytes_out", 4),
         ("call_seconds", 0),
     ] {
         assert_eq!(billed["usage"][field], value, "{field}");

@@ -138,7 +138,9 @@ fn an_expired_first_invite_is_not_printed() {
     drop(store);
     relay.restart();
     assert!(
-        relay.has_said("has expired") && relay.has_said("drover workspace new") && !relay.has_said("/join/")
+        relay.has_said("has expired")
+            && relay.has_said("drover workspace invite")
+            && !relay.has_said("/join/")
     );
 }
 

@@ -264,7 +264,7 @@ fn a_key_in_place_of_its_file_name_is_not_printed() {
 fn a_restart_says_what_to_do_about_a_lost_code() {
     let mut relay = Relay::start(&[]);
     relay.kill_and_restart();
-    assert!(relay.has_said("if it is lost, run: drover workspace new"));
+    assert!(relay.has_said("if it is lost, run: drover workspace invite"));
 }
 
 #[test]

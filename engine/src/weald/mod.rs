@@ -28,7 +28,7 @@ mod log;
 mod message;
 pub mod metrics;
 mod objects;
-mod realm;
+pub(crate) mod realm;
 mod realtime;
 mod router;
 mod rules;
@@ -139,8 +139,10 @@ pub(crate) enum Posted {
     Reconfigure(Arc<Config>),
     /// A step of finding the workspace that a device is founding.
     Founders(session::founders::Note),
-    /// To each shard: save the totals that have changed.
-    SaveTotals,
+    /// To each shard: save the totals that have changed, and tell whether that has worked.
+    SaveTotals(Option<Reply<bool>>),
+    /// What a workspace has used outside the shards, on this node.
+    Used(RealmId, tenant::Totals),
 }
 
 /// Work that waits for a realm to be loaded.
@@ -159,7 +161,7 @@ pub(crate) enum Waiter {
         request: control::Request,
     },
     Operator(tenant::request::Request),
-    /// What the realm's former owner had counted and not saved.
+    /// What the realm's former owner had counted and not saved, or what transfers of its objects have moved.
     Used(tenant::Totals),
     ForgetHandle(WakeHandle),
     /// Wakes absent devices for a committed record, even if the realm was dropped during the commit.

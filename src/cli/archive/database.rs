@@ -95,6 +95,31 @@ impl<'a> Origin<'a> {
         read(config).map(|reading| Self { config, reading })
     }
 
+    /// Has the relays of a database save their totals, if one can be reached. A relay that holds the embedded store does so
+    /// by itself.
+    pub(super) fn save_totals(&self) {
+        if !matches!(self.reading, Reading::Live(_)) {
+            return;
+        }
+        // Without `identity`, a relay of an earlier release would begin an export.
+        let body = json!({ "save_totals": true, "identity": true }).to_string();
+        let answer = ask_patiently_as_operator(
+            self.config,
+            "POST",
+            "/export",
+            &body,
+            std::time::Duration::from_secs(20),
+        );
+        let answer = answer
+            .ok()
+            .and_then(|answer| serde_json::from_str::<serde_json::Value>(&answer.body).ok());
+        if answer.is_some_and(|answer| answer["totals_saved"] == false) {
+            crate::base::logging::complain(
+                "warning: a node did not save its latest usage, so the archive's totals may be lower",
+            );
+        }
+    }
+
     /// Whether nothing can change the store.
     pub(super) fn is_frozen(&self) -> bool {
         matches!(self.reading, Reading::Frozen(_))

@@ -92,6 +92,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
     let mut repository = repository.transpose()?;
     repository.as_mut().map_or(Ok(()), Repository::lock)?;
     let origin = &Origin::open(config)?;
+    origin.save_totals();
     let subject = &Subject {
         identity: origin.identity(workspace.as_ref())?,
         workspace,

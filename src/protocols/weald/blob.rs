@@ -6,6 +6,7 @@
 //! through [`open`].
 
 mod http;
+mod moved;
 pub(crate) mod orphans;
 mod reach;
 pub(crate) mod removal;
@@ -158,6 +159,8 @@ pub(crate) struct Media {
     post: OnceLock<Box<dyn Fn(usize, Mail) + Send + Sync>>,
     objects_deleted: AtomicU64,
     uploads_aborted: AtomicU64,
+    bytes_in: AtomicU64,
+    bytes_out: AtomicU64,
 }
 
 /// The media quota of a workspace that has none of its own, in bytes.
@@ -190,6 +193,18 @@ impl Media {
         if let Some(warning) = reach::warning(config, objects.url_host()) {
             tracing::warn!("{}", crate::base::logging::Safe(warning));
         }
+        let media = Arc::new(Self {
+            config: config.clone(),
+            url_base: objects.as_directory().map(|_| url_base(setup)),
+            objects: objects.clone(),
+            records: setup.store.clone(),
+            shards: config.shards(),
+            post: OnceLock::new(),
+            objects_deleted: AtomicU64::new(0),
+            uploads_aborted: AtomicU64::new(0),
+            bytes_in: AtomicU64::new(0),
+            bytes_out: AtomicU64::new(0),
+        });
         if let Some(served) = objects.as_directory() {
             if let Err(error) = served.check_durable() {
                 tracing::error!(storage = %crate::base::logging::Safe(config.storage()),
@@ -197,6 +212,7 @@ impl Media {
             }
             served.signer().set_base(&url_base(setup));
             setup.relay.serve_bulk(Arc::new(http::Endpoints::new(
+                Arc::downgrade(&media),
                 objects.clone(),
                 setup.store.clone(),
                 &keys,
@@ -216,16 +232,6 @@ impl Media {
             if lacks_claimed(&*records, &sampled) {
                 tracing::warn!(storage = %crate::base::logging::Safe(storage), "the object store: {LACKS_CLAIMED}");
             }
-        });
-        let media = Arc::new(Self {
-            config: config.clone(),
-            url_base: objects.as_directory().map(|_| url_base(setup)),
-            objects,
-            records: setup.store.clone(),
-            shards: config.shards(),
-            post: OnceLock::new(),
-            objects_deleted: AtomicU64::new(0),
-            uploads_aborted: AtomicU64::new(0),
         });
         directory.attach_blobs(media.clone().for_shards(config, may_delete));
         Ok(media)
@@ -290,6 +296,11 @@ impl Media {
             self.objects_deleted.load(Relaxed),
             self.uploads_aborted.load(Relaxed),
         )
+    }
+
+    /// Bytes of objects that this node has received, and that it has sent.
+    pub(crate) fn moved(&self) -> (u64, u64) {
+        (self.bytes_in.load(Relaxed), self.bytes_out.load(Relaxed))
     }
 
     fn post(&self, (shard, mail): (usize, Mail)) {

@@ -120,6 +120,9 @@ pub(crate) fn document(tenant: &Tenant) -> Value {
         .iter()
         .map(|limit| (limit.as_str(), tenant.limit(*limit)));
     document["state"] = tenant.state().as_str().into();
+    document["id"] = hex(&tenant.id).into();
+    document["created"] = tenant.created_ms.into();
+    document["invite_expires"] = tenant.invite_expires_ms.into();
     document["limits"] = limits.collect();
     document["usage"] = json!({
         "log_bytes": tenant.report.log_bytes,
@@ -130,6 +133,8 @@ pub(crate) fn document(tenant: &Tenant) -> Value {
         "envelopes": totals.envelopes,
         "bytes_in": totals.bytes_in,
         "bytes_out": totals.bytes_out,
+        "url_bytes_in": totals.url_bytes_in,
+        "url_bytes_out": totals.url_bytes_out,
         "call_seconds": totals.call_ms / 1000,
     });
     document

@@ -98,7 +98,18 @@ pub(super) async fn record<F: Future<Output = Response>>(
         Err(status) => status.into_response(),
     };
     entry.status = Some(response.status());
-    response
+    if entry.method != Method::DELETE || entry.route != "/workspaces/*" || !response.status().is_success() {
+        return response;
+    }
+    // The answer has the last bill, and may be lost on its way.
+    let (head, body) = response.into_parts();
+    let body = to_bytes(body, BODY_BYTES_MAX).await.unwrap_or_default();
+    let document: Value = serde_json::from_slice(&body).unwrap_or_default();
+    entry
+        .fields
+        .extend(document["id"].as_str().map(|id| format!("id={id}")));
+    describe("usage.", &document["usage"], &mut entry.fields);
+    Response::from_parts(head, body.into())
 }
 
 /// `ACTION.workspace=NAME` for each step of an import. Namespaces and inboxes are named after keys, so they are only counted.

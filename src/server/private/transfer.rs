@@ -15,9 +15,10 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use drover_engine::core::Destination;
 use drover_engine::weald::transfer::UNFINISHED;
 use drover_storage::{Partition, RealmId, wait};
-use futures_util::future::{BoxFuture, FutureExt as _};
+use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::{self, StreamExt as _};
 use serde::Deserialize;
 use serde_json::json;
@@ -49,11 +50,19 @@ impl Adding {
 }
 
 /// `{"workspace": …}`: reads the store, or one workspace, into the export's folder. With `"incarnations": true`, only
-/// answers with its [`Incarnations`]; likewise with its [`Identity`], or with a page of its `claims`.
+/// answers with its [`Incarnations`]; likewise with its [`Identity`], or with a page of its `claims`. With
+/// `"save_totals": true`, only has every node save its totals.
 pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> Result<Response, Refusal> {
     let body = Body::parse(
         &body,
-        &["workspace", "incarnations", "identity", "claims", "after"],
+        &[
+            "workspace",
+            "incarnations",
+            "identity",
+            "claims",
+            "after",
+            "save_totals",
+        ],
     )?;
     let name: Option<String> = body.optional("workspace", "a string")?;
     let realm = name.as_deref().map(workspace::realm).transpose();
@@ -62,6 +71,10 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     let is_on = |field| body.optional(field, "a boolean").map(|it| it == Some(true));
     let asked = [is_on("identity")?, is_on("claims")?, is_on("incarnations")?];
     let after: Option<String> = body.optional("after", "a string")?;
+    if is_on("save_totals")? {
+        let is_saved = save_totals_everywhere(&running).await;
+        return Ok(body.reply(json!({ "totals_saved": is_saved })).into_response());
+    }
     if asked.contains(&true) {
         let read = tokio::task::spawn_blocking(move || {
             let (store, realm) = (&*running.store, realm.as_ref());
@@ -81,6 +94,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     let Ok(permit) = running.copying.clone().try_lock_owned() else {
         return Err((StatusCode::CONFLICT, "a copy is being made\n".into()));
     };
+    running.save_totals().await;
     let read = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         yield_to_shards();
@@ -92,6 +106,32 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
         }
         Ok(None) => Err((StatusCode::NOT_FOUND, format!("{NO_SUCH}\n"))),
         Err(error) => Err((StatusCode::CONFLICT, format!("{error}\n"))),
+    }
+}
+
+/// Where a node is asked to save its totals.
+pub(super) const SAVE_PATH: &str = "/peer/save-totals";
+
+/// Whether all nodes have saved their totals.
+async fn save_totals_everywhere(running: &Running) -> bool {
+    let (Some(link), Some(view)) = (
+        running.link(),
+        running.member.as_ref().and_then(|it| it.node.view()),
+    ) else {
+        return running.save_totals().await;
+    };
+    let nodes = view.map.members.iter().map(|member| Destination::Node(member.id));
+    let asked = Vec::from_iter(nodes.map(|node| peers::ask(link, node, &Method::POST, SAVE_PATH, b"")));
+    join_all(asked)
+        .await
+        .iter()
+        .all(|answer| answer.status() == StatusCode::OK)
+}
+
+pub(super) async fn save_for_peer(State(surface): State<Arc<Surface>>) -> StatusCode {
+    match surface.running.save_totals().await {
+        true => StatusCode::OK,
+        false => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 

@@ -42,6 +42,10 @@ pub(super) fn routes() -> Router<Arc<Surface>> {
             at_owner(in_path, get(show).patch(change).delete(delete)),
         )
         .route("/workspaces/{name}/log", at_owner(in_path, get(log)))
+        .route(
+            "/workspaces/{name}/invite",
+            at_owner(in_path, post(replace_invite)),
+        )
 }
 
 /// The workspace that a request is to create.
@@ -185,7 +189,7 @@ fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
     Ok(named)
 }
 
-/// Begins the deletion, and answers with the last totals.
+/// Begins the deletion, and answers with the last totals. A repeated request gets the same ones.
 async fn delete(
     State(surface): State<Arc<Surface>>,
     Path(name): Path<String>,
@@ -200,12 +204,43 @@ async fn delete(
     if let Ok(realm) = workspace::realm(&name) {
         super::transfer::abandon(&surface, &realm).await?;
     }
+    let (running, realm) = (
+        &surface.running,
+        workspace::realm(&name).or(Err(refusal(Refused::Gone)))?,
+    );
+    let deleted = match running.exists(&realm).await.map_err(unavailable)? {
+        true => running.delete(&realm).await,
+        false => Err(Refused::Gone),
+    };
+    if deleted != Err(Refused::Gone) {
+        return Ok((StatusCode::ACCEPTED, sorted(deleted.map_err(refusal)?)));
+    }
+    let last = running.last_bill(&realm).await.map_err(unavailable)?;
+    let mut last = last.ok_or_else(|| refusal(Refused::Gone))?;
+    last["state"] = "deleted".into();
+    Ok((StatusCode::OK, sorted(last)))
+}
+
+/// Replaces the first invite of a workspace that is unclaimed, and answers with the new one.
+async fn replace_invite(
+    State(surface): State<Arc<Surface>>,
+    Path(name): Path<String>,
+    RawQuery(query): RawQuery,
+    body: Bytes,
+) -> Result<(StatusCode, Json<Value>), Refusal> {
+    Query::parse(query.as_deref(), &[])?;
+    Body::strict(&body, &[])?;
     let running = &surface.running;
     let realm = existing(running, &name).await?;
-    Ok((
-        StatusCode::ACCEPTED,
-        document(running, running.delete(&realm).await)?,
-    ))
+    let (minted, banner) = running.new_invite(&realm, false).await.map_err(unavailable)?;
+    let replaced = running.ask(&realm, |reply| Request::ReplaceInvite(Box::new(minted), reply));
+    match replaced.await.map_err(refusal)? {
+        Some(_) => Ok((StatusCode::CREATED, sorted(banner.to_json()))),
+        None => Err((
+            StatusCode::CONFLICT,
+            "the workspace has been claimed, so only its administrators can invite\n".into(),
+        )),
+    }
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub(super) async fn first_workspace(running: &Running, out: &mut dyn Write) -> b
         Ok(Some(banner)) if let Err(error) = write!(out, "{banner}").and_then(|()| out.flush()) => {
             // The log shares the failed stdout, so use stderr. Keep serving: traffic must not depend on stdout.
             logging::complain(format_args!(
-                "the invite could not be printed ({error}); drover workspace new makes another"
+                "the invite could not be printed ({error}); drover workspace invite makes another"
             ));
         }
         Ok(_) => {}
@@ -105,14 +105,14 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
         tokio::task::spawn_blocking(move || invite_has_expired(&*store, &realm, &token, workspace::now_ms()));
     if matches!(expired.await, Ok(Ok(true))) {
         return Some(
-            "weald:   the first invite has expired; for a new one, run: drover workspace new OTHER-NAME\n"
+            "weald:   the first invite has expired; for a new one, run: drover workspace invite NAME\n"
                 .to_owned(),
         );
     }
     // With a handoff key, the invite must not appear in the output.
     let banner = banner.filter(|_| config.handoff_key().is_none())?;
     tracing::info!(
-        "the invite's code was printed only once; if it is lost, run: drover workspace new OTHER-NAME"
+        "the invite's code was printed only once; if it is lost, run: drover workspace invite NAME"
     );
     Some(banner.to_string())
 }

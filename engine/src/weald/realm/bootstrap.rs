@@ -162,6 +162,7 @@ pub fn mint_from(
         public_key,
         token: token.0,
         redeemed_ms: None,
+        created_ms: Some(now_ms),
     };
     let fingerprint = genesis_fingerprint(&public_key);
     let batch = ControlBatch {

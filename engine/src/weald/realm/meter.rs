@@ -15,11 +15,11 @@ pub struct Totals {
     /// Envelopes stored, without duplicates.
     #[n(0)]
     pub envelopes: u64,
-    /// Bytes of all frames from its authenticated connections, and of the objects that it reserved.
+    /// Bytes of all frames from its authenticated connections, and of its uploads to the relay.
     #[n(1)]
     pub bytes_in: u64,
-    /// Bytes of the envelopes, handshakes, LIVE, CALL and MEDIA sent to its connections, and of the objects that it asked
-    /// to download.
+    /// Bytes of the envelopes, handshakes, LIVE, CALL and MEDIA sent to its connections, and of its downloads from the
+    /// relay.
     #[n(2)]
     pub bytes_out: u64,
     /// The time for which its calls had at least two participants, summed over the calls.
@@ -28,6 +28,12 @@ pub struct Totals {
     /// Its last AUTH or frame, Unix milliseconds. 0 if there was none.
     #[n(4)]
     pub last_active_ms: u64,
+    /// The lengths of the objects that it reserved. It estimates the uploads to a bucket, which the relay does not see.
+    #[cbor(n(6), default)]
+    pub url_bytes_in: u64,
+    /// The length of an object for each download URL. It estimates the downloads from a bucket.
+    #[cbor(n(7), default)]
+    pub url_bytes_out: u64,
 }
 
 impl Totals {
@@ -40,6 +46,8 @@ impl Totals {
             envelopes: each(self.envelopes, other.envelopes),
             bytes_in: each(self.bytes_in, other.bytes_in),
             bytes_out: each(self.bytes_out, other.bytes_out),
+            url_bytes_in: each(self.url_bytes_in, other.url_bytes_in),
+            url_bytes_out: each(self.url_bytes_out, other.url_bytes_out),
             call_ms: each(self.call_ms, other.call_ms),
             last_active_ms: self.last_active_ms.max(other.last_active_ms),
         }

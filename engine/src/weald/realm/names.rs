@@ -29,7 +29,7 @@ const REMOVED: &str = "removed";
 
 /// The realm that takes over a workspace's group ids, whose sequence numbers are used up. It admits nobody. It is in the
 /// workspace's slot, so that the same node may write to both.
-pub(crate) fn placeholder(realm: &RealmId) -> RealmId {
+pub fn placeholder(realm: &RealmId) -> RealmId {
     let slot = Slot::of(realm);
     let mut candidates = (0_u64..).map(|number| RealmId(format!("{REMOVED}:{number}").into()));
     let found = candidates.find(|candidate| Slot::of(candidate) == slot);

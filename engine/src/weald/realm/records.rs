@@ -276,6 +276,9 @@ pub(crate) struct Genesis {
     pub(crate) token: [u8; 16],
     #[n(2)]
     pub(crate) redeemed_ms: Option<u64>,
+    /// When the workspace was created. Earlier releases did not record it.
+    #[n(3)]
+    pub(crate) created_ms: Option<u64>,
 }
 
 /// The bootstrap invite's link and code, sealed to an operator's key. Created once, in the same commit as the invite.

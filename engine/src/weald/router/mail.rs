@@ -15,7 +15,7 @@ use crate::weald::realm::ledger::Usage;
 use crate::weald::realm::object_store::{Completion, Unmoved};
 use crate::weald::tenant::public::Operator;
 use crate::weald::tenant::request::Request;
-use crate::weald::tenant::{Order, Refused, Tenant, Tenants};
+use crate::weald::tenant::{Order, Refused, Tenant, Tenants, Totals};
 use crate::weald::{Posted, Waiter, Weald};
 use drover_storage::RealmId;
 use drover_storage::blob::Output;
@@ -70,7 +70,19 @@ impl Mail {
     /// Has a shard save the totals that have changed. A shard that has had this mail also saves them when it drains, and
     /// passes them on with a workspace that another node takes over.
     pub fn save_totals() -> Self {
-        Posted::SaveTotals.into()
+        Posted::SaveTotals(None).into()
+    }
+
+    /// As [`Self::save_totals`]. `reply` is told whether all that the shard had counted by now is durable.
+    #[doc(hidden)]
+    pub fn internal_save_totals(reply: Reply<bool>) -> Self {
+        Posted::SaveTotals(Some(reply)).into()
+    }
+
+    /// Adds to a workspace's totals, on whichever node serves it. Returns the shard to post it to, and the mail.
+    #[doc(hidden)]
+    pub fn internal_used(realm: RealmId, used: Totals, shards: usize) -> (usize, Self) {
+        (shard_of(&realm, shards), Posted::Used(realm, used).into())
     }
 
     /// An order about a workspace, with the shard to post it to. If its commit fails, `reply` is dropped without a call.
@@ -138,7 +150,14 @@ impl Weald {
             }
 
             Posted::Founders(note) => self.on_founders_note(note, fx),
-            Posted::SaveTotals => self.run(fx, Tenants::save_totals),
+            Posted::SaveTotals(reply) => {
+                self.run(fx, |tenants: &mut Tenants, cx| tenants.save_totals_for(reply, cx))
+            }
+            Posted::Used(realm, used) if self.env.is_elsewhere(&realm) => self
+                .run(fx, |tenants: &mut Tenants, cx| {
+                    tenants.send_to_owner(realm, used, cx)
+                }),
+            Posted::Used(realm, used) => self.while_loaded(&realm, Waiter::Used(used), fx),
         }
     }
 }

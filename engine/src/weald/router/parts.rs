@@ -131,8 +131,12 @@ impl Routed for Objects {
     fn pass_on(weald: &mut Weald, notice: task::Notice, fx: &mut dyn Effects) {
         use task::Notice;
         match notice {
-            Notice::Reserved(realm_idx, bytes) => weald.tenants.meter(realm_idx).counted.bytes_in += bytes,
-            Notice::Downloaded(realm_idx, bytes) => weald.tenants.meter(realm_idx).counted.bytes_out += bytes,
+            Notice::Reserved(realm_idx, bytes) => {
+                weald.tenants.meter(realm_idx).counted.url_bytes_in += bytes
+            }
+            Notice::Downloaded(realm_idx, bytes) => {
+                weald.tenants.meter(realm_idx).counted.url_bytes_out += bytes
+            }
             Notice::ReadAhead(conn, job) => weald.begin_read_ahead(conn, job, fx),
             Notice::JobDone(job) => fx.post(weald.env.shard, Posted::Blob(job, Output::Done).into()),
             Notice::Collected(counts) => weald.collector.tally(&counts),

@@ -46,7 +46,7 @@ impl Weald {
     pub(crate) fn load_for(&mut self, id: &RealmId, request: Request, fx: &mut dyn Effects) {
         let stays = match request {
             Request::Report(_) => !self.env.placement.is_shared(),
-            Request::SetQuota(..) => true,
+            Request::SetQuota(..) | Request::ReplaceInvite(..) => true,
             _ => false,
         };
         match stays {

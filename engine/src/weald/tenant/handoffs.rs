@@ -1,6 +1,7 @@
 //! Finds *handoffs* in a shared store, from any node. A handoff is a workspace's bootstrap invite, encrypted to the
 //! operator's key; it is deleted when the invite is redeemed, or by the collector after its expiry.
 
+use crate::weald::realm::bootstrap::FIRST_WORKSPACE;
 use crate::weald::realm::directory::Directory;
 use crate::weald::realm::records;
 use crate::weald::realm::records::Handoff;
@@ -13,8 +14,8 @@ use std::sync::{Mutex, PoisonError, mpsc};
 /// Reads in flight for one search.
 const READS_MAX: usize = 32;
 
-/// Reads handoffs from the store. A workspace gets its handoff when it is created or never, so a search by fingerprint
-/// examines each workspace only once. The handoff itself is always read afresh.
+/// Reads handoffs from the store. A new handoff changes its workspace's directory entry, so a search by fingerprint
+/// examines each entry only once, except that of the first workspace. The handoff itself is always read afresh.
 #[derive(Default)]
 pub struct Handoffs(Mutex<Index>);
 
@@ -53,7 +54,9 @@ impl Handoffs {
         let mut unexamined = Vec::new();
         if !index.by_fingerprint.contains_key(fingerprint) {
             unexamined = wait(|done| store.names(Names::Realms, done))?;
-            unexamined.retain(|entry| index.examined.get(&entry.realm) != Some(&entry.value));
+            unexamined.retain(|entry| {
+                entry.value == FIRST_WORKSPACE || index.examined.get(&entry.realm) != Some(&entry.value)
+            });
         }
         for some in unexamined.chunks(READS_MAX) {
             let realms = Vec::from_iter(some.iter().map(|entry| entry.realm.clone()));

@@ -182,6 +182,7 @@ impl<'a> Workspace<'a> {
     /// The public half of the genesis key, and the token of the bootstrap invite.
     pub fn genesis(&mut self, public_key: [u8; 32], token: Token, redeemed_ms: Option<u64>) {
         let genesis = records::Genesis {
+            created_ms: None,
             public_key,
             token: token.0,
             redeemed_ms,

@@ -6,8 +6,8 @@
 
 use super::Tenants;
 use crate::core::{Answer, Destination, Request};
-use crate::weald::context::Context;
 use crate::weald::context::call::Call;
+use crate::weald::context::{Context, Reply};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::terms::State;
@@ -33,6 +33,11 @@ pub(crate) struct Saves {
     is_wanted: bool,
     waiting: Vec<RealmIdx>,
     in_flight: usize,
+    /// Who waits for the end of the running round, and who has asked since it began.
+    replies: Vec<Reply<bool>>,
+    next_replies: Vec<Reply<bool>>,
+    /// A save of the running round has failed.
+    has_failed: bool,
     /// What stopped realms had not saved, until they have an owner again.
     unsent: Vec<(RealmId, Totals)>,
 }
@@ -69,10 +74,18 @@ impl Tenants {
         if self.saves.in_flight > 0 {
             return;
         }
+        self.saves.replies.append(&mut self.saves.next_replies);
+        self.saves.has_failed = false;
         let meters = self.accounts.iter();
         let in_use = meters.filter(|(_, account)| account.meter.talking > 0 || account.meter.is_unsaved());
         self.saves.waiting = in_use.map(|(realm_idx, _)| realm_idx).collect();
         self.continue_saves(cx);
+    }
+
+    /// As [`Self::save_totals`]. A reply waits for a round that begins after this call.
+    pub(crate) fn save_totals_for(&mut self, reply: Option<Reply<bool>>, cx: &mut Context<'_, Self>) {
+        self.saves.next_replies.extend(reply);
+        self.save_totals(cx);
     }
 
     /// While the shard drains, saves whatever its last commits add.
@@ -95,6 +108,14 @@ impl Tenants {
                 self.read_totals(realm_idx, generation, cx, move |tenants, cx| {
                     tenants.save(realm_idx, generation, cx)
                 });
+            }
+        }
+        if self.saves.in_flight == 0 {
+            for reply in std::mem::take(&mut self.saves.replies) {
+                cx.reply(reply, !self.saves.has_failed);
+            }
+            if !self.saves.next_replies.is_empty() {
+                self.save_totals(cx);
             }
         }
     }
@@ -129,7 +150,14 @@ impl Tenants {
             false if is_draining => (meter.submitted, meter.has_failed) = (meter.counted, false),
             false => meter.has_failed = meter.counted != Totals::default(),
         }
+        self.saves.has_failed |= !is_saved && self.meter(realm_idx).is_unsaved();
         self.continue_saves(cx);
+    }
+
+    /// Sends what was used here to the node that serves the workspace, as soon as there is one.
+    pub(crate) fn send_to_owner(&mut self, id: RealmId, used: Totals, cx: &mut Context<'_, Self>) {
+        self.saves.unsent.push((id, used));
+        self.hand_over_totals(cx);
     }
 
     /// Sets aside what was not saved of a stopped realm.
@@ -152,7 +180,7 @@ impl Tenants {
         }
     }
 
-    /// Adds what the former owner of a loaded realm had not saved.
+    /// Adds what a loaded realm has used elsewhere: under its former owner, or in transfers of objects.
     pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals) {
         if realm.terms.state != State::Deleting {
             let meter = self.meter(realm.index);

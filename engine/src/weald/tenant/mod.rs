@@ -8,9 +8,11 @@
 //! | --- | --- |
 //! | `request`, `public` | what the operator can ask, and the public forms of that |
 //! | `orders`, `operator` | carry out the requests that need the workspace in memory, and those that do not |
+//! | `first_invite` | replaces the invite of a workspace that is unclaimed |
 //! | `meter` | saves the usage that was counted in memory |
 //! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
+mod first_invite;
 pub(crate) mod handoffs;
 pub(crate) mod import;
 pub(crate) mod meter;
@@ -37,6 +39,7 @@ use crate::weald::realm::{Realm, records};
 use drover_media::Calls;
 use drover_storage::blob::ObjectName;
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
+use drover_wire::id::{Hash, Token};
 use meter::{Saves, totals_partition};
 use request::Request;
 
@@ -58,6 +61,12 @@ pub struct Tenant {
     pub totals: Totals,
     /// The generation under which this node serves it.
     pub generation: Generation,
+    /// Differs from that of any other workspace, also of the same name. It moves with the totals.
+    pub id: [u8; 16],
+    /// When it was created, Unix milliseconds. If that was not recorded, when it was founded or its first invite was made.
+    pub created_ms: Option<u64>,
+    /// When its first invite expires, Unix milliseconds. `None` once that has been used or collected.
+    pub invite_expires_ms: Option<u64>,
     terms: Terms,
     media_limit: Option<Option<u64>>,
 }
@@ -66,7 +75,15 @@ impl Tenant {
     /// Its totals are left at zero.
     pub(crate) fn of(realm: &Realm, groups: usize, generation: Generation) -> Self {
         let set = realm.chain.head.as_ref().map(|head| &head.set);
+        let genesis = realm.genesis.as_ref();
+        let invite = genesis.and_then(|genesis| realm.invites.get(&Token(genesis.token)));
+        let id = Hash::of(&[b"drover workspace id", &realm.salt.0]);
         Self {
+            id: std::array::from_fn(|at| id.0[at]),
+            created_ms: first_invite::created_ms(realm),
+            invite_expires_ms: invite
+                .filter(|_| realm.is_unspent())
+                .map(|invite| invite.expires_ms),
             report: RealmReport::of(realm, groups),
             media_bytes: realm.ledger.bytes(),
             devices: set.map_or(0, |set| set.entries.len().saturating_sub(set.recovery.len())),

@@ -1,6 +1,7 @@
 //! Carries out the operator's requests that need the workspace in memory. One that is loaded only for a request is unloaded
 //! again, and what it showed is kept for the next one.
 
+use super::first_invite::Replacing;
 use super::operator::quota_record;
 use super::request::{Answered, Request};
 use super::{Change, Notice, Refused, Tenant, Tenants, removal};
@@ -50,6 +51,8 @@ impl Tenants {
         match request {
             Request::Change(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
             Request::Change(change, reply) => cx.enqueue(realm.index, Changing { change, reply }),
+            Request::ReplaceInvite(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
+            Request::ReplaceInvite(minted, reply) => cx.enqueue(realm.index, Replacing { minted, reply }),
             Request::SetQuota(limit, reply) => cx.enqueue(realm.index, SettingQuota { limit, reply }),
             Request::Delete(reply) if !is_deleting => {
                 let change = Change {

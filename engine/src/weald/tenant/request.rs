@@ -14,6 +14,8 @@ pub type Answered<T> = Reply<Result<T, Refused>>;
 pub enum Request {
     /// Creates the workspace from these records. The answer is `None`, and nothing is written, if it exists.
     Create(Box<Minted>, Answered<Option<Banner>>),
+    /// Replaces its first invite with the one in these records. The answer is `None` if it has been founded.
+    ReplaceInvite(Box<Minted>, Answered<Option<Banner>>),
     /// Reports its counts.
     Report(Answered<RealmReport>),
     /// Reads its transparency log from the store.
@@ -34,7 +36,7 @@ pub enum Request {
 impl Request {
     pub(crate) fn refuse(self, why: Refused) {
         match self {
-            Self::Create(_, reply) => reply(Err(why)),
+            Self::Create(_, reply) | Self::ReplaceInvite(_, reply) => reply(Err(why)),
             Self::Report(reply) => reply(Err(why)),
             Self::Log(reply) => reply(Err(why)),
             Self::SetQuota(_, reply) => reply(Err(why)),

@@ -6,6 +6,8 @@
 //! gets 413. Too many transfers at once, or an upload to a read-only relay, get 503. A URL is refused with 403 while the
 //! state of its workspace does not allow the transfer.
 
+use super::Media;
+use super::moved::Moved;
 use crate::protocols::weald::workspace::now_ms;
 use drover_backends::objects::{BlobStore, Directory};
 use drover_engine::weald::tenant::allows_transfer;
@@ -17,7 +19,7 @@ use rustix::process::{Resource, getrlimit};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
 
 /// Maximum concurrent transfers, or a sixteenth of the open-file limit if that is fewer. This is half of the smallest
@@ -25,6 +27,9 @@ use tokio::sync::Semaphore;
 const TRANSFERS_MAX: u64 = 512;
 /// Bytes of an upload held in memory.
 const BUFFER_BYTES: usize = 256 << 10;
+
+/// A download is counted in pieces of this size, so one that is cut short is not billed in full.
+const PIECE_BYTES: u64 = 256 << 10;
 
 /// The URL is the only credential, so any origin may use it.
 const CORS: &str = "Access-Control-Allow-Origin: *\r\n\
@@ -42,7 +47,7 @@ const TOO_LARGE: &str = "413 Content Too Large";
 struct Response {
     status: &'static str,
     headers: String,
-    body: Option<(File, Range<u64>)>,
+    body: Option<(ObjectName, File, Range<u64>)>,
 }
 
 impl Response {
@@ -89,6 +94,8 @@ impl From<io::Error> for Response {
 
 /// The state of the upload and download endpoints.
 pub(super) struct Endpoints {
+    /// It holds the shards' mailboxes, and the shards hold this.
+    media: Weak<Media>,
     store: Arc<BlobStore>,
     records: Arc<dyn Store>,
     /// One for each accepted key.
@@ -99,6 +106,7 @@ pub(super) struct Endpoints {
 
 impl Endpoints {
     pub(super) fn new(
+        media: Weak<Media>,
         store: Arc<BlobStore>,
         records: Arc<dyn Store>,
         keys: &[[u8; 32]],
@@ -107,6 +115,7 @@ impl Endpoints {
         // A transfer has up to two files open beside its socket.
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         Self {
+            media,
             store,
             records,
             signers: keys.iter().copied().map(UrlSigner::new).collect(),
@@ -122,7 +131,12 @@ impl Endpoints {
             && allows_transfer(&*self.records, &grant.name, is_upload) == Ok(false)
     }
 
-    fn respond(&self, head: &RequestHead, exchange: &mut HttpExchange) -> Result<Response, Response> {
+    fn respond(
+        &self,
+        media: &Media,
+        head: &RequestHead,
+        exchange: &mut HttpExchange,
+    ) -> Result<Response, Response> {
         match head.method.as_str() {
             "GET" | "HEAD" | "PUT" => {}
             "OPTIONS" => return Ok(Response::new("204 No Content", PREFLIGHT)),
@@ -142,7 +156,14 @@ impl Endpoints {
         match grant.access {
             Access::Get => download(directory, &grant.name, head),
             Access::Put(_) if self.read_only => Err(Response::unavailable()),
-            Access::Put(total) => upload(directory, &grant.name, total, head, exchange),
+            Access::Put(total) => upload(
+                directory,
+                &grant.name,
+                total,
+                head,
+                exchange,
+                Moved::new(media, &grant.name),
+            ),
         }
     }
 }
@@ -157,20 +178,26 @@ impl BulkService for Endpoints {
     }
 
     fn serve(&self, head: &RequestHead, exchange: &mut HttpExchange) -> io::Result<()> {
+        let media = self.media.upgrade().ok_or(ErrorKind::NotConnected)?;
         let permit = self.transfers.try_acquire();
         let (Ok(response) | Err(response)) = match permit {
-            Ok(_) => self.respond(head, exchange),
+            Ok(_) => self.respond(&media, head, exchange),
             Err(_) => Err(Response::unavailable()),
         };
         let bytes = response
             .body
             .as_ref()
-            .map_or(0, |(_, range)| range.end - range.start);
+            .map_or(0, |(.., range)| range.end - range.start);
         exchange.respond(response.status, &(response.headers + CORS), bytes)?;
-        match response.body {
-            Some((file, range)) if head.method == "GET" => exchange.send_file(&file, range),
-            _ => Ok(()),
+        if let Some((name, file, range)) = response.body.filter(|_| head.method == "GET") {
+            let mut moved = Moved::new(&media, &name);
+            for start in range.clone().step_by(PIECE_BYTES as usize) {
+                let end = range.end.min(start + PIECE_BYTES);
+                exchange.send_file(&file, start..end)?;
+                moved.add(0, end - start);
+            }
         }
+        Ok(())
     }
 }
 
@@ -221,7 +248,7 @@ fn download(directory: &Directory, name: &ObjectName, head: &RequestHead) -> Res
     Ok(Response {
         status,
         headers,
-        body: Some((file, range)),
+        body: Some((name.clone(), file, range)),
     })
 }
 
@@ -248,6 +275,7 @@ fn upload(
     total: u64,
     head: &RequestHead,
     exchange: &mut HttpExchange,
+    mut moved: Moved<'_>,
 ) -> Result<Response, Response> {
     let declared = exchange.body_bytes();
     if declared.is_some_and(|bytes| bytes > PART_BYTES) {
@@ -282,6 +310,7 @@ fn upload(
     let refusal = loop {
         match exchange
             .read(&mut buffer)
+            .inspect(|read| moved.add(*read as u64, 0))
             .map(|read| (read, upload.write(&buffer[..read], exchange.is_paced())))
         {
             Ok((0, _)) => return Ok(upload.finish().map(|()| stored)?),

@@ -27,8 +27,8 @@ pub(super) fn new_id(cx: &Running<'_>) -> Result<UploadId, Refusal> {
 
 /// Overwrites the last six bytes of an id with two checksums of the first ten: one plain, one that includes the
 /// workspace. A shard can then tell another workspace's id from an unknown one without asking other shards. This only
-/// selects the error code.
-fn tagged(UploadId(mut id): UploadId, realm: &RealmId) -> UploadId {
+/// selects the error code, and shortens the search for an upload's workspace.
+pub(super) fn tagged(UploadId(mut id): UploadId, realm: &RealmId) -> UploadId {
     let (random, tag) = id.split_at_mut(10);
     tag[..3].copy_from_slice(&Hash::of(&[random]).0[..3]);
     tag[3..].copy_from_slice(&Hash::of(&[random, realm.0.as_bytes()]).0[..3]);

@@ -3,6 +3,7 @@
 //! After a restore, the object store may hold objects that the restored records do not know. The *restore marker* is a
 //! stored count of the collector's listing passes that must leave such objects alone; each listing pass uses up one.
 
+use super::multipart::tagged;
 use super::task::Objects;
 use crate::core::{Answer, Request};
 use crate::weald::context::{Context, Part, Reply};
@@ -236,6 +237,24 @@ impl References<'_> {
     /// Those of the store.
     pub fn realm_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError> {
         name.split().map_or(Ok(None), |(prefix, ..)| self.realm(prefix))
+    }
+
+    /// As [`Self::realm_of`], but also for a part of a multipart upload that has a record.
+    #[doc(hidden)]
+    pub fn internal_user_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError> {
+        let Some((id, _)) = name.as_part() else {
+            return self.realm_of(name);
+        };
+        for DirectoryEntry { realm, .. } in self.workspaces()? {
+            if tagged(id, &realm) == id
+                && self
+                    .get(Partition::main(realm.clone()), Upload::record_key(id))?
+                    .is_some()
+            {
+                return Ok(Some(realm));
+            }
+        }
+        Ok(None)
     }
 
     fn workspaces(&self) -> Result<Vec<DirectoryEntry>, StoreError> {

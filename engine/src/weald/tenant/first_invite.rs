@@ -1,0 +1,112 @@
+//! Replaces the bootstrap invite of a workspace that nobody has founded. One commit stores a new genesis key and its invite,
+//! and removes the old invite with all that was reserved on it. The workspace keeps its salt, terms and totals.
+
+use super::request::Answered;
+use super::{Notice, Tenants};
+use crate::weald::context::operation::{Commit, Requester};
+use crate::weald::context::{Context, Operation};
+use crate::weald::realm::bootstrap::{Banner, Minted};
+use crate::weald::realm::names::token_key;
+use crate::weald::realm::records::Genesis;
+use crate::weald::realm::{Realm, records};
+use drover_storage::control::{ControlBatch, DirectoryKind};
+use drover_wire::id::Token;
+
+/// When the workspace was created, or the nearest time that its records have.
+pub(super) fn created_ms(realm: &Realm) -> Option<u64> {
+    let genesis = realm.genesis.as_ref()?;
+    let invited_ms = || Some(realm.invites.get(&Token(genesis.token))?.stored_ms);
+    genesis.created_ms.or(genesis.redeemed_ms).or_else(invited_ms)
+}
+
+/// A new invite in the realm's queue, so that it comes either before the founding or after it.
+pub(super) struct Replacing {
+    pub(super) minted: Box<Minted>,
+    pub(super) reply: Answered<Option<Banner>>,
+}
+
+impl Operation for Replacing {
+    type Part = Tenants;
+
+    fn requester(&self) -> Requester {
+        Requester::Background
+    }
+
+    fn decide(self: Box<Self>, _: &mut Tenants, realm: &mut Realm, cx: &mut Context<'_, Tenants>) {
+        let Self { minted, reply } = *self;
+        let is_unclaimed = realm.chain.head.is_none() && realm.is_unspent();
+        let Some(old) = realm.genesis.as_ref().filter(|_| is_unclaimed) else {
+            return cx.reply(reply, Ok(None));
+        };
+        let Minted {
+            batch,
+            handoff,
+            banner,
+            ..
+        } = *minted;
+        let is_first = cx.directory.first().as_ref() == Some(&realm.id);
+        let batch = replacement(batch, realm, Token(old.token), is_first);
+        cx.commit(
+            realm.index,
+            Commit::new(Requester::Background, batch),
+            move |_, realm, cx| {
+                cx.directory.claimed_token(banner.token, &realm.id);
+                cx.directory.set_founders(&realm.id, None);
+                cx.directory.set_handoff(&realm.id, handoff);
+                // This also closes the connections of those who had the old invite.
+                cx.tell(Notice::Drop(realm.index));
+                cx.tell(Notice::Load(realm.id.clone()));
+                cx.reply(reply, Ok(Some(banner)));
+            },
+        );
+    }
+}
+
+/// Turns the commit that would create the workspace into one that replaces the invite `old`.
+fn replacement(mut batch: ControlBatch, realm: &Realm, old: Token, is_first: bool) -> ControlBatch {
+    batch.checks.clear();
+    batch.writes.retain(|write| write.key != records::SALT);
+    for write in batch
+        .writes
+        .iter_mut()
+        .filter(|write| write.key == records::GENESIS)
+    {
+        if let Some(Ok(mut genesis)) = write.value.as_deref().map(records::get::<Genesis>) {
+            genesis.created_ms = created_ms(realm).or(genesis.created_ms);
+            *write = records::put(records::GENESIS.to_vec(), &genesis);
+        }
+    }
+    let mut gone = vec![records::invite_key(&old)];
+    gone.extend(realm.grants.keys().map(records::grant_key));
+    gone.extend(
+        realm
+            .seats
+            .keys()
+            .map(|(token, nonce)| records::seat_key(token, nonce)),
+    );
+    gone.extend(
+        realm
+            .commits
+            .iter()
+            .map(|(token, nonce, group)| records::commit_key(token, nonce, group)),
+    );
+    gone.extend(
+        realm
+            .attempts
+            .keys()
+            .map(|(token, source)| records::attempt_key(token, source)),
+    );
+    if batch.writes.iter().all(|write| write.key != records::HANDOFF) {
+        gone.push(records::HANDOFF.to_vec());
+    }
+    gone.sort_unstable();
+    batch.writes.extend(gone.into_iter().map(records::remove));
+    // The first workspace's entry is what marks it as such.
+    batch
+        .directory
+        .retain(|(key, _)| key.kind != DirectoryKind::Realm || !is_first);
+    if realm.invites.contains_key(&old) {
+        batch.directory.push((token_key(&old), None));
+    }
+    batch
+}

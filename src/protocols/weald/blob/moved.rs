@@ -1,0 +1,68 @@
+//! Counts the bytes of the objects that this node serves, for the node's figures and for each workspace's totals.
+
+use super::Media;
+use drover_engine::core::Mail;
+use drover_engine::weald::blob::References;
+use drover_engine::weald::tenant::Totals;
+use drover_storage::RealmId;
+use drover_storage::blob::ObjectName;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// How often a long transfer reports to its workspace's shard. A crash loses what it has not reported.
+const REPORT: Duration = Duration::from_secs(5);
+
+/// The count of one transfer. It reports the rest when it is dropped, and may block.
+pub(super) struct Moved<'a> {
+    media: &'a Media,
+    name: &'a ObjectName,
+    realm: Option<RealmId>,
+    unreported: Totals,
+    reported: Instant,
+}
+
+impl<'a> Moved<'a> {
+    pub(super) fn new(media: &'a Media, name: &'a ObjectName) -> Self {
+        Self {
+            media,
+            name,
+            realm: None,
+            unreported: Totals::default(),
+            reported: Instant::now(),
+        }
+    }
+
+    pub(super) fn add(&mut self, bytes_in: u64, bytes_out: u64) {
+        self.media.bytes_in.fetch_add(bytes_in, Relaxed);
+        self.media.bytes_out.fetch_add(bytes_out, Relaxed);
+        self.unreported.bytes_in += bytes_in;
+        self.unreported.bytes_out += bytes_out;
+        if self.reported.elapsed() >= REPORT {
+            self.report();
+        }
+    }
+
+    fn report(&mut self) {
+        if self.unreported == Totals::default() {
+            return;
+        }
+        if self.realm.is_none() {
+            self.realm = References(&*self.media.records)
+                .internal_user_of(self.name)
+                .ok()
+                .flatten();
+        }
+        if let Some(realm) = self.realm.clone() {
+            let used = std::mem::take(&mut self.unreported);
+            self.media
+                .post(Mail::internal_used(realm, used, self.media.shards));
+        }
+        self.reported = Instant::now();
+    }
+}
+
+impl Drop for Moved<'_> {
+    fn drop(&mut self) {
+        self.report();
+    }
+}

@@ -1,0 +1,90 @@
+//! Keeps the last document of a deleted workspace, so that a repeated DELETE still gets its final totals (docs/hosting.md).
+//!
+//! The documents are records of the placeholder that takes over the workspace's groups. That is in the same slot, so they
+//! change owner together. A record is named by a hash and lacks the workspace's name. Expired ones are removed when the
+//! next one of their slot is written. Everything here blocks.
+
+use crate::protocols::weald::inspect;
+use crate::protocols::weald::workspace::now_ms;
+use drover_engine::internal::placeholder;
+use drover_engine::weald::bootstrap::realm_key;
+use drover_engine::weald::tenant::Tenant;
+use drover_storage::control::{Check, ControlBatch, Outcome, Write};
+use drover_storage::{Partition, RealmId, Store, StoreError, wait};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// How long a document is kept: 35 days, so that a monthly job finds it.
+const KEPT_MS: u64 = 35 * 86_400_000;
+/// Bytes of records in which one write looks for expired ones.
+const PRUNED_BYTES: usize = 64 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct Bill {
+    expires_ms: u64,
+    document: Value,
+}
+
+fn partition(realm: &RealmId) -> Partition {
+    Partition::new(placeholder(realm), "bills")
+}
+
+fn unexpired(record: &[u8], now_ms: u64) -> Option<Value> {
+    let bill: Bill = serde_json::from_slice(record).ok()?;
+    (now_ms < bill.expires_ms).then_some(bill.document)
+}
+
+/// The last document of the workspace that was most recently deleted under this name.
+pub(super) fn find(store: &dyn Store, realm: &RealmId) -> Result<Option<Value>, StoreError> {
+    let record = wait(|done| store.get(partition(realm), realm_key(realm).name, done))?;
+    let mut document = record.and_then(|record| unexpired(&record, now_ms()));
+    if let Some(Value::Object(fields)) = &mut document {
+        fields.insert("name".into(), inspect::name(realm).into());
+    }
+    Ok(document)
+}
+
+/// Stores the document of a workspace that is being deleted, and returns it. The first one is final, since the removal
+/// clears what a later one would be made of.
+pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreError> {
+    let (realm, document, now_ms) = (&tenant.report.realm, inspect::document(tenant), now_ms());
+    if let Some(kept) = find(store, realm)?.filter(|kept| kept["id"] == document["id"]) {
+        return Ok(kept);
+    }
+    let mut bill = Bill {
+        expires_ms: now_ms + KEPT_MS,
+        document: document.clone(),
+    };
+    bill.document["name"] = Value::Null;
+    let (key, mut batch) = (realm_key(realm).name, ControlBatch::default());
+    for (other, record) in wait(|done| store.scan(partition(realm), Vec::new(), PRUNED_BYTES, done))? {
+        if other != key && unexpired(&record, now_ms).is_none() {
+            batch.checks.push(Check::Equals(other.clone(), record));
+            batch.writes.push(Write {
+                key: other,
+                value: None,
+            });
+        }
+    }
+    let value = Some(
+        serde_json::to_vec(&bill)
+            .or(Err(StoreError::NotCommitted))?
+            .into(),
+    );
+    batch.writes.push(Write { key, value });
+    match wait(|done| store.commit(partition(realm), tenant.generation, batch, done))? {
+        Outcome::Applied => Ok(document),
+        Outcome::Refused => Err(StoreError::NotCommitted),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bill_is_kept_until_it_expires() {
+        let record = br#"{"expires_ms":10,"document":{}}"#;
+        assert!(unexpired(record, 9).is_some() && unexpired(record, 10).is_none());
+    }
+}
