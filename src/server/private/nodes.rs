@@ -111,6 +111,7 @@ fn figures(surface: &Surface) -> Option<Value> {
     let shards = running.with_relay(Relay::busy_seconds)?.into_iter().zip(engines);
     let shards =
         shards.map(|(busy, engine)| json!({ "busy_seconds": busy, "connections": engine.ready.get() }));
+    let (uploaded, downloaded) = running.media.get().map_or((0, 0), |media| media.moved());
     // An infinite bound becomes null.
     let commits = running.with_relay(Relay::commit_durations)?.buckets.into_iter();
     let commits = commits.map(|(bound, count)| json!({ "up_to_seconds": bound, "count": count }));
@@ -124,8 +125,8 @@ fn figures(surface: &Surface) -> Option<Value> {
         "calls": running.calls_open(),
         "envelopes": sum(engines, |engine| &engine.envelopes_accepted),
         "fanout_frames": sum(engines, |engine| &engine.fanout_frames),
-        "bytes_in": transport.bytes_in,
-        "bytes_out": transport.bytes_out,
+        "bytes_in": transport.bytes_in + uploaded,
+        "bytes_out": transport.bytes_out + downloaded,
         "log_bytes": sum(engines, |engine| &engine.log_bytes),
         "store_bytes": store_bytes,
         "store_free_bytes": store_bytes.and_then(|_| process::free_bytes(&running.store_dir())),
