@@ -277,6 +277,8 @@ async fn the_server_answers_as_described() {
         checker.expect(&format!("DELETE /connections/{id}"), "", 200);
     }
 
+    eventually(async || relay.has_said("a workspace was removed").then_some(())).await;
+    checker.expect("DELETE /workspaces/a", "", 200);
     checker.export("{}", 201);
 
     // Its authority is not running.

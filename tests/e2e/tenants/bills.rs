@@ -175,7 +175,7 @@ async fn a_part_of_an_unfinished_upload_is_billed() {
         panic!("no URL")
     };
     let billed = || show(&relay)["usage"]["bytes_in"].as_u64().unwrap();
-    let (before, target) = (billed(), &url[url.find("/blob-part/").unwrap()..]);
+    let (before, target) = (billed(), &url[url.find("/blob/").unwrap()..]);
     assert_eq!(
         http(&relay.address(), "PUT", target, &"x".repeat(OBJECT_BYTES)).0,
         200
