@@ -13,7 +13,8 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use drover_engine::weald::tenant::{self, Change, LIMIT_MAX, Limit, Order, Refused};
+use drover_engine::internal::Request;
+use drover_engine::weald::tenant::{self, Change, LIMIT_MAX, Limit, Refused, Tenant};
 use drover_storage::RealmId;
 use serde_json::{Map, Value, json};
 use std::fmt::Display;
@@ -41,6 +42,10 @@ pub(super) fn routes() -> Router<Arc<Surface>> {
             at_owner(in_path, get(show).patch(change).delete(delete)),
         )
         .route("/workspaces/{name}/log", at_owner(in_path, get(log)))
+        .route(
+            "/workspaces/{name}/invite",
+            at_owner(in_path, post(replace_invite)),
+        )
 }
 
 /// The workspace that a request is to create.
@@ -74,11 +79,10 @@ async fn existing(running: &Running, name: &str) -> Result<RealmId, Refusal> {
     }
 }
 
-/// Carries out an order, and answers with the workspace's document.
-async fn order(running: &Running, name: &str, order: Order) -> Answer {
-    let realm = existing(running, name).await?;
-    let tenant = running.tenant(&realm, order).await.map_err(refusal)?;
-    Ok(sorted(listing::document(running, &realm, &tenant)))
+/// The answer with a workspace's document.
+fn document(running: &Running, tenant: Result<Tenant, Refused>) -> Answer {
+    let tenant = tenant.map_err(refusal)?;
+    Ok(sorted(listing::document(running, &tenant.report.realm, &tenant)))
 }
 
 /// Without parameters, the summaries of all workspaces. With any, one page of documents.
@@ -99,13 +103,15 @@ async fn list(State(surface): State<Arc<Surface>>, RawQuery(query): RawQuery) ->
 }
 
 async fn show(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {
-    order(&surface.running, &name, Order::Show).await
+    let running = &surface.running;
+    let realm = existing(running, &name).await?;
+    document(running, running.ask(&realm, Request::Show).await)
 }
 
 async fn log(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {
     let realm = existing(&surface.running, &name).await?;
-    let log = surface.running.log(&realm).await.map_err(unavailable)?;
-    Ok(sorted(inspect::log(&log)))
+    let log = surface.running.ask(&realm, Request::Log).await;
+    Ok(sorted(inspect::log(&log.map_err(refusal)?)))
 }
 
 /// `{"name": …, "limits": {…}}`: creates a workspace and returns its bootstrap invite. One that exists is not changed.
@@ -126,7 +132,7 @@ async fn create(
         Mint::Minted(banner) => Ok((StatusCode::CREATED, body.reply(banner.to_json()))),
         Mint::Existed => {
             body.ignore("limits");
-            let shown = surface.running.tenant(&realm, Order::Show).await;
+            let shown = surface.running.ask(&realm, Request::Show).await;
             match shown.map(|tenant| tenant.state()) {
                 Ok(tenant::State::Deleting) | Err(Refused::Gone) => Err(refusal(Refused::Deleting)),
                 _ => Ok((StatusCode::OK, body.reply(json!({ "existed": true })))),
@@ -143,8 +149,12 @@ async fn change(
     body: Bytes,
 ) -> Answer {
     Query::parse(query.as_deref(), &[])?;
-    let change = parse_change(&body)?;
-    order(&surface.running, &name, Order::Change(change)).await
+    let (running, change) = (&surface.running, parse_change(&body)?);
+    let realm = existing(running, &name).await?;
+    document(
+        running,
+        running.ask(&realm, |reply| Request::Change(change, reply)).await,
+    )
 }
 
 fn parse_change(body: &[u8]) -> Result<Change, Refusal> {
@@ -179,7 +189,7 @@ fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
     Ok(named)
 }
 
-/// Begins the deletion, and answers with the last totals.
+/// Begins the deletion, and answers with the last totals. A repeated request gets the same ones.
 async fn delete(
     State(surface): State<Arc<Surface>>,
     Path(name): Path<String>,
@@ -194,10 +204,43 @@ async fn delete(
     if let Ok(realm) = workspace::realm(&name) {
         super::transfer::abandon(&surface, &realm).await?;
     }
-    Ok((
-        StatusCode::ACCEPTED,
-        order(&surface.running, &name, Order::Delete).await?,
-    ))
+    let (running, realm) = (
+        &surface.running,
+        workspace::realm(&name).or(Err(refusal(Refused::Gone)))?,
+    );
+    let deleted = match running.exists(&realm).await.map_err(unavailable)? {
+        true => running.delete(&realm).await,
+        false => Err(Refused::Gone),
+    };
+    if deleted != Err(Refused::Gone) {
+        return Ok((StatusCode::ACCEPTED, sorted(deleted.map_err(refusal)?)));
+    }
+    let last = running.last_bill(&realm).await.map_err(unavailable)?;
+    let mut last = last.ok_or_else(|| refusal(Refused::Gone))?;
+    last["state"] = "deleted".into();
+    Ok((StatusCode::OK, sorted(last)))
+}
+
+/// Replaces the first invite of a workspace that is unclaimed, and answers with the new one.
+async fn replace_invite(
+    State(surface): State<Arc<Surface>>,
+    Path(name): Path<String>,
+    RawQuery(query): RawQuery,
+    body: Bytes,
+) -> Result<(StatusCode, Json<Value>), Refusal> {
+    Query::parse(query.as_deref(), &[])?;
+    Body::strict(&body, &[])?;
+    let running = &surface.running;
+    let realm = existing(running, &name).await?;
+    let (minted, banner) = running.new_invite(&realm, false).await.map_err(unavailable)?;
+    let replaced = running.ask(&realm, |reply| Request::ReplaceInvite(Box::new(minted), reply));
+    match replaced.await.map_err(refusal)? {
+        Some(_) => Ok((StatusCode::CREATED, sorted(banner.to_json()))),
+        None => Err((
+            StatusCode::CONFLICT,
+            "the workspace has been claimed, so only its administrators can invite\n".into(),
+        )),
+    }
 }
 
 #[cfg(test)]
