@@ -7,7 +7,8 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use drover_wire::ws;
 
-/// The limits that share their error code with others, and are therefore counted apart.
+/// The limits whose refusals are counted, for the relay and for each workspace. Stored totals have the counts in this order,
+/// so a new limit goes at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[allow(missing_docs)]
@@ -20,6 +21,8 @@ pub enum Limit {
     Calls,
     WorkspaceCalls,
     WorkspaceConnections,
+    LogBytes,
+    MediaBytes,
 }
 
 impl Limit {
@@ -33,6 +36,8 @@ impl Limit {
         (Self::Calls, "calls"),
         (Self::WorkspaceCalls, "workspace_calls"),
         (Self::WorkspaceConnections, "workspace_connections"),
+        (Self::LogBytes, "log_bytes"),
+        (Self::MediaBytes, "media_bytes"),
     ];
 
     /// What the operator changes to raise it.
@@ -47,6 +52,8 @@ impl Limit {
             Self::GroupBacklog => "WEALD_RELAY_GROUP_BACKLOG_BYTES",
             Self::Calls => "WEALD_RELAY_MAX_CONCURRENT_CALLS",
             Self::WorkspaceCalls | Self::WorkspaceConnections => "the workspace's own limit",
+            Self::LogBytes => "WEALD_RELAY_MAX_LOG_GB or the workspace's own limit",
+            Self::MediaBytes => "WEALD_RELAY_MAX_STORAGE_GB or the workspace's own limit",
         }
     }
 }

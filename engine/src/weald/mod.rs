@@ -75,6 +75,7 @@ use router::operations::Queued;
 use session::answers::Jitter;
 use session::founders::Founders;
 use session::lookup::Lookups;
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tenant::Tenants;
@@ -250,6 +251,7 @@ impl Weald {
                 metrics,
                 limit_metrics: Arc::default(),
                 refusals: RefusalLog::default(),
+                refused: RefCell::default(),
             },
             unsettled: HashSet::new(),
 
@@ -293,7 +295,14 @@ impl Weald {
         for conn in conns {
             self.fail_over(conn, fx);
         }
+        self.count_refusals();
         self.run(fx, Tenants::save_totals_if_draining);
+    }
+
+    fn count_refusals(&mut self) {
+        for (realm_idx, limit) in self.env.refused.get_mut().drain(..) {
+            self.tenants.meter(realm_idx).counted.refusals.count(limit);
+        }
     }
 }
 

@@ -185,6 +185,7 @@ impl Rules for Weald {
         for realm in std::mem::take(&mut self.loads.preload) {
             self.load_realm(&realm, fx);
         }
+        self.count_refusals();
         self.submit_batch(fx);
         self.realtime.hand_over_wakes(fx);
     }

@@ -121,6 +121,7 @@ pub(crate) fn document(tenant: &Tenant) -> Value {
         .map(|limit| (limit.as_str(), tenant.limit(*limit)));
     document["state"] = tenant.state().as_str().into();
     document["limits"] = limits.collect();
+    document["refusals"] = totals.internal_refusals().collect();
     document["usage"] = json!({
         "log_bytes": tenant.report.log_bytes,
         "media_bytes": tenant.media_bytes,

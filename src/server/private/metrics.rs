@@ -161,14 +161,11 @@ fn shards(page: &mut Page, relay: &Relay) {
 }
 
 fn refusals(page: &mut Page, counters: &Counters) {
-    let (t, engines) = (&counters.transport, &counters.engines);
-    let errors = |code: Code| sum(engines, |e| &e.errors_sent[code as usize]);
+    let t = &counters.transport;
     let counted_apart = Limit::ALL
         .iter()
         .map(|(limit, label)| (*label, sum(&counters.limits, |e| e.refusals(*limit))));
     let others = [
-        ("log_bytes", errors(Code::LogBudgetExhausted)),
-        ("media_bytes", errors(Code::StorageExhausted)),
         ("connections", t.refused_ceiling),
         ("source_share", t.refused_share),
         ("half_open", t.accept_half_open),

@@ -6,11 +6,13 @@ use crate::core::event::ConnId;
 use crate::core::refusal_log::{FIXED, RefusalLog};
 use crate::core::{Held, Now, Placement, shard_of};
 use crate::weald::config::Config;
+use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::{Limit, LimitMetrics, Metrics};
 use crate::weald::realm::directory::Directory;
 use drover_storage::cluster::Owner;
 use drover_storage::{Generation, RealmId};
 use drover_wire::weald::error::{Code, Refusal};
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -86,6 +88,8 @@ pub(crate) struct Env {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) limit_metrics: Arc<LimitMetrics>,
     pub(crate) refusals: RefusalLog,
+    /// This turn's refusals at a limit. The end of the turn adds them to the workspaces' totals.
+    pub(crate) refused: RefCell<Vec<(RealmIdx, Limit)>>,
 }
 
 impl Env {
@@ -108,8 +112,11 @@ impl Env {
         (shard_of(&realm, self.config.shards) == self.shard && !self.is_elsewhere(&realm)).then_some(realm)
     }
 
-    /// Counts and logs a refusal at this limit.
-    pub(crate) fn reached(&self, limit: Limit) {
+    /// Counts a refusal at this limit, in the metrics and in the workspace's totals, and logs it.
+    #[cold]
+    pub(crate) fn reached(&self, realm: impl Into<Option<RealmIdx>>, limit: Limit) {
+        let refused = realm.into().map(|realm| (realm, limit));
+        self.refused.borrow_mut().extend(refused);
         self.limit_metrics.refusals(limit).add(1);
         self.log_limit(Limit::ALL[limit as usize].1, limit.setting());
     }
@@ -118,21 +125,16 @@ impl Env {
         self.refusals.refused(self.now.mono_ms, limit, setting);
     }
 
-    /// Counts an error, and logs the limits that the error alone identifies.
+    /// Counts an error, and logs the fixed limits that the error alone identifies.
     pub(crate) fn note_error(&self, refusal: &Refusal) {
         self.metrics.count_error(refusal.code);
-        let (limit, setting) = match refusal.code {
-            Code::LogBudgetExhausted => ("log_bytes", "WEALD_RELAY_MAX_LOG_GB or the workspace's own limit"),
-            Code::StorageExhausted => (
-                "media_bytes",
-                "WEALD_RELAY_MAX_STORAGE_GB or the workspace's own limit",
-            ),
-            Code::PushRegistrationRate => ("wake_registrations", FIXED),
+        let limit = match refusal.code {
+            Code::PushRegistrationRate => "wake_registrations",
             // Only a device's budgets for objects and retention records answer without stating their limit.
-            _ if *refusal == Refusal::plain(Code::RateLimited).after(60) => ("blob_requests", FIXED),
+            _ if *refusal == Refusal::plain(Code::RateLimited).after(60) => "blob_requests",
             _ => return,
         };
-        self.log_limit(limit, setting);
+        self.log_limit(limit, FIXED);
     }
 
     pub(crate) fn now_s(&self) -> u64 {

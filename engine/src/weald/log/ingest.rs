@@ -297,6 +297,7 @@ impl Log {
         if let Some(limit) = state.terms.log_bytes.or(limit)
             && state.log_bytes.saturating_add(ct_bytes) > limit
         {
+            env.reached(state.index, Limit::LogBytes);
             return Err(Refusal::number(Code::LogBudgetExhausted, limit));
         }
         state.log_bytes += ct_bytes;
@@ -360,7 +361,7 @@ impl Log {
                 .or_default()
                 .fits(wall_ms, ct_bytes, limit)
         {
-            env.reached(Limit::GroupIngress);
+            env.reached(realm.index, Limit::GroupIngress);
             return Err(over(limit, 60));
         }
         let backlog_reached =
@@ -368,11 +369,11 @@ impl Log {
         if let Some(limit) = realm_limit
             && !realm.ingress.fits(wall_ms, ct_bytes, limit)
         {
-            env.reached(Limit::WorkspaceIngress);
+            env.reached(realm.index, Limit::WorkspaceIngress);
             return Err(over(limit, 60));
         }
         if let Some(limit) = backlog_reached {
-            env.reached(Limit::GroupBacklog);
+            env.reached(realm.index, Limit::GroupBacklog);
             return Err(over(limit, 5));
         }
         if realm_limit.is_some() {
@@ -471,6 +472,7 @@ impl Log {
         if let Some(limit) = realm.terms.log_bytes.or(limit)
             && after > limit
         {
+            env.reached(realm.index, Limit::LogBytes);
             return Err(Refusal::number(Code::LogBudgetExhausted, limit));
         }
         realm.log_bytes = after;

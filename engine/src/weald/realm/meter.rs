@@ -1,6 +1,7 @@
 //! What a workspace has used, as counted in memory.
 
 use super::records;
+use super::refusals::Refusals;
 use crate::core::ConnId;
 use bytes::Bytes;
 use drover_media::Calls;
@@ -28,9 +29,17 @@ pub struct Totals {
     /// Its last AUTH or frame, Unix milliseconds. 0 if there was none.
     #[n(4)]
     pub last_active_ms: u64,
+    #[cbor(n(5), default)]
+    pub(crate) refusals: Refusals,
 }
 
 impl Totals {
+    /// The label of each limit, and how often it has refused the workspace's clients.
+    #[doc(hidden)]
+    pub fn internal_refusals(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        self.refusals.by_label()
+    }
+
     pub(crate) fn stored(record: Option<Bytes>) -> Result<Self, StoreError> {
         record.map_or(Ok(Self::default()), |bytes| records::get(&bytes))
     }
@@ -42,6 +51,7 @@ impl Totals {
             bytes_out: each(self.bytes_out, other.bytes_out),
             call_ms: each(self.call_ms, other.call_ms),
             last_active_ms: self.last_active_ms.max(other.last_active_ms),
+            refusals: self.refusals.combine(other.refusals, each),
         }
     }
 }

@@ -19,6 +19,7 @@ pub(crate) mod meter;
 pub(crate) mod names;
 pub(crate) mod object_store;
 pub(crate) mod records;
+pub(crate) mod refusals;
 pub(crate) mod retention;
 pub(crate) mod sweep;
 pub(crate) mod tables;

@@ -85,7 +85,7 @@ impl Realtime {
                 let is_share = refused == drover_media::JoinRefused::ShareTaken;
                 env.metrics.calls_share_refused.add(u64::from(is_share));
                 if is_share || refused == drover_media::JoinRefused::TableFull {
-                    env.reached(Limit::Calls);
+                    env.reached(member.realm.index, Limit::Calls);
                 }
                 refused.refusal(calls_max)
             })?;
@@ -105,7 +105,7 @@ impl Realtime {
                         .active_calls(&self.calls, env.now.mono_ms)
                         .any(|open| open == call_id) =>
             {
-                env.reached(Limit::WorkspaceCalls);
+                env.reached(member.realm.index, Limit::WorkspaceCalls);
                 Err(Refusal::number(Code::RateLimited, limit).after(JOIN_RETRY_S))
             }
             _ => Ok(()),

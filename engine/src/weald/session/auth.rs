@@ -419,7 +419,7 @@ impl Weald {
             .connections
             .filter(is_reached)
             .map(too_many_connections);
-        let counted = || full.inspect(|_| self.env.reached(metrics::Limit::WorkspaceConnections));
+        let counted = || full.inspect(|_| self.env.reached(realm_idx, metrics::Limit::WorkspaceConnections));
         realm.terms.state.refusal(false).or_else(counted)
     }
 }

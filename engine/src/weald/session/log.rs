@@ -47,7 +47,7 @@ impl Weald {
         if !seen_before {
             self.realms
                 .charge_device_frame(bound, device, &self.env.config, self.env.now.wall_ms)
-                .inspect_err(|_| self.env.reached(Limit::SendFrames))?;
+                .inspect_err(|_| self.env.reached(bound, Limit::SendFrames))?;
         }
         Ok(seen_before)
     }
@@ -72,7 +72,7 @@ impl Weald {
                     &self.env.config,
                     self.env.now.wall_ms,
                 )
-                .inspect_err(|_| self.env.reached(Limit::SendBytes))?;
+                .inspect_err(|_| self.env.reached(bound, Limit::SendBytes))?;
         }
         let Some(group) = self.authorize_or_wait(conn, &envelope.group, message, fx)? else {
             return Ok(());

@@ -10,6 +10,7 @@ use crate::weald::context::env::Env;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::{Context, Operation, Part};
 use crate::weald::ids::{PROTOCOL, RealmIdx};
+use crate::weald::metrics::Limit;
 use crate::weald::realm::Realm;
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::ledger::{Key, Ledger};
@@ -375,6 +376,7 @@ pub(crate) fn require_room(cx: &Running<'_>, key: Key, bytes: u64) -> StepResult
     let ledger = cx.ledger();
     match ledger.limit(cx.task.blobs.limit()) {
         Some(limit) if !ledger.has_room(key, bytes, limit, cx.wall_ms) => {
+            cx.env().reached(cx.realm.index, Limit::MediaBytes);
             Err(Refusal::plain(Code::StorageExhausted)
                 .after(60)
                 .with(Detail::Number(limit)))
