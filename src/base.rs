@@ -3,6 +3,7 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`config`] | settings |
+//! | [`size`] | sizes with units |
 //! | [`failure`] | errors and exit codes |
 //! | [`output`] | command output: escaping and write errors |
 //! | [`logging`] | log output and the redaction of secrets |
@@ -36,6 +37,7 @@ pub(crate) mod private_client;
 pub(crate) mod push_client;
 pub(crate) mod runtime;
 pub(crate) mod signals;
+pub(crate) mod size;
 pub(crate) mod syscall_filter;
 
 /// Bytes from the operating system's random source.

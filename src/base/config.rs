@@ -490,7 +490,16 @@ impl Config {
     pub(crate) fn limit(&self, key: Key) -> Option<u64> {
         match self.value(key) {
             Value::Number(number) => Some(*number),
+            Value::Bytes(bytes) => Some(bytes.div_ceil(table::GIGABYTE)),
             _ => None,
+        }
+    }
+
+    /// A limit that is a size, in bytes whatever its name counts; `None`: off.
+    pub(crate) fn bytes(&self, key: Key) -> Option<u64> {
+        match self.value(key) {
+            Value::Bytes(bytes) => Some(*bytes),
+            _ => Some(self.limit(key)?.saturating_mul(key.unit_bytes()?)),
         }
     }
 

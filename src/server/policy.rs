@@ -88,6 +88,7 @@ pub(super) fn of(config: &Config, alone: Option<Key>) -> Policy {
 fn text(value: &Value) -> String {
     match value {
         Value::Number(number) => number.to_string(),
+        Value::Bytes(bytes) => format!("{bytes} B"),
         Value::Duration(duration, _) => duration.as_millis().to_string(),
         Value::Word(word) => (*word).to_owned(),
         Value::Text(text) => text.clone(),

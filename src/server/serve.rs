@@ -51,8 +51,6 @@ const LAST_RESORT: Duration = Duration::from_secs(9);
 const WATCH: Duration = Duration::from_millis(500);
 /// Longer than any process runs, and short enough to be added to an `Instant`.
 const FOREVER_MS: u64 = 1 << 48;
-/// The unit of `WEALD_RELAY_MAX_LOG_GB`.
-const GIGABYTE: u64 = 1_000_000_000;
 
 /// Serves until a signal or a failure.
 ///
@@ -439,7 +437,7 @@ fn engine_config(config: &Config, digest: &str, first_seq: u64) -> drover_engine
         group_ingress_bytes_per_minute: config.limit(Key::GroupIngressBytesPerMinute),
         workspace_ingress_bytes_per_minute: config.limit(Key::WorkspaceIngressBytesPerMinute),
         group_backlog_bytes: config.limit(Key::GroupBacklogBytes),
-        max_log_bytes: config.limit(Key::MaxLogGb).map(|gigabytes| gigabytes * GIGABYTE),
+        max_log_bytes: config.bytes(Key::MaxLogGb),
         map_dialect: config.on(Key::MapDialect),
         allow_empty_ct: config.on(Key::AllowEmptyCt),
         handshake_timeout_ms: config.number(Key::HandshakeTimeoutMs).min(FOREVER_MS),

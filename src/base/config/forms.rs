@@ -26,6 +26,45 @@ fn every_duration_and_count_of_seconds_takes_days() {
 }
 
 #[test]
+fn every_size_takes_a_unit() {
+    let parse = |key, text: &str| typed::parse(key, text, Source::Environment, &mut Vec::new());
+    for key in keys() {
+        let is_size = key.doc.starts_with("Bytes ") || key.doc.contains(", in bytes");
+        assert!(!is_size || key.unit_bytes().is_some(), "{}", key.name);
+        if let (Some(unit), Some(Ok(default))) = (key.unit_bytes(), key.default.map(str::parse::<u64>)) {
+            let written = format!("{}B", default * unit);
+            assert_eq!(
+                parse(key, &written),
+                parse(key, &default.to_string()),
+                "{}",
+                key.name
+            );
+        }
+    }
+    for (written, bytes) in [
+        ("10", 10_000_000_000),
+        ("10GB", 10_000_000_000),
+        ("10GiB", 10 << 30),
+        ("1 kb", 1000),
+    ] {
+        let config = from_toml(&format!("WEALD_RELAY_MAX_LOG_GB = '{written}'")).unwrap();
+        assert_eq!(config.bytes(Key::MaxLogGb), Some(bytes));
+    }
+    assert_eq!(parse(Key::OutboundMib, "1GB"), Ok(Value::Number(954)));
+    for (key, wrong) in [
+        (Key::MaxLogGb, "0GB"),
+        (Key::IndexBytes, "2TiB"),
+        (Key::IndexBytes, "1G"),
+    ] {
+        assert!(
+            parse(key, wrong).unwrap_err().ends_with("such as MB or GiB"),
+            "{wrong}"
+        );
+    }
+    assert!(parse(Key::MaxConnections, "1kB").is_err());
+}
+
+#[test]
 fn every_list_may_be_an_array() {
     let networks = ["10.0.0.0/8", "127.0.0.1"];
     for (key, items) in [

@@ -1,6 +1,7 @@
 //! The types of setting values. Errors never quote a value, since it may be a secret in the wrong variable.
 
 use crate::base::handoff_key::HandoffKey;
+use crate::base::size;
 use axum::http::Uri;
 use base64::Engine as _;
 use base64::alphabet;
@@ -11,6 +12,9 @@ use std::time::Duration;
 
 /// The largest number a setting can hold.
 pub(crate) const U64: u64 = u64::MAX;
+
+/// How the error about a number ends.
+pub(super) const PLAIN: &str = "without sign or unit";
 
 /// Which values turn a limit off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,6 +164,8 @@ pub(crate) enum Value {
     Word(&'static str),
     /// A number.
     Number(u64),
+    /// Bytes that are no whole number of the gigabytes that the setting counts.
+    Bytes(u64),
     /// A duration, and how it was written.
     Duration(Duration, String),
     /// A limit that is off.
@@ -238,7 +244,7 @@ fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, Strin
         0 if off == Off::UnlimitedOrZero => Value::Unlimited,
         value => Value::Number(value),
     };
-    if off != Off::Never && text.eq_ignore_ascii_case("unlimited") {
+    if off != Off::Never && size::is_unlimited(text) {
         return Ok(Value::Unlimited);
     }
     let digits = text.bytes().all(|b| b.is_ascii_digit());
@@ -255,9 +261,7 @@ fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, Strin
                 Off::Unlimited => ", or unlimited",
                 Off::UnlimitedOrZero => ", or unlimited (as 0 is)",
             };
-            Err(format!(
-                "must be a whole number {range}{words}, without sign or unit"
-            ))
+            Err(format!("must be a whole number {range}{words}, {PLAIN}"))
         }
     }
 }

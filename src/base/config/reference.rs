@@ -33,6 +33,8 @@ An unknown name or a bad value exits with 78 and a line that names the setting. 
 - Words are case-sensitive, except `unlimited` and the values of a switch that is marked (any case). Such a switch also accepts
   `true`, `false`, `1` and `0`.
 - Numbers are plain decimals. Durations have units: `500ms`, `1h30m`, `7d`. A setting that ends in `_SECS` takes a number or a duration.
+- A size also takes a unit, in any case: `500MB` and `10GB` count in thousands, `64MiB` and `1.5GiB` in 1024s. Without one it counts
+  bytes, or the unit in the setting's name. A setting in `MB` or `MIB` rounds up to that unit.
 - A list is separated by commas. In `relay.toml` it may be an array.
 - A relative path starts at the working directory, not at `relay.toml`. If a key or data folder is missing there but exists beside
   `relay.toml` or in the data folder, Drover refuses to create a second one.

@@ -67,6 +67,7 @@ fn shown(config: &Config, key: Key) -> String {
             (Value::Text(text) | Value::Duration(_, text), Shown::Plain) => plain(text),
             (Value::Word(word), Shown::Plain) => (*word).to_owned(),
             (Value::Number(number), Shown::Plain) => number.to_string(),
+            (Value::Bytes(bytes), Shown::Plain) => format!("{bytes} B"),
             (Value::Unlimited, Shown::Plain) => "unlimited".to_owned(),
             (Value::HostPort(address), Shown::Plain) => plain(&address.to_string()),
             (Value::Storage(storage), Shown::Plain) => plain(&storage.to_string()),

@@ -150,6 +150,20 @@ impl Key {
         self.0.name
     }
 
+    /// If it is a size, the bytes that a plain number counts. Its name says so.
+    pub(super) fn unit_bytes(self) -> Option<u64> {
+        let unit = |word| match word {
+            "BYTES" | "BPS" | "BUFFER" | "MTU" | "BELOW" => Some(1),
+            "WINDOW" if self.0.name.starts_with("DROVER_QUIC_") => Some(1),
+            "MB" => Some(1_000_000),
+            "MIB" => Some(1 << 20),
+            "GB" => Some(GIGABYTE),
+            _ => None,
+        };
+        let is_number = matches!(self.kind, Kind::Number { .. });
+        self.0.name.split('_').find_map(unit).filter(|_| is_number)
+    }
+
     /// The full name, then the aliases that have one of our prefixes. These work in relay.toml too.
     pub(super) fn own_names(self) -> impl Iterator<Item = &'static str> {
         let is_ours = |name: &&str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
@@ -178,6 +192,8 @@ pub(crate) const PREFIXES: [&str; 2] = ["WEALD_RELAY_", "DROVER_"];
 
 /// A variable that has our prefix but is not a setting. It is read only from the environment.
 pub(crate) const IMAGE_DIGEST: &str = "WEALD_RELAY_IMAGE_DIGEST";
+
+pub(crate) const GIGABYTE: u64 = 1_000_000_000;
 
 pub(crate) const ON_OFF: Kind = Kind::Word(&["on", "off"]);
 pub(crate) const AT_LEAST_1: Kind = Kind::Number {

@@ -3,7 +3,8 @@
 
 use super::Source;
 use super::kind::{self, Database, Kind, Storage, Value};
-use super::table::Key;
+use super::table::{GIGABYTE, Key};
+use crate::base::size;
 use drover_storage::embedded::Embedded;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,7 @@ pub(super) fn parse(
     source: Source,
     warnings: &mut Vec<String>,
 ) -> Result<Value, String> {
-    let cleaned = clean(key.kind, text, source).and_then(|text| key.kind.parse(&in_seconds(key, text)));
+    let cleaned = clean(key.kind, text, source).and_then(|text| with_unit(key, text));
     match key.kind.parse(text) {
         Ok(literal) if cleaned.as_ref() != Ok(&literal) && holds_data(key, &literal) => {
             warnings.push(format!("{} is used literally, with its quotes, blanks or unexpanded parts, because data exists under \
@@ -25,6 +26,25 @@ pub(super) fn parse(
         }
         _ => cleaned,
     }
+}
+
+/// A setting that is a size also takes one with a unit, such as `10GiB`. A quota in gigabytes is then exact, and the others are
+/// rounded up to what they count.
+fn with_unit(key: Key, text: String) -> Result<Value, String> {
+    let Some(unit) = key.unit_bytes() else {
+        return key.kind.parse(&in_seconds(key, text));
+    };
+    let value = match size::parse(&text).filter(|_| text.ends_with(char::is_alphabetic)) {
+        Some(bytes) if unit == GIGABYTE && !bytes.is_multiple_of(unit) => Ok(Value::Bytes(bytes)),
+        Some(bytes) => key.kind.parse(&bytes.div_ceil(unit).to_string()),
+        None => key.kind.parse(&text),
+    };
+    value.map_err(|what| {
+        what.replace(
+            kind::PLAIN,
+            "or a size in that range with a unit such as MB or GiB",
+        )
+    })
 }
 
 /// A setting that counts seconds also takes a duration of whole seconds, such as `7d`.

@@ -30,9 +30,7 @@ impl Input {
         let mut options = Options::new(scratch(config));
         options.is_gentle = is_gentle;
         options.hostname = config.hostname().into();
-        options.media_limit_bytes = config
-            .limit(Key::MaxStorageGb)
-            .map(|gigabytes| gigabytes.saturating_mul(1_000_000_000));
+        options.media_limit_bytes = config.bytes(Key::MaxStorageGb);
         options.handoff_recipient = config.handoff_key().map(|key| key.id());
         let path = match from {
             Location::File(path) if path.is_file() => Some(path.as_path()),

@@ -162,8 +162,7 @@ pub(crate) struct Media {
 
 /// The media quota of a workspace that has none of its own, in bytes.
 pub(crate) fn default_quota(config: &Config) -> Option<u64> {
-    let gigabytes = config.limit(Key::MaxStorageGb)?;
-    Some(gigabytes.saturating_mul(1_000_000_000))
+    config.bytes(Key::MaxStorageGb)
 }
 
 impl Media {

@@ -13,7 +13,7 @@ pub(crate) const SECTION: Section = Section {
 /// A count of 10^9 bytes whose product still fits a `u64`.
 const GIGABYTES: Kind = Kind::Number {
     min: 1,
-    max: U64 / 1_000_000_000,
+    max: U64 / GIGABYTE,
     off: Off::Unlimited,
 };
 const BUDGET: Kind = Kind::Number {
