@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`context`] | where a command finds its settings |
 //! | [`remote`] | requests to a running relay |
+//! | [`listener`] | the relay that `workspace` and `top` ask, here or at a URL |
 //! | [`progress`] | the progress bar |
 //! | [`table`] | columns and sizes |
 //! | [`workspace`] | `drover workspace` |
@@ -31,6 +32,7 @@ mod context;
 mod demo;
 mod federation;
 mod health;
+mod listener;
 mod node;
 mod progress;
 mod remote;

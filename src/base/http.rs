@@ -14,6 +14,9 @@ pub(crate) mod query;
 use axum::Json;
 use serde_json::Value;
 
+/// Carries the token where a proxy uses `Authorization` for its own login.
+pub(crate) const TOKEN_HEADER: &str = "x-drover-token";
+
 /// The hash of the token in `Authorization: Bearer TOKEN`, which must have exactly this form. Hashes compare in constant
 /// time.
 pub(crate) fn bearer(authorization: &[u8]) -> Option<blake3::Hash> {

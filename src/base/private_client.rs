@@ -10,7 +10,7 @@ use std::time::Duration;
 /// one commit.
 pub(crate) const STEP: Duration = Duration::from_secs(10);
 /// A response of this length is refused. It is enough for a transparency log of a few hundred thousand entries.
-const ANSWER_BYTES_MAX: u64 = 32 << 20;
+pub(crate) const ANSWER_BYTES_MAX: u64 = 32 << 20;
 
 /// An HTTP response.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! The HTTP client for push gateways and ACME. Connections are pooled and kept alive. A request is tried once more, on a new
+//! The HTTP client for push gateways, ACME and a relay on another machine. Connections are pooled and kept alive. A request is tried once more, on a new
 //! connection, if connecting failed, HTTP/2 reports it as not processed, or a reused connection ended without an
 //! answer. One that timed out after it was sent is not. Requests to `https` URLs follow `HTTPS_PROXY`.
 
@@ -40,7 +40,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 const PING: Duration = Duration::from_secs(15);
 /// An HTTP/2 connection is dropped when a ping is unanswered for this long.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest response body that is read.
+/// The longest response body that is read, by default.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// How many connections are remembered as having returned a response.
 const REMEMBERED: usize = 256;
@@ -155,6 +155,7 @@ pub(crate) struct PushClient {
     resolver: Resolver,
     /// Local addresses of the connections that have answered, oldest first.
     answered: Mutex<VecDeque<SocketAddr>>,
+    body_bytes_max: usize,
 }
 
 impl PushClient {
@@ -205,7 +206,14 @@ impl PushClient {
             unpooled: (!options.http2_only).then(|| builder.pool_max_idle_per_host(0).build(connector)),
             resolver,
             answered: Mutex::default(),
+            body_bytes_max: BODY_BYTES_MAX,
         })
+    }
+
+    /// Sets the length of the longest response body that is read.
+    pub(crate) fn reading_up_to(mut self, bytes: usize) -> Self {
+        self.body_bytes_max = bytes;
+        self
     }
 
     /// Sends the request. Once connected, waits `deadline` for the response's head and as long again for its body.
@@ -280,7 +288,7 @@ impl PushClient {
             }
             answered.push_back(local);
         }
-        let body = match timeout(deadline, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+        let body = match timeout(deadline, Limited::new(body, self.body_bytes_max).collect()).await {
             Ok(Ok(body)) => body.to_bytes(),
             _ => {
                 head.extensions.insert(BodyLost);

@@ -53,33 +53,12 @@ pub(super) fn size(bytes: f64) -> String {
     )
 }
 
-/// The bytes of a whole number with an optional binary unit, such as `10GiB`.
-pub(super) fn parse_size(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(char::is_alphabetic);
-    let power = match &text[digits.len()..] {
-        "" => 0,
-        unit => UNITS.iter().position(|known| *known == unit)?,
-    };
-    digits
-        .trim_end()
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(1 << (10 * power))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_binary_and_never_wrap() {
+    fn sizes_are_shown_in_binary_units() {
         assert_eq!([0.0, 1023.0, 1536.0].map(size), ["0 B", "1023 B", "1.5 KiB"]);
-        assert_eq!(
-            ["7", "2 KiB", "1GiB"].map(parse_size),
-            [7, 2048, 1 << 30].map(Some)
-        );
-        for wrong in ["", "KiB", "-1", "1.5MiB", "1GB", "16777216TiB"] {
-            assert_eq!(parse_size(wrong), None, "{wrong}");
-        }
     }
 }

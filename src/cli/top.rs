@@ -2,18 +2,18 @@
 //! one frame.
 
 use super::context::Context;
+use super::listener::{Listener, Location};
 use super::table::{elements, number, plain, size, table};
-use super::workspace::live::{SORTS, connection_table, request};
-use crate::base::config::Config;
+use super::workspace::live::{SORTS, connection_table};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use drover_client::terminal;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// The connections that are asked for. A workspace's figures are the sums over these.
+/// The connections that are asked for. A workspace's backlog is the sum over these.
 const CONNECTIONS: usize = 500;
 /// The height of a frame if the terminal tells none, or there is none.
 const LINES: usize = 48;
@@ -33,23 +33,36 @@ pub(crate) enum Command {
         /// Seconds between frames
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
         interval: u64,
+        #[command(flatten)]
+        location: Location,
     },
 }
 
 impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
-        let (Self::Top { sort, interval }, config) = (self, context.config()?);
-        let mut earlier = request(&config, "GET", "/nodes", "")?;
-        std::thread::sleep(FIRST);
+        let (
+            Self::Top {
+                sort,
+                interval,
+                location,
+            },
+            config,
+        ) = (self, context.config()?);
+        let relay = &Listener::new(&config, &location)?;
+        let mut earlier = relay.request("GET", "/nodes", "")?;
+        // This starts the measurement of the workspaces' rates, which may take the whole time.
+        let began = Instant::now();
+        let _ = busiest(relay, 1);
+        std::thread::sleep(FIRST.saturating_sub(began.elapsed()));
         if !io::stdout().is_terminal() {
-            let _ = out.print(&frame(&config, &sort, &mut earlier, LINES)?);
+            let _ = out.print(&frame(relay, &sort, &mut earlier, LINES)?);
             return Ok(());
         }
         let _ = out.verbatim().print("\x1b[2J");
         while !out.is_closed() {
             let height = height();
             // A relay that restarts is waited for.
-            let text = frame(&config, &sort, &mut earlier, height).unwrap_or_else(|failure| failure.message);
+            let text = frame(relay, &sort, &mut earlier, height).unwrap_or_else(|failure| failure.message);
             let text = terminal::escape(&text);
             let lines = String::from_iter(
                 text.lines()
@@ -83,15 +96,20 @@ fn height() -> usize {
     }
 }
 
+/// A page of the workspaces that move the most bytes now.
+fn busiest(relay: &Listener<'_>, rows: usize) -> Result<Value, Failure> {
+    relay.request("GET", &format!("/workspaces?sort=rate&limit={rows}"), "")
+}
+
 /// Asks the relay. `earlier` is the previous answer of `/nodes`, and is replaced.
-fn frame(config: &Config, sort: &str, earlier: &mut Value, height: usize) -> Result<String, Failure> {
-    let listed = request(
-        config,
+fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -> Result<String, Failure> {
+    let busiest = busiest(relay, height.min(LINES));
+    let listed = relay.request(
         "GET",
         &format!("/connections?sort={sort}&limit={CONNECTIONS}"),
         "",
     );
-    let before = std::mem::replace(earlier, request(config, "GET", "/nodes", "")?);
+    let before = std::mem::replace(earlier, relay.request("GET", "/nodes", "")?);
     let nodes = Vec::from_iter(
         elements(&earlier["nodes"])
             .iter()
@@ -113,10 +131,15 @@ fn frame(config: &Config, sort: &str, earlier: &mut Value, height: usize) -> Res
         |failure| format!("{failure}\n"),
         |listed| {
             let connections = elements(&listed["connections"]);
-            let workspaces = workspace_table(connections, sort, rows / 2);
+            // A node of an earlier release cannot sort the workspaces.
+            let (busiest, summed) = match &busiest {
+                Ok(page) => (elements(&page["workspaces"]), "backlogs summed"),
+                Err(_) => (&[][..], "summed"),
+            };
+            let workspaces = workspace_table(connections, busiest, sort, rows / 2);
             let shown = connections.len().min(rows + 1 - workspaces.lines().count());
             format!(
-                "Workspaces, summed over the first {} of {} connections\n{workspaces}\n{}",
+                "Workspaces, {summed} over the first {} of {} connections\n{workspaces}\n{}",
                 connections.len(),
                 listed["total"],
                 connection_table(&connections[..shown], "transport")
@@ -196,7 +219,8 @@ impl<'a> Node<'a> {
     }
 }
 
-fn workspace_table(connections: &[Value], sort: &str, rows: usize) -> String {
+/// The sums over the connections. Those miss a flood that is spread over many, so the rates of the `busiest` replace them.
+fn workspace_table(connections: &[Value], busiest: &[Value], sort: &str, rows: usize) -> String {
     // In the order of `SORTS`, and then the number of connections.
     let mut sums = BTreeMap::<&str, [f64; 5]>::new();
     for connection in connections {
@@ -207,6 +231,15 @@ fn workspace_table(connections: &[Value], sort: &str, rows: usize) -> String {
             *backlog += number(&connection["backlog_bytes"]);
             *waiting_ms = waiting_ms.max(number(&connection["backlog_age_ms"]));
             *count += 1.0;
+        }
+    }
+    for workspace in busiest {
+        let rates =
+            ["bytes_in_per_second", "bytes_out_per_second"].map(|field| number(&workspace["rate"][field]));
+        if let Some(name) = workspace["name"].as_str().filter(|_| rates != [0.0; 2]) {
+            let [bytes_in, bytes_out, .., count] = sums.entry(name).or_default();
+            [*bytes_in, *bytes_out] = rates;
+            *count = number(&workspace["usage"]["connections"]);
         }
     }
     let (mut sums, key) = (

@@ -1,12 +1,13 @@
 //! `drover workspace`: creating, inspecting and removing workspaces. If a running relay holds the store, the command asks
 //! that relay; otherwise it opens the store itself. A database is always inspected directly. Removal needs a stopped
 //! relay and a confirmation, and deletes the workspace's objects before its records. [`live`] has the commands that only a
-//! running relay can serve.
+//! running relay can serve. With `--url`, every command asks that relay.
 
 pub(super) mod live;
 
 use super::context::Context;
-use super::remote::{ask_as_operator, no_store, refuse_beside_a_relay, unexpected};
+use super::listener::{Listener, Location};
+use super::remote::{no_store, refuse_beside_a_relay, unexpected};
 use crate::base::config::Config;
 use crate::base::config::sections::tls::link_hostname;
 use crate::base::database::{self, Opened};
@@ -29,6 +30,8 @@ pub(crate) enum Command {
         /// Print JSON
         #[arg(long, global = true)]
         json: bool,
+        #[command(flatten)]
+        location: Location,
         #[command(subcommand)]
         action: Action,
     },
@@ -82,20 +85,33 @@ pub(crate) enum Action {
 
 impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
-        let config = context.config_with_warnings()?;
-        let Self::Workspace { json, action } = self;
+        let Self::Workspace {
+            json,
+            location,
+            action,
+        } = self;
+        let config = match location.is_remote() {
+            true => context.config()?,
+            false => context.config_with_warnings()?,
+        };
+        let relay = &Listener::new(&config, &location)?;
         let named = |name: &str| workspace::realm(name).map_err(Failure::usage);
         let answer = match action {
-            Action::New { name } => return new_workspace(&config, &name, json, out),
+            Action::New { name } => return new_workspace(relay, &name, json, out),
+            Action::Remove { .. } if relay.is_remote() => {
+                return Err(Failure::usage(
+                    "remove needs the relay's store: with --url, use delete",
+                ));
+            }
             Action::Remove { name, yes } => remove(&config, &name, yes)?,
-            Action::List(listing) if listing.is_paged() => listing.run(&config)?,
-            Action::List(_) => see(&config, &Question::List)?,
-            Action::Show { name } => live::show(&config, named(&name)?)?,
-            Action::Log { name } => see(&config, &Question::Log(named(&name)?))?,
-            Action::Set(change) => change.run(&config)?,
-            Action::Connections(selection) => selection.run(&config)?,
-            Action::Disconnect { id } => live::disconnect(&config, &id)?,
-            Action::Delete { name, yes } => live::delete(&config, &name, yes)?,
+            Action::List(listing) if listing.is_paged() => listing.run(relay)?,
+            Action::List(_) => live::see_latest(relay, &Question::List)?,
+            Action::Show { name } => live::show(relay, named(&name)?)?,
+            Action::Log { name } => see(relay, &Question::Log(named(&name)?))?,
+            Action::Set(change) => change.run(relay)?,
+            Action::Connections(selection) => selection.run(relay)?,
+            Action::Disconnect { id } => live::disconnect(relay, &id)?,
+            Action::Delete { name, yes } => live::delete(relay, &name, yes)?,
         };
         let _ = answer.print(json, out);
         Ok(())
@@ -118,15 +134,16 @@ impl Answer {
 }
 
 /// Creates a workspace: through the running relay if the store is locked, otherwise directly.
-fn new_workspace(config: &Config, name: &str, json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
-    let realm = workspace::new_realm(name).map_err(Failure::usage)?;
-    let is_new = database::is_missing(config);
+fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
+    let (config, realm) = (relay.config, workspace::new_realm(name).map_err(Failure::usage)?);
+    let is_new = !relay.is_remote() && database::is_missing(config);
     if is_new {
         refuse_beside_a_relay(config)?;
     }
-    let banner = match database::try_open(config)? {
-        Opened::InUse(_) => mint_running(config, name)?,
-        Opened::Store(store) => {
+    let opened = (!relay.is_remote()).then(|| database::try_open(config));
+    let banner = match opened.transpose()? {
+        None | Some(Opened::InUse(_)) => mint_running(relay, name)?,
+        Some(Opened::Store(store)) => {
             refuse_beside_a_relay(config)?;
             // Show where the store is: an invite is useless if no relay ever opens that store.
             crate::base::logging::complain(stopped_store(config, is_new));
@@ -169,20 +186,31 @@ pub(super) fn stopped_store(config: &Config, is_new: bool) -> String {
     )
 }
 
-fn mint_running(config: &Config, name: &str) -> Result<Option<workspace::Banner>, Failure> {
+fn mint_running(relay: &Listener<'_>, name: &str) -> Result<Option<workspace::Banner>, Failure> {
     let body = json!({ "name": name }).to_string();
-    let answer = ask_as_operator(config, "POST", "/workspaces", &body)?;
+    let answer = relay.ask("POST", "/workspaces", &body)?;
     let document: Option<Value> = serde_json::from_str(&answer.body).ok();
     let banner = document.as_ref().and_then(workspace::Banner::from_json);
     match (answer.status, banner) {
         (201, Some(banner)) => Ok(Some(banner)),
-        (200, _) => Ok(None),
+        (200, _) if document.is_some_and(|document| document["existed"] == true) => Ok(None),
         _ => Err(unexpected(&answer)),
     }
 }
 
 /// Runs a query about workspaces. Changes nothing, and does not create a missing store.
-fn see(config: &Config, question: &Question) -> Result<Answer, Failure> {
+fn see(relay: &Listener<'_>, question: &Question) -> Result<Answer, Failure> {
+    let answer = match relay.is_remote() {
+        true => see_running(relay, question)?,
+        false => see_here(relay, question)?,
+    };
+    let document = answer.ok_or_else(|| Failure::usage("there is no workspace of that name"))?;
+    let text = question.tell(&document)?;
+    Ok(Answer { document, text })
+}
+
+fn see_here(relay: &Listener<'_>, question: &Question) -> Result<Option<Value>, Failure> {
+    let config = relay.config;
     if database::is_missing(config) {
         return Err(no_store(config));
     }
@@ -190,8 +218,8 @@ fn see(config: &Config, question: &Question) -> Result<Answer, Failure> {
         Some(options) => Opened::Store(database::read_keyspace(options)?),
         None => database::try_open(config)?,
     };
-    let answer = match opened {
-        Opened::InUse(_) => see_running(config, question)?,
+    match opened {
+        Opened::InUse(_) => see_running(relay, question),
         Opened::Store(store) => {
             if config.is_embedded() {
                 refuse_beside_a_relay(config)?;
@@ -199,16 +227,13 @@ fn see(config: &Config, question: &Question) -> Result<Answer, Failure> {
             question.ask_stopped(&*store).map_err(|error| match error {
                 StoreError::Damaged => Failure::config(format!("the store: {error}")),
                 error => Failure::unavailable(format!("the store: {}", error.explain(&*store))),
-            })?
+            })
         }
-    };
-    let document = answer.ok_or_else(|| Failure::usage("there is no workspace of that name"))?;
-    let text = question.tell(&document)?;
-    Ok(Answer { document, text })
+    }
 }
 
-fn see_running(config: &Config, question: &Question) -> Result<Option<Value>, Failure> {
-    let answer = ask_as_operator(config, "GET", &question.path(), "")?;
+fn see_running(relay: &Listener<'_>, question: &Question) -> Result<Option<Value>, Failure> {
+    let answer = relay.ask("GET", &question.path(), "")?;
     match (answer.status, serde_json::from_str(&answer.body)) {
         (200, Ok(document)) => Ok(Some(document)),
         (404, _) if answer.body.trim() == NO_SUCH => Ok(None),

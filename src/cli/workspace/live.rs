@@ -2,13 +2,13 @@
 //! connections, and deletion. The relay checks the values, and its JSON is printed as it is.
 
 use super::{Answer, confirmed, see};
-use crate::base::config::Config;
 use crate::base::failure::Failure;
-use crate::cli::remote::{ask, ask_as_operator, unexpected};
-use crate::cli::table::{elements, number, parse_size, plain, size, table};
+use crate::base::size::{self, is_unlimited};
+use crate::cli::listener::Listener;
+use crate::cli::table::{elements, number, plain, size, table};
 use crate::protocols::weald::inspect::{Question, in_a_path, not_understood, tell_summary, utc};
 use crate::protocols::weald::workspace;
-use crate::server::operator_key;
+use drover_engine::weald::tenant::LIMIT_MAX;
 use drover_storage::RealmId;
 use serde_json::{Map, Value, json};
 
@@ -16,6 +16,8 @@ use serde_json::{Map, Value, json};
 const PAGE: u32 = 500;
 /// The orders of `GET /connections`.
 pub(crate) const SORTS: [&str; 4] = ["in", "out", "backlog", "backlog_age"];
+/// The orders of `GET /workspaces`.
+const ORDERS: [&str; 5] = ["name", "size", "traffic", "rate", "refusals"];
 const USAGE: [&str; 9] = [
     "log_bytes",
     "media_bytes",
@@ -28,24 +30,6 @@ const USAGE: [&str; 9] = [
     "call_seconds",
 ];
 
-/// The running relay's JSON answer.
-///
-/// # Errors
-/// 64 if it refuses the request as wrong; otherwise 69.
-pub(crate) fn request(config: &Config, method: &str, path: &str, body: &str) -> Result<Value, Failure> {
-    if operator_key::read(&config.data_dir()).is_err() {
-        ask(config, "GET", "/healthz", None, "").map_err(|failure| {
-            Failure::unavailable(format!("this command needs a running relay: {failure}"))
-        })?;
-    }
-    let answer = ask_as_operator(config, method, path, body)?;
-    match answer.status {
-        200 | 202 => serde_json::from_str(&answer.body).map_err(|_| unexpected(&answer)),
-        400 | 404 if !answer.body.is_empty() => Err(Failure::usage(answer.body.trim())),
-        _ => Err(unexpected(&answer)),
-    }
-}
-
 /// `&NAME=VALUE` if there is a value.
 fn parameter(name: &str, value: Option<&str>) -> String {
     value.map_or_else(String::new, |value| format!("&{name}={}", in_a_path(value)))
@@ -55,16 +39,22 @@ fn path_of(name: &str) -> Result<String, Failure> {
     Ok(Question::Show(workspace::realm(name).map_err(Failure::usage)?).path())
 }
 
-/// The options of `workspace list`. Each needs a running relay, and adds the states and the usage.
+/// The options of `workspace list`. Each needs a running relay, and adds the usage.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Listing {
-    /// Show the states and the usage. This and the next three options need a running relay
+    /// Show the usage. This and the options that select or sort need a running relay
     #[arg(long)]
     usage: bool,
     /// Only names that contain TEXT
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
-    /// Only names after NAME
+    /// Only workspaces in this state
+    #[arg(long, value_parser = ["active", "read_only", "suspended", "deleting"])]
+    state: Option<String>,
+    /// What comes first: the most bytes stored, moved in total, or moved each second now; or the most refusals
+    #[arg(long, value_parser = ORDERS)]
+    sort: Option<String>,
+    /// Only names after NAME. With --sort, the `next` of the previous page
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
     /// One page of at most N workspaces, instead of all
@@ -74,25 +64,28 @@ pub(crate) struct Listing {
 
 impl Listing {
     pub(super) fn is_paged(&self) -> bool {
-        self.usage || self.search.is_some() || self.after.is_some() || self.limit.is_some()
+        let texts = [&self.search, &self.state, &self.sort, &self.after];
+        self.usage || self.limit.is_some() || texts.iter().any(|text| text.is_some())
     }
 
-    pub(super) fn run(self, config: &Config) -> Result<Answer, Failure> {
+    pub(super) fn run(self, relay: &Listener<'_>) -> Result<Answer, Failure> {
         let (mut next, mut workspaces) = (self.after, Vec::new());
-        loop {
+        let total = loop {
             let path = format!(
-                "/workspaces?limit={}{}{}",
+                "/workspaces?limit={}{}{}{}{}",
                 self.limit.unwrap_or(PAGE),
                 parameter("search", self.search.as_deref()),
+                parameter("state", self.state.as_deref()),
+                parameter("sort", self.sort.as_deref()),
                 parameter("after", next.as_deref())
             );
-            let page = request(config, "GET", &path, "")?;
-            workspaces.extend_from_slice(elements(&page["workspaces"]));
+            let mut page = relay.request("GET", &path, "")?;
+            workspaces.append(page["workspaces"].as_array_mut().ok_or_else(not_understood)?);
             next = page["next"].as_str().map(str::to_owned);
             if next.is_none() || self.limit.is_some() {
-                break;
+                break page["total"].take();
             }
-        }
+        };
         let titles = USAGE.map(str::to_uppercase);
         let titles: [&str; USAGE.len() + 2] = std::array::from_fn(|at| match at {
             0 => "STATE",
@@ -105,11 +98,35 @@ impl Listing {
                     .map_or_else(|| plain(&workspace["name"]), |field| used(workspace, field)),
             })
         });
-        Ok(Answer {
-            text: table(titles, rows),
-            document: json!({ "workspaces": workspaces, "next": next }),
-        })
+        let mut text = table(titles, rows);
+        if let Some((title, figure)) = self.sort.as_deref().and_then(hidden_figure) {
+            let figures = table(
+                [title, ""],
+                workspaces
+                    .iter()
+                    .map(|it| [sum(&it[figure]).to_string(), String::new()]),
+            );
+            text = figures
+                .lines()
+                .zip(text.lines())
+                .flat_map(|(figure, line)| [figure, line, "\n"])
+                .collect();
+        }
+        let mut document = json!({ "next": next, "total": total });
+        document["workspaces"] = workspaces.into();
+        Ok(Answer { document, text })
     }
+}
+
+/// For an order whose figure is in no column of the usage: its title, and the field whose numbers add up to it.
+fn hidden_figure(sort: &str) -> Option<(&'static str, &'static str)> {
+    let figures = [("BYTES/S", "rate"), ("REFUSALS", "refusals")];
+    figures.into_iter().find(|(_, field)| *field == sort)
+}
+
+fn sum(object: &Value) -> u64 {
+    let values = object.as_object().into_iter().flat_map(Map::values);
+    values.filter_map(Value::as_u64).sum()
 }
 
 fn used(workspace: &Value, field: &str) -> String {
@@ -127,8 +144,19 @@ fn told(document: Value) -> Result<Answer, Failure> {
     }
     text += "limits\n";
     for (field, limit) in document["limits"].as_object().into_iter().flatten() {
-        let limit = limit.as_u64().map_or("default".into(), |limit| limit.to_string());
+        let limit = match limit.as_u64() {
+            None => "default".to_owned(),
+            Some(LIMIT_MAX) => "unlimited".to_owned(),
+            Some(limit) => limit.to_string(),
+        };
         text += &format!("  {:<24}  {limit}\n", field.replace('_', " "));
+    }
+    if sum(&document["refusals"]) > 0 {
+        text += "refusals\n";
+        let counts = document["refusals"].as_object().into_iter().flatten();
+        for (limit, count) in counts.filter(|(_, count)| **count != 0) {
+            text += &format!("  {:<24}  {count}\n", limit.replace('_', " "));
+        }
     }
     if let Some(certificate) = document.get("certificate") {
         text += "certificate\n";
@@ -141,20 +169,26 @@ fn told(document: Value) -> Result<Answer, Failure> {
     Ok(Answer { document, text })
 }
 
-/// A database can be read beside its relays, but only they know the connections and the latest totals.
-pub(super) fn show(config: &Config, realm: RealmId) -> Result<Answer, Failure> {
-    let question = Question::Show(realm);
-    let live = (!config.is_embedded()).then(|| request(config, "GET", &question.path(), ""));
-    match live {
-        Some(Ok(document)) => told(document),
-        _ => told(see(config, &question)?.document),
+/// A database can be read beside its relays, but they answer faster, and only they know the connections and the latest totals.
+pub(super) fn see_latest(relay: &Listener<'_>, question: &Question) -> Result<Answer, Failure> {
+    let is_beside = !relay.is_remote() && !relay.config.is_embedded();
+    match is_beside.then(|| relay.request("GET", &question.path(), "")) {
+        Some(Ok(document)) => {
+            let text = question.tell(&document)?;
+            Ok(Answer { document, text })
+        }
+        _ => see(relay, question),
     }
+}
+
+pub(super) fn show(relay: &Listener<'_>, realm: RealmId) -> Result<Answer, Failure> {
+    told(see_latest(relay, &Question::Show(realm))?.document)
 }
 
 /// The options of `workspace set`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "A limit is a whole number, or `default` for the relay's own. A size may end in KiB, MiB, GiB or TiB."
+    after_help = "A limit is a whole number, `unlimited`, or `default` for the relay's own. A size may have a unit: 500MB, 1.5GiB."
 )]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
 pub(crate) struct Change {
@@ -181,21 +215,23 @@ pub(crate) struct Change {
 }
 
 fn size_limit(text: &str) -> Result<Value, &'static str> {
-    let limit = parse_size(text)
+    let limit = size::parse(text)
         .map(Value::from)
         .or_else(|| count_limit(text).ok());
-    limit.ok_or("expected bytes, a size such as 10GiB, or default")
+    limit.ok_or("expected bytes, a size such as 10GB or 10GiB, unlimited or default")
 }
 
 fn count_limit(text: &str) -> Result<Value, &'static str> {
     match text {
         "default" => Ok(Value::Null),
-        _ => (text.parse::<u64>().map(Value::from)).map_err(|_| "expected a whole number, or default"),
+        _ if is_unlimited(text) => Ok(LIMIT_MAX.into()),
+        _ => (text.parse::<u64>().map(Value::from))
+            .map_err(|_| "expected a whole number, unlimited or default"),
     }
 }
 
 impl Change {
-    pub(super) fn run(self, config: &Config) -> Result<Answer, Failure> {
+    pub(super) fn run(self, relay: &Listener<'_>) -> Result<Answer, Failure> {
         let given = |(name, value): (&str, Option<Value>)| Some((name.to_owned(), value?));
         let limits = [
             ("log_bytes", self.log_bytes),
@@ -210,25 +246,20 @@ impl Change {
             ("limits", (!limits.is_empty()).then_some(Value::Object(limits))),
         ];
         let body = Value::Object(fields.into_iter().filter_map(given).collect());
-        told(request(
-            config,
-            "PATCH",
-            &path_of(&self.name)?,
-            &body.to_string(),
-        )?)
+        told(relay.request("PATCH", &path_of(&self.name)?, &body.to_string())?)
     }
 }
 
-pub(super) fn delete(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
+pub(super) fn delete(relay: &Listener<'_>, name: &str, yes: bool) -> Result<Answer, Failure> {
     let path = path_of(name)?;
     if !yes {
         // A wrong name is reported before the question.
-        request(config, "GET", &path, "")?;
+        relay.request("GET", &path, "")?;
         if !confirmed(name) {
             return Err(Failure::usage("nothing was deleted: confirm, or pass --yes"));
         }
     }
-    told(request(config, "DELETE", &path, "")?)
+    told(relay.request("DELETE", &path, "")?)
 }
 
 /// The options of `workspace connections`.
@@ -245,13 +276,13 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(super) fn run(self, config: &Config) -> Result<Answer, Failure> {
+    pub(super) fn run(self, relay: &Listener<'_>) -> Result<Answer, Failure> {
         let Self { name, sort, limit } = self;
         let path = format!(
             "/connections?sort={sort}&limit={limit}{}",
             parameter("workspace", name.as_deref())
         );
-        let document = request(config, "GET", &path, "")?;
+        let document = relay.request("GET", &path, "")?;
         let text = connection_table(elements(&document["connections"]), "id");
         Ok(Answer { document, text })
     }
@@ -276,8 +307,8 @@ pub(crate) fn connection_table(connections: &[Value], first: &str) -> String {
     table(titles, rows)
 }
 
-pub(super) fn disconnect(config: &Config, id: &str) -> Result<Answer, Failure> {
-    request(config, "DELETE", &format!("/connections/{}", in_a_path(id)), "")?;
+pub(super) fn disconnect(relay: &Listener<'_>, id: &str) -> Result<Answer, Failure> {
+    relay.request("DELETE", &format!("/connections/{}", in_a_path(id)), "")?;
     Ok(Answer {
         document: json!({ "closed": id }),
         text: format!("closed {id}\n"),

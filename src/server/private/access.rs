@@ -2,7 +2,7 @@
 
 use super::{Surface, audit};
 use crate::base::config::Key;
-use crate::base::http::bearer;
+use crate::base::http::{TOKEN_HEADER, bearer};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -43,7 +43,10 @@ impl Role {
 
 impl Surface {
     fn role(&self, headers: &HeaderMap) -> Option<Role> {
-        let sent = bearer(headers.get(header::AUTHORIZATION)?.as_bytes())?;
+        let sent = match headers.get(TOKEN_HEADER) {
+            Some(token) => blake3::hash(token.as_bytes()),
+            None => bearer(headers.get(header::AUTHORIZATION)?.as_bytes())?,
+        };
         let config = self.running.current();
         let is_in = |key| {
             config

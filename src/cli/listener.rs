@@ -1,0 +1,235 @@
+//! The private listener that `drover workspace` and `drover top` ask: that of the relay on this machine, with its
+//! `operator.key`, or the one at `--url`, with a token.
+
+use super::remote::{ask, ask_patiently_as_operator, unexpected};
+use crate::base::config::{Config, Key};
+use crate::base::failure::Failure;
+use crate::base::http::TOKEN_HEADER;
+use crate::base::private_client::{ANSWER_BYTES_MAX, Response, STEP};
+use crate::base::push_client::{BodyLost, Options, PushClient};
+use crate::base::runtime::runtime;
+use crate::server::operator_key;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use hyper::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+/// The wait for a list of workspaces. The first one after a start reads them from the store.
+const LISTING: Duration = Duration::from_secs(300);
+
+/// The option that names a relay on another machine.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Location {
+    /// Ask the private listener at URL, with the token in WEALD_RELAY_OPERATOR_TOKEN or DROVER_READ_TOKEN
+    #[arg(long, global = true)]
+    url: Option<String>,
+}
+
+impl Location {
+    pub(crate) fn is_remote(&self) -> bool {
+        self.url.is_some()
+    }
+}
+
+pub(crate) struct Listener<'a> {
+    pub(crate) config: &'a Config,
+    remote: Option<Remote>,
+}
+
+impl<'a> Listener<'a> {
+    /// Sends nothing yet.
+    ///
+    /// # Errors
+    /// 64 for a wrong URL, and 78 if there is no token for it.
+    pub(crate) fn new(config: &'a Config, location: &Location) -> Result<Self, Failure> {
+        let remote = location.url.as_ref().map(|url| Remote::new(config, url));
+        Ok(Self {
+            config,
+            remote: remote.transpose()?,
+        })
+    }
+
+    /// Whether the settings say nothing about the relay's store and data folder.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.remote.is_some()
+    }
+
+    /// The relay's response, whatever its status.
+    pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Result<Response, Failure> {
+        let is_listing = method == "GET" && path.split('?').next() == Some("/workspaces");
+        let patience = if is_listing { LISTING } else { STEP };
+        match &self.remote {
+            Some(remote) => remote.ask(method, path, body, patience),
+            None => ask_patiently_as_operator(self.config, method, path, body, patience),
+        }
+    }
+
+    /// The running relay's JSON answer.
+    ///
+    /// # Errors
+    /// 64 if it refuses the request as wrong, and 78 if it refuses the token; otherwise 69.
+    pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Result<Value, Failure> {
+        if !self.is_remote() && operator_key::read(&self.config.data_dir()).is_err() {
+            ask(self.config, "GET", "/healthz", None, "").map_err(|failure| {
+                Failure::unavailable(format!("this command needs a running relay: {failure}"))
+            })?;
+        }
+        let answer = self.ask(method, path, body)?;
+        match answer.status {
+            200..=202 => serde_json::from_str(&answer.body).map_err(|_| unexpected(&answer)),
+            400 | 404 if !answer.body.is_empty() => Err(Failure::usage(answer.body.trim())),
+            _ => Err(unexpected(&answer)),
+        }
+    }
+}
+
+/// A private listener that is reached by HTTP or HTTPS, perhaps through a proxy.
+struct Remote {
+    /// Without a login and a final slash.
+    base: String,
+    credentials: HeaderMap,
+    /// The setting that the token is from.
+    token: Key,
+    client: PushClient,
+    runtime: Runtime,
+}
+
+impl Remote {
+    /// No message quotes `url`, which may hold a password.
+    fn new(config: &Config, url: &str) -> Result<Self, Failure> {
+        let (base, login) = split_url(url).ok_or_else(|| {
+            Failure::usage("--url must be the private listener's address, such as https://ops.example/drover")
+        })?;
+        let keys = [Key::OperatorToken, Key::ReadToken];
+        let first_token = |key: Key| Some((key, *config.tokens(key).first()?));
+        let Some((key, token)) = keys.into_iter().find_map(first_token) else {
+            let [operator, reader] = keys.map(Key::name);
+            return Err(Failure::config(format!(
+                "--url needs a token: set {operator} or {reader}"
+            )));
+        };
+        let value = |text: String| {
+            HeaderValue::try_from(text)
+                .map_err(|_| Failure::config(format!("{} has a control character", key.name())))
+        };
+        let mut credentials = HeaderMap::new();
+        let authorization = match login {
+            None => format!("Bearer {token}"),
+            Some(login) => {
+                credentials.insert(TOKEN_HEADER, value(token.to_owned())?);
+                format!("Basic {}", STANDARD.encode(login))
+            }
+        };
+        credentials.insert(header::AUTHORIZATION, value(authorization)?);
+        let client = PushClient::new(Options::of(config));
+        let client =
+            client.map_err(|error| Failure::unavailable(format!("cannot make requests: {error}")))?;
+        Ok(Self {
+            base,
+            credentials,
+            token: key,
+            client: client.reading_up_to(ANSWER_BYTES_MAX as usize),
+            runtime: runtime()?,
+        })
+    }
+
+    fn ask(&self, method: &str, path: &str, body: &str, patience: Duration) -> Result<Response, Failure> {
+        let base = &self.base;
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{base}{}", for_a_proxy(path)))
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(Bytes::from(body.to_owned()))
+            .map_err(|error| Failure::usage(format!("the request cannot be made: {error}")))?;
+        request.headers_mut().extend(self.credentials.clone());
+        let response = self.runtime.block_on(self.client.post(request, patience));
+        let response =
+            response.map_err(|error| Failure::unavailable(format!("no answer from {base}: {error}")))?;
+        let starts = |name, start: &str| {
+            let value = response.headers().get(name);
+            value.is_some_and(|value: &HeaderValue| value.as_bytes().starts_with(start.as_bytes()))
+        };
+        let (status, token) = (response.status(), self.token.name());
+        let is_of_a_relay = ["application/json", "text/plain"]
+            .iter()
+            .any(|media_type| starts(header::CONTENT_TYPE, media_type));
+        match status {
+            StatusCode::UNAUTHORIZED if starts(header::WWW_AUTHENTICATE, "Basic") => {
+                Err(Failure::config(format!(
+                    "the proxy at {base} wants a valid login: write it as USER:PASSWORD@ before the host"
+                )))
+            }
+            _ if !is_of_a_relay => Err(Failure::unavailable(format!(
+                "{base} answered {status}, and not as a relay's private listener does"
+            ))),
+            StatusCode::UNAUTHORIZED => Err(Failure::config(format!(
+                "the relay at {base} does not accept {token}"
+            ))),
+            StatusCode::FORBIDDEN => Err(Failure::config(format!("the token in {token} can only read"))),
+            _ if response.extensions().get::<BodyLost>().is_some() => Err(Failure::unavailable(format!(
+                "the answer from {base} broke off, or exceeds {} MiB",
+                ANSWER_BYTES_MAX >> 20
+            ))),
+            _ => Ok(Response {
+                status: status.as_u16(),
+                body: String::from_utf8_lossy(response.body()).into_owned(),
+            }),
+        }
+    }
+}
+
+/// A proxy may decode and resolve what is in a path, so an unusual name of a workspace is moved into the query.
+fn for_a_proxy(path: &str) -> String {
+    let named = path.strip_prefix("/workspaces/").unwrap_or_default();
+    let (name, rest) = named.split_at(named.find('/').unwrap_or(named.len()));
+    match name.contains('%') || name.starts_with('.') {
+        true => format!("/workspaces/-{rest}?workspace={name}"),
+        false => path.to_owned(),
+    }
+}
+
+/// An HTTP URL without its login and its final slash, and the decoded `USER:PASSWORD` if it has one.
+fn split_url(url: &str) -> Option<(String, Option<Vec<u8>>)> {
+    let uri: Uri = url.parse().ok().filter(|_| !url.contains(['?', '#']))?;
+    let scheme = uri
+        .scheme_str()
+        .filter(|scheme| ["http", "https"].contains(scheme))?;
+    let authority = uri.authority()?.as_str();
+    let (login, host) = match authority.rsplit_once('@') {
+        Some((login, host)) => (Some(percent_decode_str(login).collect()), host),
+        None => (None, authority),
+    };
+    // A slash in a password would make the rest of it a path.
+    let path = Some(uri.path().trim_end_matches('/')).filter(|path| !path.contains('@'))?;
+    Some((format!("{scheme}://{host}{path}"), login))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_split_from_its_login() {
+        assert_eq!(
+            split_url("http://[::1]:9090/"),
+            Some(("http://[::1]:9090".into(), None))
+        );
+        assert_eq!(
+            split_url("https://ann:a%2Fb@ops.example/drover/"),
+            Some(("https://ops.example/drover".into(), Some(b"ann:a/b".to_vec())))
+        );
+        for wrong in [
+            "",
+            "ops.example:9090",
+            "wss://a",
+            "http://a/?b",
+            "http://ann:1/b@a",
+        ] {
+            assert_eq!(split_url(wrong), None, "{wrong}");
+        }
+    }
+}
