@@ -5,7 +5,7 @@ import * as figures from './figures.js';
 import { ask, hasToken, setToken } from './relay.js';
 import * as tenant from './tenant.js';
 import * as tenants from './tenants.js';
-import { $, badge, reporting, update } from './view.js';
+import { $, badge, defaultLimits, reporting, update } from './view.js';
 
 // `drover bench hosted --parts console` repeats this polling.
 const FIGURES_EVERY_MS = 2000;
@@ -39,7 +39,8 @@ async function refreshFigures() {
     figures.add({});
     return showHealth('unreachable', 'no answer; retrying');
   }
-  const { hostname, may_change, nodes } = answer;
+  const { hostname, may_change, nodes, default_limits } = answer;
+  Object.assign(defaultLimits, default_limits);
   document.title = `${hostname} · Drover`;
   $('#hostname').textContent = hostname;
   $('#view-only').hidden = may_change;
@@ -62,7 +63,7 @@ async function start() {
 }
 
 $('#sign-out').onclick = signOut;
-$('main').onclick = ({ target }) => target.matches('.name') && tenant.open(target.value);
+$('main').onclick = ({ target }) => target.matches('.name') && tenant.open(target);
 $('#sign-in').onsubmit = async (event) => {
   event.preventDefault();
   setToken($('#token').value.trim());

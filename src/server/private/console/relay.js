@@ -1,6 +1,6 @@
 // Requests to the private listener. Paths are relative, so that a proxy may serve it below a prefix.
 
-/** The token stays with this tab, and is sent only in a header. */
+/** The token stays with this tab, and is sent only in a header. That is not `Authorization`, which a proxy's login needs. */
 export function setToken(token) {
   if (token === null) sessionStorage.removeItem('token');
   else sessionStorage.setItem('token', token);
@@ -10,9 +10,10 @@ export const hasToken = () => sessionStorage.getItem('token') !== null;
 
 /** The JSON answer. A refusal throws an error with the relay's text and `status`. */
 export async function ask(method, path, body) {
-  const response = await fetch(path, {
+  // A page's own address may hold the proxy's login, which `fetch` refuses.
+  const response = await fetch(new URL(path, location.origin + location.pathname), {
     method,
-    headers: { Authorization: `Bearer ${sessionStorage.getItem('token')}` },
+    headers: { 'X-Drover-Token': sessionStorage.getItem('token') },
     body: body && JSON.stringify(body),
     cache: 'no-store',
     signal: AbortSignal.timeout(30_000),
@@ -32,8 +33,8 @@ export function list(path, parameters) {
   return ask('GET', `${path}?${given.map(([name, value]) => `${name}=${encodeURIComponent(value)}`).join('&')}`);
 }
 
-/** Browsers resolve the segments `.` and `..`. The relay trims names, so a space protects those two. */
-export const pathOf = (name) => `workspaces/${encodeURIComponent(/^\.\.?$/.test(name) ? ` ${name}` : name)}`;
+/** Browsers and proxies decode and resolve what is in a path, so an unusual name goes into the query. */
+export const pathOf = (name) => (/^\w[\w.-]*$/.test(name) ? `workspaces/${name}` : `workspaces/-?workspace=${encodeURIComponent(name)}`);
 
 /** Wraps a request so that only the answer to its latest use is shown. `show` gets the answer. */
 export function latest(request, show) {

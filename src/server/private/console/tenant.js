@@ -3,9 +3,10 @@
 import { closeOnClick, showOfTenant } from './connections.js';
 import { ask, latest, list, pathOf } from './relay.js';
 import * as tenants from './tenants.js';
-import { $, bytes, exact, exactBytes, facts, mayChange, parseBytes, reporting, update } from './view.js';
+import { $, bytes, defaultLimits, exact, exactBytes, facts, mayChange, parseBytes, reporting, returnTo, update } from './view.js';
 
 const CONNECTIONS = 5;
+const UNLIMITED = Number.MAX_SAFE_INTEGER;
 
 const dialog = $('#tenant');
 const fields = [...$('#limits').querySelectorAll('input')];
@@ -13,6 +14,11 @@ let name;
 let shown;
 /** The usage with which the relay answered a deletion. Later answers lack what has been removed. */
 let finalUsage;
+
+function limitText(field, limit) {
+  if (limit >= UNLIMITED) return 'unlimited';
+  return 'bytes' in field.dataset ? exactBytes(limit) : limit;
+}
 
 function show(tenant) {
   if (tenant.name !== name) return;
@@ -33,10 +39,13 @@ function show(tenant) {
     ['Out, total', ...size(usage.bytes_out)],
     ['Call seconds, total', exact(usage.call_seconds)],
   ]);
-  // A field that has been edited keeps its text.
-  for (const field of fields.filter((field) => field.value === field.defaultValue)) {
+  const refusals = Object.entries(tenant.refusals ?? {}).filter(([, times]) => times);
+  facts($('#refusals'), refusals.map(([limit, times]) => [limit.replaceAll('_', ' '), exact(times)]));
+  for (const field of fields) {
     const limit = limits[field.name];
-    field.value = field.defaultValue = limit === null ? '' : 'bytes' in field.dataset ? exactBytes(limit) : limit;
+    if (field.name in defaultLimits) field.placeholder = `default: ${limitText(field, defaultLimits[field.name] ?? UNLIMITED)}`;
+    // A field that has been edited keeps its text.
+    if (field.value === field.defaultValue) field.value = field.defaultValue = limit === null ? '' : limitText(field, limit);
   }
 }
 
@@ -59,10 +68,13 @@ async function reload(loads) {
 
 export const refresh = () => dialog.open && reload($('#tenant td button:hover') ? [loadTenant] : [loadTenant, loadConnections]);
 
-export function open(chosen) {
-  $('#name').textContent = name = chosen;
+/** Opens the tenant that a button of a table names. */
+export function open(button) {
+  $('#name').textContent = name = button.value;
+  dialog.onclose = returnTo(button);
+  $('#suspension').hidden = true;
   shown = finalUsage = undefined;
-  for (const part of ['#state', '#usage', '#saved', '#tenant table', '#tenant .error']) $(part).replaceChildren();
+  for (const part of ['#state', '#usage', '#refusals', '#saved', '#tenant table', '#tenant .error']) $(part).replaceChildren();
   for (const control of dialog.querySelectorAll('[data-changes]')) control.disabled = true;
   for (const input of dialog.querySelectorAll('input')) input.value = input.defaultValue = '';
   for (const button of $('#states').children) button.ariaPressed = false;
@@ -75,13 +87,30 @@ async function change(body) {
   tenants.refresh();
 }
 
+const setState = (state) => reporting('#tenant', () => change({ state })).then(refresh);
+
 for (const button of $('#states').children) {
-  button.onclick = () => reporting('#tenant', () => change({ state: button.value })).then(refresh);
+  button.onclick = () => {
+    $('#suspension').hidden = button.value !== 'suspended' || shown.state === 'suspended';
+    if ($('#suspension').hidden) setState(button.value);
+    else $('#suspension [type=reset]').focus();
+  };
 }
+
+$('#suspension').onreset = () => {
+  $('#suspension').hidden = true;
+  $('#states [value=suspended]').focus();
+};
+$('#suspension').onsubmit = (event) => {
+  event.preventDefault();
+  $('#suspension').reset();
+  setState('suspended');
+};
 
 function limitOf(field) {
   const [text, isSize] = [field.value.trim(), 'bytes' in field.dataset];
-  if (!text) return null;
+  if (!text || text === 'default') return null;
+  if (/^unlimited$/i.test(text)) return UNLIMITED;
   const limit = isSize ? parseBytes(text) : Number(/^\d+$/.exec(text)?.[0]);
   if (Number.isSafeInteger(limit)) return limit;
   throw new Error(`${field.labels[0].textContent.trim()}: "${text}" is not ${isSize ? 'a size such as 500 MiB' : 'a whole number'}.`);

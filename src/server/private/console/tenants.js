@@ -1,7 +1,7 @@
-// The list of tenants: searching, paging, creating one, and exporting the usage of all.
+// The list of tenants: searching, sorting, paging, creating one, and exporting the usage of all.
 
 import { ask, latest, list } from './relay.js';
-import { $, badge, byteRate, bytes, count, duration, exact, facts, nameButton, reporting, table } from './view.js';
+import { $, badge, byteRate, bytes, count, defaultLimits, duration, exact, facts, nameButton, reporting, table } from './view.js';
 
 const ROWS = 12;
 const EXPORT_ROWS = 500;
@@ -10,6 +10,8 @@ const USAGE = ['log_bytes', 'media_bytes', 'devices', 'connections', 'last_activ
 /** The `after` of each page up to the current one. */
 let trail = [''];
 let next = null;
+/** Another page has been asked for. Disabling the buttons meanwhile would take the focus from them. */
+let isTurning = false;
 /** The previous answer's time, and its `bytes_in` by name. */
 let earlier = { at: 0, bytesIn: new Map() };
 
@@ -21,36 +23,48 @@ export function lastActive({ connections, last_active }) {
   return last_active ? `${duration(Math.max(1, Math.floor((Date.now() - last_active) / 1000)))} ago` : 'never';
 }
 
+const sum = (numbers = {}) => Object.values(numbers).reduce((a, b) => a + b, 0);
+
 function show(answer) {
   const [before, at] = [earlier, performance.now()];
   earlier = { at, bytesIn: new Map(answer.workspaces.map(({ name, usage }) => [name, usage.bytes_in])) };
-  const rate = ({ name, usage }) => (Math.max(0, usage.bytes_in - before.bytesIn.get(name)) / (at - before.at)) * 1000;
-  // A size, which is marked from nine tenths of the tenant's own limit.
-  const size = (field) => ({ usage, limits }) => (usage[field] >= (limits[field] ?? Infinity) * 0.9 ? badge('full', bytes(usage[field])) : bytes(usage[field]));
+  const growth = ({ name, usage }) => (Math.max(0, usage.bytes_in - before.bytesIn.get(name)) / (at - before.at)) * 1000;
+  // A size, which is marked from nine tenths of its limit.
+  const size = (field) => ({ usage, limits }) => (usage[field] >= (limits[field] ?? defaultLimits[field] ?? Infinity) * 0.9 ? badge('full', bytes(usage[field])) : bytes(usage[field]));
+  // The figure that the list is sorted by stays in a narrow table.
+  const figure = {
+    rate: ['In and out', ({ rate }) => byteRate(sum(rate)), 'rate'],
+    traffic: ['Traffic', ({ usage }) => bytes(usage.bytes_in + usage.bytes_out), 'rate'],
+    size: ['Size', ({ usage }) => bytes(usage.log_bytes + usage.media_bytes), 'rate'],
+    refusals: ['Refusals', ({ refusals }) => count(sum(refusals)), 'rate'],
+  }[$('#order').value];
   const columns = [
     ['Name', ({ name }) => nameButton(name)],
     ['State', stateBadge, 'left'],
     ['Conns', ({ usage }) => exact(usage.connections)],
-    ['In', (tenant) => byteRate(rate(tenant)), 'rate wide'],
+    figure ?? ['In', (tenant) => byteRate(growth(tenant)), 'rate wide'],
     ['Envelopes', ({ usage }) => count(usage.envelopes), 'wider'],
     ['Log', size('log_bytes'), 'wide'],
     ['Media', size('media_bytes'), 'wide'],
     ['Active', ({ usage }) => lastActive(usage), 'wide'],
   ];
-  table($('#tenants table'), columns, answer.workspaces, $('#search').value ? 'No name contains that' : 'No tenants');
-  next = answer.next;
-  $('#page').textContent = `Page ${trail.length}`;
+  table($('#tenants table'), columns, answer.workspaces, $('#search').value || $('#filter').value ? 'No tenant matches' : 'No tenants');
+  [next, isTurning] = [answer.next, false];
+  $('#count').textContent = exact(answer.total);
+  $('#page').textContent = `Page ${trail.length} of ${exact(Math.max(trail.length, Math.ceil(answer.total / ROWS)))}`;
+  const [focused, buttons] = [document.activeElement, [$('#previous'), $('#next')]];
   $('#previous').disabled = trail.length === 1;
   $('#next').disabled = next === null;
+  if (buttons.includes(focused) && focused.disabled) buttons.find((button) => !button.disabled)?.focus();
 }
 
-const load = latest(() => list('workspaces', { limit: ROWS, after: trail.at(-1), search: $('#search').value.trim() }), show);
+const selection = () => ({ search: $('#search').value.trim(), state: $('#filter').value, sort: $('#order').value });
+const load = latest(() => list('workspaces', { limit: ROWS, after: trail.at(-1), ...selection() }), show);
 
 export const refresh = () => reporting('#tenants', load);
 
 function turn(to) {
-  trail = to;
-  $('#previous').disabled = $('#next').disabled = true;
+  [trail, isTurning] = [to, true];
   refresh();
 }
 
@@ -59,8 +73,9 @@ $('#search').oninput = () => {
   clearTimeout(typing);
   typing = setTimeout(() => turn(['']), 200);
 };
-$('#previous').onclick = () => turn(trail.slice(0, -1));
-$('#next').onclick = () => turn([...trail, next]);
+$('#filter').onchange = $('#order').onchange = () => turn(['']);
+$('#previous').onclick = () => isTurning || turn(trail.slice(0, -1));
+$('#next').onclick = () => isTurning || turn([...trail, next]);
 
 $('#new').onclick = () => {
   $('#create').reset();

@@ -14,6 +14,9 @@ export function badge(state, text = state.replace('_', '-')) {
   return element('span', { className: `badge ${TONES[state] ?? 'warn'}` }, text);
 }
 
+/** The relay's limits for a tenant without its own. Null is no limit. */
+export const defaultLimits = {};
+
 export const mayChange = () => $('#view-only').hidden;
 
 /** Runs `work`, and shows its failure in the section or dialog `place`. Returns whether it succeeded. */
@@ -41,12 +44,29 @@ export function update(parent, children) {
   while (parent.childNodes.length > children.length) parent.lastChild.remove();
 }
 
+/**
+ * Returns a function that gives the focus back to this button of a table, wherever its row has moved by then. If the row has
+ * gone, the table gets it, so that no key acts on another row.
+ */
+export function returnTo(button) {
+  const [table, { key }] = [button.closest('table'), button.closest('tr').dataset];
+  return () => {
+    const row = [...table.rows].find((row) => row.dataset.key === key);
+    table.tabIndex = -1;
+    (row?.querySelector(`button.${button.className}:enabled`) ?? table).focus({ preventScroll: true });
+  };
+}
+
 /** Fills a table. A column is its title, a function from a row to its content, and optionally a class. */
 export function table(target, columns, rows, empty) {
+  const focused = document.activeElement;
+  const refocus = focused !== target && target.contains(focused) ? returnTo(focused) : null;
   const line = (tag, content) => element('tr', {}, ...columns.map((column) => element(tag, { className: column[2] ?? '' }, content(column))));
   const lines = rows.map((row) => line('td', ([, cell]) => cell(row)));
+  lines.forEach((line, at) => (line.dataset.key = rows[at].id ?? rows[at].name));
   if (!rows.length) lines.push(element('tr', {}, element('td', { className: 'empty', colSpan: columns.length }, empty)));
   update(target, [element('thead', {}, line('th', ([title]) => title)), element('tbody', {}, ...lines)]);
+  refocus?.();
 }
 
 /** Fills a description list from triples of term, text and tooltip. */
@@ -85,8 +105,8 @@ export function exactBytes(value) {
   return `${value / size} ${unit}`;
 }
 
-/** The bytes of a size such as `1.5 GiB` or `10MB`, or NaN. */
+/** The bytes of a size such as `1.5 GiB` or `10MB`, or NaN. The relay's `size::parse` has the same rules. */
 export function parseBytes(text) {
-  const [, number, prefix, binary] = /^(\d+(?:\.\d+)?) ?(?:([kmgtp])(i?)b|b)?$/i.exec(text) ?? [];
+  const [, number, prefix, binary] = /^(\d+(?:\.\d+(?= ?[kmgtp]))?) ?(?:([kmgtp])(i?)b|b)?$/i.exec(text) ?? [];
   return Math.round(number * (binary ? 1024 : 1000) ** (prefix ? 'kmgtp'.indexOf(prefix.toLowerCase()) + 1 : 0));
 }
