@@ -12,6 +12,7 @@
 //! | [`running`] | the running relay's state, for the operator routes |
 //! | [`private`] | the private listener: readiness, metrics, operator routes |
 //! | [`tenants`] | orders about workspaces; saving their totals and finishing their deletion |
+//! | [`rows`] | the figures of many workspaces, for a list |
 //! | [`operator_key`] | the key file that authorises commands to a running relay |
 //! | [`identity`] | the store's identity, by which backups know whose they are |
 //! | [`snapshot`] | copies of the store |
@@ -28,6 +29,7 @@ pub(crate) mod operator_key;
 mod policy;
 pub(crate) mod preflight;
 mod private;
+mod rows;
 mod running;
 pub(crate) mod serve;
 pub(crate) mod services;

@@ -207,7 +207,10 @@ fn a_stopped_store_is_looked_at() {
     assert!(code == 0 && banner.contains("invite code"), "{message}");
     let (code, list, _) = drover(&["workspace", "list"], &settings);
     let last: Vec<_> = list.lines().last().unwrap().split_whitespace().collect();
-    assert_eq!((code, &last[..]), (0, &["team.example", "no", "0", "0", "0"][..]));
+    assert_eq!(
+        (code, &last[..]),
+        (0, &["team.example", "no", "0", "0", "0", "active"][..])
+    );
     let (code, shown, _) = drover(&["workspace", "show", "team.example"], &settings);
     assert!(
         code == 0 && shown.contains("founded    no\n") && !shown.contains("invite"),

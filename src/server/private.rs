@@ -14,7 +14,7 @@
 //! | [`mod@metrics`] | `/metrics` |
 //! | [`mod@sweep`] | `/gc/sweep` |
 //! | [`workspaces`] | `/workspaces` |
-//! | [`listing`] | all workspaces, or a page of them |
+//! | [`listing`], [`ranking`] | all workspaces, or a page of them; which ones a page has |
 //! | [`transfer`] | `/export` and `/import` |
 //! | [`quic`] | what these routes show of QUIC |
 //! | [`link`] | the metrics of the links to other nodes |
@@ -30,6 +30,7 @@ mod metrics;
 mod nodes;
 mod process;
 mod quic;
+mod ranking;
 mod ready;
 mod sweep;
 #[cfg(test)]
@@ -96,7 +97,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         peers::serve(link, routes.with_state(surface.clone()))
     });
     let token_only = middleware::from_fn_with_state(surface.clone(), access::token_only);
-    managing
+    let routes = managing
         .merge(connections::routes())
         .route("/nodes", get(nodes::all))
         .route("/quic/connections", get(quic_connections))
@@ -117,7 +118,11 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         .merge(operating.route_layer(token_only))
         .layer(Extension(surface.running.link().cloned()))
         .layer(Extension(for_peers))
-        .with_state(surface)
+        .with_state(surface);
+    // A router's own layers run after it has chosen the route.
+    Router::new()
+        .fallback_service(routes)
+        .layer(middleware::map_request(workspaces::name_from_query))
 }
 
 /// The routes about the whole cluster that accept a token or `operator.key`.
@@ -198,7 +203,7 @@ async fn version(State(surface): State<Arc<Surface>>) -> Json<Value> {
 async fn admitted(State(surface): State<Arc<Surface>>) -> Response {
     match listing::all(&surface.running).await {
         Ok(all) => {
-            let admitted: u64 = all.iter().filter_map(|summary| summary["entries"].as_u64()).sum();
+            let admitted: u64 = all.iter().map(|summary| u64::from(summary.entries)).sum();
             sorted(json!({ "admitted": admitted })).into_response()
         }
         Err(error) => listing::refusal(error).into_response(),

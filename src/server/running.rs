@@ -61,6 +61,8 @@ pub(crate) struct Running {
     pub(crate) member: Option<Member>,
     /// Held while a snapshot of the store is written.
     pub(crate) copying: Arc<tokio::sync::Mutex<()>>,
+    /// Held while a listing reads workspaces from the store.
+    pub(super) listing: Arc<tokio::sync::Mutex<()>>,
     pub(crate) directory: Arc<Directory>,
     /// Wakes the task that removes the workspaces that are being deleted.
     pub(super) deletions: tokio::sync::Notify,
@@ -127,6 +129,7 @@ impl Running {
             store,
             member,
             copying: Arc::default(),
+            listing: Arc::default(),
             directory,
             deletions: tokio::sync::Notify::new(),
             traffic: super::traffic::Traffic::default(),

@@ -123,7 +123,7 @@ fn pages_cover_each_name_once(relay: &Relay) {
     assert_eq!(page("search=b&limit=1"), json!([["b+é"], "b+é"]));
     assert_eq!(page("search=ws"), json!([[], null]));
     let all = ask(relay, "GET", "/workspaces", "", 200);
-    let summary = json!({ "name": "a", "founded": false, "entries": 0, "groups": 0, "log_bytes": 0 });
+    let summary = json!({ "name": "a", "founded": false, "entries": 0, "groups": 0, "log_bytes": 0, "state": "active" });
     assert_eq!((all.as_array().unwrap().len(), &all[0]), (6, &summary));
     let first = ask(relay, "GET", "/workspaces?limit=1", "", 200);
     assert_eq!(

@@ -133,6 +133,8 @@ pub(crate) enum Posted {
     Collector(collector::Note),
     /// From a shard to itself: unload this realm, which was loaded only for a report.
     Unload(RealmId),
+    /// A listing asks what the shard knows of these workspaces.
+    Rows(Vec<tenant::rows::Row>, Reply<Vec<tenant::rows::Row>>),
     /// The object store has finished a job.
     Blob(Ticket, drover_storage::blob::Output),
     /// The operator sets a workspace's media quota.

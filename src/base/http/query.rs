@@ -58,6 +58,23 @@ impl Query {
         self.text(name).map(parse).transpose()
     }
 
+    /// The value that belongs to one of these words.
+    pub(crate) fn word<T, const N: usize>(
+        &self,
+        name: &str,
+        words: [(&str, T); N],
+    ) -> Result<Option<T>, Refusal> {
+        let Some(text) = self.text(name) else {
+            return Ok(None);
+        };
+        let cause = format!(
+            "must be one of {}",
+            words.each_ref().map(|(word, _)| *word).join(", ")
+        );
+        let found = words.into_iter().find(|(word, _)| *word == text);
+        Ok(Some(found.ok_or_else(|| Self::refuse(name, &cause))?.1))
+    }
+
     /// A 400 response about one parameter.
     pub(crate) fn refuse(name: &str, cause: &str) -> Refusal {
         (StatusCode::BAD_REQUEST, format!("{name:?} {cause}\n"))

@@ -4,11 +4,12 @@
 use crate::base::failure::Failure;
 use crate::protocols::weald::workspace::hex;
 use drover_engine::Directory;
-use drover_engine::internal::workspace_name;
+use drover_engine::internal::{Row, Unlisted, workspace_name};
 use drover_engine::weald::inspect::{self, RealmReport, TransparencyLog};
 use drover_engine::weald::tenant::{Limit, Tenant};
 use drover_storage::{RealmId, Store, StoreError};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
@@ -48,16 +49,17 @@ impl Question {
             Self::List => Directory::load(store)?,
             Self::Show(_) | Self::Log(_) => Directory::shared(),
         };
-        let summary_of =
-            |realm| inspect::read_report(store, &directory, realm).map(|report| summary(&report));
         Ok(match self {
-            Self::List => Some(Value::Array(
-                directory
-                    .realms()
-                    .iter()
-                    .map(summary_of)
-                    .collect::<Result<_, _>>()?,
-            )),
+            Self::List => {
+                let mut rows = Vec::from_iter(
+                    directory
+                        .realms()
+                        .into_iter()
+                        .map(|realm| Row::of(&directory, realm)),
+                );
+                Row::read(&mut rows, store, &directory)?;
+                Some(json!(Summary::of_all(&rows)?))
+            }
             Self::Show(realm) | Self::Log(realm) if !directory.find_workspace(store, realm)? => None,
             Self::Show(realm) => Some(document(&Tenant::read(store, &directory, realm)?)),
             Self::Log(realm) => Some(log(&inspect::read_log(store, realm)?)),
@@ -102,8 +104,45 @@ pub(crate) fn in_a_path(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED).to_string()
 }
 
+/// A workspace in the list of all. The fields are in the order of their names, as in every answer.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Summary {
+    pub(crate) entries: u32,
+    founded: bool,
+    groups: u32,
+    log_bytes: u64,
+    pub(crate) name: String,
+    /// A node of an earlier release does not tell it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    state: Option<String>,
+}
+
+impl Summary {
+    /// Those of rows that have been read.
+    ///
+    /// # Errors
+    /// If one is damaged, since a partial list or sum would mislead.
+    pub(crate) fn of_all(rows: &[Row]) -> Result<Vec<Self>, StoreError> {
+        if rows.iter().any(|row| row.unlisted == Some(Unlisted::Damaged)) {
+            return Err(StoreError::Damaged);
+        }
+        let summary = |row: &Row| {
+            let (contents, _) = row.figures()?;
+            Some(Self {
+                entries: contents.entries.unwrap_or_default(),
+                founded: contents.entries.is_some(),
+                groups: contents.groups,
+                log_bytes: contents.log_bytes,
+                name: name(&row.realm).to_owned(),
+                state: Some(contents.state.as_str().to_owned()),
+            })
+        };
+        Ok(rows.iter().filter_map(summary).collect())
+    }
+}
+
 /// The statistics of one workspace, as JSON.
-pub(crate) fn summary(report: &RealmReport) -> Value {
+fn summary(report: &RealmReport) -> Value {
     json!({
         "name": name(&report.realm),
         "founded": report.entries.is_some(),
@@ -173,16 +212,16 @@ fn columns(summary: &Value) -> Option<[String; 5]> {
 const TITLES: [&str; 5] = ["NAME", "FOUNDED", "ENTRIES", "GROUPS", "LOG_BYTES"];
 
 fn tell_list(answer: &Value) -> Option<String> {
-    let mut rows = vec![TITLES.map(str::to_owned)];
+    let mut rows = vec![(TITLES.map(str::to_owned), "STATE")];
     for summary in answer.as_array()? {
-        rows.push(columns(summary)?);
+        rows.push((columns(summary)?, summary["state"].as_str().unwrap_or("-")));
     }
-    let widest = rows.iter().map(|row| row[0].chars().count()).max()?;
+    let widest = rows.iter().map(|(row, _)| row[0].chars().count()).max()?;
     let mut told = String::new();
-    for [name, founded, entries, groups, log_bytes] in &rows {
+    for ([name, founded, entries, groups, log_bytes], state) in &rows {
         let _ = writeln!(
             told,
-            "{name:<widest$}  {founded:<7}  {entries:>7}  {groups:>6}  {log_bytes:>14}"
+            "{name:<widest$}  {founded:<7}  {entries:>7}  {groups:>6}  {log_bytes:>14}  {state}"
         );
     }
     Some(told)
@@ -262,8 +301,7 @@ mod tests {
 
     #[test]
     fn answers_are_told() {
-        let summary =
-            json!({ "name": "team.example", "founded": true, "entries": 5, "groups": 2, "log_bytes": 1234 });
+        let summary = json!({ "name": "team.example", "founded": true, "entries": 5, "groups": 2, "log_bytes": 1234, "state": "active" });
         let told = Question::List.tell(&json!([summary])).unwrap();
         let words: Vec<Vec<&str>> = told
             .lines()
@@ -271,7 +309,10 @@ mod tests {
             .collect();
         assert_eq!(
             words,
-            [TITLES.to_vec(), vec!["team.example", "yes", "5", "2", "1234"]]
+            [
+                [&TITLES[..], &["STATE"]].concat(),
+                vec!["team.example", "yes", "5", "2", "1234", "active"]
+            ]
         );
         let realm = RealmId("ws:team.example".into());
         let told = Question::Show(realm.clone()).tell(&summary).unwrap();

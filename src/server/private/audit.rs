@@ -135,7 +135,10 @@ fn describe(prefix: &str, object: &Value, fields: &mut Vec<String>) {
         }
         match value {
             Value::Object(_) if prefix.is_empty() => describe(&format!("{name}."), value, fields),
-            Value::String(text) if PUBLIC_FIELDS.contains(&name.as_str()) && text.len() <= TEXT_BYTES_MAX => {
+            Value::String(text)
+                if (prefix == "limits." || PUBLIC_FIELDS.contains(&name.as_str()))
+                    && text.len() <= TEXT_BYTES_MAX =>
+            {
                 fields.push(format!("{prefix}{name}={text}"));
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => fields.push(format!("{prefix}{name}={value}")),

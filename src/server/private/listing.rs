@@ -3,28 +3,38 @@
 
 use super::Surface;
 use super::peers::{self, NoAnswer};
+use super::ranking::{Ranking, Selection, Sort};
 use crate::base::http::body::Refusal;
-use crate::protocols::weald::inspect;
+use crate::protocols::weald::inspect::{self, Summary};
+use crate::server::rows::{self, ROWS_MAX};
 use crate::server::running::Running;
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::http::{Method, StatusCode};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use drover_engine::core::Destination;
-use drover_engine::internal::workspace_id;
+use drover_engine::internal::{Row, workspace_id};
 use drover_engine::weald::tenant::{Order, Refused, Tenant};
 use drover_storage::RealmId;
-use drover_storage::cluster::{NodeId, Slot};
+use drover_storage::cluster::{NodeId, Owner, Slot, SlotSet};
 use drover_transport::link::Link;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The route at which a node tells others the version of its list of names.
 const VERSION_PATH: &str = "/peer/names-version";
+/// The route at which a node ranks its own workspaces. It takes the query of a page.
+const RANKING_PATH: &str = "/peer/ranking";
+/// How long a node works on one such call, within the link's timeout, and how many are made for one page.
+const RANKING_CALL: Duration = Duration::from_secs(10);
+const RANKING_CALLS_MAX: usize = 30;
 /// Workspaces in one call.
 const PER_CALL: usize = 256;
 /// Calls in flight for one listing.
@@ -37,34 +47,48 @@ const ATTEMPTS: usize = 2;
 const NAMES_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// How much is told of each workspace.
-#[derive(Clone, Copy)]
-enum Detail {
-    Summary,
-    Document,
+trait Detail: Serialize + DeserializeOwned + Send + 'static {
+    /// The route that only other nodes reach. It takes a JSON array of realm ids.
+    const PATH: &str;
+
+    /// Of workspaces that this node serves, in any order, without those that have been removed.
+    fn local(
+        running: &Running,
+        realms: Vec<RealmId>,
+    ) -> impl Future<Output = anyhow::Result<Vec<Self>>> + Send;
 }
 
-impl Detail {
-    /// The route that only other nodes reach. It takes a JSON array of realm ids.
-    fn path(self) -> &'static str {
-        match self {
-            Self::Summary => "/peer/summaries",
-            Self::Document => "/peer/workspaces",
-        }
-    }
+impl Detail for Summary {
+    const PATH: &str = "/peer/summaries";
 
-    /// `None` if the workspace has been removed.
-    async fn of(self, running: &Running, realm: &RealmId) -> anyhow::Result<Option<Value>> {
-        match self {
-            Self::Summary => match running.report(realm).await {
-                Ok(report) => Ok(Some(inspect::summary(&report))),
-                Err(_) if !running.exists(realm).await? => Ok(None),
-                Err(error) => Err(error),
-            },
-            Self::Document => match running.tenant(realm, Order::Show).await {
-                Err(Refused::Gone) => Ok(None),
-                shown => Ok(Some(document(running, realm, &shown?))),
-            },
+    async fn local(running: &Running, realms: Vec<RealmId>) -> anyhow::Result<Vec<Self>> {
+        let mut all = Vec::with_capacity(realms.len());
+        for realms in realms.chunks(ROWS_MAX) {
+            let rows = Vec::from_iter(
+                realms
+                    .iter()
+                    .map(|realm| Row::of(&running.directory, realm.clone())),
+            );
+            let rows = rows::read(running, rows::ask_shards(running, rows).await?).await?;
+            all.extend(Self::of_all(&rows)?);
         }
+        Ok(all)
+    }
+}
+
+/// A [`document`].
+impl Detail for Value {
+    const PATH: &str = "/peer/workspaces";
+
+    async fn local(running: &Running, realms: Vec<RealmId>) -> anyhow::Result<Vec<Self>> {
+        let asked = stream::iter(realms).map(|realm| async move {
+            match running.tenant(&realm, Order::Show).await {
+                Err(Refused::Gone) => Ok(None),
+                shown => anyhow::Ok(Some(document(running, &realm, &shown?))),
+            }
+        });
+        let found: Vec<Option<Value>> = asked.buffered(LOADS_MAX).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
     }
 }
 
@@ -130,64 +154,121 @@ fn own_version(running: &Running) -> String {
 ///
 /// # Errors
 /// If any workspace cannot be read, since a partial list or sum would mislead.
-pub(super) async fn all(running: &Running) -> anyhow::Result<Vec<Value>> {
-    gather(running, running.realms().await?, Detail::Summary).await
+pub(super) async fn all(running: &Running) -> anyhow::Result<Vec<Summary>> {
+    let mut all: Vec<Summary> = gather(running, running.realms().await?).await?;
+    all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    Ok(all)
 }
 
-/// The documents of the first `limit` workspaces whose names follow `after` and contain `search`, and where the next page
-/// begins.
+/// The documents of one page, the number of workspaces that match, and where the next page begins. `query` is the text of
+/// `selection`.
 ///
 /// # Errors
 /// As [`all`].
-pub(super) async fn page(
-    surface: &Surface,
-    after: &str,
-    limit: usize,
-    search: &str,
-) -> anyhow::Result<Value> {
+pub(super) async fn page(surface: &Surface, selection: &Selection, query: &str) -> anyhow::Result<Value> {
     let running = &surface.running;
-    surface.names.refresh(running).await?;
-    let after = workspace_id(after);
-    let is_wanted = |realm: &RealmId| inspect::name(realm).contains(search);
-    let mut realms = running.directory.realms_after(&after, limit + 1, is_wanted);
-    let next = (realms.len() > limit).then(|| inspect::name(&realms[limit - 1]).to_owned());
-    realms.truncate(limit);
-    let workspaces = gather(running, realms, Detail::Document).await?;
-    Ok(json!({ "workspaces": workspaces, "next": next }))
+    let mut ranking = match running.link().filter(|_| !selection.needs_only_names()) {
+        Some(link) => match rank_cluster(link, query).await {
+            Ok(ranking) => ranking,
+            // A slot may have moved meanwhile.
+            Err(_) => rank_cluster(link, query).await?,
+        },
+        None => {
+            surface.names.refresh(running).await?;
+            selection.rank(running, None).await?
+        }
+    };
+    let next = selection.cut(&mut ranking);
+    let realms = Vec::from_iter(ranking.first.iter().map(|ranked| workspace_id(&ranked.name)));
+    let documents: Vec<Value> = gather(running, realms).await?;
+    let named = |document: Value| Some((document["name"].as_str()?.to_owned(), document));
+    let mut documents: HashMap<_, _> = documents.into_iter().filter_map(named).collect();
+    let workspaces = ranking.first.iter().filter_map(|ranked| {
+        let (mut document, [bytes_in, bytes_out]) = (documents.remove(&ranked.name)?, ranked.rates);
+        if selection.sort == Sort::Rate {
+            document["rate"] = json!({ "bytes_in_per_second": bytes_in, "bytes_out_per_second": bytes_out });
+        }
+        Some(document)
+    });
+    let mut page = json!({ "next": next, "total": ranking.total });
+    page["workspaces"] = workspaces.collect();
+    Ok(page)
 }
 
-/// `realms` must be ordered by name, and so is the result.
-async fn gather(running: &Running, mut realms: Vec<RealmId>, detail: Detail) -> anyhow::Result<Vec<Value>> {
+/// A node's answer at [`RANKING_PATH`]: the slots that it serves, and the ranking of their workspaces.
+type Share = (Vec<usize>, Ranking);
+
+/// Merges the rankings of all nodes, which must cover each slot once.
+async fn rank_cluster(link: &Link, query: &str) -> anyhow::Result<Ranking> {
+    let view = link.view().ok_or(NoAnswer)?;
+    let owners = BTreeSet::from_iter(view.map.slots.iter().filter_map(|slot| slot.node));
+    let target = format!("{RANKING_PATH}?{query}");
+    let asked = Vec::from_iter(owners.into_iter().map(|node| share_of(link, node, &target)));
+    let (mut covered, mut all) = (Vec::new(), Ranking::default());
+    for (slots, ranking) in try_join_all(asked).await? {
+        covered.extend(slots);
+        all.merge(ranking);
+    }
+    covered.sort_unstable();
+    anyhow::ensure!(covered.into_iter().eq(Slot::all().map(Slot::index)), NoAnswer);
+    Ok(all)
+}
+
+async fn share_of(link: &Link, node: NodeId, target: &str) -> anyhow::Result<Share> {
+    for _ in 0..RANKING_CALLS_MAX {
+        let response = peers::ask(link, Destination::Node(node), &Method::GET, target, b"").await;
+        match response.status() {
+            StatusCode::OK => return Ok(serde_json::from_slice(response.body())?),
+            StatusCode::ACCEPTED => {}
+            _ if response.extensions().get::<NoAnswer>().is_some() => return Err(NoAnswer.into()),
+            _ => break,
+        }
+    }
+    anyhow::bail!("a node cannot rank its workspaces")
+}
+
+/// Answers at [`RANKING_PATH`]. With 202 it is to be asked again, and keeps what it has read so far.
+async fn own_share(
+    State(surface): State<Arc<Surface>>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<Share>, Refusal> {
+    let (running, selection) = (&surface.running, Selection::parse(&query.unwrap_or_default())?);
+    let rank = async {
+        let view = running.link().and_then(Link::view).ok_or(NoAnswer)?;
+        let mut slots = SlotSet::default();
+        slots.extend(Slot::all().filter(|slot| matches!(view.owner(*slot), Owner::Here(_))));
+        surface.names.refresh(running).await?;
+        let ranking = selection.rank(running, Some(&slots)).await?;
+        anyhow::Ok((slots.iter().map(Slot::index).collect(), ranking))
+    };
+    let share = tokio::time::timeout(RANKING_CALL, rank).await;
+    share
+        .map_err(|_| (StatusCode::ACCEPTED, String::new()))?
+        .map(Json)
+        .map_err(refusal)
+}
+
+/// In any order.
+async fn gather<D: Detail>(running: &Running, mut realms: Vec<RealmId>) -> anyhow::Result<Vec<D>> {
     let Some(link) = running.link() else {
-        return local(running, realms, detail).await;
+        return D::local(running, realms).await;
     };
     realms.sort_by_cached_key(Slot::of);
     let slots = realms.chunk_by(|a, b| Slot::of(a) == Slot::of(b));
     let calls = Vec::from_iter(
         slots
             .flat_map(|slot| slot.chunks(PER_CALL))
-            .map(|realms| of_owner(link, realms, detail)),
+            .map(|realms| of_owner::<D>(link, realms)),
     );
-    let mut all: Vec<Value> = stream::iter(calls)
-        .buffer_unordered(CALLS_MAX)
-        .try_concat()
-        .await?;
-    all.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-    Ok(all)
-}
-
-async fn local(running: &Running, realms: Vec<RealmId>, detail: Detail) -> anyhow::Result<Vec<Value>> {
-    let asked = stream::iter(realms).map(|realm| async move { detail.of(running, &realm).await });
-    let found: Vec<Option<Value>> = asked.buffered(LOADS_MAX).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
+    stream::iter(calls).buffer_unordered(CALLS_MAX).try_concat().await
 }
 
 /// Asks for some workspaces of one slot.
-async fn of_owner(link: &Link, realms: &[RealmId], detail: Detail) -> anyhow::Result<Vec<Value>> {
+async fn of_owner<D: Detail>(link: &Link, realms: &[RealmId]) -> anyhow::Result<Vec<D>> {
     let ids = json!(Vec::from_iter(realms.iter().map(|realm| &*realm.0))).to_string();
     let mut no_answer = None;
     for _ in 0..ATTEMPTS {
-        let response = peers::call(link, &realms[0], &Method::POST, detail.path(), ids.as_bytes()).await;
+        let response = peers::call(link, &realms[0], &Method::POST, D::PATH, ids.as_bytes()).await;
         if response.status() == StatusCode::OK {
             return Ok(serde_json::from_slice(response.body())?);
         }
@@ -208,21 +289,19 @@ pub(super) fn refusal(error: anyhow::Error) -> Refusal {
 /// The routes that only other nodes reach.
 pub(super) fn peer_routes() -> Router<Arc<Surface>> {
     let version = async |State(surface): State<Arc<Surface>>| own_version(&surface.running);
-    let mut routes = Router::new().route(VERSION_PATH, get(version));
-    for detail in [Detail::Summary, Detail::Document] {
-        let answer = move |State(surface): State<Arc<Surface>>, body: Bytes| for_peer(surface, body, detail);
-        routes = routes.route(detail.path(), post(answer));
-    }
-    routes
+    Router::new()
+        .route(VERSION_PATH, get(version))
+        .route(RANKING_PATH, get(own_share))
+        .route(Summary::PATH, post(for_peer::<Summary>))
+        .route(Value::PATH, post(for_peer::<Value>))
 }
 
-async fn for_peer(
-    surface: Arc<Surface>,
+async fn for_peer<D: Detail>(
+    State(surface): State<Arc<Surface>>,
     body: Bytes,
-    detail: Detail,
-) -> Result<Json<Vec<Value>>, StatusCode> {
+) -> Result<Json<Vec<D>>, StatusCode> {
     let ids: Vec<String> = serde_json::from_slice(&body).map_err(|_| StatusCode::BAD_REQUEST)?;
     let realms = ids.into_iter().map(|id| RealmId(id.into())).collect();
-    let found = local(&surface.running, realms, detail).await;
+    let found = D::local(&surface.running, realms).await;
     found.map(Json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
 }

@@ -4,6 +4,7 @@
 use super::access::Role;
 use super::metrics::sum;
 use super::{Surface, peers, process};
+use crate::base::config::{Config, Key};
 use crate::base::http::sorted;
 use crate::server::running::Running;
 use axum::extract::State;
@@ -74,8 +75,20 @@ pub(super) async fn all(
     sorted(json!({
         "hostname": surface.running.config.hostname(),
         "may_change": role.may_change(),
+        "default_limits": default_limits(&surface.running.current()),
         "nodes": nodes,
     }))
+}
+
+/// The limits of a workspace without its own. `None` is no limit.
+fn default_limits(config: &Config) -> Value {
+    json!({
+        "log_bytes": config.bytes(Key::MaxLogGb),
+        "media_bytes": config.bytes(Key::MaxStorageGb),
+        "ingress_bytes_per_minute": config.bytes(Key::WorkspaceIngressBytesPerMinute),
+        "connections": null,
+        "calls": null,
+    })
 }
 
 /// Answers at [`PATH`].

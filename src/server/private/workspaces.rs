@@ -1,16 +1,19 @@
 //! The routes below `/workspaces` (docs/hosting.md). In a cluster, a request about one workspace has reached its owner.
 
+use super::ranking::Selection;
 use super::{Surface, listing};
 use crate::base::http::body::{Body, Refusal};
 use crate::base::http::peers::{Asked, at_owner};
 use crate::base::http::query::Query;
 use crate::base::http::sorted;
+use crate::base::size;
 use crate::protocols::weald::inspect::{self, NO_SUCH};
 use crate::protocols::weald::workspace;
 use crate::server::running::{Mint, Running};
 use axum::body::Bytes;
 use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use drover_engine::weald::tenant::{self, Change, LIMIT_MAX, Limit, Order, Refused};
@@ -19,10 +22,6 @@ use serde_json::{Map, Value, json};
 use std::fmt::Display;
 use std::sync::Arc;
 
-/// Workspaces on a page, unless the request says otherwise.
-const PAGE_DEFAULT: usize = 100;
-/// The most workspaces on a page.
-const PAGE_MAX: usize = 1000;
 /// The states that an operator can set.
 const STATES: [tenant::State; 3] = [
     tenant::State::Active,
@@ -41,6 +40,25 @@ pub(super) fn routes() -> Router<Arc<Surface>> {
             at_owner(in_path, get(show).patch(change).delete(delete)),
         )
         .route("/workspaces/{name}/log", at_owner(in_path, get(log)))
+}
+
+/// Turns `/workspaces/-…?workspace=NAME` into `/workspaces/NAME…`. A proxy may decode and resolve a name in the path, but
+/// passes on one in the query.
+pub(super) async fn name_from_query(mut request: axum::extract::Request) -> axum::extract::Request {
+    let moved = || {
+        let rest = request.uri().path().strip_prefix("/workspaces/-")?;
+        let query = Query::parse(request.uri().query(), &["workspace"]).ok()?;
+        let name = inspect::in_a_path(query.text("workspace")?);
+        let is_whole_segment = rest.is_empty() || rest.starts_with('/');
+        format!("/workspaces/{name}{rest}")
+            .parse()
+            .ok()
+            .filter(|_| is_whole_segment)
+    };
+    if let Some(uri) = moved() {
+        *request.uri_mut() = uri;
+    }
+    request
 }
 
 /// The workspace that a request is to create.
@@ -82,20 +100,13 @@ async fn order(running: &Running, name: &str, order: Order) -> Answer {
 }
 
 /// Without parameters, the summaries of all workspaces. With any, one page of documents.
-async fn list(State(surface): State<Arc<Surface>>, RawQuery(query): RawQuery) -> Answer {
+async fn list(State(surface): State<Arc<Surface>>, RawQuery(query): RawQuery) -> Result<Response, Refusal> {
     let Some(query) = query.filter(|query| !query.is_empty()) else {
-        return Ok(sorted(
-            listing::all(&surface.running)
-                .await
-                .map_err(listing::refusal)?
-                .into(),
-        ));
+        let all = listing::all(&surface.running).await;
+        return Ok(Json(all.map_err(listing::refusal)?).into_response());
     };
-    let query = Query::parse(Some(&query), &["after", "limit", "search"])?;
-    let limit = query.number("limit", 1..=PAGE_MAX)?.unwrap_or(PAGE_DEFAULT);
-    let [after, search] = ["after", "search"].map(|name| query.text(name).unwrap_or_default());
-    let page = listing::page(&surface, after, limit, search).await;
-    page.map(sorted).map_err(listing::refusal)
+    let page = listing::page(&surface, &Selection::parse(&query)?, &query).await;
+    Ok(sorted(page.map_err(listing::refusal)?).into_response())
 }
 
 async fn show(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {
@@ -168,11 +179,20 @@ fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
     let mut named = Vec::new();
     let names = Vec::from_iter(Limit::ALL.iter().map(|limit| limit.as_str()));
     let limits = Body::strict(Value::Object(limits).to_string().as_bytes(), &names)?;
-    let form = format!("a whole number from 0 to {LIMIT_MAX}, or null for the relay's default");
     for limit in Limit::ALL.iter().filter(|limit| limits.has(limit.as_str())) {
-        let value: Option<u64> = limits.required(limit.as_str(), &form)?;
+        let (name, is_size) = (limit.as_str(), limit.as_str().contains("bytes"));
+        let sizes = if is_size { "a size such as \"10GiB\", " } else { "" };
+        let form = format!(
+            "a whole number from 0 to {LIMIT_MAX}, {sizes}\"unlimited\", or null for the relay's default"
+        );
+        let wrong = || limits.refuse(format_args!("{name:?} must be {form}"));
+        let value: Option<u64> = match limits.required::<String>(name, &form) {
+            Ok(text) if size::is_unlimited(&text) => Some(LIMIT_MAX),
+            Ok(text) => Some(size::parse(&text).filter(|_| is_size).ok_or_else(wrong)?),
+            Err(_) => limits.required(name, &form)?,
+        };
         if value > Some(LIMIT_MAX) {
-            return Err(limits.refuse(format_args!("{:?} must be {form}", limit.as_str())));
+            return Err(wrong());
         }
         named.push((*limit, value));
     }

@@ -11,6 +11,7 @@
 //! groups are exact there while it is loaded.
 
 use super::bootstrap::{FIRST_WORKSPACE, realm_key};
+use super::figures::Cached;
 use super::names::{is_placeholder, placeholder};
 use super::object_store::Blobs;
 use super::records;
@@ -23,7 +24,7 @@ use drover_storage::control::{DirectoryEntry, DirectoryKind, Names};
 use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError};
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Salt, Token};
 use hashbrown::{HashMap, HashSet};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
@@ -44,7 +45,8 @@ struct Maps {
     tokens: HashMap<Token, RealmId>,
     group_counts: HashMap<RealmId, usize>,
     unfounded: Vec<Unfounded>,
-    realms: BTreeSet<RealmId>,
+    /// Each with what a listing last read of it.
+    realms: BTreeMap<RealmId, Option<Cached>>,
     /// See [`Directory::realms_version`].
     realms_version: u64,
     /// The workspace that the relay created at its first start.
@@ -59,14 +61,17 @@ struct Maps {
 
 impl Maps {
     fn add_realm(&mut self, realm: &RealmId, first: bool) {
-        self.realms_version += u64::from(self.realms.insert(realm.clone()));
+        self.realms.entry(realm.clone()).or_insert_with(|| {
+            self.realms_version += 1;
+            None
+        });
         if first {
             self.first = Some(realm.clone());
         }
     }
 
     fn remove_realm(&mut self, realm: &RealmId) {
-        self.realms_version += u64::from(self.realms.remove(realm));
+        self.realms_version += u64::from(self.realms.remove(realm).is_some());
         self.first.take_if(|first| first == realm);
     }
 
@@ -130,7 +135,7 @@ impl Directory {
             if &entry.value[..] == FIRST_WORKSPACE {
                 maps.first = Some(entry.realm.clone());
             }
-            maps.realms.insert(entry.realm);
+            maps.realms.insert(entry.realm, None);
         }
         Ok(Self {
             maps: RwLock::new(maps),
@@ -159,11 +164,11 @@ impl Directory {
         let version = self.realms_version();
         let entries = drover_storage::wait(|done| store.names(Names::Realms, done))?;
         let listed: HashSet<&RealmId> = entries.iter().map(|entry| &entry.realm).collect();
+        let mut removed = self.realms();
+        removed.retain(|realm| !listed.contains(realm));
         self.write(|m| {
             // Otherwise a name that is missing may be newer than the listing.
             if m.realms_version == version {
-                let removed =
-                    Vec::from_iter(m.realms.iter().filter(|realm| !listed.contains(realm)).cloned());
                 removed.iter().for_each(|realm| m.remove_realm(realm));
             }
         });
@@ -184,13 +189,46 @@ impl Directory {
         is_wanted: impl Fn(&RealmId) -> bool,
     ) -> Vec<RealmId> {
         self.read(|m| {
-            let later = m.realms.range((Excluded(after), Unbounded));
+            let later = m
+                .realms
+                .range((Excluded(after), Unbounded))
+                .map(|(realm, _)| realm);
             later
                 .filter(|realm| is_wanted(realm))
                 .take(max)
                 .cloned()
                 .collect()
         })
+    }
+
+    /// The number of [`Self::realms`].
+    #[doc(hidden)]
+    pub fn internal_realm_count(&self) -> usize {
+        self.read(|m| m.realms.len())
+    }
+
+    /// Maps the first `max` workspaces that follow `after`, each with what a listing last read of it.
+    pub(crate) fn cached_after<T>(
+        &self,
+        after: &RealmId,
+        max: usize,
+        map: impl Fn(&RealmId, Option<Cached>) -> T,
+    ) -> Vec<T> {
+        let mut mapped = Vec::with_capacity(max);
+        self.read(|m| {
+            let later = m.realms.range((Excluded(after), Unbounded)).take(max);
+            mapped.extend(later.map(|(realm, cached)| map(realm, *cached)));
+        });
+        mapped
+    }
+
+    pub(crate) fn cached(&self, realm: &RealmId) -> Option<Cached> {
+        self.read(|m| *m.realms.get(realm)?)
+    }
+
+    /// Keeps what a listing has read of a workspace, unless that has been removed.
+    pub(crate) fn cache(&self, realm: &RealmId, cached: Cached) {
+        self.write(|m| m.realms.get_mut(realm).map(|place| *place = Some(cached)));
     }
 
     /// Whether there is such a workspace. On a shared store it blocks.
@@ -268,7 +306,7 @@ impl Directory {
 
     /// Whether the workspace is among [`Self::realms`].
     pub(crate) fn has_realm(&self, realm: &RealmId) -> bool {
-        self.read(|m| m.realms.contains(realm))
+        self.read(|m| m.realms.contains_key(realm))
     }
 
     /// Gives the shards an object store. Without one, requests about objects get `retry/backpressure`.
@@ -309,14 +347,14 @@ impl Directory {
     /// loaded for them. Those that cannot be read stay unknown. Blocks. Not for a store that other nodes write to.
     pub fn read_frozen_groups(&self, store: &dyn Store) {
         let unknown = self.read(|m| {
-            let unknown = m.realms.iter().filter(|realm| !m.frozen.contains_key(*realm));
+            let unknown = m.realms.keys().filter(|realm| !m.frozen.contains_key(*realm));
             Vec::from_iter(unknown.cloned())
         });
         for realm in unknown {
             if let Ok(groups) = stored_frozen_groups(store, &realm) {
                 // What a shard has noted meanwhile is newer.
                 self.write(|m| {
-                    if m.realms.contains(&realm) {
+                    if m.realms.contains_key(&realm) {
                         m.frozen.entry(realm).or_insert(groups);
                     }
                 });
@@ -371,7 +409,7 @@ impl Directory {
 
     /// Every workspace of this relay, ascending. On a shared store, those that this node has seen.
     pub fn realms(&self) -> Vec<RealmId> {
-        self.read(|m| m.realms.iter().cloned().collect())
+        self.read(|m| m.realms.keys().cloned().collect())
     }
 
     /// The workspace that the relay created at its first start, if any. Its id was stored then, so a later change of host

@@ -16,6 +16,8 @@ pub(crate) struct RealmIo {
     pub(crate) requested: bool,
     /// Counts the loads that have ended, so that an abandoned one reads no further page.
     pub(crate) loads: u64,
+    /// Counts the times that it was held for an import.
+    pub(crate) holds: u32,
     /// The two halves of a load, as they arrive.
     pub(crate) records: Option<Pages>,
     pub(crate) usage: Option<u64>,

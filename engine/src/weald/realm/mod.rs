@@ -11,6 +11,7 @@ pub(crate) mod chain;
 pub mod code;
 pub(crate) mod collected;
 pub mod directory;
+pub(crate) mod figures;
 pub(crate) mod group;
 pub(crate) mod inspect;
 pub(crate) mod ledger;

@@ -136,6 +136,10 @@ impl Weald {
                 self.run(fx, |collector: &mut Collector, cx| collector.on_note(note, cx))
             }
             Posted::Unload(realm) => self.unload_reported(&realm),
+            Posted::Rows(mut rows, reply) => {
+                rows.iter_mut().for_each(|row| self.fill_row(row));
+                reply(rows);
+            }
             Posted::Blob(ticket, output) => self.run(fx, |objects: &mut Objects, cx| {
                 objects.job_done(ticket, output, cx)
             }),

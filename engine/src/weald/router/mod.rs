@@ -7,4 +7,5 @@ pub(crate) mod operations;
 pub(crate) mod parts;
 pub(crate) mod placement;
 pub(crate) mod remote;
+mod rows;
 pub(crate) mod stored;

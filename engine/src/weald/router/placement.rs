@@ -7,7 +7,7 @@
 
 use crate::core::{Answer, CloseReason, ConnId, Effects, Held, Placement, RealmState, Ticket};
 use crate::weald::connection::State;
-use crate::weald::ids::RealmIdx;
+use crate::weald::ids::{RealmIdx, workspace_name};
 use crate::weald::{Pending, Weald};
 use drover_storage::cluster::{Owner, Slot, SlotSet};
 use drover_storage::{Generation, RealmId, StoreError};
@@ -117,6 +117,11 @@ impl Weald {
 
     pub(crate) fn release_realm(&mut self, id: &RealmId, fx: &mut dyn Effects) {
         self.env.holds.0.retain(|(held, _)| held != id);
+        // What a listing has read of it may be out of date.
+        if workspace_name(&id.0).is_some() {
+            let realm_idx = self.add_realm(id);
+            self.loads.io[realm_idx].holds += 1;
+        }
         if self
             .realms
             .find(id)

@@ -9,6 +9,7 @@
 //! | `orders` | the operator's requests: show, change, delete |
 //! | `operator` | creating a workspace, and reporting its counts and its transparency log |
 //! | `meter` | saves the usage that was counted in memory |
+//! | `rows` | what a list shows and sorts by, without loading a workspace |
 //! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
 pub(crate) mod handoffs;
@@ -17,6 +18,7 @@ pub(crate) mod meter;
 pub(crate) mod operator;
 pub(crate) mod orders;
 pub(crate) mod removal;
+pub(crate) mod rows;
 pub(crate) mod transfer;
 
 pub use crate::weald::realm::meter::Totals;
@@ -27,6 +29,7 @@ use crate::weald::context::{Part, Reply};
 use crate::weald::ids::{RealmIdx, Table};
 use crate::weald::objects::blob::operator::References;
 use crate::weald::realm::directory::Directory;
+use crate::weald::realm::figures::Rates;
 use crate::weald::realm::inspect::{RealmReport, read_realm};
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::terms::Terms;
@@ -170,6 +173,7 @@ pub(crate) struct Tenants {
 struct Account {
     id: RealmId,
     meter: Meter,
+    rates: Rates,
     /// What it showed when it was unloaded unused. That holds until the next load, under the same generation.
     unloaded: Option<Box<Tenant>>,
 }
@@ -205,6 +209,7 @@ impl Tenants {
         self.accounts.push(Account {
             id,
             meter: Meter::default(),
+            rates: Rates::default(),
             unloaded: None,
         });
     }

@@ -1,0 +1,136 @@
+//! The few figures by which workspaces are listed, filtered and sorted.
+
+use super::Realm;
+use super::meter::Totals;
+use super::terms::State;
+use drover_storage::Generation;
+
+/// What a workspace holds. It changes only while the workspace is loaded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// Its state.
+    pub state: State,
+    /// Entries of the newest access set; `None` before genesis.
+    pub entries: Option<u32>,
+    /// Its groups.
+    pub groups: u32,
+    /// Bytes of its envelopes and handshakes.
+    pub log_bytes: u64,
+    /// Bytes of its media objects.
+    pub media_bytes: u64,
+}
+
+impl Contents {
+    pub(crate) fn of(realm: &Realm, groups: usize) -> Self {
+        Self {
+            state: realm.terms.state,
+            entries: realm.chain.head.as_ref().map(|head| head.entries.len() as u32),
+            groups: groups as u32,
+            log_bytes: realm.log_bytes,
+            media_bytes: realm.ledger.bytes(),
+        }
+    }
+}
+
+/// Sums of a workspace's [`Totals`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sums {
+    /// Bytes in and out.
+    pub traffic_bytes: u64,
+    /// Refusals at all limits.
+    pub refusals: u64,
+}
+
+impl Sums {
+    pub(crate) fn of(totals: &Totals) -> Self {
+        let refusals = totals.refusals.by_label().map(|(_, count)| count);
+        Self {
+            traffic_bytes: totals.bytes_in.saturating_add(totals.bytes_out),
+            refusals: refusals.fold(0, u64::saturating_add),
+        }
+    }
+}
+
+/// Changes whenever a workspace's records may have changed without this node's memory showing how.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Version {
+    /// Another node may have served it.
+    pub(crate) generation: Generation,
+    /// An import may have written it.
+    pub(crate) holds: u32,
+    /// Twice the number of its loads, plus one while it is loaded. It may have been changed, and then dropped.
+    pub(crate) loads: u32,
+}
+
+/// What the store held of a workspace, and the version from before it was read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cached {
+    pub(crate) version: Version,
+    pub(crate) contents: Contents,
+    pub(crate) saved: Sums,
+}
+
+/// The shortest time over which a workspace's rates are measured.
+pub const RATE_WINDOW_MS: u64 = 1000;
+/// An average over a longer time would hide a flood that has just begun.
+const RATE_WINDOW_MS_MAX: u64 = 10_000;
+
+/// Measures a workspace's rates between the listings that ask for them, so that its frames cost nothing more.
+#[derive(Default)]
+pub(crate) struct Rates {
+    /// When `bytes` were counted, on the monotonic clock.
+    at_ms: u64,
+    bytes: [u64; 2],
+    per_second: Option<[u64; 2]>,
+}
+
+impl Rates {
+    /// Bytes in and out a second, given those counted so far. `None` if it takes another call, [`RATE_WINDOW_MS`] later.
+    pub(crate) fn measure(&mut self, bytes: [u64; 2], mono_ms: u64) -> Option<[u64; 2]> {
+        let elapsed_ms = mono_ms.saturating_sub(self.at_ms);
+        let is_idle = bytes == self.bytes;
+        if elapsed_ms < RATE_WINDOW_MS {
+            return self.per_second.filter(|rates| is_idle || *rates != [0; 2]);
+        }
+        let rate = |at: usize| {
+            bytes[at]
+                .saturating_sub(self.bytes[at])
+                .saturating_mul(1000)
+                .div_ceil(elapsed_ms)
+        };
+        let is_known = is_idle || (self.at_ms > 0 && elapsed_ms <= RATE_WINDOW_MS_MAX);
+        let per_second = is_known.then(|| [0, 1].map(rate));
+        *self = Self {
+            at_ms: mono_ms,
+            bytes,
+            per_second,
+        };
+        per_second
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_never_an_average_over_a_long_time() {
+        let mut rates = Rates::default();
+        for (mono_ms, bytes, expected) in [
+            (5_000, 700, None),
+            (5_500, 800, None),
+            (7_000, 1700, Some(500)),
+            (7_100, 1800, Some(500)),
+            (8_000, 1800, Some(100)),
+            (60_000, 1800, Some(0)),
+            // A flood begins just after a listing.
+            (60_100, 9800, None),
+            (62_000, 9800, Some(4000)),
+            (90_000, 9900, None),
+            (91_000, 9900, Some(0)),
+        ] {
+            let measured = rates.measure([bytes, 2 * bytes], mono_ms);
+            assert_eq!(measured, expected.map(|rate| [rate, 2 * rate]), "at {mono_ms}");
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! The rows of a list of workspaces, found without loading any (docs/hosting.md).
+//!
+//! A listing takes some names from the directory, and has their shards fill in what they know. It reads the rest from the
+//! store, beside the shards. The directory keeps what was read, which holds for as long as the workspace's [`Version`] does.
+
+use super::Tenants;
+use super::meter::{TOTALS, totals_partition};
+use crate::weald::ids::RealmIdx;
+use crate::weald::realm::directory::Directory;
+use crate::weald::realm::figures::{Cached, Contents, Sums, Version};
+use crate::weald::realm::loads::{PAGE_BYTES, Pages};
+use crate::weald::realm::meter::Totals;
+use crate::weald::realm::records;
+use crate::weald::realm::terms::{State, Terms};
+use drover_storage::control::Names;
+use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError, wait};
+use drover_wire::weald::access::AccessSet;
+use std::sync::mpsc;
+
+/// Workspaces that are read from the store at once. Clients' reads wait behind them.
+const READS_MAX: usize = 16;
+
+/// Why a row has no figures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unlisted {
+    /// The workspace has been removed, or an import has not finished it.
+    Absent,
+    /// This node does not serve it.
+    Elsewhere,
+    /// One of its records cannot be read.
+    Damaged,
+}
+
+/// What is known of one workspace so far.
+pub struct Row {
+    /// The workspace.
+    pub realm: RealmId,
+    /// Set if it cannot be listed.
+    pub unlisted: Option<Unlisted>,
+    /// Its bytes in and out a second. `None` if its shard must be asked again, after a while.
+    pub rates: Option<[u64; 2]>,
+    cached: Option<Cached>,
+    /// `None` if no shard was asked.
+    version: Option<Version>,
+    pub(crate) contents: Option<Contents>,
+    /// The totals in the store, and what its shard has counted on top of them.
+    saved: Option<Sums>,
+    counted: Sums,
+}
+
+impl Row {
+    fn new(realm: RealmId, cached: Option<Cached>) -> Self {
+        Self {
+            realm,
+            unlisted: None,
+            rates: Some([0; 2]),
+            cached,
+            version: None,
+            contents: None,
+            saved: None,
+            counted: Sums::default(),
+        }
+    }
+
+    /// The rows of the first `max` workspaces whose ids follow `after`.
+    pub fn after(directory: &Directory, after: &RealmId, max: usize) -> Vec<Self> {
+        directory.cached_after(after, max, |realm, cached| Self::new(realm.clone(), cached))
+    }
+
+    /// The row of one workspace.
+    pub fn of(directory: &Directory, realm: RealmId) -> Self {
+        let cached = directory.cached(&realm);
+        Self::new(realm, cached)
+    }
+
+    /// Whether it is waiting for [`Self::read`].
+    pub fn is_unread(&self) -> bool {
+        self.unlisted.is_none() && self.figures().is_none()
+    }
+
+    /// What the workspace holds, and what it has used.
+    pub fn figures(&self) -> Option<(Contents, Sums)> {
+        let saved = self.saved?;
+        let sums = Sums {
+            traffic_bytes: saved.traffic_bytes.saturating_add(self.counted.traffic_bytes),
+            refusals: saved.refusals.saturating_add(self.counted.refusals),
+        };
+        Some((self.contents?, sums))
+    }
+
+    /// Notes the workspace's version, and takes what is cached of it. Only a save changes the stored totals while the workspace
+    /// stays with this node, and its meter knows them before that.
+    pub(crate) fn has_version(&mut self, version: Version) {
+        self.version = Some(version);
+        if let Some(cached) = self.cached
+            && (cached.version.generation, cached.version.holds) == (version.generation, version.holds)
+        {
+            self.saved = Some(cached.saved);
+            self.contents = (cached.version == version).then_some(cached.contents);
+        }
+    }
+
+    /// Reads from the store what the rows lack. Blocks.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub fn read(rows: &mut [Self], store: &dyn Store, directory: &Directory) -> Result<(), StoreError> {
+        let mut unread = Vec::from_iter(rows.iter_mut().filter(|row| row.is_unread()));
+        for rows in unread.chunks_mut(READS_MAX) {
+            let reads = Vec::from_iter(
+                rows.iter()
+                    .map(|row| begin_read(store, directory, row.realm.clone())),
+            );
+            for (row, end_read) in rows.iter_mut().zip(reads) {
+                match end_read() {
+                    Ok(Some((contents, saved))) => {
+                        row.contents.get_or_insert(contents);
+                        row.saved.get_or_insert(saved);
+                        if let Some(version) = row.version {
+                            directory.cache(
+                                &row.realm,
+                                Cached {
+                                    version,
+                                    contents,
+                                    saved,
+                                },
+                            );
+                        }
+                    }
+                    Ok(None) => row.unlisted = Some(Unlisted::Absent),
+                    Err(StoreError::Damaged) => row.unlisted = Some(Unlisted::Damaged),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Tenants {
+    /// Fills in what a workspace's account knows.
+    pub(crate) fn fill(&mut self, row: &mut Row, realm_idx: RealmIdx, generation: Generation, mono_ms: u64) {
+        if let Some(tenant) = self.unloaded(realm_idx, generation) {
+            row.contents = Some(Contents {
+                state: tenant.state(),
+                entries: tenant.report.entries.map(|entries| entries as u32),
+                groups: tenant.report.groups as u32,
+                log_bytes: tenant.report.log_bytes,
+                media_bytes: tenant.media_bytes,
+            });
+        }
+        let account = &mut self.accounts[realm_idx];
+        let counted = &account.meter.counted;
+        row.rates = account
+            .rates
+            .measure([counted.bytes_in, counted.bytes_out], mono_ms);
+        match account.meter.totals(generation) {
+            Some(totals) => row.saved = Some(Sums::of(&totals)),
+            None => row.counted = Sums::of(counted),
+        }
+    }
+}
+
+/// Makes a request of the store. The result waits for its answer.
+fn begin<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> Answer<T> {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    ask(Box::new(move |result| drop(sender.send(result))));
+    Answer(receiver)
+}
+
+struct Answer<T>(mpsc::Receiver<Result<T, StoreError>>);
+
+impl<T> Answer<T> {
+    fn wait(self) -> Result<T, StoreError> {
+        self.0.recv().unwrap_or(Err(StoreError::Unknown))
+    }
+}
+
+/// Asks the store about a workspace. The result waits for its figures, which are `None` if it is [`Unlisted::Absent`].
+fn begin_read(
+    store: &dyn Store,
+    directory: &Directory,
+    realm: RealmId,
+) -> impl FnOnce() -> Result<Option<(Contents, Sums)>, StoreError> {
+    let main = Partition::main(realm.clone());
+    let first = begin(|done| store.scan(main.clone(), Vec::new(), PAGE_BYTES, done));
+    let log_bytes = begin(|done| store.usage(realm.clone(), done));
+    let totals = begin(|done| store.get(totals_partition(&realm), TOTALS.to_vec(), done));
+    let groups =
+        (directory.is_shared()).then(|| begin(|done| store.names(Names::GroupsOf(realm.clone()), done)));
+    move || {
+        let mut page = first.wait()?;
+        if page.is_empty() {
+            // The embedded store's directory is complete, so there a listed workspace without records is damage.
+            let is_damaged = !directory.is_shared() && directory.has_realm(&realm);
+            return if is_damaged {
+                Err(StoreError::Damaged)
+            } else {
+                Ok(None)
+            };
+        }
+        let (mut pages, mut terms, mut newest_set) = (Pages::default(), Terms::default(), None);
+        loop {
+            let has_more = pages.add(page)?;
+            for (key, value) in pages.others.drain(..) {
+                match &key[..] {
+                    records::UNFINISHED => return Ok(None),
+                    records::TERMS => terms = records::get(&value)?,
+                    key if key.starts_with(records::SET) => newest_set = Some(value),
+                    _ => {}
+                }
+            }
+            if !has_more {
+                break;
+            }
+            page = wait(|done| store.scan(main.clone(), pages.from.clone(), PAGE_BYTES, done))?;
+        }
+        let set = newest_set.filter(|_| terms.state != State::Deleting);
+        let entries = set.map(|set| AccessSet::decode(&set).map(|set| set.entries.len() as u32));
+        let contents = Contents {
+            state: terms.state,
+            entries: entries.transpose().map_err(|_| StoreError::Damaged)?,
+            groups: match groups {
+                Some(groups) => groups.wait()?.len() as u32,
+                None => directory.group_count(&realm) as u32,
+            },
+            log_bytes: log_bytes.wait()?,
+            media_bytes: pages.ledger.bytes(),
+        };
+        Ok(Some((contents, Sums::of(&Totals::stored(totals.wait()?)?))))
+    }
+}

@@ -1,0 +1,219 @@
+//! Selects the workspaces of one page of `/workspaces`, and counts those that match (docs/hosting.md).
+//!
+//! It goes through the names a few hundred at a time and keeps only the best so far, so its memory and a shard's turns do not
+//! grow with their number. In a cluster, each node ranks the workspaces that it serves.
+
+use crate::base::http::body::Refusal;
+use crate::base::http::query::Query;
+use crate::protocols::weald::inspect;
+use crate::server::rows::{self, ROWS_MAX};
+use crate::server::running::Running;
+use drover_engine::internal::{RATE_WINDOW_MS, Row, Unlisted, workspace_id};
+use drover_engine::weald::tenant::State;
+use drover_storage::RealmId;
+use drover_storage::cluster::{Slot, SlotSet};
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::time::Duration;
+
+/// Workspaces on a page, unless the request says otherwise.
+const PAGE_DEFAULT: usize = 100;
+/// The most workspaces on a page.
+const PAGE_MAX: usize = 1000;
+const STATES: [State; 4] = [State::Active, State::ReadOnly, State::Suspended, State::Deleting];
+/// The wait for a measurement of rates, with a margin for the shards' clocks.
+const RATE_WAIT: Duration = Duration::from_millis(RATE_WINDOW_MS + 20);
+
+/// The figure whose highest value comes first. Equal ones are ordered by name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sort {
+    Name,
+    Size,
+    Traffic,
+    Rate,
+    Refusals,
+}
+
+const SORTS: [(&str, Sort); 5] = [
+    ("name", Sort::Name),
+    ("size", Sort::Size),
+    ("traffic", Sort::Traffic),
+    ("rate", Sort::Rate),
+    ("refusals", Sort::Refusals),
+];
+
+/// A position in the order.
+type Place = (Reverse<u64>, RealmId);
+
+/// The parameters of a page.
+pub(super) struct Selection {
+    pub(super) sort: Sort,
+    state: Option<State>,
+    search: String,
+    after: Option<Place>,
+    limit: usize,
+}
+
+/// The start of what follows `after`. Consecutive releases share its JSON.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Ranking {
+    /// The workspaces that match, on any page.
+    pub(super) total: usize,
+    /// In order, and one more than the page has if another follows.
+    pub(super) first: Vec<Ranked>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Ranked {
+    pub(super) name: String,
+    figure: u64,
+    /// Bytes in and out a second.
+    pub(super) rates: [u64; 2],
+}
+
+impl Selection {
+    pub(super) fn parse(query: &str) -> Result<Self, Refusal> {
+        let query = Query::parse(Some(query), &["after", "limit", "search", "sort", "state"])?;
+        let sort = query.word("sort", SORTS)?.unwrap_or(Sort::Name);
+        let place = |after: &str| {
+            let (figure, name) = match sort {
+                Sort::Name => ("0", after),
+                _ => after.split_once(':')?,
+            };
+            Some((Reverse(figure.parse().ok()?), workspace_id(name)))
+        };
+        let refusal = || Query::refuse("after", "must be the \"next\" of a page with the same \"sort\"");
+        Ok(Self {
+            sort,
+            state: query.word("state", STATES.map(|state| (state.as_str(), state)))?,
+            search: query.text("search").unwrap_or_default().to_owned(),
+            after: query
+                .text("after")
+                .map(|after| place(after).ok_or_else(refusal))
+                .transpose()?,
+            limit: query.number("limit", 1..=PAGE_MAX)?.unwrap_or(PAGE_DEFAULT),
+        })
+    }
+
+    /// Whether any node can make the ranking alone.
+    pub(super) fn needs_only_names(&self) -> bool {
+        self.sort == Sort::Name && self.state.is_none()
+    }
+
+    fn needs_figures(&self) -> bool {
+        self.state.is_some() || !matches!(self.sort, Sort::Name | Sort::Rate)
+    }
+
+    /// The figure of a row that matches.
+    fn figure(&self, row: &Row) -> Option<u64> {
+        if self.state.is_some() && self.state != Some(row.figures()?.0.state) {
+            return None;
+        }
+        let sum = |[a, b]: [u64; 2]| a.saturating_add(b);
+        match self.sort {
+            Sort::Name => Some(0),
+            Sort::Rate => Some(sum(row.rates.unwrap_or_default())),
+            Sort::Size => row.figures().map(|(it, _)| sum([it.log_bytes, it.media_bytes])),
+            Sort::Traffic => row.figures().map(|(_, sums)| sums.traffic_bytes),
+            Sort::Refusals => row.figures().map(|(_, sums)| sums.refusals),
+        }
+    }
+
+    /// Ranks the workspaces of these slots, or all.
+    ///
+    /// # Errors
+    /// If the store does not answer, or this node does not serve one of them.
+    pub(super) async fn rank(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<Ranking> {
+        if self.needs_only_names() && self.search.is_empty() {
+            let after = self
+                .after
+                .as_ref()
+                .map_or(workspace_id(""), |(_, realm)| realm.clone());
+            let realms = running.directory.realms_after(&after, self.limit + 1, |_| true);
+            let first = realms
+                .into_iter()
+                .map(|realm| ranked(((Reverse(0), realm), [0; 2])));
+            return Ok(Ranking {
+                total: running.directory.internal_realm_count(),
+                first: first.collect(),
+            });
+        }
+        match self.walk(running, slots).await? {
+            (_, false) if self.sort == Sort::Rate => {
+                tokio::time::sleep(RATE_WAIT).await;
+                Ok(self.walk(running, slots).await?.0)
+            }
+            (ranking, _) => Ok(ranking),
+        }
+    }
+
+    /// Also returns whether all rates were known.
+    async fn walk(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<(Ranking, bool)> {
+        let (mut best, mut total, mut has_rates) = (BinaryHeap::new(), 0, true);
+        let mut last = workspace_id("");
+        loop {
+            let mut rows = Row::after(&running.directory, &last, ROWS_MAX);
+            let Some(end) = rows.last() else { break };
+            last = end.realm.clone();
+            rows.retain(|row| {
+                inspect::name(&row.realm).contains(&self.search)
+                    && slots.is_none_or(|slots| slots.contains(Slot::of(&row.realm)))
+            });
+            if !self.needs_only_names() {
+                rows = rows::ask_shards(running, rows).await?;
+            }
+            if self.needs_figures() {
+                rows = rows::read(running, rows).await?;
+            }
+            for row in rows {
+                // One damaged workspace must not hide all others.
+                if row.unlisted == Some(Unlisted::Damaged) {
+                    tracing::warn!("a damaged workspace is left out of a sorted or filtered list");
+                }
+                let Some(figure) = self.figure(&row).filter(|_| row.unlisted.is_none()) else {
+                    continue;
+                };
+                total += 1;
+                has_rates &= row.rates.is_some();
+                let entry = ((Reverse(figure), row.realm), row.rates.unwrap_or_default());
+                if self.after.as_ref().is_some_and(|after| entry.0 <= *after) {
+                    continue;
+                } else if best.len() <= self.limit {
+                    best.push(entry);
+                } else if let Some(mut worst) = best.peek_mut().filter(|worst| entry < **worst) {
+                    *worst = entry;
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+        let first = best.into_sorted_vec().into_iter().map(ranked).collect();
+        Ok((Ranking { total, first }, has_rates))
+    }
+
+    /// Cuts a ranking to the page, and returns the `after` of the next.
+    pub(super) fn cut(&self, ranking: &mut Ranking) -> Option<String> {
+        let has_more = ranking.first.len() > self.limit;
+        ranking.first.truncate(self.limit);
+        let Ranked { name, figure, .. } = ranking.first.last().filter(|_| has_more)?;
+        Some(match self.sort {
+            Sort::Name => name.clone(),
+            _ => format!("{figure}:{name}"),
+        })
+    }
+}
+
+fn ranked(((Reverse(figure), realm), rates): (Place, [u64; 2])) -> Ranked {
+    let name = inspect::name(&realm).to_owned();
+    Ranked { name, figure, rates }
+}
+
+impl Ranking {
+    /// Adds the ranking of other workspaces.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.total += other.total;
+        self.first.extend(other.first);
+        self.first
+            .sort_by(|a, b| (b.figure, &a.name).cmp(&(a.figure, &b.name)));
+    }
+}

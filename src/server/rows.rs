@@ -1,0 +1,60 @@
+//! Completes the [`Row`]s of a listing on a running relay: first from the shards, and then from the store.
+
+use super::running::{Running, TIMEOUT};
+use anyhow::Context as _;
+use drover_engine::core::shard_of;
+use drover_engine::internal::{Row, Unlisted};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// The rows that are handled at once. A shard fills in that many in well under a millisecond.
+pub(super) const ROWS_MAX: usize = 512;
+
+/// Has the shards fill in what they know. The rows come back in another order.
+///
+/// # Errors
+/// If this node does not serve one of them, or is stopping.
+pub(super) async fn ask_shards(running: &Running, rows: Vec<Row>) -> anyhow::Result<Vec<Row>> {
+    let (shards, mut filled) = (running.config.shards(), Vec::with_capacity(rows.len()));
+    let mut shares = Vec::from_iter((0..shards).map(|_| Vec::new()));
+    for row in rows {
+        shares[shard_of(&row.realm, shards)].push(row);
+    }
+    let shares = shares
+        .into_iter()
+        .enumerate()
+        .filter(|(_, rows)| !rows.is_empty());
+    let answers = Vec::from_iter(shares.map(|(shard, rows)| {
+        let (sender, answer) = oneshot::channel();
+        let mail = Row::mail(rows, Box::new(move |rows| drop(sender.send(rows))));
+        running.with_relay(|relay| relay.post(shard, mail));
+        answer
+    }));
+    for answer in answers {
+        filled.extend(
+            timeout(TIMEOUT, answer)
+                .await?
+                .context("the relay is not serving")?,
+        );
+    }
+    let is_elsewhere = |row: &Row| row.unlisted == Some(Unlisted::Elsewhere);
+    anyhow::ensure!(!filled.iter().any(is_elsewhere), "a workspace is not served here");
+    Ok(filled)
+}
+
+/// Reads what the rows lack from the store. Listings take turns, so together they load it no more than one does.
+///
+/// # Errors
+/// If the store does not answer.
+pub(super) async fn read(running: &Running, mut rows: Vec<Row>) -> anyhow::Result<Vec<Row>> {
+    if !rows.iter().any(Row::is_unread) {
+        return Ok(rows);
+    }
+    let turn = running.listing.clone().lock_owned().await;
+    let (store, directory) = (running.store.clone(), running.directory.clone());
+    let read = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        Row::read(&mut rows, &*store, &directory).map(|()| rows)
+    });
+    Ok(read.await??)
+}
