@@ -14,8 +14,8 @@ use axum::http::{Method, StatusCode};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use drover_engine::core::Destination;
-use drover_engine::internal::{Row, workspace_id};
-use drover_engine::weald::tenant::{Order, Refused, Tenant};
+use drover_engine::internal::{Request, Row, workspace_id};
+use drover_engine::weald::tenant::{Refused, Tenant};
 use drover_storage::RealmId;
 use drover_storage::cluster::{NodeId, Owner, Slot, SlotSet};
 use drover_transport::link::Link;
@@ -82,7 +82,7 @@ impl Detail for Value {
 
     async fn local(running: &Running, realms: Vec<RealmId>) -> anyhow::Result<Vec<Self>> {
         let asked = stream::iter(realms).map(|realm| async move {
-            match running.tenant(&realm, Order::Show).await {
+            match running.ask(&realm, Request::Show).await {
                 Err(Refused::Gone) => Ok(None),
                 shown => anyhow::Ok(Some(document(running, &realm, &shown?))),
             }

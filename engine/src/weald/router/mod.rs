@@ -7,5 +7,6 @@ pub(crate) mod operations;
 pub(crate) mod parts;
 pub(crate) mod placement;
 pub(crate) mod remote;
+pub(crate) mod requests;
 mod rows;
 pub(crate) mod stored;
