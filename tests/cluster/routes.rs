@@ -398,6 +398,19 @@ async fn a_tenant_is_managed_from_any_node(cluster: &Cluster) {
     team.put(&other.target, 1).await;
     let suspended = agreed(cluster, "PATCH", &path, r#"{"state":"suspended"}"#, 200);
     assert_eq!(suspended["state"], "suspended");
+    let page = |query: &str| agreed(cluster, "GET", &format!("/workspaces?{query}"), "", 200);
+    let found = page("state=suspended&sort=traffic");
+    assert!(
+        found["total"] == 1
+            && found["workspaces"][0] == page(&format!("search={}", team.name))["workspaces"][0]
+    );
+    let (largest, all) = (page("sort=size&limit=1000"), page("limit=1000"));
+    let sizes = largest["workspaces"].as_array().unwrap().iter().rev();
+    let size = |it: &Value| Some(it["usage"]["log_bytes"].as_u64()? + it["usage"]["media_bytes"].as_u64()?);
+    assert!(
+        largest["total"] == all["total"] && sizes.map(size).is_sorted(),
+        "{largest}"
+    );
     let refused = team.connect(&other.target, &team.founder).await.err().unwrap();
     assert!(refused.to_string().contains("quota/rate_limited"), "{refused}");
 
@@ -430,6 +443,7 @@ async fn the_console_manages_a_tenant_of_another_node(cluster: &Cluster) {
     page.click("#tenants .name").await;
     page.sees("#state", "active").await;
     page.click("#states [value=suspended]").await;
+    page.click("#suspension .danger").await;
     page.sees("#state", "suspended").await;
     soon(async { while session.recv().await.is_ok() {} }).await;
     page.fill("#confirmation", &team.name).await;

@@ -115,6 +115,9 @@ async fn a_tenant_named_in_markup_is_managed_in_the_console() {
     founder.await_close().await;
     for (state, badge) in [("read_only", "read-only"), ("suspended", "suspended")] {
         page.click(&format!("#states [value={state}]")).await;
+        if state == "suspended" {
+            page.click("#suspension .danger").await;
+        }
         page.sees("#state", badge).await;
         assert_eq!(shown()["state"], state);
     }
@@ -362,7 +365,7 @@ fn the_manuals_walk_through_works_as_written() {
     let answers = Vec::from_iter(answers.map(Result::unwrap));
     for (answer, (field, value)) in answers[1..].iter().zip([
         ("/limits/connections", json!(50)),
-        ("/total", json!(0)),
+        ("/workspaces/0/rate/bytes_in_per_second", json!(0)),
         ("/state", json!("suspended")),
         ("/workspaces/1/usage/envelopes", json!(0)),
         ("/state", json!("deleting")),

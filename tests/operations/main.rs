@@ -10,6 +10,7 @@ mod commands;
 mod connections;
 mod console;
 mod escaping;
+mod fleet;
 mod folders;
 mod helm;
 mod hostnames;

@@ -208,6 +208,24 @@ impl Checker<'_> {
     }
 }
 
+/// Runs the generator that the manual names, which also fails on what it can only leave out.
+#[test]
+#[ignore = "needs openapi-python-client, and a python3 that has its packages"]
+fn a_generated_python_client_imports() {
+    let folder = tempfile::tempdir().unwrap();
+    let import_all = "import client, importlib, pkgutil\n\
+        for module in pkgutil.walk_packages(client.__path__, 'client.'): importlib.import_module(module.name)\n\
+        from client.api.default import list_workspaces";
+    let script = r#"openapi-python-client generate --fail-on-warning --meta none --path "$0" --output-path client && python3 -c "$1""#;
+    let description = format!("{}/src/server/private/openapi.json", crate::ROOT);
+    let mut generate = std::process::Command::new("sh");
+    crate::output(
+        generate
+            .args(["-c", script, &description, import_all])
+            .current_dir(&folder),
+    );
+}
+
 /// A relay with QUIC and the hub, and so with every route.
 fn relay_with_everything(folder: &std::path::Path) -> Relay {
     let [hub, edge] = [("centre", 1), ("edge", 2)].map(|(id, seed)| Identity::new(id, &[seed; 32]).unwrap());

@@ -1,6 +1,7 @@
 //! Tests the private listener of a real relay over loopback sockets.
 
 mod bodies;
+mod listing;
 mod series;
 
 use crate::base::config::{Config, HostPort};
