@@ -2,6 +2,5 @@
 
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::weald::ids::{workspace_id, workspace_name};
-pub use crate::weald::realm::figures::{Contents, RATE_WINDOW_MS, Sums};
 pub use crate::weald::tenant::request::{Answered, Request};
-pub use crate::weald::tenant::rows::{Row, Unlisted};
+pub use crate::weald::tenant::rows::{Contents, RATE_WINDOW_MS, Row, Sums, Unlisted};

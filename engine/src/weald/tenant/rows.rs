@@ -3,11 +3,13 @@
 //! A listing takes some names from the directory, and has their shards fill in what they know. It reads the rest from the
 //! store, beside the shards. The directory keeps what was read, which holds for as long as the workspace's [`Version`] does.
 
+pub use crate::weald::realm::figures::{Contents, RATE_WINDOW_MS, Sums};
+
 use super::Tenants;
 use super::meter::{TOTALS, totals_partition};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::directory::Directory;
-use crate::weald::realm::figures::{Cached, Contents, Sums, Version};
+use crate::weald::realm::figures::{Cached, Version};
 use crate::weald::realm::loads::{PAGE_BYTES, Pages};
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::records;
