@@ -73,6 +73,7 @@ use router::operations::Queued;
 use session::answers::Jitter;
 use session::founders::Founders;
 use session::lookup::Lookups;
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tenant::Tenants;
@@ -130,6 +131,8 @@ pub(crate) enum Posted {
     Collector(collector::Note),
     /// From a shard to itself: unload this realm, which was loaded only for a report.
     Unload(RealmId),
+    /// A listing asks what the shard knows of these workspaces.
+    Rows(Vec<tenant::rows::Row>, Reply<Vec<tenant::rows::Row>>),
     /// The object store has finished a job.
     Blob(Ticket, drover_storage::blob::Output),
     /// The operator sets the restore marker to this many passes.
@@ -244,6 +247,7 @@ impl Weald {
                 metrics,
                 limit_metrics: Arc::default(),
                 refusals: RefusalLog::default(),
+                refused: RefCell::default(),
             },
             unsettled: HashSet::new(),
 
@@ -287,7 +291,14 @@ impl Weald {
         for conn in conns {
             self.fail_over(conn, fx);
         }
+        self.count_refusals();
         self.run(fx, Tenants::save_totals_if_draining);
+    }
+
+    fn count_refusals(&mut self) {
+        for (realm_idx, limit) in self.env.refused.get_mut().drain(..) {
+            self.tenants.meter(realm_idx).counted.refusals.count(limit);
+        }
     }
 }
 

@@ -8,4 +8,5 @@ pub(crate) mod parts;
 pub(crate) mod placement;
 pub(crate) mod remote;
 pub(crate) mod requests;
+mod rows;
 pub(crate) mod stored;

@@ -10,6 +10,7 @@
 //! | `orders`, `operator` | carry out the requests that need the workspace in memory, and those that do not |
 //! | `first_invite` | replaces the invite of a workspace that is unclaimed |
 //! | `meter` | saves the usage that was counted in memory |
+//! | `rows` | what a list shows and sorts by, without loading a workspace |
 //! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
 mod first_invite;
@@ -21,6 +22,7 @@ pub(crate) mod orders;
 pub(crate) mod public;
 pub(crate) mod removal;
 pub(crate) mod request;
+pub(crate) mod rows;
 pub(crate) mod transfer;
 
 pub use crate::weald::realm::meter::Totals;
@@ -32,6 +34,7 @@ use crate::weald::context::Part;
 use crate::weald::ids::{RealmIdx, Table};
 use crate::weald::objects::blob::operator::References;
 use crate::weald::realm::directory::Directory;
+use crate::weald::realm::figures::Rates;
 use crate::weald::realm::inspect::{RealmReport, read_realm};
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::terms::Terms;
@@ -176,6 +179,7 @@ pub(crate) struct Tenants {
 struct Account {
     id: RealmId,
     meter: Meter,
+    rates: Rates,
     /// What it showed when it was unloaded unused. That holds until the next load, under the same generation.
     unloaded: Option<Box<Tenant>>,
 }
@@ -209,6 +213,7 @@ impl Tenants {
         self.accounts.push(Account {
             id,
             meter: Meter::default(),
+            rates: Rates::default(),
             unloaded: None,
         });
     }
