@@ -14,6 +14,7 @@
 //! | `synced` | the control store's last durable commit, recorded outside the database |
 //! | `tables` | the control store's key layout and fjall settings |
 //! | `committer` | the control store's writer thread |
+//! | `reserve` | which commits may use how much of a disk that is nearly full |
 //! | `guard` | restoring the files that fjall deletes during a failed open |
 //! | `recovery` | the committer's recovery after a failed write |
 //! | `readers` | the control store's reader threads |
@@ -42,6 +43,9 @@ mod readers;
 mod recovery;
 mod repair;
 mod replace;
+mod reserve;
+#[cfg(test)]
+mod reserve_tests;
 mod rewrite;
 mod snapshot;
 mod synced;
@@ -103,8 +107,8 @@ struct Inner {
 }
 
 impl Embedded {
-    /// Disk space that the store keeps free. Appends that would leave less are refused. Deletions and control commits
-    /// may use half of it.
+    /// Disk space that the store keeps free. Appends that would leave less are refused. Control commits may use half of
+    /// it. Deletions, and changes of a workspace's state, may use seven eighths.
     pub const RESERVE_BYTES: u64 = committer::RESERVE_BYTES;
 
     /// Whether `folder` is a store, an unfinished store, or inside a store.
@@ -388,6 +392,7 @@ impl crate::Store for Embedded {
 
     fn reclaim(&self) {
         self.inner.log.reclaim();
+        self.inner.eraser.reclaim();
     }
 
     fn erase(&self) -> Result<(), StoreError> {

@@ -114,7 +114,7 @@ const WRITER_THREADS_MAX: usize = 16;
 pub(crate) struct Options {
     /// Target size of a segment.
     pub(crate) segment_bytes: u64,
-    /// Disk space to keep free. Below it, appends are refused. Deletions are accepted down to half of it, because they
+    /// Disk space to keep free. Below it, appends are refused. Deletions are accepted down to an eighth of it, because they
     /// free space.
     pub(crate) reserve_bytes: u64,
     /// Number of writer threads.
@@ -227,7 +227,7 @@ impl Core {
     fn reserve_for(&self, purpose: Purpose) -> u64 {
         match purpose {
             Purpose::Records => self.options.reserve_bytes,
-            Purpose::Deletions => self.options.reserve_bytes / 2,
+            Purpose::Deletions => self.options.reserve_bytes / 8,
         }
     }
 

@@ -1,5 +1,5 @@
 //! The control store's writer thread. The requests that arrived during the last sync become one commit group, of up to
-//! [`GROUP_BYTES_MAX`]. A group is refused if it would use the reserve of disk space, while the store's folder is
+//! [`GROUP_BYTES_MAX`]. A request is refused if it would use too much of the [reserve](super::reserve), while the store's folder is
 //! moved, and after a failure ([`super::recovery`]).
 //!
 //! A group is one fjall batch, with one checksum, one lock and one sync. It is atomic as a whole, and so is each request
@@ -11,6 +11,7 @@
 
 use super::fjall_control::{Health, Slot};
 use super::marker::Marker;
+use super::reserve::Urgency;
 use super::synced::Synced;
 use super::tables::{self, GroupMark, KEY_BYTES_MAX, Tables};
 use crate::answer::{Responder, guarded};
@@ -23,6 +24,7 @@ use fjall::{OwnedWriteBatch, PersistMode};
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -31,7 +33,7 @@ use std::time::{Duration, Instant};
 pub(super) const REQUESTS_MAX: usize = 4096;
 /// A group takes no further requests at this size, so that a burst of large records does not delay the first for long.
 const GROUP_BYTES_MAX: usize = 8 << 20;
-/// Disk space that the log keeps free; a running control store may use half of it. fjall needs space for flushes and
+/// Disk space that the log keeps free; a running control store may use [part of it](super::reserve). fjall needs space for flushes and
 /// compactions, and does not recover from running out.
 pub(super) const RESERVE_BYTES: u64 = 256 << 20;
 
@@ -57,6 +59,10 @@ impl Request {
                 done.give(Err(StoreError::NotCommitted));
             }
         }
+    }
+
+    fn deletes(&self) -> bool {
+        matches!(self, Self::Commit(_, batch, _) if batch.writes.iter().any(|write| write.value.is_none()))
     }
 
     /// Estimates the bytes that the request adds to the journal.
@@ -119,8 +125,8 @@ pub(super) struct Committer<'a> {
     pub(super) synced: Synced,
     pub(super) folder: PathBuf,
     pub(super) state: State,
-    /// Whether the full disk has been logged.
-    pub(super) full: bool,
+    /// For each [`Urgency`], whether its lack of space has been logged.
+    pub(super) full: [bool; 3],
 }
 
 /// The outcome of writing a group.
@@ -183,16 +189,31 @@ impl Committer<'_> {
         self.synced.close();
     }
 
+    /// Commits the requests for which the disk has room, and refuses the others. They are answered in order.
     fn commit(&mut self, requests: Vec<Request>, bytes: u64) {
-        if matches!(self.state, State::Failed)
-            || !self.health.folder.is_in_place()
-            || !self.has_room(bytes)
-            || !self.has_format(&requests)
-        {
+        let is_usable = !matches!(self.state, State::Failed) && self.health.folder.is_in_place();
+        let free_bytes = self.health.free_bytes();
+        let mut group = Vec::with_capacity(requests.len());
+        for request in requests {
+            if is_usable && self.has_room(Urgency::of(&request), free_bytes.saturating_sub(bytes)) {
+                group.push(request);
+            } else {
+                self.commit_group(std::mem::take(&mut group));
+                guarded("an answer to a commit", || request.refuse());
+            }
+        }
+        self.commit_group(group);
+    }
+
+    fn commit_group(&mut self, requests: Vec<Request>) {
+        if requests.is_empty() || !matches!(self.state, State::Accepting) || !self.has_format(&requests) {
             for request in requests {
                 guarded("an answer to a commit", || request.refuse());
             }
             return;
+        }
+        if requests.iter().any(Request::deletes) {
+            self.health.has_deleted.store(true, Ordering::Relaxed);
         }
         self.health.commits.begin();
         let mut decided = Vec::with_capacity(requests.len());
@@ -217,14 +238,19 @@ impl Committer<'_> {
         })
     }
 
-    fn has_room(&mut self, bytes: u64) -> bool {
-        let has_room = self.health.has_room(bytes);
-        if has_room == self.full {
-            self.full = !has_room;
-            match has_room {
-                true => tracing::info!("there is free space again"),
-                false => tracing::error!(
-                    reserve_bytes = self.health.reserve_bytes,
+    fn has_room(&mut self, urgency: Urgency, free_bytes: u64) -> bool {
+        let database_bytes = || self.database.with(|tables| tables.map_or(0, Tables::bytes));
+        let reserve_bytes = urgency.reserve_bytes(self.health.reserve_bytes, database_bytes);
+        let has_room = free_bytes >= reserve_bytes;
+        if std::mem::replace(&mut self.full[urgency as usize], !has_room) == has_room {
+            match (has_room, urgency) {
+                (true, _) => tracing::info!("there is free space again"),
+                (false, Urgency::Bulk) => tracing::warn!(
+                    reserve_bytes,
+                    "little free space: wraps, key packages and large invites are refused until there is more"
+                ),
+                (false, _) => tracing::error!(
+                    reserve_bytes,
                     "too little free space: writes are refused until there is more"
                 ),
             }

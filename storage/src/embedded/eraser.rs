@@ -1,7 +1,7 @@
 //! Removes deleted data from the disk, where a deletion alone leaves it in the files. A pass rewrites the log's affected
 //! segments and then the control store's database ([`super::rewrite`]), unless that has had no commit since the last
 //! pass. A thread runs a pass at every interval. After a start, or a failure other than damage, the next pass comes
-//! within [`ERASE_RETRY`].
+//! within [`ERASE_RETRY`]. In between, the thread frees the space of deleted control records whenever the disk is short of it.
 
 use super::fjall_control::FjallControl;
 use crate::segments::LogEraser;
@@ -11,6 +11,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+/// How often the thread looks at the disk's free space.
+const WATCH: Duration = Duration::from_secs(3);
+/// After an attempt to free space it waits this many times as long as that took, because each reads the whole database.
+const REST_FACTOR: u32 = 4;
 
 /// Drop it after the log is closed, which ends a pass in progress.
 pub(super) struct Eraser {
@@ -50,6 +55,11 @@ impl Eraser {
     pub(super) fn erase(&self) -> Result<(), StoreError> {
         pass(&self.parts)
     }
+
+    /// The control store's part of [`crate::Store::reclaim`].
+    pub(super) fn reclaim(&self) {
+        reclaim(&self.parts, &mut false);
+    }
 }
 
 impl Drop for Eraser {
@@ -67,21 +77,39 @@ impl Drop for Eraser {
 fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
     // A start counts like a failed pass: the store may have been closed for a long time, or be restarted often.
     let (mut interval, mut since, mut is_overdue) = (ERASE_INTERVAL, Instant::now(), true);
+    let (mut watch, mut has_failed) = (WATCH, false);
     loop {
         let pause = if is_overdue {
             interval.min(ERASE_RETRY)
         } else {
             interval
         };
-        match intervals.recv_timeout(pause.saturating_sub(since.elapsed())) {
+        match intervals.recv_timeout(pause.saturating_sub(since.elapsed()).min(watch)) {
             Ok(new) => interval = new,
             Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Timeout) if since.elapsed() < pause => {
+                let began = Instant::now();
+                reclaim(parts, &mut has_failed);
+                watch = WATCH.max(began.elapsed() * REST_FACTOR);
+            }
             Err(RecvTimeoutError::Timeout) => {
                 since = Instant::now();
                 // Damage is permanent, so an early retry would not help.
                 is_overdue = pass(parts).is_err_and(|error| error != StoreError::Damaged);
             }
         }
+    }
+}
+
+/// Logs only the first failure in a row.
+fn reclaim(parts: &Mutex<Parts>, has_failed: &mut bool) {
+    let reclaimed = parts
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .control
+        .reclaim();
+    if let (false, Err(error)) = (std::mem::replace(has_failed, reclaimed.is_err()), reclaimed) {
+        tracing::warn!(%error, "the space of deleted control records cannot be freed yet");
     }
 }
 

@@ -8,6 +8,7 @@ use super::committer::{self, Committer, Request, State};
 use super::guard::Guard;
 use super::marker::Marker;
 use super::readers::{self, Job};
+use super::reserve::Urgency;
 use super::synced::Synced;
 use super::tables::{self, GroupMark, Tables};
 use super::{OpenError, RESTORE, audit, format, rewrite};
@@ -65,7 +66,10 @@ pub(super) struct Health {
     damaged: AtomicBool,
     /// The control store's folder, for checking free space and noticing a move.
     pub(super) folder: Anchor,
+    /// The space that an [ordinary](Urgency::Ordinary) commit leaves free.
     pub(super) reserve_bytes: u64,
+    /// Records may have been deleted since the last attempt to free their space.
+    pub(super) has_deleted: AtomicBool,
 }
 
 impl Health {
@@ -76,6 +80,7 @@ impl Health {
             damaged: AtomicBool::new(false),
             folder,
             reserve_bytes,
+            has_deleted: AtomicBool::new(true),
         }
     }
 
@@ -87,12 +92,16 @@ impl Health {
         self.damaged.store(true, Ordering::Relaxed);
     }
 
-    /// Whether `bytes` can be written without using the reserve. Not cached: a relay that is out of rotation for a full
-    /// disk gets no writes that would show that space is free again.
-    pub(super) fn has_room(&self, bytes: u64) -> bool {
-        // If free space is unknown, attempt the write.
-        let needed = self.reserve_bytes.saturating_add(bytes);
-        self.folder.space().is_none_or(|space| space.free_bytes >= needed)
+    /// The disk's free space. Not cached: a relay that is out of rotation for a full disk gets no writes that would show that
+    /// space is free again.
+    pub(super) fn free_bytes(&self) -> u64 {
+        // If it is unknown, writes are attempted.
+        self.folder.space().map_or(u64::MAX, |space| space.free_bytes)
+    }
+
+    /// Whether `bytes` can be written with this urgency, whatever a compaction may need.
+    pub(super) fn has_room(&self, urgency: Urgency, bytes: u64) -> bool {
+        self.free_bytes().saturating_sub(bytes) >= urgency.reserve_bytes(self.reserve_bytes, || 0)
     }
 
     /// Describes the current fault for an operator, if there is one.
@@ -106,7 +115,7 @@ impl Health {
             Some("a write failed: writes are refused until one succeeds")
         } else if self.commits.is_stuck() {
             Some("a commit is stuck")
-        } else if !self.has_room(0) {
+        } else if !self.has_room(Urgency::Ordinary, 0) {
             Some("too little free space on its disk")
         } else if is(&self.damaged) {
             Some("a record is damaged")
@@ -197,7 +206,7 @@ impl FjallControl {
                     synced,
                     folder: path,
                     state: State::Accepting,
-                    full: false,
+                    full: [false; 3],
                 };
                 committer.run(&shared.requests, || {
                     shared.requests_closed.load(Ordering::Acquire)

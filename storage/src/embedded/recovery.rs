@@ -14,6 +14,7 @@
 
 use super::committer::{Committer, State, Written};
 use super::fjall_control::open_checked;
+use super::reserve::Urgency;
 use super::tables::Tables;
 use super::{OpenError, audit};
 use crate::StoreError;
@@ -53,7 +54,7 @@ impl Committer<'_> {
         let State::Down(_, pause) = self.state else {
             return;
         };
-        if !self.database.with(|tables| tables.is_some()) || !self.health.has_room(0) {
+        if !self.database.with(|tables| tables.is_some()) || !self.health.has_room(Urgency::Relief, 0) {
             return self.down(pause);
         }
         let written = self.write(Vec::new(), &mut Vec::new());

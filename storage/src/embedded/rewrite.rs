@@ -1,6 +1,6 @@
 //! Erases deleted control records from the disk, by replacing the control store's database with a copy of its live
 //! records. This needs twice the database's size free above the reserve, and fails while a snapshot of the store is
-//! held.
+//! held. On a full disk it is also what frees their space, and then needs only twice the size of the live records.
 //!
 //! fjall keeps deleted and overwritten values in its journal until that reaches 64 MB, and has no call that ends a
 //! journal sooner. The copy is made from a snapshot while commits go on. The committer then adds what changed meanwhile
@@ -11,6 +11,7 @@ use super::committer::{Committer, Request, State};
 use super::fjall_control::{FjallControl, Health};
 use super::format::{self, DB};
 use super::migrate::copy_records;
+use super::reserve::Urgency;
 use super::tables::{GROUP_KEY, GroupMark, Tables};
 use crate::answer::Responder;
 use crate::{StoreError, wait};
@@ -18,11 +19,15 @@ use fjall::{PersistMode, Readable as _};
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::{fs, io};
 
 const NEW: &str = "db.new";
 const OLD: &str = "db.old";
+/// A rewrite for the sake of space must free this much, and 1/`DEAD_DIVISOR` of what it copies.
+const DEAD_BYTES_MIN: u64 = 4 << 20;
+const DEAD_DIVISOR: u64 = 8;
 
 /// Completes a switch that has passed its commit point.
 pub(super) fn finish_switch(folder: &Path) -> Result<(), OpenError> {
@@ -49,6 +54,35 @@ impl FjallControl {
     /// Rewrites the database, unless its last commit group is still `rewritten_at`. Returns the last group whose
     /// deletions are now erased. Blocks, and must not run twice at once.
     pub(super) fn rewrite(&self, rewritten_at: Option<u64>) -> io::Result<u64> {
+        self.rewrite_within(rewritten_at, |tables| (Urgency::Ordinary, tables.bytes()))
+    }
+
+    /// Frees the space of deleted records, if the disk is too full for some commits and that is worth a rewrite. Blocks, and
+    /// must not run beside one.
+    pub(super) fn reclaim(&self) -> io::Result<()> {
+        let health = self.health();
+        let bytes = self.with_tables(|tables| tables.map_or(0, Tables::bytes));
+        if health.free_bytes() >= Urgency::Bulk.reserve_bytes(health.reserve_bytes, || bytes)
+            || bytes < DEAD_BYTES_MIN
+            || !health.has_deleted.swap(false, Ordering::Relaxed)
+        {
+            return Ok(());
+        }
+        let reclaimed = self.with_tables(live_bytes).and_then(|live| {
+            if bytes.saturating_sub(live) < DEAD_BYTES_MIN.max(live / DEAD_DIVISOR) {
+                return Ok(());
+            }
+            self.rewrite_within(None, |_| (Urgency::Relief, live)).map(drop)
+        });
+        reclaimed.inspect_err(|_| health.has_deleted.store(true, Ordering::Relaxed))
+    }
+
+    /// `needs` says how far the copy may use the reserve, and how large it will be.
+    fn rewrite_within(
+        &self,
+        rewritten_at: Option<u64>,
+        needs: impl FnOnce(&Tables) -> (Urgency, u64),
+    ) -> io::Result<u64> {
         let (folder, health) = (self.folder.as_path(), self.health());
         let closed = || io::Error::other("it is not open");
         let rewritten = (|| {
@@ -61,7 +95,7 @@ impl FjallControl {
                     return io::Result::Ok((group, None));
                 }
                 // fjall panics on some kinds of damage.
-                let copy = catch_unwind(AssertUnwindSafe(|| copy(tables, folder, health)));
+                let copy = catch_unwind(AssertUnwindSafe(|| copy(tables, folder, health, needs(tables))));
                 Ok((
                     group,
                     Some(copy.map_err(|_| io::Error::other(StoreError::Damaged))??),
@@ -105,11 +139,29 @@ fn refuse_during_snapshot(tables: &Tables) -> io::Result<()> {
     }
 }
 
-fn copy(tables: &Tables, folder: &Path, health: &Health) -> io::Result<Tables> {
+/// The bytes of the records that are not deleted. It reads them all.
+fn live_bytes(tables: Option<&Tables>) -> io::Result<u64> {
+    let tables = tables.ok_or_else(|| io::Error::other("it is not open"))?;
+    let sum = || {
+        let sizes = tables.control.iter().map(|item| {
+            let (key, value) = item.into_inner().map_err(io::Error::other)?;
+            Ok((key.len() + value.len()) as u64)
+        });
+        sizes.sum()
+    };
+    catch_unwind(AssertUnwindSafe(sum)).unwrap_or_else(|_| Err(io::Error::other(StoreError::Damaged)))
+}
+
+fn copy(
+    tables: &Tables,
+    folder: &Path,
+    health: &Health,
+    (urgency, bytes): (Urgency, u64),
+) -> io::Result<Tables> {
     refuse_during_snapshot(tables)?;
     remove_leftovers(folder).map_err(io::Error::other)?;
     // Each record goes to the copy's journal and to its tables.
-    if !health.has_room(2 * (tables.control.disk_space() + tables.db.write_buffer_size())) {
+    if !health.has_room(urgency, 2 * bytes) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     let snapshot = {

@@ -77,6 +77,11 @@ impl Tables {
         })
     }
 
+    /// The bytes of its records, including deleted and overwritten ones that it still has.
+    pub(super) fn bytes(&self) -> u64 {
+        self.control.disk_space() + self.db.write_buffer_size()
+    }
+
     /// While a [copy](super::rewrite) is being made: the keys written since its snapshot.
     pub(super) fn changed(&self) -> MutexGuard<'_, Option<HashSet<Vec<u8>>>> {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)

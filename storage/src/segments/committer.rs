@@ -1,6 +1,6 @@
 //! A writer thread. It does group commit: the requests that arrived during the last sync become one commit, of up to
 //! [`COMMIT_BYTES_MAX`], with one sync. It moves on to a new segment when the open one is full or an
-//! erasure asks for that. Below the reserve of disk space it refuses batches that append, and below half of it all
+//! erasure asks for that. Below the reserve of disk space it refuses batches that append, and below an eighth of it all
 //! others too. After a failed write the requests are not committed and the next commit may succeed. After a failed sync
 //! their outcome is unknown, and all writes are refused until a restart.
 //!
@@ -102,7 +102,7 @@ impl Committer {
             Vec::with_capacity(requests.len()),
             Vec::with_capacity(requests.len()),
         );
-        // A full disk, and its recovery, are detected without a write. Deletions may still use half of the reserve.
+        // A full disk, and its recovery, are detected without a write. Deletions may still use most of the reserve.
         let is_full = !self.core.has_room(Purpose::Records);
         let mut commit_bytes = COMMIT_OVERHEAD;
         for Request {

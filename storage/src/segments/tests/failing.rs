@@ -115,9 +115,9 @@ fn adding(stream: Stream, seq: u64) -> Batch {
     }
 }
 
-/// Deletions may use half of the reserve; a batch that also appends may not.
+/// Deletions may use seven eighths of the reserve; a batch that also appends may not.
 #[test]
-fn deletions_may_use_half_of_the_reserve() {
+fn deletions_may_use_most_of_the_reserve() {
     let sim = Sim::new(1);
     SegmentLog::create(&sim, Path::new(FOLDER), &STORE).expect("creates");
     let reserve_bytes = 16_000;
@@ -147,9 +147,10 @@ fn deletions_may_use_half_of_the_reserve() {
     assert_eq!(commit(mixed), Err(StoreError::NotCommitted));
     let unchanged = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("an index");
     assert_eq!(unchanged, index);
+    leave(reserve_bytes / 2 - 1);
     commit(deleting(stream, &index[..2])).expect("deletes");
     assert_eq!(usage(&log), 7);
-    leave(reserve_bytes / 2 - 1);
+    leave(reserve_bytes / 8 - 1);
     assert_eq!(
         commit(deleting(stream, &index[2..3])),
         Err(StoreError::NotCommitted)

@@ -1,0 +1,65 @@
+//! Which control commits may use how much of the reserve of disk space (docs/operations.md). Clients can fill the disk
+//! only so far that the operator can still suspend and delete a workspace.
+//!
+//! [`crate::Store`] gives a commit no priority, so it is told by its records, as [formats](crate::internal::formats) are.
+
+use super::committer::Request;
+use crate::control::{DirectoryKind, Write};
+
+/// The most space that is kept for a compaction of the database, which needs room for a copy of what it merges.
+const COMPACTION_BYTES_MAX: u64 = 512 << 20;
+
+/// The partitions of a workspace that no deletion and no removal of a device adds to.
+const BULK_PARTS: [&str; 3] = ["/wraps", "/packages", "/invites"];
+/// The starts of the names of the store's own partitions, and of those that take over a deleted workspace's group ids.
+const OWN_PARTITIONS: [&str; 2] = ["drover:", "removed:"];
+/// The keys of a workspace's state and limits, and of the progress of its removal.
+const OPERATOR_KEYS: [&[u8]; 3] = [b"terms", b"quota", b"retiring"];
+
+/// How urgent a request is on a disk that is nearly full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// Large records that clients choose freely. They are refused before the log refuses anybody's messages.
+    Bulk,
+    Ordinary,
+    /// The operator's changes, and whatever leads to free space.
+    Relief,
+}
+
+impl Urgency {
+    pub(super) fn of(request: &Request) -> Self {
+        let is_own = |name: &str| OWN_PARTITIONS.iter().any(|start| name.starts_with(start));
+        match request {
+            Request::Commit(partition, batch, _) => {
+                let name = &*partition.0;
+                let is_operators = |write: &Write| OPERATOR_KEYS.contains(&&write.key[..]);
+                let adds = batch.writes.iter().any(|write| write.value.is_some());
+                if !adds || is_own(name) || batch.writes.iter().any(is_operators) {
+                    Self::Relief
+                } else if name.starts_with("ws:") && BULK_PARTS.iter().any(|part| name.ends_with(part)) {
+                    Self::Bulk
+                } else {
+                    Self::Ordinary
+                }
+            }
+            Request::Claim(owner, ..) if is_own(&owner.0) => Self::Relief,
+            Request::Claim(_, keys, _) if keys.iter().any(|key| key.kind == DirectoryKind::WrapTag) => {
+                Self::Bulk
+            }
+            Request::Claim(..) => Self::Ordinary,
+            Request::Switch(..) => Self::Relief,
+        }
+    }
+
+    /// The space that must stay free. `ordinary_bytes` is that for [`Self::Ordinary`]: half of the log's reserve.
+    pub(super) fn reserve_bytes(self, ordinary_bytes: u64, database_bytes: impl FnOnce() -> u64) -> u64 {
+        match self {
+            Self::Bulk if ordinary_bytes == 0 => 0,
+            Self::Bulk => {
+                (ordinary_bytes.saturating_mul(2)).saturating_add(database_bytes().min(COMPACTION_BYTES_MAX))
+            }
+            Self::Ordinary => ordinary_bytes,
+            Self::Relief => ordinary_bytes / 4,
+        }
+    }
+}
