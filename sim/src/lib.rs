@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`harness`] | the event loop, network, clock and faults that every protocol runs on |
 //! | [`weald`], [`skald`], [`trueseal`], [`federation`] | each protocol's clients, model and saboteurs |
+//! | [`greedy`] | a Weald workspace that stores all it can, against its limits |
 //! | [`cluster`] | several nodes with the real membership and CQL store, and clients of every protocol |
 //! | [`database`] | the model of the CQL database that they run on, and a simulation of its own faults |
 //! | [`plan`] | the size and fault rates that a seed selects |
@@ -20,6 +21,7 @@ pub mod cluster;
 pub mod coverage;
 pub mod database;
 pub mod federation;
+pub mod greedy;
 pub mod harness;
 mod log;
 pub mod plan;
@@ -40,4 +42,5 @@ pub const SIMULATIONS: &[harness::Simulation] = &[
     skald::SIMULATION,
     trueseal::SIMULATION,
     federation::SIMULATION,
+    greedy::SIMULATION,
 ];

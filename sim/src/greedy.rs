@@ -1,0 +1,252 @@
+//! A greedy tenant: one workspace with low limits, whose founder sends every frame that stores and ignores all refusals.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `frames` | what the founder sends |
+//! | `bucket` | the object store, and the upload URLs that the founder keeps |
+//! | `recount` | what the stores hold, and the two rules about it |
+//!
+//! The saboteur `lax-limits` gives the engine ten times the limits, and `unseen-record` stores a record beside each wrap.
+
+mod bucket;
+mod frames;
+mod recount;
+
+pub use recount::{BOUNDED, COUNTED};
+
+use crate::harness::{Call, Host, Line, Scenario, Simulation, Violation};
+use crate::weald::codes;
+use bucket::Bucket;
+use bytes::Bytes;
+use drover_engine::core::effects::CodeCheck;
+use drover_engine::core::{Answer, Mail, Opening, Peer, Request, Rules};
+use drover_engine::weald::config::{Config, Push};
+use drover_engine::weald::directory::Directory;
+use drover_engine::weald::tenant::{Limit, Order, Tenant};
+use drover_engine::weald::{Challenges, Operator, Weald};
+use drover_storage::Partition;
+use drover_storage::control::Write;
+use frames::Founder;
+use recount::{Limits, Recount};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+
+/// The greedy tenant's simulation and its saboteurs.
+pub const SIMULATION: Simulation = Simulation {
+    name: "greedy",
+    saboteurs: &["lax-limits", "unseen-record"],
+    new: |host| Box::new(World::new(host)),
+};
+
+/// The actions of a run.
+const ACTIONS: u32 = 600;
+/// How long an answer is waited for.
+const PATIENCE_US: u64 = 60_000_000;
+
+struct World {
+    limits: Limits,
+    founder: Founder,
+    bucket: Bucket,
+    line: Option<Line>,
+    /// Until when the founder's or the operator's request is waited for.
+    waits_until_us: u64,
+    actions_left: u32,
+    /// Every partition that the engine has written to.
+    partitions: BTreeSet<Partition>,
+    /// The shard and ticket of each write in flight.
+    writing: BTreeSet<(usize, u64)>,
+    /// The operator's request for the usage. A write voids it, because the usage may then differ from the disk.
+    shown: Option<Receiver<Tenant>>,
+    is_compared_at_end: bool,
+}
+
+impl World {
+    fn new(host: &mut Host) -> Self {
+        host.act_in(0, 0);
+        Self {
+            limits: Limits {
+                log_bytes: host.rng.between(100_000, 1_200_000),
+                media_bytes: host.rng.between(100, 400) << 20,
+            },
+            founder: Founder::new(),
+            bucket: Bucket::default(),
+            line: None,
+            waits_until_us: 0,
+            actions_left: ACTIONS,
+            partitions: BTreeSet::new(),
+            writing: BTreeSet::new(),
+            shown: None,
+            is_compared_at_end: false,
+        }
+    }
+
+    fn mint(&self, host: &mut Host) {
+        let factor = if host.sabotaged("lax-limits") { 10 } else { 1 };
+        let limits = [
+            (Limit::LogBytes, Some(self.limits.log_bytes * factor)),
+            (Limit::MediaBytes, Some(self.limits.media_bytes * factor)),
+            (Limit::IngressBytesPerMinute, Some(500_000 * factor)),
+        ];
+        let operator = Operator::Mint {
+            minted: Box::new(codes::minted(0).expect("a workspace").with_limits(&limits)),
+            reply: Box::new(|_| {}),
+        };
+        let (shard, mail) = Mail::operator(codes::realm(0), operator, host.plan.shards);
+        host.post(shard, mail);
+    }
+
+    fn ask_usage(&mut self, host: &mut Host) {
+        let (sender, receiver) = channel();
+        let reply =
+            Box::new(move |shown: Result<Tenant, _>| _ = shown.map(|tenant| sender.send(tenant).is_ok()));
+        let (shard, mail) = Mail::tenant(codes::realm(0), Order::Show, reply, host.plan.shards);
+        host.post(shard, mail);
+        self.shown = Some(receiver);
+    }
+
+    fn send(&mut self, message: Bytes, host: &mut Host) {
+        if let Some(line) = self.line {
+            self.waits_until_us = host.now_us() + PATIENCE_US;
+            host.send(line, message);
+        }
+    }
+
+    fn reconnect(&mut self, host: &mut Host) {
+        if let Some(line) = self.line.take() {
+            host.hang_up(line);
+        }
+        let source = "192.0.2.7".into();
+        self.line = host.connect(0, Opening::from(Peer { source }));
+        let first = self.founder.first(host);
+        self.send(first, host);
+    }
+}
+
+impl Scenario for World {
+    fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>> {
+        let config = Arc::new(Config {
+            shards: host.plan.shards,
+            janitor_interval_ms: 120_000,
+            push: Some(Push {
+                register_url: "https://ringer.example/v1/handles".into(),
+                coalesce_ms: 0,
+            }),
+            ..Config::default()
+        });
+        let directory = Arc::new(Directory::load(&host.store.caller(0)).expect("the directory is readable"));
+        directory.attach_blobs(self.bucket.attach());
+        let challenges = Arc::new(Challenges::with_secret(host.rng.bytes()));
+        let shard = |index| {
+            let (config, directory) = (config.clone(), directory.clone());
+            Box::new(Weald::new(
+                index,
+                config,
+                directory,
+                Arc::default(),
+                challenges.clone(),
+            )) as _
+        };
+        (0..host.plan.shards).map(shard).collect()
+    }
+
+    fn act(&mut self, _: usize, host: &mut Host) {
+        let pause_us = host.rng.skewed(10_000, 20_000_000);
+        host.act_in(0, pause_us);
+        Recount::of(&self.partitions, &self.bucket, host).check_bounds(self.limits, host);
+        let is_waiting = host.now_us() < self.waits_until_us;
+        if is_waiting || self.actions_left == 0 {
+            return;
+        }
+        self.actions_left -= 1;
+        self.bucket.upload(host);
+        if !host.store.on_disk(|disk| disk.is_minted(&codes::realm(0))) {
+            self.mint(host);
+        } else if self.line.is_none() || std::mem::take(&mut self.waits_until_us) > 0 || host.rng.chance(0.03)
+        {
+            self.reconnect(host);
+        } else if self.writing.is_empty() && host.rng.chance(0.1) {
+            self.ask_usage(host);
+        } else {
+            let next = self.founder.next(host);
+            self.send(next, host);
+        }
+    }
+
+    fn received(&mut self, _: usize, line: Line, message: Bytes, host: &mut Host) {
+        if self.line == Some(line) {
+            match self.founder.follow(&message, host) {
+                frames::Next::Wait => {}
+                frames::Next::Done => self.waits_until_us = 0,
+                frames::Next::Send(next) => self.send(next, host),
+            }
+        }
+    }
+
+    fn disconnected(&mut self, _: usize, line: Line, _: &mut Host) {
+        if self.line.take_if(|own| *own == line).is_some() {
+            self.waits_until_us = 0;
+        }
+    }
+
+    fn workload_done(&mut self, _: &mut Host) -> bool {
+        self.actions_left == 0
+    }
+
+    fn settled(&mut self, host: &mut Host) -> Result<(), Violation> {
+        self.actions_left = 0;
+        if self.is_compared_at_end || !host.store.on_disk(|disk| disk.is_minted(&codes::realm(0))) {
+            return Ok(());
+        }
+        if self.writing.is_empty() {
+            self.ask_usage(host);
+        }
+        Err(Violation {
+            rule: "the operator is answered",
+            what: "no usage was shown".into(),
+        })
+    }
+
+    fn crashed(&mut self, _: &mut Host) {
+        self.writing.clear();
+        self.shown = None;
+    }
+
+    fn event_ended(&mut self, host: &mut Host) {
+        self.bucket.run_jobs(host);
+        let shown = self.shown.as_ref().and_then(|shown| shown.try_recv().ok());
+        if let Some(tenant) = shown.filter(|tenant| tenant.control_bytes.is_some()) {
+            Recount::of(&self.partitions, &self.bucket, host).check_usage(&tenant, host);
+            self.is_compared_at_end = host.is_healed();
+        }
+    }
+
+    fn code_matches(&mut self, check: &CodeCheck) -> bool {
+        codes::matches(check)
+    }
+
+    fn request(&mut self, (shard, ticket): Call, request: &mut Request, host: &mut Host) -> Option<Answer> {
+        if matches!(
+            request,
+            Request::Append(_) | Request::Commit(..) | Request::Claim(..)
+        ) {
+            self.writing.insert((shard, ticket.0));
+            self.shown = None;
+        }
+        if let Request::Commit(partition, _, batch) = request {
+            self.partitions.insert(partition.clone());
+            if partition.part == "wraps" && host.sabotaged("unseen-record") {
+                let copies = Vec::from_iter(batch.writes.iter().map(|write| Write {
+                    key: [&write.key[..], b"2"].concat(),
+                    value: write.value.as_ref().map(|_| Bytes::from_static(&[0x80])),
+                }));
+                batch.writes.extend(copies);
+            }
+        }
+        None
+    }
+
+    fn answer(&mut self, (shard, ticket): Call, _: &mut Answer, _: &mut Host) {
+        self.writing.remove(&(shard, ticket.0));
+    }
+}

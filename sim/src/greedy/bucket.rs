@@ -1,0 +1,84 @@
+//! The greedy tenant's object store. It keeps only lengths and, like a bucket, takes an upload for any URL that has not
+//! expired.
+
+use crate::harness::Host;
+use drover_engine::weald::blob::{Blobs, Completion};
+use drover_storage::blob::{Access, Job, ObjectName, Output, URL_LIFETIME_S, UploadId};
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, channel};
+
+#[derive(Default)]
+pub(super) struct Bucket {
+    lengths: BTreeMap<ObjectName, u64>,
+    /// The upload URLs that are valid: the object, its length, and the last second.
+    urls: Vec<(ObjectName, u64, u64)>,
+    /// Those of the running process.
+    jobs: Option<Receiver<(Job, Completion)>>,
+}
+
+impl Bucket {
+    /// Connects it to a process that starts.
+    pub(super) fn attach(&mut self) -> Blobs {
+        let (sender, jobs) = channel();
+        self.jobs = Some(jobs);
+        let mut blobs = Blobs::new(move |job, completion| _ = sender.send((job, completion)).is_ok());
+        blobs.unclaimed_grace_ms = 1_200_000;
+        blobs
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.lengths.values().sum()
+    }
+
+    /// The tenant uses some of its URLs, whatever has become of their reservations.
+    pub(super) fn upload(&mut self, host: &mut Host) {
+        for (name, bytes, _) in &self.urls {
+            if host.rng.chance(0.3) {
+                self.lengths.entry(name.clone()).or_insert(*bytes);
+            }
+        }
+    }
+
+    pub(super) fn run_jobs(&mut self, host: &mut Host) {
+        let now_s = host.now().wall_ms / 1000;
+        self.urls.retain(|(.., until_s)| now_s < *until_s);
+        while let Some((job, completion)) = self.jobs.as_ref().and_then(|jobs| jobs.try_recv().ok()) {
+            let (shard, mail) = completion.mail(self.run(job));
+            host.post(shard, mail);
+        }
+    }
+
+    fn delete_parts(&mut self, id: UploadId) {
+        let is_part = |name: &ObjectName| name.as_part().is_some_and(|(of, _)| of == id);
+        self.lengths.retain(|name, _| !is_part(name));
+    }
+
+    fn run(&mut self, job: Job) -> Output {
+        match job {
+            Job::Lengths(names) => {
+                return Output::Lengths(names.iter().map(|name| self.lengths.get(name).copied()).collect());
+            }
+            Job::Sign(name, access, from_s) => {
+                if let Access::Put(bytes) = access {
+                    // Parts arrive at once, so that some uploads can be completed.
+                    self.lengths.extend(name.as_part().map(|_| (name.clone(), bytes)));
+                    self.urls.push((name, bytes, from_s + URL_LIFETIME_S));
+                }
+                return Output::Url("https://bucket.example/".into());
+            }
+            Job::List(..) => return Output::Objects(Vec::new()),
+            Job::Delete(names) => {
+                self.lengths.retain(|name, _| !names.contains(name));
+                return Output::Deleted(vec![true; names.len()]);
+            }
+            Job::DeleteIdleParts(ids) => {
+                ids.iter().for_each(|id| self.delete_parts(*id));
+                return Output::Deleted(vec![true; ids.len()]);
+            }
+            Job::Assemble(_, parts, name) => _ = self.lengths.insert(name, parts.iter().map(|it| it.1).sum()),
+            Job::DeleteParts(id) => self.delete_parts(id),
+            Job::ExpireStaged => {}
+        }
+        Output::Done
+    }
+}

@@ -1,0 +1,418 @@
+//! What the greedy tenant's founder sends: each kind of frame that stores, as large as suits it. It takes the workspace's salt
+//! and access set from the disk, so a lost answer does not stop it.
+
+use crate::harness::Host;
+use crate::weald::codes;
+use bytes::Bytes;
+use drover_client::{Identity, SetDraft, Workspace};
+use drover_storage::Partition;
+use drover_storage::blob::PART_BYTES;
+use drover_wire::id::{EntryHash, GroupId, Hash, Salt, Signature, Token, WrapTag};
+use drover_wire::weald::access::{AccessSet, sign};
+use drover_wire::weald::envelope::Envelope;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, List32Buf, PROTOCOL_VERSION, Wake};
+use drover_wire::weald::invite::Record;
+use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy};
+use drover_wire::weald::wrap::Wrap;
+use drover_wire::weald::{blob, drop, invite_admin, join};
+use ed25519_dalek::SigningKey;
+
+const GROUP: GroupId = GroupId([7; 32]);
+const UNSIGNED: Signature = Signature([0; 64]);
+/// The objects that it names. They are few, so that it reserves each again at another size.
+const OBJECTS: usize = 12;
+
+/// What the founder does about a frame from the relay.
+pub(super) enum Next {
+    Wait,
+    Send(Bytes),
+    Done,
+}
+
+pub(super) struct Founder {
+    /// Its own, and that of the second authorizer.
+    keys: [SigningKey; 2],
+    identity: Identity,
+    is_admitted: bool,
+    /// Frames that continue the current action, last first. Each is sent whatever the answer to the one before.
+    planned: Vec<Bytes>,
+    /// The epoch of the group's retention chain, as last heard.
+    epoch: u64,
+    /// Rises with each wrap and bundle.
+    counter: u64,
+}
+
+fn encoded(frame: &Frame<'_>) -> Bytes {
+    let mut bytes = Vec::new();
+    frame.encode(&mut bytes);
+    bytes.into()
+}
+
+fn blob(request: &blob::Request<'_>) -> Bytes {
+    encoded(&Frame::Blob {
+        payload: &request.encode(),
+    })
+}
+
+fn invite(request: &invite_admin::Request<'_>) -> Bytes {
+    encoded(&Frame::Invite {
+        body: &request.encode(),
+    })
+}
+
+fn join(request: &join::Request<'_>) -> Bytes {
+    encoded(&Frame::Join {
+        body: &request.encode(),
+    })
+}
+
+/// Bytes that no other call returns, at most `bytes_max` of them.
+fn filler(bytes_max: u64, host: &mut Host) -> Vec<u8> {
+    let length = host
+        .rng
+        .skewed(8, bytes_max)
+        .max(host.rng.between(8, bytes_max) * u64::from(host.rng.chance(0.5)));
+    host.rng.bytes::<8>().repeat(length as usize / 8)
+}
+
+/// A SEND, and its envelope's hash.
+fn send(host: &mut Host) -> (Bytes, Hash) {
+    let ct = filler(100_000, host);
+    let mut envelope = Envelope {
+        v: 1,
+        enc: 1,
+        group: GROUP,
+        epoch: 0,
+        seq: 0,
+        ts_ms: 0,
+        hash: Hash([0; 32]),
+        ct: &ct,
+    };
+    envelope.hash = envelope.content_hash();
+    let mut bytes = Vec::new();
+    envelope.encode(&mut bytes);
+    (encoded(&Frame::Send { envelope: &bytes }), envelope.hash)
+}
+
+fn object(host: &mut Host) -> Hash {
+    Hash([host.rng.below(OBJECTS) as u8; 32])
+}
+
+/// The salt and the newest access set.
+fn stored_access(host: &Host) -> (Salt, Option<AccessSet>) {
+    let main = Partition::main(codes::realm(0));
+    host.store.on_disk(|disk| {
+        let salt = disk.get(&main, b"salt").and_then(|salt| Salt::from_slice(&salt));
+        let set = disk
+            .get(&main, b"head")
+            .and_then(|head| disk.get(&main, &[b"set/", &head[..]].concat()));
+        (
+            salt.unwrap_or(Salt([0; 32])),
+            set.and_then(|set| AccessSet::decode(&set).ok()),
+        )
+    })
+}
+
+impl Founder {
+    pub(super) fn new() -> Self {
+        Self {
+            keys: [1, 2].map(|seed| SigningKey::from_bytes(&[seed; 32])),
+            identity: Identity::from_seed(&[1; 32]),
+            is_admitted: false,
+            planned: Vec::new(),
+            epoch: 0,
+            counter: 0,
+        }
+    }
+
+    /// The first frame of a connection.
+    pub(super) fn first(&mut self, host: &mut Host) -> Bytes {
+        let groups: List32Buf = [GROUP].into_iter().collect();
+        let connect = encoded(&Frame::Connect {
+            version: PROTOCOL_VERSION,
+            groups: groups.as_list(),
+            sent_at_ms: 0,
+        });
+        (self.is_admitted, self.planned) = (false, Vec::new());
+        if stored_access(host).1.is_some() {
+            return connect;
+        }
+        self.planned.push(connect);
+        let banner = codes::minted(0).expect("a workspace").banner;
+        join(&join::Request::Reserve {
+            token: &banner.token.0,
+            code: &banner.code,
+            nonce: &host.rng.bytes::<16>(),
+            device: &self.identity.public().0,
+        })
+    }
+
+    pub(super) fn follow(&mut self, message: &Bytes, host: &mut Host) -> Next {
+        match Frame::decode(message) {
+            Ok(Frame::ConnectAck { .. }) => return Next::Wait,
+            Ok(Frame::AuthChallenge { challenge }) => {
+                let (device_key, signature) = (self.identity.public(), sign(&self.keys[0], challenge));
+                return Next::Send(encoded(&Frame::Auth {
+                    device_key,
+                    signature,
+                }));
+            }
+            Ok(Frame::AuthAck { .. }) => self.is_admitted = true,
+            Ok(Frame::Blob { payload }) => self.blob_answered(payload, host),
+            Ok(Frame::Drop { payload }) => {
+                let has_run = matches!(drop::Response::decode(payload), Ok(drop::Response::Ran { .. }));
+                host.coverage.add("DROPs", has_run.into());
+            }
+            Ok(Frame::Error { code, .. }) => {
+                let is = |known: Code| (code == known).into();
+                host.coverage.add(
+                    "refusals at the log or control limit",
+                    is(Code::LogBudgetExhausted),
+                );
+                host.coverage
+                    .add("refusals at the media limit", is(Code::StorageExhausted));
+                host.coverage
+                    .add("refusals at the ingress limit", is(Code::GroupIngressLimited));
+            }
+            _ => {}
+        }
+        match self.planned.pop() {
+            Some(next) => Next::Send(next),
+            None if self.is_admitted => Next::Done,
+            None => Next::Wait,
+        }
+    }
+
+    fn blob_answered(&mut self, payload: &[u8], host: &mut Host) {
+        match blob::Response::decode(payload) {
+            Ok(blob::Response::Multipart { session, .. }) => {
+                host.coverage.add("multipart uploads", 1);
+                let session = &session[..];
+                let parts = vec![(1, &b"tag"[..]), (2, &b"tag"[..])];
+                self.planned.push(blob(&match host.rng.chance(0.7) {
+                    true => blob::Request::MultipartAbort { session },
+                    false => blob::Request::MultipartComplete { session, parts },
+                }));
+                for (part_number, part_bytes) in [(1, PART_BYTES), (2, 1)] {
+                    self.planned.push(blob(&blob::Request::MultipartPart {
+                        session,
+                        part_number,
+                        part_bytes,
+                    }));
+                }
+            }
+            Ok(blob::Response::Position(position)) => {
+                self.epoch = position.control_epoch;
+                let request = if position.control_digest.is_none() || host.rng.chance(0.2) {
+                    self.epoch += u64::from(position.control_digest.is_some());
+                    let control = Control {
+                        group: GROUP,
+                        epoch: self.epoch,
+                        verifier: self.identity.public(),
+                        prev: position.control_digest.map(|digest| digest.0.to_vec()),
+                        sig: UNSIGNED,
+                    };
+                    blob::Request::Control(control.signed(&self.keys[0]))
+                } else {
+                    let unknown = host.rng.skewed(1, 2000);
+                    let mut blobs = Vec::from_iter((0..unknown).map(|_| Hash(host.rng.bytes())));
+                    blobs.push(object(host));
+                    blobs.sort_unstable();
+                    let manifest = Manifest {
+                        group: GROUP,
+                        epoch: self.epoch,
+                        sequence: position.next_sequence,
+                        prev: position.prev_manifest.map(|digest| digest.0.to_vec()),
+                        blobs,
+                        sig: UNSIGNED,
+                    };
+                    blob::Request::Manifest(manifest.signed(&self.keys[0]))
+                };
+                self.planned.push(blob(&request));
+            }
+            _ => {}
+        }
+    }
+
+    /// The first frame of a new action.
+    pub(super) fn next(&mut self, host: &mut Host) -> Bytes {
+        let (salt, Some(set)) = stored_access(host) else {
+            let (founder, recovery) = (self.identity.public(), Identity::from_seed(&[3; 32]).public());
+            let mut draft = SetDraft::founding(stored_access(host).0, GROUP, &founder, &recovery, []);
+            return self.publish(draft.add_authorizer(&Identity::from_seed(&[2; 32]).public()));
+        };
+        self.counter += 1;
+        let (epoch, wall_ms) = (self.counter, host.now().wall_ms);
+        let known = codes::token(0, host.rng.below(codes::TOKENS));
+        match host.rng.below(20) {
+            0..4 => send(host).0,
+            4 => encoded(&Frame::Handshake {
+                group: GROUP,
+                seq: 0,
+                message: &filler(20_000, host),
+            }),
+            5 | 6 => {
+                let tag = WrapTag([host.rng.below(200) as u8; 32]);
+                let body = Wrap {
+                    group: GROUP,
+                    epoch,
+                    tag,
+                    ct: &filler(100_000, host),
+                }
+                .encode();
+                encoded(&Frame::Wrap { body: &body })
+            }
+            7 => {
+                let packages: BytesListBuf = (0..3).map(|_| filler(30_000, host)).collect();
+                let fetch = Keys::Fetch {
+                    device: self.identity.public(),
+                    count: 1,
+                };
+                self.planned.push(encoded(&Frame::Keys(fetch)));
+                encoded(&Frame::Keys(Keys::Publish {
+                    packages: packages.as_list(),
+                }))
+            }
+            8 => {
+                let token = if host.rng.chance(0.3) {
+                    known
+                } else {
+                    Token(host.rng.bytes())
+                };
+                let (group, ct) = (&GROUP.0, &filler(30_000, host));
+                self.planned.extend(
+                    host.rng
+                        .chance(0.3)
+                        .then(|| invite(&invite_admin::Request::Revoke { token: &token.0 })),
+                );
+                self.planned.push(invite(&invite_admin::Request::Refresh {
+                    token: &token.0,
+                    group,
+                    epoch,
+                    ct,
+                }));
+                self.create_invite(token, token == known, host)
+            }
+            9 => {
+                let (token, nonce, device) = (&known.0, &host.rng.bytes::<16>(), &host.rng.bytes::<32>());
+                self.planned.push(join(&join::Request::Commit {
+                    token,
+                    nonce,
+                    device,
+                    group: &GROUP.0,
+                }));
+                self.planned
+                    .push(join(&join::Request::Park { token, nonce, device }));
+                join(&join::Request::Reserve {
+                    token,
+                    code: codes::CODE,
+                    nonce,
+                    device,
+                })
+            }
+            10 => encoded(&Frame::Wake(Wake::Register {
+                handle: host.rng.bytes(),
+                categories: 1,
+                expires_at_ms: wall_ms + 600_000,
+            })),
+            11 | 12 => {
+                let mut draft = Workspace::new(salt, set.clone()).draft();
+                let keys = set.authorizers.iter().chain(&set.recovery);
+                let kept = Vec::from_iter(keys.map(|key| EntryHash::of(key, &salt)));
+                match set.entries.iter().find(|entry| !kept.contains(entry)) {
+                    Some(entry) if set.entries.len() > 500 || host.rng.chance(0.5) => {
+                        _ = draft.remove_entry(entry)
+                    }
+                    _ => (0..200).for_each(|_| _ = draft.add_entry(EntryHash(host.rng.bytes()))),
+                }
+                self.publish(&draft)
+            }
+            13..16 => blob(&blob::Request::Put {
+                workspace: b"",
+                group: GROUP,
+                hash: object(host),
+                ciphertext_bytes: [1, 20 << 20, PART_BYTES, PART_BYTES + 1][host.rng.below(4)],
+            }),
+            16 | 17 => blob(&blob::Request::Position { group: GROUP }),
+            18 => self.authorize_deletion(&set, host),
+            _ => {
+                // Most of its checkpoints are followed by no DROP that frees anything.
+                let (send, checkpoint) = send(host);
+                let request = drop::Request {
+                    group: GROUP,
+                    checkpoint,
+                    snapshots: Vec::new(),
+                    epoch: self.epoch,
+                    policy_version: Some(1),
+                    destruction_digest: None,
+                    sig: UNSIGNED,
+                };
+                let drop = encoded(&Frame::Drop {
+                    payload: &request.signed(&self.keys[0]).encode(),
+                });
+                self.planned.extend(host.rng.chance(0.15).then(|| drop.clone()));
+                self.planned.push(send);
+                drop
+            }
+        }
+    }
+
+    fn publish(&self, draft: &SetDraft) -> Bytes {
+        let mut set = draft.sign(&self.identity).expect("a valid set");
+        // The draft has the real time.
+        set.issued_at_ms = set.version;
+        encoded(&Frame::Access {
+            body: &set.signed(&self.keys[0]).encode(),
+        })
+    }
+
+    /// Hashing a code is slow, so only the invites that it joins have a real one.
+    fn create_invite(&self, token: Token, has_code: bool, host: &mut Host) -> Bytes {
+        let wall_ms = host.now().wall_ms;
+        let code_hash = has_code.then(|| codes::hash(&token)).flatten();
+        let record = Record {
+            token,
+            workspace: GROUP.0,
+            issuer: self.identity.public(),
+            issued_at_ms: wall_ms,
+            expires_ms: wall_ms + 1_800_000,
+            uses: 20,
+            code_hash: Hash(code_hash.unwrap_or([1; 32])),
+            scopes: vec![GROUP],
+            caps: vec![b"chat.read".to_vec()],
+            update_pub: [0x33; 32],
+            bundles: vec![(GROUP, 0, filler(30_000, host))],
+            sig: UNSIGNED,
+        };
+        let record = &record.signed(&self.keys[0]).encode();
+        invite(&invite_admin::Request::Create { record })
+    }
+
+    /// A policy that is due at once, and then a destruction.
+    fn authorize_deletion(&mut self, set: &AccessSet, host: &mut Host) -> Bytes {
+        let destruction = Destruction {
+            group: GROUP,
+            kind: Destruction::BLOB.to_vec(),
+            target: Hash(host.rng.bytes()),
+            policy_version: None,
+            not_before_s: 0,
+            authorizers: set.authorizers.clone(),
+            sigs: Vec::new(),
+        };
+        let destruction = self.keys.iter().fold(destruction, Destruction::signed);
+        self.planned.push(blob(&blob::Request::Destruction(destruction)));
+        let policy = Policy {
+            group: GROUP,
+            version: 1,
+            media_after_days: 30,
+            text_after_days: 0,
+            not_before_s: 0,
+            authorizers: set.authorizers.clone(),
+            sigs: Vec::new(),
+        };
+        blob(&blob::Request::Policy(
+            self.keys.iter().fold(policy, Policy::signed),
+        ))
+    }
+}

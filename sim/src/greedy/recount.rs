@@ -1,0 +1,147 @@
+//! Counts what the stores hold for the greedy tenant, without the engine's help, and checks that against its limits and its
+//! usage. The figures are those of docs/hosting.md.
+
+use super::bucket::Bucket;
+use crate::harness::Host;
+use crate::weald::codes;
+use drover_engine::weald::tenant::Tenant;
+use drover_engine::weald::transfer::streams_of;
+use drover_storage::control::DirectoryKind;
+use drover_storage::{Partition, Records, Store as _};
+use std::collections::BTreeSet;
+
+/// The rule that a tenant cannot store much more than it may.
+pub const BOUNDED: &str = "what the store holds for a workspace stays within a stated multiple of its limits";
+/// The rule that a tenant is shown what it stores.
+pub const COUNTED: &str = "a workspace's usage equals a recount from the store";
+
+/// What a control record counts beyond its key and value, and what a group counts.
+const RECORD_BYTES: u64 = 64;
+const GROUP_BYTES: u64 = 96;
+/// The most that a stored envelope has beyond its ciphertext.
+const ENVELOPE_BYTES: u64 = 110;
+
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) log_bytes: u64,
+    pub(super) media_bytes: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Recount {
+    log_bytes: u64,
+    /// The log's records as they are stored, less what each may have beyond its ciphertext.
+    log_held: u64,
+    control_bytes: u64,
+    /// The keys and values of its control records, and its names in the directory.
+    control_held: u64,
+    media_bytes: u64,
+    media_held: u64,
+}
+
+/// The items of a CBOR value, in order: each one's number or length, and the content of a byte string.
+fn items(mut rest: &[u8]) -> Vec<(u64, &[u8])> {
+    let mut items = Vec::new();
+    while let Some((head, tail)) = rest.split_first() {
+        let (extra, tail) = tail.split_at((head & 31).checked_sub(24).map_or(0, |power| 1 << power));
+        let small = if extra.is_empty() { head & 31 } else { 0 };
+        let number = (extra.iter()).fold(u64::from(small), |sum, byte| sum << 8 | u64::from(*byte));
+        let content;
+        (content, rest) = tail.split_at(if head >> 5 == 2 { number as usize } else { 0 });
+        items.push((number, content));
+    }
+    items
+}
+
+/// The recorded objects, and the parts of the uploads that were aborted or have lost their object.
+fn media_bytes(main: &Records) -> u64 {
+    const ABORTED: u64 = 2;
+    let of_kind = |prefix: &'static [u8]| {
+        (main.iter()).filter_map(move |(key, value)| Some((key.strip_prefix(prefix)?, items(value))))
+    };
+    let objects = Vec::from_iter(of_kind(b"object/").map(|(_, object)| object));
+    let has_object = |id| objects.iter().flatten().any(|(_, content)| *content == id);
+    let loose = of_kind(b"upload/").filter(|(id, upload)| upload[4].0 == ABORTED || !has_object(*id));
+    let parts = loose.map(|(_, upload)| upload[6..].chunks(2).map(|part| part[1].0).sum::<u64>());
+    objects.iter().map(|object| object[1].0).chain(parts).sum()
+}
+
+impl Recount {
+    pub(super) fn of(partitions: &BTreeSet<Partition>, bucket: &Bucket, host: &Host) -> Self {
+        let (mut count, realm) = (Self::default(), codes::realm(0));
+        host.store.on_disk(|disk| {
+            for partition in partitions {
+                let records = disk.scan(partition, Vec::new(), usize::MAX);
+                let bytes: u64 = records
+                    .iter()
+                    .map(|(key, value)| (key.len() + value.len()) as u64)
+                    .sum();
+                count.control_held += bytes;
+                count.control_bytes += bytes + records.len() as u64 * RECORD_BYTES;
+                count.media_bytes += media_bytes(&records);
+            }
+            for group in disk.groups_of(&realm) {
+                count.control_bytes += GROUP_BYTES;
+                for (_, record) in streams_of(group.0).into_iter().flat_map(|it| disk.stream(it)) {
+                    count.log_bytes += u64::from(record.budget_bytes);
+                    count.log_held += (record.bytes.len() as u64).saturating_sub(ENVELOPE_BYTES);
+                }
+            }
+        });
+        let names = DirectoryKind::ALL.map(|kind| host.store.caller(0).directory(kind).unwrap_or_default());
+        count.control_held += (names.iter().flatten())
+            .map(|it| it.key.name.len() as u64)
+            .sum::<u64>();
+        count.media_held = bucket.bytes();
+        count
+    }
+
+    pub(super) fn check_bounds(&self, limits: Limits, host: &mut Host) {
+        let with_allowances = |limit: u64| limit + 3 * (limit / 20).max(100_000);
+        let control_limit = limits.log_bytes.max(1_000_000);
+        for (what, held, limit, bound) in [
+            (
+                "log",
+                self.log_held,
+                limits.log_bytes,
+                with_allowances(limits.log_bytes),
+            ),
+            (
+                "control records",
+                self.control_held,
+                control_limit,
+                with_allowances(control_limit),
+            ),
+            (
+                "media",
+                self.media_held,
+                limits.media_bytes,
+                2 * limits.media_bytes,
+            ),
+        ] {
+            if held > bound {
+                host.fail(BOUNDED, format!("{what}: {held} bytes under a limit of {limit}"));
+            }
+        }
+        host.coverage.add(
+            "looks at a log beyond its limit",
+            (self.log_bytes > limits.log_bytes).into(),
+        );
+        host.coverage.add(
+            "looks at control records beyond their limit",
+            (self.control_bytes > control_limit).into(),
+        );
+    }
+
+    pub(super) fn check_usage(&self, tenant: &Tenant, host: &mut Host) {
+        let shown = (tenant.report.log_bytes, tenant.control_bytes, tenant.media_bytes);
+        let counted = (self.log_bytes, Some(self.control_bytes), self.media_bytes);
+        host.coverage.add("usages compared", 1);
+        if shown != counted {
+            host.fail(
+                COUNTED,
+                format!("log, control and media are {counted:?}, not {shown:?}"),
+            );
+        }
+    }
+}
