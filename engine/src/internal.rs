@@ -2,3 +2,4 @@
 
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::weald::ids::{workspace_id, workspace_name};
+pub use crate::weald::realm::terms::WorkspaceDefaults;

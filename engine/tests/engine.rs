@@ -24,6 +24,7 @@ mod cases {
     mod layers;
     mod map_form;
     mod nodes;
+    mod quotas;
     mod recovery;
     mod retention;
     mod sending;

@@ -25,6 +25,7 @@ const COMPARED: [Compared; 4] = [
             Key::MaxLogGb, Key::MaxStorageGb, Key::SendFramesPerMinute, Key::SendBytesPerMinute, Key::LiveFramesPerMinute,
             Key::GroupIngressBytesPerMinute, Key::WorkspaceIngressBytesPerMinute, Key::GroupBacklogBytes,
             Key::IdleTimeoutMs, Key::GcMinObjectAgeSeconds, Key::MediaUnclaimedGraceSeconds, Key::Push,
+            Key::WorkspaceConnections, Key::WorkspaceCalls, Key::WorkspaceControlBytes,
         ],
     },
     Compared {

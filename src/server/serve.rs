@@ -161,6 +161,7 @@ impl Server {
         open_blobs(&config)?;
         let directory = open_directory(&*store, member.is_some())?;
         directory.set_bare_refresh(config.on(Key::BareRefresh));
+        directory.internal_set_defaults(workspace_defaults(&config));
         if config.on(Key::Lab) {
             directory.calls().lift_caps();
             tracing::warn!(
@@ -421,6 +422,14 @@ fn relay_options(
     options.max_connections = config.limit(Key::MaxConnections);
     options.trusted_proxy_hops = usize::try_from(config.number(Key::TrustedProxyHops)).unwrap_or(usize::MAX);
     options
+}
+
+fn workspace_defaults(config: &Config) -> drover_engine::internal::WorkspaceDefaults {
+    drover_engine::internal::WorkspaceDefaults {
+        connections: config.limit(Key::WorkspaceConnections),
+        calls: config.limit(Key::WorkspaceCalls),
+        control_bytes: config.limit(Key::WorkspaceControlBytes),
+    }
 }
 
 fn engine_config(config: &Config, digest: &str, first_seq: u64) -> drover_engine::Config {

@@ -98,6 +98,8 @@ pub(crate) type Budget = fn(&mut Budgets) -> &mut Window;
 pub(crate) enum Gate {
     /// Neither the relay nor the workspace is read-only.
     Writable,
+    /// The relay is not read-only. The handler decides what a read-only workspace may still do.
+    RelayWritable,
     /// If a grant admitted the device, that is still live or the device is in the set by now. Otherwise it is evicted.
     Granted,
     /// As `Granted`, but skipped while the workspace has no access set. A founder whose grant has lapsed is thus not
@@ -111,7 +113,7 @@ pub(crate) enum Gate {
 
 /// What an [`allowed`] frame must pass, in order. The frame's handler makes the checks that depend on its body.
 pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
-    use Gate::{Granted, GrantedIfFounded, InOrder, Rate, Writable};
+    use Gate::{Granted, GrantedIfFounded, InOrder, Rate, RelayWritable, Writable};
     const ACCESS: Gate = Rate(|b| &mut b.access, limits::ACCESS_PER_MINUTE);
     const DROP: Gate = Rate(|b| &mut b.drop, limits::DROP_PER_MINUTE);
     const HANDSHAKE: Gate = Rate(|b| &mut b.handshake, limits::HANDSHAKE_PER_MINUTE);
@@ -125,10 +127,10 @@ pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
         Frame::Handshake { .. } => &[Writable, Granted, HANDSHAKE],
         Frame::Wrap { .. } => &[Writable, Granted, WRAP, InOrder],
         Frame::Drop { .. } => &[Writable, Granted, DROP, InOrder],
-        Frame::Invite { .. } => &[Writable, INVITE, InOrder],
+        Frame::Invite { .. } => &[RelayWritable, INVITE, InOrder],
         Frame::Join { .. } => &[JOIN, InOrder],
         Frame::Access { body: [] } => &[ACCESS, InOrder],
-        Frame::Access { .. } => &[Writable, GrantedIfFounded, ACCESS, InOrder],
+        Frame::Access { .. } => &[RelayWritable, GrantedIfFounded, ACCESS, InOrder],
         Frame::Keys(Keys::Publish { .. }) => &[Writable, Granted, KEYS, InOrder],
         Frame::Keys(Keys::Fetch {
             count: 1..=limits::KEYS_FETCH_MAX,

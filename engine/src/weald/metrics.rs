@@ -20,6 +20,7 @@ pub enum Limit {
     Calls,
     WorkspaceCalls,
     WorkspaceConnections,
+    ControlBytes,
 }
 
 impl Limit {
@@ -33,6 +34,7 @@ impl Limit {
         (Self::Calls, "calls"),
         (Self::WorkspaceCalls, "workspace_calls"),
         (Self::WorkspaceConnections, "workspace_connections"),
+        (Self::ControlBytes, "control_bytes"),
     ];
 
     /// What the operator changes to raise it.
@@ -46,7 +48,9 @@ impl Limit {
             }
             Self::GroupBacklog => "WEALD_RELAY_GROUP_BACKLOG_BYTES",
             Self::Calls => "WEALD_RELAY_MAX_CONCURRENT_CALLS",
-            Self::WorkspaceCalls | Self::WorkspaceConnections => "the workspace's own limit",
+            Self::WorkspaceCalls => "DROVER_WORKSPACE_CALLS or the workspace's own limit",
+            Self::WorkspaceConnections => "DROVER_WORKSPACE_CONNECTIONS or the workspace's own limit",
+            Self::ControlBytes => "the workspace's log limit, or without one DROVER_WORKSPACE_CONTROL_BYTES",
         }
     }
 }

@@ -11,7 +11,7 @@
 //! | `objects` | BLOB, retention and the collector |
 //! | `control` | access sets, invites, joins, key packages, wraps and wake registrations |
 //! | `log` | SEND, HANDSHAKE, commits, fan-out, replay, RECON, indexes and DROP |
-//! | `context` | what a part is given: time, settings, effects and the store |
+//! | `context` | what a part is given: time, settings, effects, the store and the checks of limits |
 //! | `message`, `connection` | outbound frames; the state of one connection |
 //! | `realm` | the state of workspaces and groups, their records, the access chain and the directory |
 //! | [`metrics`], [`config`], `limits`, `ids` | counters, settings, fixed limits and typed indexes |
@@ -28,7 +28,7 @@ mod log;
 mod message;
 pub mod metrics;
 mod objects;
-mod realm;
+pub(crate) mod realm;
 mod realtime;
 mod router;
 mod rules;
@@ -70,6 +70,7 @@ use realm::inspect::RealmReport;
 use realm::loads::Loads;
 use realm::tables::RealmTable;
 use realtime::Realtime;
+use router::counting::Censuses;
 use router::multi_get::MultiGets;
 use router::operations::Queued;
 use session::answers::Jitter;
@@ -194,6 +195,7 @@ pub struct Weald {
     /// Each realm's control operations that wait for the one in flight.
     operations: Table<RealmIdx, VecDeque<Box<dyn Queued>>>,
     loads: Loads,
+    censuses: Censuses,
     log: Log,
     pending: Tickets<Pending>,
 
@@ -260,6 +262,7 @@ impl Weald {
             realms: RealmTable::default(),
             operations: Table::default(),
             loads: Loads::new(preload),
+            censuses: Censuses::default(),
             log: Log::new(),
             pending: Tickets::new(PROTOCOL),
 

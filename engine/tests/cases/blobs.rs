@@ -296,10 +296,23 @@ fn the_quota_is_exact_under_concurrent_puts() {
     assert_eq!(m.ask(put(9, 1)), full);
     assert_eq!(m.w.stored(m.c, group(1), b"text"), 1);
 
-    // Expired reservations release their quota permanently.
-    m.later(16 * MINUTE_MS).session(10, 2 << 30);
+    // A reservation whose URL has expired counts until the collector deletes it.
+    assert_eq!(m.later(16 * MINUTE_MS).ask(put(10, 1)), full);
     m.session(0, 1 << 30);
-    assert_eq!(m.ask(put(1, 1 << 30)), full);
+}
+
+/// Their URLs stay valid, so a client could store them again.
+#[test]
+fn the_parts_of_an_aborted_upload_count_until_they_are_collected() {
+    let mut m = Media::new();
+    m.session(1, 2 << 30);
+    let id = m.session(2, 1 << 30);
+    m.expect(part(id, 1, 5), "PartUpload");
+    m.expect(abort(id), "Aborted");
+    m.refuses(put(3, 1 << 30), StorageExhausted);
+    m.later(16 * MINUTE_MS).pass(false);
+    m.session(3, 1 << 30);
+    m.expect(abort(id), "Aborted");
 }
 
 #[test]

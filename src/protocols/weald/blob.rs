@@ -201,6 +201,7 @@ impl Media {
                 setup.store.clone(),
                 &keys,
                 config.word(Key::WriteMode) != "full",
+                config.is_embedded(),
             )));
         } else {
             let objects = objects.clone();

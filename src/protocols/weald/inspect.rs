@@ -123,6 +123,7 @@ pub(crate) fn document(tenant: &Tenant) -> Value {
     document["limits"] = limits.collect();
     document["usage"] = json!({
         "log_bytes": tenant.report.log_bytes,
+        "control_bytes": tenant.control_bytes,
         "media_bytes": tenant.media_bytes,
         "devices": tenant.devices,
         "connections": tenant.connections,

@@ -166,8 +166,13 @@ fn refusals(page: &mut Page, counters: &Counters) {
     let counted_apart = Limit::ALL
         .iter()
         .map(|(limit, label)| (*label, sum(&counters.limits, |e| e.refusals(*limit))));
+    // These get the log's error code.
+    let control = sum(&counters.limits, |e| e.refusals(Limit::ControlBytes));
     let others = [
-        ("log_bytes", errors(Code::LogBudgetExhausted)),
+        (
+            "log_bytes",
+            errors(Code::LogBudgetExhausted).saturating_sub(control),
+        ),
         ("media_bytes", errors(Code::StorageExhausted)),
         ("connections", t.refused_ceiling),
         ("source_share", t.refused_share),

@@ -1,7 +1,7 @@
 //! Applies a changed settings file to the running relay: the settings in [`RELOADED`], which close no connection. Every
 //! other change is reported as needing a restart.
 
-use super::engine_config;
+use super::{engine_config, workspace_defaults};
 use crate::base::config::sections::connections;
 use crate::base::config::{Config, Key, RELOADED};
 use crate::base::logging::{self, AUDIT};
@@ -68,6 +68,9 @@ fn apply(
     for shard in 0..running.config.shards() {
         relay.post(shard, Mail::limits(engine.clone()));
     }
+    running
+        .directory
+        .internal_set_defaults(workspace_defaults(&config));
     if let Some(blobs) = running.directory.blobs() {
         blobs.set_limit(blob::default_quota(&config));
     }

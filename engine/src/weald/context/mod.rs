@@ -4,6 +4,7 @@
 //! [`Context`], as [`Step`]s. The shard carries them out in that order as soon as the part has returned, within the same
 //! event. Code that needs the result of a step is passed along with it, and is given the part's state again.
 pub(crate) mod call;
+pub(crate) mod charges;
 pub(crate) mod env;
 pub(crate) mod operation;
 pub(crate) mod origin;
@@ -163,8 +164,8 @@ impl<'a, P: Part> Context<'a, P> {
         self.steps.push(Step::Enqueue(realm, Box::new(op)));
     }
 
-    /// Commits for the running operation, and calls `then` once that is durable. On failure the requester is notified
-    /// instead. `then` may commit again, and no other operation runs between the two commits.
+    /// Commits for the running operation, and calls `then` once that is durable. On failure, or at a limit, the
+    /// requester is notified instead. `then` may commit again, and no other operation runs between the two commits.
     pub(crate) fn commit(
         &mut self,
         realm: RealmIdx,

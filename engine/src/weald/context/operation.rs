@@ -1,9 +1,10 @@
 //! What a control [operation](super::Operation) writes, and who waits for it.
 
 use super::origin::Origin;
+use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::sweep::Sweep;
 use drover_storage::Partition;
-use drover_storage::control::{ControlBatch, Write};
+use drover_storage::control::{ControlBatch, DirectoryKey, Write};
 use drover_wire::weald::error::Code;
 
 /// Who waits for an operation.
@@ -29,13 +30,19 @@ pub(crate) struct Commit {
     pub(crate) batch: ControlBatch,
     pub(crate) partition: Option<Partition>,
     pub(crate) conflict: Option<Code>,
+    /// Decides how the workspace's limits apply. `None` if they do not.
+    pub(crate) purpose: Option<Purpose>,
+    pub(crate) claim: Option<DirectoryKey>,
 }
 
 impl Commit {
-    /// A commit in the realm's main partition.
+    /// A commit in the realm's main partition. A client's is charged to the workspace.
     pub(crate) fn new(requester: impl Into<Requester>, batch: ControlBatch) -> Self {
+        let requester = requester.into();
         Self {
-            requester: requester.into(),
+            requester,
+            purpose: matches!(requester, Requester::Client(..)).then_some(Purpose::Ordinary),
+            claim: None,
             batch,
             partition: None,
             conflict: None,
@@ -59,7 +66,25 @@ impl Commit {
         self
     }
 
-    /// Responds with `code` if another realm owns one of the batch's directory names. Without this, a refused commit
+    /// Lets it use the allowances of this purpose.
+    pub(crate) fn for_purpose(mut self, purpose: Purpose) -> Self {
+        self.purpose = Some(purpose);
+        self
+    }
+
+    /// Has no limit refuse it. This is only for a commit that repeating cannot make store more.
+    pub(crate) fn exempt(mut self) -> Self {
+        self.purpose = None;
+        self
+    }
+
+    /// Claims a name for the realm first, once the limits have allowed the commit.
+    pub(crate) fn after_claim(mut self, name: DirectoryKey) -> Self {
+        self.claim = Some(name);
+        self
+    }
+
+    /// Responds with `code` if another realm owns that name, or one of the batch's. Without this, a refused commit
     /// means that memory and store disagree, and the realm is reloaded.
     pub(crate) fn on_conflict(mut self, code: Code) -> Self {
         self.conflict = Some(code);

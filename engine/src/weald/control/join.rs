@@ -4,7 +4,8 @@
 //! attempt and reserve a seat. A token allows 5 wrong codes per source and 25 in all, which count for 15 minutes. With
 //! the seat the device gets a *grant*, which admits it for a limited time although it is not in the access set. All
 //! refusals about the invite, including those limits, use one error code, so a client cannot tell their reasons apart.
-//! Only temporary failures, a read-only relay, the workspace's state and the connection's JOIN rate have their own.
+//! Only temporary failures, a read-only relay, the workspace's state and limits, and the connection's JOIN rate have
+//! their own.
 
 use super::bundles::{read_bundles, read_record};
 use super::seats::{CommitScope, Park, seat_request};
@@ -389,7 +390,7 @@ impl Operation for Refund {
         let reserve = self.0;
         let attempt = refund(realm, &reserve);
         let write = records::put(records::attempt_key(&reserve.token, &reserve.source), &attempt);
-        let commit = Commit::writes(reserve.origin, vec![write]);
+        let commit = Commit::writes(reserve.origin, vec![write]).exempt();
         cx.commit(realm.index, commit, move |_, realm, cx| {
             refunded(realm, &reserve, attempt, cx)
         });

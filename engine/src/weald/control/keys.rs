@@ -81,7 +81,8 @@ fn commit_shelf(
     cx: &mut Context<'_, Control>,
     answer: impl FnOnce(&mut Control, &mut Realm, &mut Context<'_, Control>) + Send + 'static,
 ) {
-    let commit = Commit::writes(requester, vec![shelf_write(&shelf, &record)]);
+    // A shelf grows only by packages that were charged when they were stored.
+    let commit = Commit::writes(requester, vec![shelf_write(&shelf, &record)]).exempt();
     cx.commit(realm.index, commit, move |control, realm, cx| {
         realm.shelves.insert(shelf, record);
         answer(control, realm, cx);

@@ -77,8 +77,8 @@ pub(super) fn load_failure_response(request: &Request) -> ControlResponse {
 /// Handles a request once its realm is loaded.
 pub(crate) fn serve_request(realm: &Realm, origin: Origin, request: Request, cx: &mut Context<'_, Control>) {
     let writes = match &request {
-        Request::Query => false,
-        Request::Publish { .. } => true,
+        // Whether a read-only workspace may publish a set depends on the set.
+        Request::Query | Request::Publish { .. } => false,
         Request::Join { body, .. } => {
             wire_join::Request::decode(body).is_some_and(|request| join::writes(&request))
         }

@@ -4,7 +4,7 @@
 //! [`chain`](crate::weald::realm::chain) and stored in one commit with all that follows from it: changed grants and probations,
 //! entries of the transparency log, and the deletion of removed devices' push registrations. Those devices are then
 //! disconnected. A workspace's first set first claims the unowned groups named in CONNECT, and also spends the bootstrap
-//! invite.
+//! invite. A set that removes devices is also accepted from a workspace that is read-only or at its limits.
 
 use super::wake::handle_key;
 use super::{Control, Notice};
@@ -13,6 +13,7 @@ use crate::core::wake::WakeHandle;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::{Origin, ResponseBody};
 use crate::weald::context::{Context, Operation};
+use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::chain::{Acceptance, GenesisGate, Head, Probation, Rotation};
 use crate::weald::realm::names::group_key;
 use crate::weald::realm::records::{Grant, InviteState, Transparency, VoidReason};
@@ -135,6 +136,10 @@ fn commit_publication(realm: &Realm, validated: Box<ValidPublication>, cx: &mut 
         acceptance,
         ..
     } = *validated;
+    let purpose = match acceptance.is_removal(&publication.set, realm.chain.head.as_ref()) {
+        true => Purpose::Removal,
+        false => Purpose::Ordinary,
+    };
     let committing = Box::new(Committing {
         publication,
         acceptance,
@@ -142,7 +147,7 @@ fn commit_publication(realm: &Realm, validated: Box<ValidPublication>, cx: &mut 
         wall_ms,
     });
     let batch = batch(realm, &committing);
-    let commit = Commit::new(committing.publication.origin, batch);
+    let commit = Commit::new(committing.publication.origin, batch).for_purpose(purpose);
     cx.commit(realm.index, commit, move |_, realm, cx| {
         published(realm, *committing, cx)
     });
@@ -180,6 +185,9 @@ fn published(realm: &mut Realm, committing: Committing, cx: &mut Context<'_, Con
         realm.transparency = (realm.transparency.0 + 1, Hash(entry.entry_hash));
     }
     realm.chain.head = Some(Head::new(publication.set));
+    if !acceptance.removed.is_empty() {
+        realm.allowances.removed_ms = Some(cx.now.mono_ms);
+    }
     let mut evicted: Vec<ConnId> = Vec::new();
     for entry in &acceptance.removed {
         evicted.extend(realm.registry.get(entry).into_iter().flatten());
@@ -432,6 +440,10 @@ impl Operation for Publication {
             Ok(acceptance) => acceptance,
             Err(refusal) => return cx.respond(publication.origin, Err(refusal)),
         };
+        let is_removal = acceptance.is_removal(&publication.set, realm.chain.head.as_ref());
+        if let Some(refusal) = realm.terms.state.refusal(!is_removal) {
+            return cx.respond(publication.origin, Err(refusal));
+        }
         let genesis = realm.chain.head.is_none();
 
         let claiming = if genesis {

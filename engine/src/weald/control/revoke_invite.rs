@@ -106,7 +106,7 @@ impl Operation for Revocation {
             seats,
             grants,
         };
-        let commit = Commit::writes(origin, writes);
+        let commit = Commit::writes(origin, writes).exempt();
         cx.commit(realm.index, commit, move |_, realm, cx| {
             apply_revocation(realm, revoked, cx)
         });

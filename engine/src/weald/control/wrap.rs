@@ -74,37 +74,21 @@ fn wrap_read(
     };
     match validated {
         Err(refusal) => cx.refuse(wrap_request.origin.conn, refusal),
-        Ok(()) if wrap_request.wrap.prior.is_some() => store_wrap(realm, wrap_request, cx),
-        Ok(()) => {
-            let keys = vec![DirectoryKey {
-                kind: DirectoryKind::WrapTag,
-                name: wrap_request.tag.0.to_vec(),
-            }];
-            cx.claim(realm, wrap_request.origin, keys, move |_, realm, owners, cx| {
-                tag_claimed(realm, wrap_request, &owners, cx)
-            });
-        }
-    }
-}
-
-/// Stores the wrap if this realm owns the tag. A tag belongs to the first realm that claims it.
-fn tag_claimed(
-    realm: &Realm,
-    wrap_request: Box<WrapRequest>,
-    owners: &[RealmId],
-    cx: &mut Context<'_, Control>,
-) {
-    if owners.first() == Some(&realm.id) {
-        store_wrap(realm, wrap_request, cx);
-    } else {
-        cx.refuse(wrap_request.origin.conn, Code::MalformedHeader.into());
+        Ok(()) => store_wrap(realm, wrap_request, cx),
     }
 }
 
 fn store_wrap(realm: &Realm, wrap_request: Box<WrapRequest>, cx: &mut Context<'_, Control>) {
     let partition = wraps_partition(&realm.id);
     let writes = vec![records::put(wrap_key(&wrap_request.tag), &wrap_request.wrap)];
-    let commit = Commit::writes(wrap_request.origin, writes).in_partition(partition);
+    let mut commit = Commit::writes(wrap_request.origin, writes).in_partition(partition);
+    if wrap_request.wrap.prior.is_none() {
+        let tag = DirectoryKey {
+            kind: DirectoryKind::WrapTag,
+            name: wrap_request.tag.0.to_vec(),
+        };
+        commit = commit.after_claim(tag).on_conflict(Code::MalformedHeader);
+    }
     cx.commit(realm.index, commit, move |_, _, cx| wrapped(&wrap_request, cx));
 }
 

@@ -8,7 +8,8 @@
 //! at a time, so it needs no place in the realm's operation queue. It deletes in parts, each committed with that turn's
 //! SENDs and the new log usage. After a crash the counts are correct, and repeating the request finishes it.
 //!
-//! Anchors are stored permanently, in one partition per group, before anything is deleted.
+//! Anchors are stored permanently, in one partition per group, before anything is deleted. A request that lacks only its
+//! envelopes *announces* them, which makes room for them in a log that is at its limit.
 
 use super::parts::Parts;
 use super::{Log, Pending};
@@ -28,7 +29,7 @@ use crate::weald::realm::retention::destruction_name;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::{Realm, records};
 use bytes::Bytes;
-use drover_storage::control::{ControlBatch, Outcome, Write};
+use drover_storage::control::{Outcome, Write};
 use drover_storage::log::IndexEntry;
 use drover_storage::stream::{Delete, Kind, Stream};
 use drover_storage::{Generation, Partition, RealmId, StoreError};
@@ -136,7 +137,7 @@ struct Run {
     checkpoint: Hash,
     progress: Checkpoint,
     stage: Stage,
-    /// The pending store request. Unused during `Stage::Deleting`.
+    /// Its latest read, by which the answers to its requests find it.
     ticket: Ticket,
     /// Connections whose DROP for the same group is parked until this one ends.
     waiting: Vec<ConnId>,
@@ -152,6 +153,20 @@ pub(crate) struct Drops {
     queue: VecDeque<GroupIdx>,
     /// Runs that have just ended. Whoever has passed the log an answer or the end of a batch takes them at once.
     pub(crate) ended: VecDeque<Ended>,
+    /// Commits that runs have just asked for, taken likewise. They are charged like all others.
+    pub(crate) commits: VecDeque<AnchorCommit>,
+}
+
+/// A run's commit in its group's anchor partition.
+#[derive(Debug)]
+pub(crate) struct AnchorCommit {
+    pub(crate) ticket: Ticket,
+    pub(crate) group: GroupIdx,
+    pub(crate) partition: Partition,
+    pub(crate) generation: Generation,
+    pub(crate) writes: Vec<Write>,
+    /// Whether it adds anchors. Otherwise it only updates the checkpoint's totals.
+    pub(crate) adds: bool,
 }
 
 impl Drops {
@@ -339,7 +354,12 @@ impl Log {
         };
         let barrier = match validate(member.realm, index, request, now_s) {
             Ok(barrier) => barrier,
-            Err(verdict) => return Ok(Some(verdict)),
+            Err(verdict) => {
+                if let Verdict::IncompleteManifest(_) = verdict {
+                    member.realm.allowances.announced = named(request);
+                }
+                return Ok(Some(verdict));
+            }
         };
         let partition = anchors_partition(&member.realm.id, &request.group);
         member.session.waiting = Waiting::Working;
@@ -365,12 +385,12 @@ impl Log {
         Ok(None)
     }
 
-    /// Advances a run with the store's answer to its current stage.
+    /// Advances a run with the store's answer to its current stage, or with the refusal of its commit.
     pub(crate) fn drop_stored(
         &mut self,
         ticket: Ticket,
         group: GroupIdx,
-        answer: store::Answer,
+        answer: Result<store::Answer, Refusal>,
         env: &Env,
         fx: &mut dyn Effects,
     ) {
@@ -387,6 +407,10 @@ impl Log {
                 answer: None,
             });
         }
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(refusal) => return self.end_run(group, run, Err(refusal)),
+        };
         let stage = std::mem::replace(&mut run.stage, Stage::Anchors);
         match (stage, answer) {
             (Stage::Anchors, store::Answer::Load(result)) => {
@@ -397,7 +421,7 @@ impl Log {
             }
             (Stage::Listing { anchors, writes }, store::Answer::Index(Ok(entries))) => {
                 let deletion = Deletion::below(run.progress.barrier, entries, &anchors);
-                self.store_anchors(group, run, deletion, writes, env, fx);
+                self.store_anchors(group, run, deletion, writes, env);
             }
             (Stage::StoringAnchors(deletion), store::Answer::Commit(Ok(Outcome::Applied))) => {
                 self.begin_deleting(group, run, deletion, env);
@@ -448,7 +472,7 @@ impl Log {
                 kept: below as u64,
                 ..Deletion::default()
             };
-            return self.store_anchors(group, run, deletion, writes, env, fx);
+            return self.store_anchors(group, run, deletion, writes, env);
         }
         let stream = Stream {
             kind: Kind::ENVELOPES,
@@ -476,12 +500,11 @@ impl Log {
         deletion: Deletion,
         writes: Vec<Write>,
         env: &Env,
-        fx: &mut dyn Effects,
     ) {
         if writes.is_empty() {
             return self.begin_deleting(group, run, deletion, env);
         }
-        self.commit_anchors(group, run, Stage::StoringAnchors(deletion), writes, fx);
+        self.commit_anchors(group, run, Stage::StoringAnchors(deletion), writes);
     }
 
     fn begin_deleting(&mut self, group: GroupIdx, mut run: Run, deletion: Deletion, env: &Env) {
@@ -540,6 +563,7 @@ impl Log {
             if let Some(realm) = realms.get_mut(realm) {
                 bytes = realm.log_bytes.min(counted);
                 realm.log_bytes -= bytes;
+                realm.allowances.is_log_full = false;
             }
             env.metrics.log_bytes.sub(bytes);
             deletions.push(Part {
@@ -557,7 +581,7 @@ impl Log {
     }
 
     /// Handles a committed part: updates the index, and after the last part stores the checkpoint's totals.
-    pub(crate) fn part_deleted(&mut self, part: &Part, env: &Env, fx: &mut dyn Effects) {
+    pub(crate) fn part_deleted(&mut self, part: &Part, env: &Env) {
         let Some(Run {
             stage: Stage::Deleting(deletion),
             ..
@@ -592,7 +616,7 @@ impl Log {
             };
             let writes = vec![records::put(checkpoint_key(&run.checkpoint), &progress)];
             let answer = Response::Ran { deleted, bytes, kept };
-            self.commit_anchors(part.group, run, Stage::StoringTotals(answer), writes, fx);
+            self.commit_anchors(part.group, run, Stage::StoringTotals(answer), writes);
         }
     }
 
@@ -614,26 +638,17 @@ impl Log {
         }
     }
 
-    fn commit_anchors(
-        &mut self,
-        group: GroupIdx,
-        run: Run,
-        stage: Stage,
-        writes: Vec<Write>,
-        fx: &mut dyn Effects,
-    ) {
-        let (partition, generation) = (run.partition.clone(), run.generation);
-        let batch = ControlBatch {
-            writes,
-            ..ControlBatch::default()
-        };
-        self.await_store(
+    fn commit_anchors(&mut self, group: GroupIdx, mut run: Run, stage: Stage, writes: Vec<Write>) {
+        self.drops.commits.push_back(AnchorCommit {
+            ticket: run.ticket,
             group,
-            run,
-            stage,
-            store::Request::Commit(partition, generation, batch),
-            fx,
-        );
+            partition: run.partition.clone(),
+            generation: run.generation,
+            writes,
+            adds: matches!(stage, Stage::StoringAnchors(_)),
+        });
+        run.stage = stage;
+        self.drops.runs.insert(group, run);
     }
 
     fn await_store(

@@ -4,7 +4,7 @@
 //! A shard has one *open* batch, which collects records, and at most one in flight to the store. A record that is already
 //! stored or in a batch is a duplicate, and is acknowledged with the original's number; it still counts against the rate
 //! limits. SEND is limited per minute by device, by device and group, and by workspace, and by the sender's undelivered
-//! backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's limit on stored bytes, and get
+//! backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's ingress and log limits, and get
 //! `retry/backpressure` while the open batch holds 64 MiB. A *map session* is one that uses the encoding of
 //! docs/map-form.md.
 
@@ -21,12 +21,14 @@ use crate::core::wake::Category;
 use crate::core::{Commits, Request};
 use crate::weald::config::Config;
 use crate::weald::connection::{Member, Queued, Waiting};
+use crate::weald::context::charges::over_bytes;
 use crate::weald::context::env::Env;
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits::{HANDSHAKE_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use crate::weald::message;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::Realm;
+use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::group::{Group, Loaded, RunItem, SealedRun};
 use crate::weald::realm::tables::{GroupTable, RealmTable};
 use bytes::Bytes;
@@ -150,9 +152,35 @@ impl Ingest {
     }
 }
 
-/// The refusal at a limit on bytes. Waiting does not help an envelope that exceeds it alone, so that gets no retry time.
-fn over_bytes(code: Code, limit: u64, ct_bytes: u64, retry_after_s: u32) -> Refusal {
-    Refusal::number(code, limit).after(if ct_bytes > limit { 0 } else { retry_after_s })
+/// Decides about an envelope beyond the workspace's log limit. A checkpoint looks like any other envelope, so there is room
+/// for those that a DROP has named, and, after a first refusal, for an authorizer's in a group that may delete.
+#[cold]
+fn allow_checkpoint(
+    member: &mut Member<'_>,
+    envelope: &Envelope<'_>,
+    limit: u64,
+    env: &Env,
+) -> Result<(), Refusal> {
+    let realm = &mut *member.realm;
+    let purpose = if realm.allowances.announced.contains(&envelope.hash) {
+        Purpose::Drop
+    } else if realm.allowances.is_log_full
+        && member
+            .session
+            .device
+            .is_some_and(|device| realm.is_authorizer(&device))
+        && realm.may_delete_in(&envelope.group, env.now_s())
+    {
+        Purpose::Retention
+    } else {
+        Purpose::Ordinary
+    };
+    let bytes = envelope.ct.len() as u64;
+    if realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose) {
+        return Ok(());
+    }
+    realm.allowances.is_log_full = true;
+    Err(Refusal::number(Code::LogBudgetExhausted, limit))
 }
 
 impl<W> RealmTable<W> {
@@ -293,13 +321,12 @@ impl Log {
             return Err(Code::Backpressure.into());
         }
         let limit = env.config.max_log_bytes;
-        let state = &mut *member.realm;
-        if let Some(limit) = state.terms.log_bytes.or(limit)
-            && state.log_bytes.saturating_add(ct_bytes) > limit
+        if let Some(limit) = member.realm.terms.log_bytes.or(limit)
+            && member.realm.log_bytes.saturating_add(ct_bytes) > limit
         {
-            return Err(Refusal::number(Code::LogBudgetExhausted, limit));
+            allow_checkpoint(member, envelope, limit, env)?;
         }
-        state.log_bytes += ct_bytes;
+        member.realm.log_bytes += ct_bytes;
         env.metrics.log_bytes.add(ct_bytes);
         let track = env.config.group_backlog_bytes.is_some();
         let group = &mut self.groups[group_idx];
@@ -465,16 +492,21 @@ impl Log {
             env.log_limit("uncommitted_bytes", FIXED);
             return Err(Code::Backpressure.into());
         }
-        let limit = env.config.max_log_bytes;
-        let realm = &mut *member.realm;
-        let after = realm.log_bytes.saturating_add(body.len() as u64);
-        if let Some(limit) = realm.terms.log_bytes.or(limit)
-            && after > limit
+        let (realm, bytes) = (&mut *member.realm, body.len() as u64);
+        let is_authorizer = |device| realm.is_authorizer(&device);
+        let purpose = match realm.allowances.is_removing(env.now.mono_ms) {
+            true if member.session.device.is_some_and(is_authorizer) => Purpose::Removal,
+            _ => Purpose::Ordinary,
+        };
+        if let Some(limit) = realm.terms.log_bytes.or(env.config.max_log_bytes)
+            && !realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose)
         {
             return Err(Refusal::number(Code::LogBudgetExhausted, limit));
         }
-        realm.log_bytes = after;
-        env.metrics.log_bytes.add(body.len() as u64);
+        env.require_ingress(realm, bytes, purpose)?;
+        realm.ingress.add(env.now.wall_ms, bytes);
+        realm.log_bytes += bytes;
+        env.metrics.log_bytes.add(bytes);
         let Loaded::Warm(index) = &mut self.groups[group_idx].handshakes else {
             return Err(self.broken_group(group_idx, "a loaded index is gone"));
         };
@@ -482,7 +514,7 @@ impl Log {
         index.push(seq, &id);
         let out = delivery(seq);
         let batch = &mut self.ingest.open;
-        charge(&mut batch.usage, realm.index, body.len() as u64);
+        charge(&mut batch.usage, realm.index, bytes);
         batch.bytes += body.len();
         batch.handshakes.push(NewHandshake {
             group: group_idx,

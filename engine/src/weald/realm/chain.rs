@@ -54,6 +54,15 @@ pub(crate) struct Acceptance {
     pub(crate) founder: Option<EntryHash>,
 }
 
+impl Acceptance {
+    /// Whether the set only takes devices away, or is a step of a recovery, which a stolen authorizer's removal may need.
+    pub(crate) fn is_removal(&self, set: &AccessSet, prior: Option<&Head>) -> bool {
+        let adds_none =
+            prior.is_some_and(|prior| set.entries.len() + self.removed.len() == prior.entries.len());
+        self.rotation.is_some() || (adds_none && !(self.removed.is_empty() && self.cleared.is_empty()))
+    }
+}
+
 /// See [`Acceptance::rotation`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Rotation {

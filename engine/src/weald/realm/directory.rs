@@ -16,6 +16,7 @@ use super::object_store::Blobs;
 use super::records;
 use super::records::Handoff;
 use super::retention::stored_frozen_groups;
+use super::terms::WorkspaceDefaults;
 use crate::core::shard_of;
 use drover_media::CallTable;
 use drover_storage::cluster::{Slot, SlotSet};
@@ -40,6 +41,7 @@ struct Unfounded {
 #[derive(Default)]
 struct Maps {
     blobs: Option<Arc<Blobs>>,
+    defaults: WorkspaceDefaults,
     groups: HashMap<GroupId, RealmId>,
     tokens: HashMap<Token, RealmId>,
     group_counts: HashMap<RealmId, usize>,
@@ -286,6 +288,16 @@ impl Directory {
     /// a field without breaking its users.
     pub fn set_bare_refresh(&self, on: bool) {
         self.bare_refresh.store(on, Ordering::Relaxed);
+    }
+
+    /// Sets the limits of the workspaces that have none of their own. It may be called while the shards run.
+    #[doc(hidden)]
+    pub fn internal_set_defaults(&self, defaults: WorkspaceDefaults) {
+        self.write(|maps| maps.defaults = defaults);
+    }
+
+    pub(crate) fn defaults(&self) -> WorkspaceDefaults {
+        self.read(|maps| maps.defaults)
     }
 
     pub(crate) fn bare_refresh(&self) -> bool {

@@ -39,7 +39,7 @@ pub(crate) struct Object {
     /// The time of the latest Put, which starts the grace period of an unclaimed object.
     #[n(1)]
     pub(crate) last_put_ms: u64,
-    /// When the reservation stops counting against the quota.
+    /// When its latest upload URL expires. The object counts against the quota until it is deleted.
     #[n(2)]
     pub(crate) expires_ms: u64,
     #[n(3)]
@@ -136,7 +136,7 @@ pub(crate) struct Upload {
     pub(crate) expires_ms: u64,
     #[n(3)]
     pub(crate) state: UploadState,
-    /// The length of each part that was given a URL.
+    /// The length of each part that was given a URL. Emptied once the URLs have expired and the parts are deleted.
     #[n(4)]
     pub(crate) parts: BTreeMap<u32, u64>,
 }
@@ -183,8 +183,6 @@ pub(crate) struct Ledger {
     pub(crate) usage: Usage,
     /// The operator's limit, which may be "none".
     pub(crate) limit_override: Option<Option<u64>>,
-    /// Reserved bytes by the time at which they expire.
-    expiring: BTreeMap<u64, u64>,
 }
 
 impl Ledger {
@@ -232,9 +230,17 @@ impl Ledger {
         Ok(true)
     }
 
-    /// The bytes of all objects, claimed or reserved.
+    /// The bytes of all objects, claimed or reserved, and of the parts that belong to none.
     pub(crate) fn bytes(&self) -> u64 {
-        self.usage.stored_bytes + self.usage.reserved_bytes
+        // The URL of a part outlasts its upload, so the part counts until the collector has deleted it.
+        let is_loose = |(id, upload): &(&UploadId, &Upload)| {
+            let object = || self.objects.get(&upload.object());
+            !upload.parts.is_empty()
+                && (upload.state == UploadState::Aborted || object().is_none_or(|it| it.upload != Some(id.0)))
+        };
+        let loose = self.uploads.iter().filter(is_loose);
+        let loose: u64 = loose.flat_map(|(_, upload)| upload.parts.values()).sum();
+        self.usage.stored_bytes + self.usage.reserved_bytes + loose
     }
 
     /// Applies writes that are durable.
@@ -247,16 +253,11 @@ impl Ledger {
     }
 
     fn count(&mut self, object: Object, change: fn(u64, u64) -> u64) {
-        if object.claimed_ms.is_some() {
-            self.usage.stored_bytes = change(self.usage.stored_bytes, object.bytes);
-            return;
-        }
-        self.usage.reserved_bytes = change(self.usage.reserved_bytes, object.bytes);
-        let expiring = self.expiring.entry(object.expires_ms).or_default();
-        *expiring = change(*expiring, object.bytes);
-        if *expiring == 0 {
-            self.expiring.remove(&object.expires_ms);
-        }
+        let sum = match object.claimed_ms {
+            Some(_) => &mut self.usage.stored_bytes,
+            None => &mut self.usage.reserved_bytes,
+        };
+        *sum = change(*sum, object.bytes);
     }
 
     pub(crate) fn limit(&self, configured: Option<u64>) -> Option<u64> {
@@ -265,14 +266,9 @@ impl Ledger {
 
     /// Whether the quota has room for `key` at a size of `bytes`. Bytes that already count for it always fit, even over
     /// the limit.
-    pub(crate) fn has_room(&self, key: Key, bytes: u64, limit: u64, wall_ms: u64) -> bool {
-        let own = self
-            .objects
-            .get(&key)
-            .filter(|own| own.claimed_ms.is_some() || wall_ms <= own.expires_ms);
-        let more = bytes.saturating_sub(own.map_or(0, |own| own.bytes));
-        let reserved: u64 = self.expiring.range(wall_ms..).map(|(_, bytes)| bytes).sum();
-        more == 0 || self.usage.stored_bytes + reserved + more <= limit
+    pub(crate) fn has_room(&self, key: Key, bytes: u64, limit: u64) -> bool {
+        let more = bytes.saturating_sub(self.objects.get(&key).map_or(0, |own| own.bytes));
+        more == 0 || self.bytes() + more <= limit
     }
 
     /// The object's record, unless it is claimed.

@@ -6,11 +6,13 @@
 //! partition. An unknown or undecodable record fails the load. Rate limits, except those on wrong invite codes, and the
 //! registry of connections exist only in memory.
 
+pub(crate) mod allowance;
 pub mod bootstrap;
 pub(crate) mod chain;
 pub mod code;
 pub(crate) mod collected;
 pub mod directory;
+pub(crate) mod footprint;
 pub(crate) mod group;
 pub(crate) mod inspect;
 pub(crate) mod ledger;
@@ -29,6 +31,7 @@ use crate::core::budget::{LogThrottle, Minute};
 use crate::core::event::ConnId;
 use crate::weald::ids::{DeviceIdx, RealmIdx, Table};
 use crate::weald::limits::GROUPS_PER_WORKSPACE;
+use allowance::Allowances;
 use bytes::Bytes;
 use chain::{Chain, Head};
 use directory::Directory;
@@ -36,11 +39,13 @@ use drover_storage::{Generation, RealmId, StoreError};
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Salt, Token};
 use drover_wire::weald::access::AccessSet;
 use drover_wire::weald::error::Refusal;
+use footprint::Footprint;
 use hashbrown::{HashMap, HashSet};
 use ledger::{Budget, Ledger};
 use minicbor::{Decode, Encode};
 use records::{Attempt, Genesis, Grant, Handoff, Invite, InviteState, Seat, Shelf};
 use retention::{Destruction, Retention};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use terms::{State, Terms};
 use wake::Registrations;
@@ -108,17 +113,22 @@ pub(crate) struct Realm {
     pub(crate) transparency: (u64, Hash),
     /// Bytes accepted, those not yet durable included (log budget).
     pub(crate) log_bytes: u64,
+    /// The sizes of its control records.
+    pub(crate) footprint: Footprint,
+    pub(crate) allowances: Allowances,
     /// The lowest number for a new envelope, if the workspace was restored by itself.
     pub(crate) first_seq: u64,
     /// Connections by the entry that admitted them, so that a removed device can be evicted.
     pub(crate) registry: HashMap<EntryHash, Vec<ConnId>>,
     pub(crate) devices: Table<DeviceIdx, Device>,
     device_indexes: HashMap<PublicKey, DeviceIdx>,
-    /// SEND bytes of the whole workspace in the current minute.
+    /// Bytes that the whole workspace has sent to be stored in the current minute.
     pub(crate) ingress: Minute,
 
     /// A control operation waits for the store. Only one runs at a time.
     pub(crate) busy: bool,
+    /// The running operation has passed the limits. Its further commits are not refused, which would strand the first.
+    pub(crate) is_charged: bool,
     /// Throttles the log line about reaching the group limit.
     pub(crate) groups_full: LogThrottle,
 }
@@ -156,6 +166,8 @@ impl Realm {
             destructions: HashMap::new(),
             transparency: (0, Hash([0; 32])),
             log_bytes,
+            footprint: Footprint::default(),
+            allowances: Allowances::default(),
             first_seq: 0,
             registry: HashMap::new(),
             devices: Table::default(),
@@ -163,6 +175,7 @@ impl Realm {
             ingress: Minute::default(),
 
             busy: false,
+            is_charged: false,
             groups_full: LogThrottle::default(),
         };
         let (mut newest, mut salted, mut head) = (None, false, None);
@@ -295,6 +308,29 @@ impl Realm {
     pub(crate) fn frozen_refusal(&self, group: &GroupId) -> Option<Refusal> {
         let frozen = !self.frozen.is_empty() && self.frozen.contains(group);
         frozen.then(|| self.retention.get(group).map(Retention::frozen_refusal))?
+    }
+
+    /// The groups that have a policy or a destruction. Only they can have had a DROP.
+    pub(crate) fn groups_with_deletions(&self) -> BTreeSet<GroupId> {
+        let with_policy = self.retention.iter().filter(|(_, chain)| chain.policy.is_some());
+        let with_destruction = self.destructions.keys().map(|(group, _)| *group);
+        with_policy
+            .map(|(group, _)| *group)
+            .chain(with_destruction)
+            .collect()
+    }
+
+    /// Whether the group has a policy or a destruction that is due.
+    pub(crate) fn may_delete_in(&self, group: &GroupId, now_s: u64) -> bool {
+        let policy = self.retention(group).and_then(|chain| chain.policy.as_ref());
+        policy.is_some_and(|policy| policy.not_before_s <= now_s)
+            || (self.destructions.iter()).any(|((of, _), it)| of == group && it.not_before_s <= now_s)
+    }
+
+    /// Whether the device may sign the next access set.
+    pub(crate) fn is_authorizer(&self, device: &PublicKey) -> bool {
+        let head = self.chain.head.as_ref();
+        head.is_some_and(|head| head.set.authorizers.binary_search(device).is_ok())
     }
 
     /// Returns the device's current admission and its entry hash.

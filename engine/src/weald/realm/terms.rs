@@ -6,6 +6,9 @@ use drover_storage::control::Write;
 use drover_wire::weald::error::{Code, Refusal};
 use minicbor::{Decode, Encode};
 
+/// The highest limit. Every JSON reader represents it exactly.
+pub const LIMIT_MAX: u64 = (1 << 53) - 1;
+
 /// What a suspended workspace's clients are told. A `denied` would make an app forget its keys.
 pub(crate) const SUSPENDED: Refusal = Refusal::plain(Code::RateLimited).after(900);
 
@@ -18,7 +21,7 @@ pub enum State {
     #[default]
     #[n(0)]
     Active,
-    /// What a read-only relay allows.
+    /// What a read-only relay allows, and removing devices and invites.
     #[n(1)]
     ReadOnly,
     /// Nothing, but its data stays.
@@ -62,7 +65,7 @@ pub enum Limit {
     Connections,
     /// Calls at a time. The relay's own limit applies too.
     Calls,
-    /// SEND bytes in a clock minute.
+    /// Bytes of envelopes, handshakes and control records in a clock minute.
     IngressBytesPerMinute,
 }
 
@@ -124,6 +127,41 @@ impl Terms {
             true => records::remove(records::TERMS.to_vec()),
             false => records::put(records::TERMS.to_vec(), self),
         }
+    }
+}
+
+/// The lowest limit on a workspace's control records.
+const CONTROL_BYTES_MIN: u64 = 1_000_000;
+
+/// The limits of a workspace without its own, besides those in [`Config`](crate::weald::config::Config). `None` is no
+/// limit.
+#[derive(Clone, Copy, Debug)]
+pub struct WorkspaceDefaults {
+    /// Authenticated connections at a time.
+    pub connections: Option<u64>,
+    /// Calls at a time.
+    pub calls: Option<u64>,
+    /// Bytes of control records, if the workspace's log has no limit.
+    pub control_bytes: Option<u64>,
+}
+
+impl Default for WorkspaceDefaults {
+    fn default() -> Self {
+        Self {
+            connections: None,
+            calls: None,
+            control_bytes: Some(1_000_000_000),
+        }
+    }
+}
+
+impl WorkspaceDefaults {
+    /// The limit on the control records of a workspace with this limit on its log.
+    pub(crate) fn control_limit(&self, log_limit: Option<u64>) -> u64 {
+        let limit = log_limit
+            .filter(|limit| *limit < LIMIT_MAX)
+            .or(self.control_bytes);
+        limit.unwrap_or(LIMIT_MAX).max(CONTROL_BYTES_MIN)
     }
 }
 

@@ -95,10 +95,10 @@ impl Realtime {
         Ok(())
     }
 
-    /// Refuses to open a call beyond the workspace's own limit. An open one can always be joined.
+    /// Refuses to open a call beyond the workspace's limit. An open one can always be joined.
     fn require_room_for_call(&self, member: &Member<'_>, call_id: CallId, env: &Env) -> Result<(), Refusal> {
         let meter = &member.meter;
-        match member.realm.terms.calls {
+        match member.realm.terms.calls.or(env.directory.defaults().calls) {
             Some(limit)
                 if meter.active_calls(&self.calls, env.now.mono_ms).count() as u64 >= limit
                     && !meter

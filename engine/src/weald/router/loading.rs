@@ -308,6 +308,15 @@ impl Weald {
             }
             Waiter::Wake(_) => {} // a failed read wakes nobody
             Waiter::SetQuota(quota) => self.enqueue(realm_idx, Box::new(quota), fx),
+            Waiter::Tenant(request) if is_there && self.needs_census(realm_idx) => {
+                // The operator can act even if the census fails.
+                self.after_census(realm_idx, fx, move |weald, _, fx| {
+                    weald.run_in(realm_idx, fx, |tenants: &mut Tenants, realm, cx| {
+                        tenants.serve_order(realm, request, cx)
+                    });
+                    weald.unload_if_visited(realm_idx, fx);
+                })
+            }
             Waiter::Tenant(request) if is_there => {
                 self.run_in(realm_idx, fx, |tenants: &mut Tenants, realm, cx| {
                     tenants.serve_order(realm, request, cx)
@@ -363,6 +372,7 @@ impl Weald {
             && self.operations[realm_idx].is_empty()
             && !realm.busy
             && !in_use
+            && !self.censuses.contains_key(&realm_idx)
         {
             let tenant = Tenant::of(
                 realm,

@@ -9,11 +9,14 @@ use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::ids::RealmIdx;
 use crate::weald::objects::collector::Collector;
+use crate::weald::realm::allowance::Purpose;
+use crate::weald::realm::footprint::Sizes;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::terms::State;
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, Outcome, Write};
 use drover_storage::{Partition, StoreError};
+use drover_wire::weald::error::{Code, Refusal};
 
 impl<W> RealmTable<W> {
     fn set_busy(&mut self, realm_idx: RealmIdx, busy: bool) {
@@ -55,41 +58,68 @@ impl Weald {
 
     /// Starts operations until one waits for the store.
     fn run_ops(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
-        while self.realms.get(realm_idx).is_some_and(|realm| !realm.busy)
+        while let Some(realm) = self.realms.get_mut(realm_idx).filter(|realm| !realm.busy)
             && let Some(op) = self.operations[realm_idx].pop_front()
         {
+            realm.is_charged = false;
             op.start(self, realm_idx, fx);
         }
     }
 
-    /// Commits, and calls `answer` once the commit is durable. On failure the requester is notified instead. `answer` may
-    /// commit again, and no other operation runs between the two commits.
+    /// Charges a commit to the workspace, makes it, and calls `answer` once it is durable. On failure, or at a limit, the
+    /// requester is notified instead. `answer` may commit again, and no other operation runs between the two commits.
     pub(crate) fn commit(
         &mut self,
         realm_idx: RealmIdx,
-        commit: Commit,
+        mut commit: Commit,
         fx: &mut dyn Effects,
         answer: impl FnOnce(&mut Self, &mut dyn Effects) + Send + 'static,
     ) {
-        let Commit {
-            requester,
-            batch,
-            partition,
-            conflict,
-        } = commit;
-        let partition = partition.unwrap_or_else(|| Partition::main(self.realms[realm_idx].id.clone()));
+        let (requester, conflict) = (commit.requester, commit.conflict);
+        let main = Partition::main(self.realms[realm_idx].id.clone());
+        let partition = commit.partition.clone().unwrap_or_else(|| main.clone());
+        if let Some(purpose) = commit.purpose {
+            let is_charged = self.realms.get(realm_idx).is_some_and(|realm| realm.is_charged);
+            if !is_charged && self.needs_census(realm_idx) {
+                self.realms.set_busy(realm_idx, true);
+                return self.after_census(realm_idx, fx, move |weald, is_counted, fx| {
+                    weald.resume(realm_idx, requester, fx, |weald, fx| match is_counted {
+                        true => weald.commit(realm_idx, commit, fx, answer),
+                        false => weald.operation_failed(realm_idx, requester, fx),
+                    });
+                });
+            }
+            let sizes = Sizes::of(&partition, &commit.batch.writes);
+            if let Err(refusal) = self.charge(realm_idx, &sizes, purpose) {
+                return self.refuse_operation(requester, refusal, fx);
+            }
+        }
+        if let Some(name) = commit.claim.take() {
+            let request = Request::Claim(main.clone(), vec![name]);
+            return self.await_answer(
+                realm_idx,
+                requester,
+                request,
+                fx,
+                move |weald, claimed, fx| match (claimed, conflict) {
+                    (Answer::Claim(Ok(owners)), _) if owners.first() == Some(&main.realm) => {
+                        weald.commit(realm_idx, commit.exempt(), fx, answer)
+                    }
+                    (Answer::Claim(Ok(_)), Some(code)) => weald.refuse_operation(requester, code.into(), fx),
+                    _ => weald.operation_failed(realm_idx, requester, fx),
+                },
+            );
+        }
         self.await_answer(
             realm_idx,
             requester,
-            Request::Commit(partition, self.generation(realm_idx), batch),
+            Request::Commit(partition, self.generation(realm_idx), commit.batch),
             fx,
             move |weald, stored, fx| {
                 match (stored, conflict, requester) {
                     (Answer::Commit(Ok(Outcome::Applied)), ..) => answer(weald, fx),
                     (Answer::Commit(Ok(Outcome::Refused)), Some(code), _) => {
-                        if let Requester::Client(origin, _) = requester {
-                            weald.send_response(origin, Err(code.into()), fx);
-                        }
+                        weald.refuse_operation(requester, code.into(), fx)
                     }
                     (Answer::Commit(Err(StoreError::NotCommitted)), ..) => {
                         weald.operation_failed(realm_idx, requester, fx)
@@ -107,6 +137,23 @@ impl Weald {
                 }
             },
         );
+    }
+
+    /// Charges a commit of the running operation. Only the first that adds something can be refused.
+    fn charge(&mut self, realm_idx: RealmIdx, commit: &Sizes, purpose: Purpose) -> Result<(), Refusal> {
+        let realm = self.realms.get_mut(realm_idx).ok_or(Code::Backpressure)?;
+        if !realm.is_charged {
+            self.env.require_control_room(realm, commit, purpose)?;
+            realm.is_charged = realm.footprint.growth(commit) > 0;
+        }
+        realm.ingress.add(self.env.now.wall_ms, commit.written());
+        Ok(())
+    }
+
+    fn refuse_operation(&mut self, requester: Requester, refusal: Refusal, fx: &mut dyn Effects) {
+        if let Requester::Client(origin, _) = requester {
+            self.send_response(origin, Err(refusal), fx);
+        }
     }
 
     /// Reads records that an operation needs for its decision.

@@ -199,7 +199,12 @@ impl Routed for Tenants {
             Notice::Load(id) => _ = weald.load_realm(&id, fx),
             Notice::Report(id, generation, reply) => weald.report(&id, generation, reply, fx),
             Notice::Order(id, request) => weald.while_loaded(&id, Waiter::Tenant(request), fx),
-            Notice::TermsChanged(realm_idx) => weald.close_excess(realm_idx, fx),
+            Notice::TermsChanged(realm_idx) => {
+                if let Some(realm) = weald.realms.get_mut(realm_idx) {
+                    realm.allowances.terms_changed();
+                }
+                weald.close_excess(realm_idx, fx);
+            }
             Notice::Drop(realm_idx) => weald.drop_realm(realm_idx, fx),
             Notice::UnloadIfVisited(realm_idx) => weald.unload_if_visited(realm_idx, fx),
             Notice::Freed {

@@ -5,7 +5,7 @@
 use crate::core::effects::Effects;
 use crate::core::event::Ticket;
 use crate::core::{Answer, Request, invariant};
-use crate::weald::{Pending, Weald};
+use crate::weald::{Pending, Then, Weald};
 
 impl Weald {
     /// Sends a request to the store and calls `then` with the answer.
@@ -15,7 +15,14 @@ impl Weald {
         fx: &mut dyn Effects,
         then: impl FnOnce(&mut Self, Answer, &mut dyn Effects) + Send + 'static,
     ) {
-        self.pending.ask(Pending::Then(Box::new(then)), request, fx);
+        let then: Then<Answer> = match self.note_request(&request) {
+            None => Box::new(then),
+            Some(commit) => Box::new(move |weald, answer, fx| {
+                weald.note_answer(commit, &answer);
+                then(weald, answer, fx);
+            }),
+        };
+        self.pending.ask(Pending::Then(then), request, fx);
     }
 
     pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
@@ -45,10 +52,7 @@ impl Weald {
             (Some(Pending::Duplicate { conn }), Answer::Read(result)) => {
                 self.duplicate_read(conn, result, fx)
             }
-            (Some(Pending::Drop { group }), answer) => {
-                self.log.drop_stored(ticket, group, answer, &self.env, fx);
-                self.answer_drops(fx);
-            }
+            (Some(Pending::Drop { group }), answer) => self.drop_stored(ticket, group, Ok(answer), fx),
             (Some(_), _) => invariant::violated("an answer of another shape than its request"),
             (None, _) => {}
         }

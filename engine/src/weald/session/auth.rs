@@ -289,7 +289,7 @@ impl Weald {
         if entry != first_entry || admission == Admission::Refused {
             return self.refuse_auth(conn, Code::WriterNotInAccessSet, fx);
         }
-        if let Some(refusal) = self.connection_refusal(realm_idx) {
+        if let Err(refusal) = self.make_room_for(realm_idx, &entry, fx) {
             return self.fail(conn, refusal, CloseReason::Protocol, fx);
         }
         if admission == Admission::InSet && !claimed {
@@ -410,16 +410,37 @@ impl Weald {
         self.update_flow(conn, fx);
     }
 
-    /// The error for one more connection of a loaded realm, if its terms allow none.
-    pub(crate) fn connection_refusal(&self, realm_idx: RealmIdx) -> Option<Refusal> {
-        let realm = self.realms.get(realm_idx)?;
-        let is_reached = |limit: &u64| realm.connections().count() as u64 >= *limit;
-        let full = realm
+    /// Checks that the realm's terms allow the device one more connection. At the limit, a device that has at least two more
+    /// than this one gives up its least recently active, so that none can keep the others out.
+    fn make_room_for(
+        &mut self,
+        realm_idx: RealmIdx,
+        entry: &EntryHash,
+        fx: &mut dyn Effects,
+    ) -> Result<(), Refusal> {
+        let realm = self.realms.get(realm_idx).ok_or(Code::Backpressure)?;
+        if let Some(refusal) = realm.terms.state.refusal(false) {
+            return Err(refusal);
+        }
+        let limit = realm
             .terms
             .connections
-            .filter(is_reached)
-            .map(too_many_connections);
-        let counted = || full.inspect(|_| self.env.reached(metrics::Limit::WorkspaceConnections));
-        realm.terms.state.refusal(false).or_else(counted)
+            .or(self.env.directory.defaults().connections);
+        let Some(limit) = limit.filter(|limit| realm.connections().count() as u64 >= *limit) else {
+            return Ok(());
+        };
+        self.env.reached(metrics::Limit::WorkspaceConnections);
+        let (refusal, own) = (
+            too_many_connections(limit),
+            realm.registry.get(entry).map_or(0, Vec::len),
+        );
+        let (_, conns) = (realm.registry.iter())
+            .filter(|(_, conns)| conns.len() >= own + 2)
+            .max_by_key(|(entry, conns)| (conns.len(), **entry))
+            .ok_or(refusal)?;
+        let last_active = |conn: &ConnId| self.sessions.get(*conn).map(|session| session.active_ms);
+        let conn = conns.iter().copied().min_by_key(last_active).ok_or(refusal)?;
+        self.fail(conn, refusal, CloseReason::Evicted, fx);
+        Ok(())
     }
 }

@@ -59,7 +59,7 @@ impl Weald {
             self.when_loaded(&id, Waiter::Wake(category), fx);
         }
         for part in &batch.parts {
-            self.log.part_deleted(part, &self.env, fx);
+            self.log.part_deleted(part, &self.env);
             self.answer_drops(fx);
         }
         for (conn, _) in batch.waiting {

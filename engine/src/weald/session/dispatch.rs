@@ -82,6 +82,9 @@ impl Weald {
         for gate in gates {
             match *gate {
                 Gate::Writable if self.is_read_only(conn) => self.refuse(conn, Code::ServiceReadOnly, fx),
+                Gate::RelayWritable if self.env.config.read_only => {
+                    self.refuse(conn, Code::ServiceReadOnly, fx)
+                }
                 Gate::Granted if self.is_grant_over(conn) => self.evict(conn, fx),
                 Gate::GrantedIfFounded if self.is_founded(conn) && self.is_grant_over(conn) => {
                     self.evict(conn, fx)

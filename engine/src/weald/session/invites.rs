@@ -37,8 +37,12 @@ impl Weald {
         let bare_refresh = self.env.directory.bare_refresh();
         let realm = self.realms.get_mut(realm_idx).ok_or(Code::Backpressure)?;
         let head = realm.chain.head.as_ref();
-        let authority = head.is_some_and(|h| h.set.authorizers.binary_search(&device).is_ok());
+        let authority = realm.is_authorizer(&device);
         let member = head.is_some_and(|h| h.entries.contains(&EntryHash::of(&device, &realm.salt)));
+        let adds = matches!(request, Request::Create { .. } | Request::Refresh { .. });
+        if let Some(refusal) = realm.terms.state.refusal(adds) {
+            return Err(refusal);
+        }
         let entitled = match request {
             Request::Authority => true,
             Request::Refresh { .. } if bare_refresh => member,

@@ -2,19 +2,22 @@
 //! returns.
 
 use crate::core::refusal_log::FIXED;
-use crate::core::{Answer, ConnId, Effects, Ticket};
+use crate::core::{Answer, ConnId, Effects, Request, Ticket};
 use crate::weald::connection::{Computation, Waiting};
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE};
 use crate::weald::log::drops;
-use crate::weald::log::drops::Ended;
+use crate::weald::log::drops::{AnchorCommit, Ended};
 use crate::weald::log::ingest::Acknowledge;
 use crate::weald::log::reconcile::Reconciled;
 use crate::weald::log::replay::Replayed;
 use crate::weald::metrics::Limit;
+use crate::weald::realm::allowance::Purpose;
+use crate::weald::realm::footprint::Sizes;
 use crate::weald::{Weald, message};
 use bytes::Bytes;
 use drover_storage::StoreError;
+use drover_storage::control::ControlBatch;
 use drover_storage::log::Record;
 use drover_storage::stream::Kind;
 use drover_wire::id::GroupId;
@@ -319,8 +322,56 @@ impl Weald {
         Ok(())
     }
 
-    /// Answers the DROPs that the log has just ended, and resumes those that have waited for them.
+    /// Passes the answer to a DROP's request on.
+    pub(crate) fn drop_stored(
+        &mut self,
+        ticket: Ticket,
+        group: GroupIdx,
+        answer: Result<Answer, Refusal>,
+        fx: &mut dyn Effects,
+    ) {
+        self.log.drop_stored(ticket, group, answer, &self.env, fx);
+        self.answer_drops(fx);
+    }
+
+    /// Charges a DROP's commit to its workspace, and makes it.
+    fn commit_anchors(&mut self, commit: AnchorCommit, fx: &mut dyn Effects) {
+        let (ticket, group) = (commit.ticket, commit.group);
+        let realm_idx = self.log.groups[group].realm;
+        if commit.adds && self.needs_census(realm_idx) {
+            return self.after_census(realm_idx, fx, move |weald, is_counted, fx| match is_counted {
+                true => weald.commit_anchors(commit, fx),
+                false => weald.drop_stored(ticket, group, Err(Code::Backpressure.into()), fx),
+            });
+        }
+        if commit.adds {
+            let sizes = Sizes::of(&commit.partition, &commit.writes);
+            let realm = self.realms.get_mut(realm_idx).ok_or(Code::Backpressure.into());
+            let charged = realm.and_then(|realm| {
+                self.env.require_control_room(realm, &sizes, Purpose::Drop)?;
+                realm.ingress.add(self.env.now.wall_ms, sizes.written());
+                Ok(())
+            });
+            if let Err(refusal) = charged {
+                return self.drop_stored(ticket, group, Err(refusal), fx);
+            }
+        }
+        let batch = ControlBatch {
+            writes: commit.writes,
+            ..ControlBatch::default()
+        };
+        let request = Request::Commit(commit.partition, commit.generation, batch);
+        self.ask(request, fx, move |weald, answer, fx| {
+            weald.drop_stored(ticket, group, Ok(answer), fx)
+        });
+    }
+
+    /// Makes the commits that DROPs have just asked for, answers those that have ended, and resumes those that have waited
+    /// for them.
     pub(crate) fn answer_drops(&mut self, fx: &mut dyn Effects) {
+        while let Some(commit) = self.log.drops.commits.pop_front() {
+            self.commit_anchors(commit, fx);
+        }
         while let Some(Ended { waiting, answer }) = self.log.drops.ended.pop_front() {
             self.retry.extend(waiting);
             match answer {

@@ -133,7 +133,11 @@ impl Weald {
         let Some(realm) = self.realms.get(realm_idx) else {
             return;
         };
-        let (kept, refusal) = match (realm.terms.state, realm.terms.connections) {
+        let limit = realm
+            .terms
+            .connections
+            .or(self.env.directory.defaults().connections);
+        let (kept, refusal) = match (realm.terms.state, limit) {
             (terms::State::Suspended | terms::State::Deleting, _) => (0, SUSPENDED),
             (_, Some(limit)) => (limit, too_many_connections(limit)),
             (_, None) => return,

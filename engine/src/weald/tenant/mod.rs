@@ -8,9 +8,11 @@
 //! | --- | --- |
 //! | `orders` | the operator's requests: show, change, delete |
 //! | `operator` | creating a workspace, and reporting its counts and its transparency log |
+//! | `census` | counts the control records in the store |
 //! | `meter` | saves the usage that was counted in memory |
 //! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
+pub(crate) mod census;
 pub(crate) mod handoffs;
 pub(crate) mod import;
 pub(crate) mod meter;
@@ -20,7 +22,7 @@ pub(crate) mod removal;
 pub(crate) mod transfer;
 
 pub use crate::weald::realm::meter::Totals;
-pub use crate::weald::realm::terms::{Limit, State};
+pub use crate::weald::realm::terms::{LIMIT_MAX, Limit, State};
 
 use crate::core::ConnId;
 use crate::weald::context::{Part, Reply};
@@ -29,15 +31,15 @@ use crate::weald::objects::blob::operator::References;
 use crate::weald::realm::directory::Directory;
 use crate::weald::realm::inspect::{RealmReport, read_realm};
 use crate::weald::realm::meter::Meter;
+use crate::weald::realm::names::group_key;
 use crate::weald::realm::terms::Terms;
 use crate::weald::realm::{Realm, records};
 use drover_media::Calls;
 use drover_storage::blob::ObjectName;
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
+use drover_wire::id::GroupId;
 use meter::{Saves, totals_partition};
 
-/// The highest limit. Every JSON reader represents it exactly.
-pub const LIMIT_MAX: u64 = (1 << 53) - 1;
 /// What the operator sees of a workspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -46,6 +48,8 @@ pub struct Tenant {
     pub report: RealmReport,
     /// Bytes of its stored and reserved media objects.
     pub media_bytes: u64,
+    /// Bytes of its control records. `None` while it is being deleted, or if they could not be read.
+    pub control_bytes: Option<u64>,
     /// Entries of its access set that are not recovery keys.
     pub devices: usize,
     /// Its authenticated connections.
@@ -65,6 +69,7 @@ impl Tenant {
         Self {
             report: RealmReport::of(realm, groups),
             media_bytes: realm.ledger.bytes(),
+            control_bytes: realm.footprint.bytes(groups),
             devices: set.map_or(0, |set| set.entries.len().saturating_sub(set.recovery.len())),
             connections: realm.connections().count(),
             totals: Totals::default(),
@@ -80,7 +85,10 @@ impl Tenant {
     /// # Errors
     /// When the store does not answer or the workspace's state can't be read.
     pub fn read(store: &dyn Store, directory: &Directory, realm: &RealmId) -> Result<Self, StoreError> {
-        let loaded = read_realm(store, directory, realm)?;
+        let mut loaded = read_realm(store, directory, realm)?;
+        if loaded.terms.state != State::Deleting {
+            census::take(store, &mut loaded)?;
+        }
         let stored = wait(|done| store.get(totals_partition(realm), meter::TOTALS.to_vec(), done))?;
         Ok(Self {
             totals: Totals::stored(stored)?,
@@ -144,8 +152,9 @@ pub enum Refused {
     Unavailable,
 }
 
-/// Whether the stored state of an object's workspace lets a URL be used that was signed earlier. A part of a multipart
-/// upload names no workspace; it is the completion that is refused. Blocks.
+/// Whether the stored state of an object's workspace lets a URL be used that was signed earlier. One for a deleted
+/// workspace stays refused when its name is used again. A part of a multipart upload names no workspace; it is the
+/// completion that is refused. Blocks.
 ///
 /// # Errors
 /// Those of the store.
@@ -153,6 +162,12 @@ pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) ->
     let Some(realm) = References(store).realm_of(name)? else {
         return Ok(name.split().is_none());
     };
+    // A deleted workspace's group ids belong to a placeholder.
+    let group = Vec::from_iter(name.split().map(|(_, group, _)| group_key(&GroupId(group))));
+    let owners = wait(|done| store.lookup(group, done))?;
+    if owners.iter().flatten().any(|owner| owner.realm != realm) {
+        return Ok(false);
+    }
     let get = |key: &[u8]| wait(|done| store.get(Partition::main(realm.clone()), key.to_vec(), done));
     match get(records::TERMS)? {
         Some(terms) => Ok(records::get::<Terms>(&terms)?.state.refusal(is_upload).is_none()),

@@ -42,7 +42,7 @@ impl Tenants {
                 return cx.reply(request.reply, Err(Refused::Unavailable));
             };
             match tenants.unloaded(realm_idx, generation) {
-                Some(tenant) if request.order == Order::Show => cx.reply(
+                Some(tenant) if request.order == Order::Show && tenant.control_bytes.is_some() => cx.reply(
                     request.reply,
                     Ok(Tenant {
                         totals,

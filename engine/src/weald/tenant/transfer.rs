@@ -22,7 +22,7 @@ pub const SALT: &[u8] = records::SALT;
 /// The partition with the totals of its usage.
 pub const TOTALS_PART: &str = "\ttotals";
 /// A workspace's partitions, besides the main one and those of its groups.
-const PARTS: [&str; 5] = ["invites", "packages", "retention", "wraps", TOTALS_PART];
+pub(super) const PARTS: [&str; 5] = ["invites", "packages", "retention", "wraps", TOTALS_PART];
 const PAGE_BYTES: usize = 64 << 10;
 const LOOKUP_NAMES: usize = 64;
 

@@ -106,7 +106,13 @@ settings! {
     GroupIngressBytesPerMinute "WEALD_RELAY_GROUP_INGRESS_BYTES_PER_MINUTE": BUDGET, Some("8388608"), Plain,
         "Ciphertext bytes one principal may send to one group per clock minute.";
     WorkspaceIngressBytesPerMinute "WEALD_RELAY_WORKSPACE_INGRESS_BYTES_PER_MINUTE": BUDGET, Some("67108864"), Plain,
-        "Ciphertext bytes one workspace may send per clock minute.";
+        "Bytes of envelopes, handshakes and control records that one workspace may send per clock minute.";
+    WorkspaceConnections "DROVER_WORKSPACE_CONNECTIONS": CEILING, Some("unlimited"), Plain,
+        "Authenticated connections per workspace. A workspace can have [its own limit](hosting.md#limits) instead.";
+    WorkspaceCalls "DROVER_WORKSPACE_CALLS": CEILING, Some("unlimited"), Plain,
+        "Simultaneous calls per workspace. A workspace can have its own limit instead.";
+    WorkspaceControlBytes "DROVER_WORKSPACE_CONTROL_BYTES": Kind::Number { min: 1_000_000, max: U64, off: Off::Unlimited }, Some("1000000000"), Plain,
+        "Quota for the [control records](hosting.md#control-records) of a workspace whose log has no quota. Otherwise they may take as much as the log.";
     GroupBacklogBytes "WEALD_RELAY_GROUP_BACKLOG_BYTES": BUDGET, Some("33554432"), Plain,
         "Bytes a device may send to a group before any other subscriber receives them. Each minute forgives a tenth of it. Raise it for large history uploads while nobody else is online.";
     MapDialect "WEALD_RELAY_MAP_DIALECT": ON_OFF, Some("on"), Plain,

@@ -94,6 +94,8 @@ pub(super) struct Endpoints {
     /// One for each accepted key.
     signers: Vec<UrlSigner>,
     read_only: bool,
+    /// The embedded store answers reads also while it has a problem, such as a full disk.
+    is_embedded: bool,
     transfers: Semaphore,
 }
 
@@ -103,6 +105,7 @@ impl Endpoints {
         records: Arc<dyn Store>,
         keys: &[[u8; 32]],
         read_only: bool,
+        is_embedded: bool,
     ) -> Self {
         // A transfer has up to two files open beside its socket.
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -111,6 +114,7 @@ impl Endpoints {
             records,
             signers: keys.iter().copied().map(UrlSigner::new).collect(),
             read_only,
+            is_embedded,
             transfers: Semaphore::new(TRANSFERS_MAX.min(descriptors / 16) as usize),
         }
     }
@@ -118,7 +122,7 @@ impl Endpoints {
     /// Whether the workspace's state is known to forbid it. Transfers go on while the database is down.
     fn is_barred(&self, grant: &Grant) -> bool {
         let is_upload = matches!(grant.access, Access::Put(_));
-        self.records.health().problem().is_none()
+        (self.is_embedded || self.records.health().problem().is_none())
             && allows_transfer(&*self.records, &grant.name, is_upload) == Ok(false)
     }
 

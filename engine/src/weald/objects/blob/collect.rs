@@ -52,11 +52,13 @@ impl Objects {
     }
 }
 
-/// Aborts expired uploads, and forgets ended ones a day after their expiry. One whose parts are not deleted is extended.
+/// Deletes the parts of expired uploads, aborts the open ones, and forgets ended ones a day after their expiry. One whose
+/// parts are not deleted is extended.
 fn uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
     let wall_ms = cx.wall_ms;
     let is_due = move |upload: &Upload| {
-        wall_ms > upload.expires_ms + u64::from(upload.state != UploadState::Open) * DAY_MS
+        let is_cleared = upload.state != UploadState::Open && upload.parts.is_empty();
+        wall_ms > upload.expires_ms + u64::from(is_cleared) * DAY_MS
     };
     let page = cx.ledger().uploads.range((from, Unbounded)).take(PAGE);
     let Some((&last, _)) = page.clone().last() else {
@@ -82,7 +84,10 @@ fn uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
                         upload.expires_ms = cx.wall_ms + LIFETIME_MS;
                     } else if upload.state == UploadState::Open {
                         upload.state = UploadState::Aborted;
+                        upload.parts.clear();
                         counts.multipart_aborted += 1;
+                    } else if cx.wall_ms <= upload.expires_ms + DAY_MS {
+                        upload.parts.clear();
                     } else {
                         writes.push(records::remove(Upload::record_key(id)));
                         continue;

@@ -5,7 +5,7 @@
 //! and, unless the object is claimed, its reservation. A repeated Complete or Abort gets the same answer.
 
 use super::deletion::lock_unmarked;
-use super::task::{Running, Step, StepResult, UNAVAILABLE, require_room};
+use super::task::{Running, Step, StepResult, UNAVAILABLE};
 use crate::weald::realm::ledger::{LIFETIME_MS, Object, Upload, UploadState};
 use crate::weald::realm::records;
 use drover_storage::RealmId;
@@ -78,7 +78,6 @@ pub(crate) fn part(id: UploadId, number: u32, bytes: u64) -> Step {
         if u64::from(number) > object.bytes.div_ceil(PART_BYTES) || bytes > PART_BYTES {
             return Err(Code::EnvelopeTooLarge.into());
         }
-        require_room(&cx, key, object.bytes)?;
         object.expires_ms = cx.wall_ms + LIFETIME_MS;
         upload.expires_ms = object.expires_ms;
         cx.commit(vec![object.record(key), upload.record(id)], move |cx| {

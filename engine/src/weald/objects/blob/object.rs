@@ -50,6 +50,11 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     if reserved.is_some_and(|reserved| reserved.bytes != bytes) {
         return Err(Code::MalformedHeader.into());
     }
+    // An earlier URL could still store the larger size, of which the quota would know nothing.
+    let may_be_larger = |before: &Object| before.bytes > bytes && cx.wall_ms <= before.expires_ms;
+    if ledger.objects.get(&key).is_some_and(may_be_larger) && ledger.limit(cx.task.blobs.limit()).is_some() {
+        return Err(UNAVAILABLE);
+    }
     require_room(&cx, key, bytes)?;
     let new_bytes = if reserved.is_none() { bytes } else { 0 };
     let mut object = Object {

@@ -370,15 +370,13 @@ impl Running<'_> {
     }
 }
 
-/// Checks the quota. Renewals are checked too, because an expired reservation's space may have been reused.
+/// Checks the quota.
 pub(crate) fn require_room(cx: &Running<'_>, key: Key, bytes: u64) -> StepResult {
     let ledger = cx.ledger();
     match ledger.limit(cx.task.blobs.limit()) {
-        Some(limit) if !ledger.has_room(key, bytes, limit, cx.wall_ms) => {
-            Err(Refusal::plain(Code::StorageExhausted)
-                .after(60)
-                .with(Detail::Number(limit)))
-        }
+        Some(limit) if !ledger.has_room(key, bytes, limit) => Err(Refusal::plain(Code::StorageExhausted)
+            .after(60)
+            .with(Detail::Number(limit))),
         _ => Ok(()),
     }
 }

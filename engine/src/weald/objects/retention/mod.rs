@@ -20,6 +20,7 @@ use super::blob::task::Objects;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
+use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::retention::{Destruction as StoredDestruction, Retention, chains_partition};
 use crate::weald::realm::{Realm, records};
 use bytes::Bytes;
@@ -115,6 +116,7 @@ fn store_change(realm: &Realm, mut change: Box<Change>, cx: &mut Context<'_, Obj
     if let Some(write) = change.record.take() {
         let partition = chains_partition(&realm.id);
         let commit = Commit::writes(change.origin, vec![write]).in_partition(partition);
+        let commit = commit.for_purpose(Purpose::Retention);
         return cx.commit(realm.index, commit, move |_, realm, cx| {
             commit_change(realm, change, cx)
         });
@@ -141,7 +143,7 @@ fn commit_change(realm: &Realm, change: Box<Change>, cx: &mut Context<'_, Object
         batch.writes.push(records::put(key, destruction));
     }
     batch.writes.extend_from_slice(&change.claims);
-    let commit = Commit::new(change.origin, batch);
+    let commit = Commit::new(change.origin, batch).for_purpose(Purpose::Retention);
     cx.commit(realm.index, commit, move |_, realm, cx| {
         chain_changed(realm, *change, cx)
     });

@@ -1,0 +1,54 @@
+//! Checks what a client stores against its workspace's limits (docs/hosting.md). Every control commit of a client passes
+//! here, and so does every record that does not fit the log.
+
+use super::env::Env;
+use crate::weald::metrics::Limit;
+use crate::weald::realm::Realm;
+use crate::weald::realm::allowance::Purpose;
+use crate::weald::realm::footprint::Sizes;
+use drover_wire::weald::error::{Code, Refusal};
+
+/// The refusal at a limit on bytes. Waiting does not help what exceeds it alone, so that gets no retry time.
+pub(crate) fn over_bytes(code: Code, limit: u64, bytes: u64, retry_after_s: u32) -> Refusal {
+    Refusal::number(code, limit).after(if bytes > limit { 0 } else { retry_after_s })
+}
+
+impl Env {
+    /// Checks that these bytes fit the workspace's ingress limit in this minute. The caller adds them.
+    pub(crate) fn require_ingress(&self, realm: &Realm, bytes: u64, purpose: Purpose) -> Result<(), Refusal> {
+        let own = realm.terms.ingress_bytes_per_minute;
+        let Some(limit) = own.or(self.config.workspace_ingress_bytes_per_minute) else {
+            return Ok(());
+        };
+        let ceiling = limit.saturating_add(purpose.allowance(limit));
+        if bytes == 0 || realm.ingress.fits(self.now.wall_ms, bytes, ceiling) {
+            return Ok(());
+        }
+        self.reached(Limit::WorkspaceIngress);
+        Err(over_bytes(Code::GroupIngressLimited, limit, bytes, 60))
+    }
+
+    /// Checks a control commit, once the realm's census is complete. One that adds nothing fits even over the limit.
+    pub(crate) fn require_control_room(
+        &self,
+        realm: &mut Realm,
+        commit: &Sizes,
+        purpose: Purpose,
+    ) -> Result<(), Refusal> {
+        let footprint = &realm.footprint;
+        let stored = footprint.bytes(self.directory.group_count(&realm.id));
+        let used = stored.ok_or(Code::Backpressure)? + footprint.pending_bytes;
+        let growth = footprint.growth(commit);
+        let log_limit = realm.terms.log_bytes.or(self.config.max_log_bytes);
+        let limit = self.directory.defaults().control_limit(log_limit);
+        if growth > 0 && !realm.allowances.control.fits(used, growth, limit, purpose) {
+            self.reached(Limit::ControlBytes);
+            return Err(Refusal::number(Code::LogBudgetExhausted, limit));
+        }
+        // No ingress limit is too low for founding a workspace.
+        match realm.chain.head {
+            Some(_) => self.require_ingress(realm, commit.written(), purpose),
+            None => Ok(()),
+        }
+    }
+}

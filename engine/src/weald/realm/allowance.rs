@@ -1,0 +1,120 @@
+//! What a workspace may store beyond its limits, so that it can always help itself (docs/hosting.md).
+//!
+//! Each [`Purpose`] may go one *allowance* further than the one before it. So no number of lesser writes takes the room that
+//! removing a device needs, and a workspace never has more than three allowances beyond a limit.
+
+use drover_wire::id::Hash;
+use hashbrown::HashSet;
+
+/// An allowance is this part of its limit, and at least [`ALLOWANCE_BYTES_MIN`].
+const ALLOWANCE_DIVISOR: u64 = 20;
+/// Enough for an access set of 2 500 devices.
+const ALLOWANCE_BYTES_MIN: u64 = 100_000;
+/// How long after a device's removal the authorizers' handshakes count as part of it.
+const REMOVAL_MS: u64 = 3_600_000;
+
+/// Why a client stores something. The number is how many allowances it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Ordinary = 0,
+    /// What precedes a deletion: a retention record, or an envelope that may be a checkpoint.
+    Retention = 1,
+    /// A DROP's anchors, and the envelopes that it names.
+    Drop = 2,
+    /// An access set that removes a device, and the handshakes that follow it.
+    Removal = 3,
+}
+
+impl Purpose {
+    /// How far it may go beyond this limit.
+    pub(crate) fn allowance(self, limit: u64) -> u64 {
+        (limit / ALLOWANCE_DIVISOR).max(ALLOWANCE_BYTES_MIN) * self as u64
+    }
+}
+
+/// Where the allowances for one limit begin. That is the limit, unless the workspace had more when it was given the limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Baseline {
+    /// The workspace has been loaded. What its allowances explain does not move them, or each restart would.
+    #[default]
+    Loaded,
+    /// The operator has changed its terms.
+    Changed,
+    At {
+        limit: u64,
+        bytes: u64,
+    },
+}
+
+impl Baseline {
+    /// Whether a workspace that has `used` bytes may store `more`.
+    pub(crate) fn fits(&mut self, used: u64, more: u64, limit: u64, purpose: Purpose) -> bool {
+        let after = used.saturating_add(more);
+        if after <= limit || purpose == Purpose::Ordinary {
+            return after <= limit;
+        }
+        let bytes = limit.max(match *self {
+            Self::At { limit: known, bytes } if known == limit => bytes.min(used),
+            Self::Loaded if used <= limit.saturating_add(Purpose::Removal.allowance(limit)) => limit,
+            _ => used,
+        });
+        *self = Self::At { limit, bytes };
+        after <= bytes.saturating_add(purpose.allowance(limit))
+    }
+}
+
+/// What decides about a workspace's allowances. It exists only in memory.
+#[derive(Debug, Default)]
+pub(crate) struct Allowances {
+    pub(crate) log: Baseline,
+    pub(crate) control: Baseline,
+    /// An envelope was refused at the log limit, and no DROP has freed anything since.
+    pub(crate) is_log_full: bool,
+    /// The envelopes that the last incomplete DROP has named.
+    pub(crate) announced: HashSet<Hash>,
+    /// When a device was last removed, on the monotonic clock.
+    pub(crate) removed_ms: Option<u64>,
+}
+
+impl Allowances {
+    pub(crate) fn terms_changed(&mut self) {
+        (self.log, self.control, self.is_log_full) = (Baseline::Changed, Baseline::Changed, false);
+    }
+
+    pub(crate) fn is_removing(&self, mono_ms: u64) -> bool {
+        self.removed_ms.is_some_and(|at_ms| mono_ms < at_ms + REMOVAL_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stores all that the purpose may, after a load.
+    fn fill(mut used: u64, limit: u64, purpose: Purpose) -> u64 {
+        let mut baseline = Baseline::Loaded;
+        while baseline.fits(used, 1000, limit, purpose) {
+            used += 1000;
+        }
+        used
+    }
+
+    #[test]
+    fn a_reload_gives_no_new_allowance() {
+        let purposes = [
+            Purpose::Ordinary,
+            Purpose::Retention,
+            Purpose::Drop,
+            Purpose::Removal,
+        ];
+        let ends = purposes.map(|purpose| fill(fill(0, 1_000_000, purpose), 1_000_000, purpose));
+        assert_eq!(ends, [1_000_000, 1_100_000, 1_200_000, 1_300_000]);
+        assert_eq!(fill(0, 100_000_000, Purpose::Removal), 115_000_000);
+    }
+
+    #[test]
+    fn a_workspace_far_beyond_its_limit_has_allowances_too() {
+        assert_eq!(fill(9_000_000, 1_000_000, Purpose::Ordinary), 9_000_000);
+        assert_eq!(fill(9_000_000, 1_000_000, Purpose::Removal), 9_300_000);
+    }
+}

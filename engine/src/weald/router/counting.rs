@@ -1,0 +1,120 @@
+//! Keeps each realm's [footprint](crate::weald::realm::footprint): notes every control commit on its way to the store, and
+//! takes the census when the sum is first needed.
+
+use crate::core::{Answer, Effects, Request};
+use crate::weald::ids::RealmIdx;
+use crate::weald::realm::footprint::{Census, Sizes};
+use crate::weald::realm::terms::State;
+use crate::weald::tenant::census::{Cursor, is_counted};
+use crate::weald::{Then, Weald};
+use drover_storage::StoreError;
+use drover_storage::control::Outcome;
+use hashbrown::HashMap;
+
+/// The censuses that are running, each with those who wait for it.
+pub(crate) type Censuses = HashMap<RealmIdx, Vec<Then<bool>>>;
+
+/// A commit in flight.
+pub(super) struct Submitted {
+    realm: RealmIdx,
+    sizes: Sizes,
+    growth: u64,
+}
+
+impl Weald {
+    /// Sets room aside for a request that commits a workspace's records.
+    pub(super) fn note_request(&mut self, request: &Request) -> Option<Submitted> {
+        let Request::Commit(partition, _, batch) = request else {
+            return None;
+        };
+        let realm = self.realms.find(&partition.realm);
+        let realm = realm.filter(|_| is_counted(partition))?;
+        let sizes = Sizes::of(partition, &batch.writes);
+        let growth = self.realms.get_mut(realm).map_or(0, |realm| {
+            let growth = realm.footprint.growth(&sizes);
+            realm.footprint.pending_bytes += growth;
+            growth
+        });
+        Some(Submitted { realm, sizes, growth })
+    }
+
+    /// Notes how a commit has ended. Its realm may have been loaded anew meanwhile.
+    pub(super) fn note_answer(&mut self, commit: Submitted, answer: &Answer) {
+        let Some(realm) = self.realms.get_mut(commit.realm) else {
+            return;
+        };
+        let footprint = &mut realm.footprint;
+        footprint.pending_bytes = footprint.pending_bytes.saturating_sub(commit.growth);
+        match answer {
+            Answer::Commit(Ok(Outcome::Applied)) => footprint.committed(commit.sizes),
+            Answer::Commit(Ok(Outcome::Refused) | Err(StoreError::NotCommitted)) => {}
+            _ => footprint.forget(),
+        }
+    }
+
+    /// Whether the realm is in memory, and its footprint is not known yet.
+    pub(crate) fn needs_census(&self, realm_idx: RealmIdx) -> bool {
+        let realm = self.realms.get(realm_idx);
+        realm.is_some_and(|realm| realm.footprint.census != Census::Complete)
+    }
+
+    /// Takes the census of a realm that [needs](Self::needs_census) one, and tells `then` whether it has succeeded. One that
+    /// is being deleted has none.
+    pub(crate) fn after_census(
+        &mut self,
+        realm_idx: RealmIdx,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Self, bool, &mut dyn Effects) + Send + 'static,
+    ) {
+        let waiters = self.censuses.entry(realm_idx).or_default();
+        waiters.push(Box::new(then));
+        if waiters.len() == 1 {
+            self.begin_census(realm_idx, fx);
+        }
+    }
+
+    fn begin_census(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
+        let realm = self.realms.get_mut(realm_idx);
+        let Some(realm) = realm.filter(|realm| realm.terms.state != State::Deleting) else {
+            return self.end_census(realm_idx, Census::NotBegun, fx);
+        };
+        realm.footprint.census = Census::Running;
+        let cursor = Cursor::new(realm);
+        self.continue_census(realm_idx, cursor, fx);
+    }
+
+    fn continue_census(&mut self, realm_idx: RealmIdx, mut cursor: Cursor, fx: &mut dyn Effects) {
+        let Some((partition, from, bytes_max)) = cursor.next_scan() else {
+            return self.end_census(realm_idx, Census::Complete, fx);
+        };
+        let request = Request::Scan {
+            partition,
+            from,
+            bytes_max,
+        };
+        self.ask(request, fx, move |weald, answer, fx| {
+            let footprint = weald.realms.get_mut(realm_idx).map(|realm| &mut realm.footprint);
+            let Some(footprint) = footprint.filter(|footprint| footprint.census == Census::Running) else {
+                // The realm was dropped, or what it had counted is void.
+                return weald.begin_census(realm_idx, fx);
+            };
+            let page = match answer {
+                Answer::Load(page) if !weald.env.draining => page,
+                _ => Err(StoreError::NotCommitted),
+            };
+            match cursor.advance(page, footprint) {
+                Ok(()) => weald.continue_census(realm_idx, cursor, fx),
+                Err(_) => weald.end_census(realm_idx, Census::NotBegun, fx),
+            }
+        });
+    }
+
+    fn end_census(&mut self, realm_idx: RealmIdx, census: Census, fx: &mut dyn Effects) {
+        if let Some(realm) = self.realms.get_mut(realm_idx) {
+            realm.footprint.census = census;
+        }
+        for then in self.censuses.remove(&realm_idx).unwrap_or_default() {
+            then(self, census == Census::Complete, fx);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Reads all control records of a workspace, page by page, to fill its [footprint](crate::weald::realm::footprint).
+
+use super::transfer::{PARTS, TOTALS_PART};
+use crate::weald::log::drops::anchors_partition;
+use crate::weald::realm::Realm;
+use crate::weald::realm::footprint::{Census, Footprint};
+use crate::weald::realm::loads::PAGE_BYTES;
+use drover_storage::{Partition, Records, Store, StoreError, wait};
+
+/// The records that a page should hold. Only their number costs the shard time, so pages of large records are longer.
+const PAGE_RECORDS: usize = 512;
+/// The longest page.
+const PAGE_BYTES_MAX: usize = 8 << 20;
+
+/// Whether a partition's records count for their workspace. Only its totals do not, which have a fixed size.
+pub(crate) fn is_counted(partition: &Partition) -> bool {
+    partition.part != TOTALS_PART
+}
+
+/// What a census has still to read.
+pub(crate) struct Cursor {
+    partitions: Vec<Partition>,
+    from: Vec<u8>,
+    bytes_max: usize,
+}
+
+impl Cursor {
+    pub(crate) fn new(realm: &Realm) -> Self {
+        let parts = PARTS.into_iter().chain([""]);
+        let fixed = parts.map(|part| Partition::new(realm.id.clone(), part));
+        let groups = realm.groups_with_deletions().into_iter();
+        let anchors = groups.map(|group| anchors_partition(&realm.id, &group));
+        Self {
+            partitions: fixed.filter(is_counted).chain(anchors).collect(),
+            from: Vec::new(),
+            bytes_max: PAGE_BYTES,
+        }
+    }
+
+    /// The arguments of the next [`Store::scan`]; `None` at the end.
+    pub(crate) fn next_scan(&self) -> Option<(Partition, Vec<u8>, usize)> {
+        Some((self.partitions.last()?.clone(), self.from.clone(), self.bytes_max))
+    }
+
+    /// Takes the answer to that scan.
+    pub(crate) fn advance(
+        &mut self,
+        page: Result<Records, StoreError>,
+        footprint: &mut Footprint,
+    ) -> Result<(), StoreError> {
+        let mut page = match page {
+            // The rest of the partition stays uncounted. Otherwise one damaged record would stop all control requests.
+            Err(StoreError::Damaged) => Records::new(),
+            page => page?,
+        };
+        // A store without paging returns the whole partition each time.
+        page.retain(|(key, _)| *key >= self.from);
+        if let Some(partition) = self.partitions.last() {
+            footprint.found(partition, &page);
+        }
+        let bytes: usize = page.iter().map(|(key, value)| key.len() + value.len()).sum();
+        match page.last().filter(|_| bytes >= self.bytes_max) {
+            Some((last, _)) => {
+                self.from = [&last[..], &[0]].concat();
+                self.bytes_max = (bytes / page.len() * PAGE_RECORDS).clamp(PAGE_BYTES, PAGE_BYTES_MAX);
+            }
+            None => {
+                self.partitions.pop();
+                (self.from, self.bytes_max) = (Vec::new(), PAGE_BYTES);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Takes the census of a realm that no shard has loaded. Blocks.
+pub(crate) fn take(store: &dyn Store, realm: &mut Realm) -> Result<(), StoreError> {
+    let mut cursor = Cursor::new(realm);
+    while let Some((partition, from, bytes_max)) = cursor.next_scan() {
+        let page = wait(|done| store.scan(partition, from, bytes_max, done));
+        cursor.advance(page, &mut realm.footprint)?;
+    }
+    realm.footprint.census = Census::Complete;
+    Ok(())
+}
