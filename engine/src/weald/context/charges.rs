@@ -24,7 +24,7 @@ impl Env {
         if bytes == 0 || realm.ingress.fits(self.now.wall_ms, bytes, ceiling) {
             return Ok(());
         }
-        self.reached(Limit::WorkspaceIngress);
+        self.reached(realm.index, Limit::WorkspaceIngress);
         Err(over_bytes(Code::GroupIngressLimited, limit, bytes, 60))
     }
 
@@ -42,7 +42,7 @@ impl Env {
         let log_limit = realm.terms.log_bytes.or(self.config.max_log_bytes);
         let limit = self.directory.defaults().control_limit(log_limit);
         if growth > 0 && !realm.allowances.control.fits(used, growth, limit, purpose) {
-            self.reached(Limit::ControlBytes);
+            self.reached(realm.index, Limit::ControlBytes);
             return Err(Refusal::number(Code::LogBudgetExhausted, limit));
         }
         // No ingress limit is too low for founding a workspace.

@@ -180,6 +180,7 @@ fn allow_checkpoint(
         return Ok(());
     }
     realm.allowances.is_log_full = true;
+    env.reached(realm.index, Limit::LogBytes);
     Err(Refusal::number(Code::LogBudgetExhausted, limit))
 }
 
@@ -387,7 +388,7 @@ impl Log {
                 .or_default()
                 .fits(wall_ms, ct_bytes, limit)
         {
-            env.reached(Limit::GroupIngress);
+            env.reached(realm.index, Limit::GroupIngress);
             return Err(over(limit, 60));
         }
         let backlog_reached =
@@ -395,11 +396,11 @@ impl Log {
         if let Some(limit) = realm_limit
             && !realm.ingress.fits(wall_ms, ct_bytes, limit)
         {
-            env.reached(Limit::WorkspaceIngress);
+            env.reached(realm.index, Limit::WorkspaceIngress);
             return Err(over(limit, 60));
         }
         if let Some(limit) = backlog_reached {
-            env.reached(Limit::GroupBacklog);
+            env.reached(realm.index, Limit::GroupBacklog);
             return Err(over(limit, 5));
         }
         if realm_limit.is_some() {
@@ -501,6 +502,7 @@ impl Log {
         if let Some(limit) = realm.terms.log_bytes.or(env.config.max_log_bytes)
             && !realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose)
         {
+            env.reached(realm.index, Limit::LogBytes);
             return Err(Refusal::number(Code::LogBudgetExhausted, limit));
         }
         env.require_ingress(realm, bytes, purpose)?;

@@ -429,7 +429,7 @@ impl Weald {
         let Some(limit) = limit.filter(|limit| realm.connections().count() as u64 >= *limit) else {
             return Ok(());
         };
-        self.env.reached(metrics::Limit::WorkspaceConnections);
+        self.env.reached(realm_idx, metrics::Limit::WorkspaceConnections);
         let (refusal, own) = (
             too_many_connections(limit),
             realm.registry.get(entry).map_or(0, Vec::len),
