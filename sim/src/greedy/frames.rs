@@ -237,11 +237,16 @@ impl Founder {
 
     /// The first frame of a new action.
     pub(super) fn next(&mut self, host: &mut Host) -> Bytes {
-        let (salt, Some(set)) = stored_access(host) else {
+        let (salt, set) = stored_access(host);
+        let Some(set) = set else {
             let (founder, recovery) = (self.identity.public(), Identity::from_seed(&[3; 32]).public());
-            let mut draft = SetDraft::founding(stored_access(host).0, GROUP, &founder, &recovery, []);
-            return self.publish(draft.add_authorizer(&Identity::from_seed(&[2; 32]).public()));
+            return self.publish(&SetDraft::founding(salt, GROUP, &founder, &recovery, []));
         };
+        // With two authorizers, a policy can be due at once.
+        if set.authorizers.len() == 1 {
+            let second = Identity::from_seed(&[2; 32]).public();
+            return self.publish(Workspace::new(salt, set).draft().add_authorizer(&second));
+        }
         self.counter += 1;
         let (epoch, wall_ms) = (self.counter, host.now().wall_ms);
         let known = codes::token(0, host.rng.below(codes::TOKENS));

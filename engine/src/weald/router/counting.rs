@@ -9,10 +9,10 @@ use crate::weald::tenant::census::{Cursor, is_counted};
 use crate::weald::{Then, Weald};
 use drover_storage::StoreError;
 use drover_storage::control::Outcome;
-use hashbrown::HashMap;
+use std::collections::BTreeMap;
 
 /// The censuses that are running, each with those who wait for it.
-pub(crate) type Censuses = HashMap<RealmIdx, Vec<Then<bool>>>;
+pub(crate) type Censuses = BTreeMap<RealmIdx, Vec<Then<bool>>>;
 
 /// A commit in flight.
 pub(super) struct Submitted {
