@@ -6,7 +6,6 @@ use drover_engine::core::Mail;
 use drover_engine::internal::WorkspaceDefaults;
 use drover_engine::weald::removal;
 use drover_engine::weald::tenant::{Change, Limit, Order, State, Tenant, allows_transfer};
-use drover_storage::Store as _;
 use drover_storage::blob::ObjectName;
 use drover_storage::control::DirectoryKind;
 use drover_wire::id::CallId;

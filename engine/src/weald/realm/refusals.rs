@@ -50,12 +50,15 @@ mod tests {
 
     #[test]
     fn the_counts_of_other_releases_are_read() {
-        let read = |counts: &[u64]| minicbor::decode::<Refusals>(&minicbor::to_vec(counts).unwrap()).unwrap();
+        let read = |counts: &[u64]| {
+            minicbor::decode::<Refusals>(&minicbor::to_vec(counts).expect("CBOR")).expect("CBOR")
+        };
         assert_eq!(read(&[7; 99]), Refusals([7; Limit::ALL.len()]));
         let mut one = Refusals::default();
         one.count(Limit::SendBytes);
         assert_eq!(read(&[0, 1]), one);
-        let without: Totals = minicbor::decode(&minicbor::to_vec([1, 2, 3, 4, 5]).unwrap()).unwrap();
+        let without: Totals =
+            minicbor::decode(&minicbor::to_vec([1, 2, 3, 4, 5]).expect("CBOR")).expect("CBOR");
         assert_eq!((without.envelopes, without.refusals), (1, Refusals::default()));
     }
 
