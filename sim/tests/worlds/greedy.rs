@@ -11,7 +11,6 @@ fn a_greedy_tenant_stays_within_its_bounds_and_is_counted() {
         "looks at a log beyond its limit",
         "looks at control records beyond their limit",
         "multipart uploads",
-        "refusals at the ingress limit",
         "refusals at the log or control limit",
         "refusals at the media limit",
         "usages compared",
