@@ -5,3 +5,4 @@ pub use crate::weald::ids::{workspace_id, workspace_name};
 pub use crate::weald::realm::names::placeholder;
 pub use crate::weald::tenant::request::{Answered, Request};
 pub use crate::weald::tenant::rows::{Contents, RATE_WINDOW_MS, Row, Sums, Unlisted};
+pub use crate::weald::realm::terms::WorkspaceDefaults;

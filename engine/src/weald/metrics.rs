@@ -23,6 +23,7 @@ pub enum Limit {
     WorkspaceConnections,
     LogBytes,
     MediaBytes,
+    ControlBytes,
 }
 
 impl Limit {
@@ -38,6 +39,7 @@ impl Limit {
         (Self::WorkspaceConnections, "workspace_connections"),
         (Self::LogBytes, "log_bytes"),
         (Self::MediaBytes, "media_bytes"),
+        (Self::ControlBytes, "control_bytes"),
     ];
 
     /// What the operator changes to raise it.
@@ -51,9 +53,11 @@ impl Limit {
             }
             Self::GroupBacklog => "WEALD_RELAY_GROUP_BACKLOG_BYTES",
             Self::Calls => "WEALD_RELAY_MAX_CONCURRENT_CALLS",
-            Self::WorkspaceCalls | Self::WorkspaceConnections => "the workspace's own limit",
             Self::LogBytes => "WEALD_RELAY_MAX_LOG_GB or the workspace's own limit",
             Self::MediaBytes => "WEALD_RELAY_MAX_STORAGE_GB or the workspace's own limit",
+            Self::WorkspaceCalls => "DROVER_WORKSPACE_CALLS or the workspace's own limit",
+            Self::WorkspaceConnections => "DROVER_WORKSPACE_CONNECTIONS or the workspace's own limit",
+            Self::ControlBytes => "the workspace's log limit, or without one DROVER_WORKSPACE_CONTROL_BYTES",
         }
     }
 }

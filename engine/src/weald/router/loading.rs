@@ -305,6 +305,15 @@ impl Weald {
                 self.call_wake(&self.realms[realm_idx].id.clone(), category, fx);
             }
             Waiter::Wake(_) => {} // a failed read wakes nobody
+            Waiter::Operator(request) if is_there && request.shows_tenant() && self.needs_census(realm_idx) => {
+                // The operator can act even if the census fails.
+                self.after_census(realm_idx, fx, move |weald, _, fx| {
+                    weald.run_in(realm_idx, fx, |tenants: &mut Tenants, realm, cx| {
+                        tenants.serve(realm, request, cx)
+                    });
+                    weald.unload_if_visited(realm_idx, fx);
+                })
+            }
             Waiter::Operator(request) if is_there => {
                 self.run_in(realm_idx, fx, |tenants: &mut Tenants, realm, cx| {
                     tenants.serve(realm, request, cx)
@@ -355,6 +364,7 @@ impl Weald {
             && self.operations[realm_idx].is_empty()
             && !realm.busy
             && !in_use
+            && !self.censuses.contains_key(&realm_idx)
         {
             let tenant = Tenant::of(
                 realm,

@@ -201,7 +201,12 @@ impl Routed for Tenants {
             Notice::Add(id) => _ = weald.add_realm(&id),
             Notice::Load(id) => _ = weald.load_realm(&id, fx),
             Notice::LoadFor(id, request) => weald.load_for(&id, request, fx),
-            Notice::TermsChanged(realm_idx) => weald.close_excess(realm_idx, fx),
+            Notice::TermsChanged(realm_idx) => {
+                if let Some(realm) = weald.realms.get_mut(realm_idx) {
+                    realm.allowances.terms_changed();
+                }
+                weald.close_excess(realm_idx, fx);
+            }
             Notice::Drop(realm_idx) => weald.drop_realm(realm_idx, fx),
             Notice::UnloadIfVisited(realm_idx) => weald.unload_if_visited(realm_idx, fx),
             Notice::Freed {

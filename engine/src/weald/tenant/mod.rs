@@ -9,10 +9,12 @@
 //! | `request`, `public` | what the operator can ask, and the public forms of that |
 //! | `orders`, `operator` | carry out the requests that need the workspace in memory, and those that do not |
 //! | `first_invite` | replaces the invite of a workspace that is unclaimed |
+//! | `census` | counts the control records in the store |
 //! | `meter` | saves the usage that was counted in memory |
 //! | `rows` | what a list shows and sorts by, without loading a workspace |
 //! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
+pub(crate) mod census;
 mod first_invite;
 pub(crate) mod handoffs;
 pub(crate) mod import;
@@ -26,7 +28,7 @@ pub(crate) mod rows;
 pub(crate) mod transfer;
 
 pub use crate::weald::realm::meter::Totals;
-pub use crate::weald::realm::terms::{Limit, State};
+pub use crate::weald::realm::terms::{LIMIT_MAX, Limit, State};
 pub use public::Order;
 
 use crate::core::ConnId;
@@ -37,17 +39,16 @@ use crate::weald::realm::directory::Directory;
 use crate::weald::realm::figures::Rates;
 use crate::weald::realm::inspect::{RealmReport, read_realm};
 use crate::weald::realm::meter::Meter;
+use crate::weald::realm::names::group_key;
 use crate::weald::realm::terms::Terms;
 use crate::weald::realm::{Realm, records};
 use drover_media::Calls;
 use drover_storage::blob::ObjectName;
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
-use drover_wire::id::{Hash, Token};
+use drover_wire::id::{GroupId, Hash, Token};
 use meter::{Saves, totals_partition};
 use request::Request;
 
-/// The highest limit. Every JSON reader represents it exactly.
-pub const LIMIT_MAX: u64 = (1 << 53) - 1;
 /// What the operator sees of a workspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -56,6 +57,8 @@ pub struct Tenant {
     pub report: RealmReport,
     /// Bytes of its stored and reserved media objects.
     pub media_bytes: u64,
+    /// Bytes of its control records. `None` while it is being deleted, or if they could not be read.
+    pub control_bytes: Option<u64>,
     /// Entries of its access set that are not recovery keys.
     pub devices: usize,
     /// Its authenticated connections.
@@ -89,6 +92,7 @@ impl Tenant {
                 .map(|invite| invite.expires_ms),
             report: RealmReport::of(realm, groups),
             media_bytes: realm.ledger.bytes(),
+            control_bytes: realm.footprint.bytes(groups),
             devices: set.map_or(0, |set| set.entries.len().saturating_sub(set.recovery.len())),
             connections: realm.connections().count(),
             totals: Totals::default(),
@@ -104,7 +108,10 @@ impl Tenant {
     /// # Errors
     /// When the store does not answer or the workspace's state can't be read.
     pub fn read(store: &dyn Store, directory: &Directory, realm: &RealmId) -> Result<Self, StoreError> {
-        let loaded = read_realm(store, directory, realm)?;
+        let mut loaded = read_realm(store, directory, realm)?;
+        if loaded.terms.state != State::Deleting {
+            census::take(store, &mut loaded)?;
+        }
         let stored = wait(|done| store.get(totals_partition(realm), meter::TOTALS.to_vec(), done))?;
         Ok(Self {
             totals: Totals::stored(stored)?,
@@ -153,8 +160,9 @@ pub enum Refused {
     Unavailable,
 }
 
-/// Whether the stored state of an object's workspace lets a URL be used that was signed earlier. A part of a multipart
-/// upload names no workspace; it is the completion that is refused. Blocks.
+/// Whether the stored state of an object's workspace lets a URL be used that was signed earlier. One for a deleted
+/// workspace stays refused when its name is used again. A part of a multipart upload names no workspace; it is the
+/// completion that is refused. Blocks.
 ///
 /// # Errors
 /// Those of the store.
@@ -162,6 +170,12 @@ pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) ->
     let Some(realm) = References(store).realm_of(name)? else {
         return Ok(name.split().is_none());
     };
+    // A deleted workspace's group ids belong to a placeholder.
+    let group = Vec::from_iter(name.split().map(|(_, group, _)| group_key(&GroupId(group))));
+    let owners = wait(|done| store.lookup(group, done))?;
+    if owners.iter().flatten().any(|owner| owner.realm != realm) {
+        return Ok(false);
+    }
     let get = |key: &[u8]| wait(|done| store.get(Partition::main(realm.clone()), key.to_vec(), done));
     match get(records::TERMS)? {
         Some(terms) => Ok(records::get::<Terms>(&terms)?.state.refusal(is_upload).is_none()),

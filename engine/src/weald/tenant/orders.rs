@@ -33,7 +33,7 @@ impl Tenants {
                 return cx.effect(|_| request.refuse(Refused::Unavailable));
             };
             match (request, tenants.unloaded(realm_idx, generation)) {
-                (Request::Show(reply), Some(tenant)) => cx.reply(
+                (Request::Show(reply), Some(tenant)) if tenant.control_bytes.is_some() => cx.reply(
                     reply,
                     Ok(Tenant {
                         totals,

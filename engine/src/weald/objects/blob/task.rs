@@ -369,11 +369,11 @@ impl Running<'_> {
     }
 }
 
-/// Checks the quota. Renewals are checked too, because an expired reservation's space may have been reused.
+/// Checks the quota.
 pub(crate) fn require_room(cx: &Running<'_>, key: Key, bytes: u64) -> StepResult {
     let ledger = cx.ledger();
     match ledger.limit(cx.task.blobs.limit()) {
-        Some(limit) if !ledger.has_room(key, bytes, limit, cx.wall_ms) => {
+        Some(limit) if !ledger.has_room(key, bytes, limit) => {
             cx.env().reached(cx.realm.index, Limit::MediaBytes);
             Err(Refusal::plain(Code::StorageExhausted)
                 .after(60)
