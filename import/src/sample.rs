@@ -2,6 +2,7 @@
 //! can come back as its devices. Nothing in them expires before the year 10000.
 
 use crate::weald::schema::{MIGRATIONS, TABLES, Table};
+use drover_engine::internal::workspace_id;
 use drover_wire::hex;
 use drover_wire::id::{EntryHash, GroupId, Hash, PublicKey, Salt, Signature, Token};
 use drover_wire::weald::access::AccessSet;
@@ -114,7 +115,7 @@ impl Tenant {
     /// Its rows of a table other than the envelopes, with `|` between the cells.
     fn rows(self, table: &str, sample: &Sample<'_>) -> Vec<String> {
         let (ws, id, token) = (
-            format!("ws:{}", self.name()),
+            workspace_id(&self.name()).0.to_string(),
             |what| x(&self.id(what)),
             x(&self.token().0),
         );
@@ -327,7 +328,10 @@ impl Sample<'_> {
             .map(|table| (format!("database/{}.copy", table.name), Some(table.name)));
         let object_name = |tenant: Tenant| {
             let [group, hash] = ["group", "object"].map(|what| hex::encode(&tenant.id(what)));
-            (format!("blobs/ws:{}/{group}/{hash}", tenant.name()), None)
+            (
+                format!("blobs/{}/{group}/{hash}", workspace_id(&tenant.name()).0),
+                None,
+            )
         };
         let members =
             Vec::from_iter(table_members.chain(self.tenants().filter(|_| with_objects).map(object_name)));

@@ -23,9 +23,10 @@ pub(crate) mod steps;
 mod target;
 mod workspace;
 
-use drover_engine::internal::workspace_name;
+use drover_engine::internal::{namespace_of, workspace_name};
 use drover_engine::{skald, trueseal};
 use drover_storage::{RealmId, StoreError};
+use drover_wire::hex;
 use serde::{Deserialize, Serialize};
 use std::io;
 
@@ -83,12 +84,14 @@ impl Tenant {
 
 /// A tenant as the operator knows it.
 pub(crate) fn describe(realm: &RealmId) -> String {
-    let name = realm.0.split_once(':').map_or("", |(_, name)| name);
-    match Tenant::of(realm) {
-        Some(Tenant::Workspace) => format!("workspace {}", name.escape_debug()),
-        Some(Tenant::Namespace) => format!("namespace {name}"),
-        Some(Tenant::Inbox(_)) => format!("inbox {name}"),
-        None => realm.0.escape_debug().to_string(),
+    if let Some(name) = workspace_name(&realm.0) {
+        format!("workspace {}", name.escape_debug())
+    } else if let Some(id) = namespace_of(realm) {
+        format!("namespace {}", hex::encode(&id.0))
+    } else if let Some(key) = trueseal::transfer::key_of(realm) {
+        format!("inbox {key}")
+    } else {
+        realm.0.escape_debug().to_string()
     }
 }
 

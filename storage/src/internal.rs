@@ -2,3 +2,4 @@
 
 pub mod formats;
 pub mod priority;
+pub mod workspaces;

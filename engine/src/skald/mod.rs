@@ -24,7 +24,7 @@ mod load;
 mod namespace;
 mod pipe;
 mod queue;
-mod records;
+pub(crate) mod records;
 mod remote;
 mod router;
 mod session;

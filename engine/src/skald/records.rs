@@ -22,7 +22,8 @@ pub(super) fn realm_of(namespace: &NamespaceId) -> RealmId {
     RealmId(format!("{REALM_PREFIX}{}", hex::encode(&namespace.0)).into())
 }
 
-pub(super) fn namespace_of(realm: &RealmId) -> Option<NamespaceId> {
+/// The namespace whose realm this is.
+pub fn namespace_of(realm: &RealmId) -> Option<NamespaceId> {
     hex::decode(realm.0.strip_prefix(REALM_PREFIX)?)?
         .try_into()
         .ok()

@@ -4,9 +4,10 @@
 
 use crate::core::Protocol;
 use crate::core::streams::StreamNumber;
-use drover_storage::RealmId;
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
+
+pub use drover_storage::internal::workspaces::{workspace_id, workspace_name};
 
 /// A position in a [`Table`].
 pub(crate) trait Idx: Copy {
@@ -122,16 +123,3 @@ impl<I: Idx, T> IndexMut<I> for Table<I, T> {
 
 /// Weald's number among the protocols of a shard.
 pub const PROTOCOL: Protocol = Protocol(0);
-
-/// What sets a workspace's realm apart from those of other protocols.
-const WORKSPACE_PREFIX: &str = "ws:";
-
-/// The id of the workspace with this name.
-pub fn workspace_id(name: &str) -> RealmId {
-    RealmId([WORKSPACE_PREFIX, name].concat().into())
-}
-
-/// The inverse of [`workspace_id`]; `None` for the id of any other realm. It also accepts a partition's name.
-pub fn workspace_name(id: &str) -> Option<&str> {
-    id.strip_prefix(WORKSPACE_PREFIX)
-}

@@ -6,6 +6,7 @@
 //!
 //! To add a kind of record that the last release must not meet, give it a row in [`Formats::RELEASE`], with the next number.
 
+use super::workspaces;
 use crate::control::ControlBatch;
 
 /// The format that has the [floors](crate::stream::Kind::floor) of queues and inboxes. A release that ignores them can
@@ -31,9 +32,9 @@ impl Formats {
     /// Those of this release.
     pub const RELEASE: Self = Self(&[
         // A tenant's state and limits, and the marks of one that was added or replaced.
-        Introduced::new(3, "ws:", b"terms"),
-        Introduced::new(3, "ws:", b"importing"),
-        Introduced::new(3, "ws:", b"first-seq"),
+        Introduced::new(3, workspaces::PREFIX, b"terms"),
+        Introduced::new(3, workspaces::PREFIX, b"importing"),
+        Introduced::new(3, workspaces::PREFIX, b"first-seq"),
         // The embedded store's list of the streams that it has reset.
         Introduced::new(3, "drover:streams", b""),
     ]);

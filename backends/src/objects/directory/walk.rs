@@ -3,6 +3,7 @@
 
 use super::existing;
 use crate::objects::{Object, ObjectName};
+use drover_storage::internal::workspaces::workspace_name;
 use std::fs::{self, ReadDir};
 use std::io;
 use std::path::PathBuf;
@@ -88,7 +89,7 @@ fn is_ours(key: &str) -> bool {
     let first = components.next().unwrap_or_default();
     let is_hex = |text: &str| text.len() >= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     (matches!(first, "" | "_multipart")
-        || first.starts_with("ws:")
+        || workspace_name(first).is_some()
         || ObjectName::realm_hash(first).is_some())
         && components.all(|component| is_hex(component) || component.starts_with("part-"))
 }
