@@ -1,21 +1,22 @@
 //! Scratch files that do not hold up the syncs of a relay on the same disk.
 
+use drover_storage::internal::pace::{Pace, PacedFile};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
-use std::time::Instant;
 
 /// What a gentle file frees with one sync.
 const FREED_BYTES: u64 = 1 << 20;
+/// A gentle file leaves the disk to others half of the time.
+const PACE: Pace = Pace::pausing(1);
 
 /// A file whose content is lost when this is dropped.
 ///
 /// Other syncs wait while the kernel writes back a large file, or frees its blocks. A *gentle* one does both in small steps,
 /// and pauses as long as each has taken.
 pub struct Scratch {
-    file: File,
+    paced: PacedFile,
     is_gentle: bool,
-    unsynced_bytes: usize,
 }
 
 impl Scratch {
@@ -33,37 +34,23 @@ impl Scratch {
     /// Takes a file that is open for writing.
     pub fn of(file: File, is_gentle: bool) -> Self {
         Self {
-            file,
+            paced: PacedFile::new(file),
             is_gentle,
-            unsynced_bytes: 0,
         }
     }
 
     /// The file, for reading.
     pub fn file(&self) -> &File {
-        &self.file
-    }
-
-    fn sync_and_pause(&self, began: Instant) -> io::Result<()> {
-        self.file.sync_data()?;
-        std::thread::sleep(began.elapsed());
-        Ok(())
+        &self.paced.file
     }
 }
 
 impl Write for Scratch {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if !self.is_gentle {
-            return self.file.write(bytes);
+        match self.is_gentle {
+            true => self.paced.write(bytes, Self::SYNCED_BYTES, PACE),
+            false => self.paced.file.write(bytes),
         }
-        if self.unsynced_bytes == Self::SYNCED_BYTES {
-            self.sync_and_pause(Instant::now())?;
-            self.unsynced_bytes = 0;
-        }
-        let step = &bytes[..bytes.len().min(Self::SYNCED_BYTES - self.unsynced_bytes)];
-        let written = self.file.write(step)?;
-        self.unsynced_bytes += written;
-        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -73,12 +60,11 @@ impl Write for Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let mut bytes = self.file.metadata().map_or(0, |meta| meta.len());
+        let mut bytes = self.file().metadata().map_or(0, |meta| meta.len());
         while self.is_gentle && bytes > FREED_BYTES {
             bytes -= FREED_BYTES;
-            let began = Instant::now();
-            let freed = self.file.set_len(bytes);
-            self.is_gentle = freed.and_then(|()| self.sync_and_pause(began)).is_ok();
+            let free = || self.file().set_len(bytes).and_then(|()| self.file().sync_data());
+            self.is_gentle = PACE.step(free).is_ok();
         }
     }
 }

@@ -13,6 +13,7 @@ use drover_engine::weald::removal::{self, Removal};
 use drover_engine::weald::tenant::{Order, Refused, State, Tenant};
 use drover_storage::cluster::{Owner, Slot};
 use drover_storage::control::Names;
+use drover_storage::internal::pace::Pace;
 use drover_storage::{Generation, RealmId, StoreError, wait};
 use std::cell::Cell;
 use std::io;
@@ -29,10 +30,8 @@ const SAVE: Duration = Duration::from_secs(25);
 const WATCH: Duration = Duration::from_secs(1);
 /// The wait before work that has failed is continued.
 const AGAIN: Duration = Duration::from_secs(5);
-/// A removal rests this many times as long as its last step took, so it has a fifth of the store's time at most.
-const REST_FACTOR: u32 = 4;
-/// The longest rest, so that the removal soon notices a shutdown.
-const REST_MAX: Duration = Duration::from_millis(250);
+/// A removal has a fifth of the store's time at most. Its pauses are short, so that it soon notices a shutdown.
+const REMOVAL_PACE: Pace = Pace::pausing(4).at_most_ms(250);
 
 impl Running {
     /// Carries out an order about a workspace that this node serves.
@@ -190,7 +189,7 @@ async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
 fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::Result<()> {
     let step_began = Cell::new(Instant::now());
     let pause = || {
-        std::thread::sleep((step_began.get().elapsed() * REST_FACTOR).min(REST_MAX));
+        REMOVAL_PACE.pause_after(step_began.get().elapsed());
         step_began.set(Instant::now());
         let goes_on = !running.is_stopping() && running.generation(realm) == Some(generation);
         goes_on.then_some(()).ok_or(StoreError::NotCommitted)

@@ -7,7 +7,7 @@
 pub(super) mod pace;
 mod sender;
 
-use self::pace::Pace;
+use self::pace::Watch;
 use self::sender::Sender;
 use super::reader::Member;
 use super::source::Source;
@@ -52,13 +52,13 @@ pub(super) fn run(
     if drover_storage::internal::priority::may_set_priority() {
         let _ = rustix::process::setpriority_process(None, 10);
     }
-    let pace = Pace::new(config);
-    let source = &Source::open(config, files, pace.is_gentle())?;
+    let watch = Watch::new(config);
+    let source = &Source::open(config, files, watch.is_busy())?;
     let wanted: Result<BTreeSet<_>, _> = replaced.iter().map(|name| workspace::realm(name)).collect();
     let (wanted, from) = (wanted.map_err(Failure::usage)?, source.last());
     let folder = foreign::scratch(config);
     let scratch = tempfile::tempfile_in(&folder).map_err(scratch_failure)?;
-    let mut sorter = Sorter::new(pace.file(scratch, folder), wanted.clone());
+    let mut sorter = Sorter::new(watch.file(scratch, folder), wanted.clone());
     let (mut object_bytes, mut unwritten) = (HashMap::<String, u64>::new(), None);
     source.verify(true, |member| {
         match member {
@@ -98,7 +98,7 @@ pub(super) fn run(
     let begun = config.data_dir().join(format!("import-{name}.begun"));
     let mut sender = Sender {
         config,
-        pace: &pace,
+        watch: &watch,
         stopped: store
             .as_deref()
             .map(|store| Receiver::stopped(store, &config.data_dir())),

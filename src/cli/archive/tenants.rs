@@ -281,7 +281,7 @@ impl<'a> Sorter<'a> {
         let mut chunk = vec![0; extent.bytes as usize];
         self.file
             .get_ref()
-            .file
+            .file()
             .read_exact_at(&mut chunk, extent.offset)?;
         frames::write(out, &chunk)
     }

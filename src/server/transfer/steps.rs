@@ -17,6 +17,7 @@ use drover_import::Scratch;
 use drover_storage::archive::Item;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind};
 use drover_storage::folder::sync_if_supported;
+use drover_storage::internal::pace::Pace;
 use drover_storage::{RealmId, Store};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
@@ -245,7 +246,7 @@ impl<'a> Receiver<'a> {
             }
         };
         let mut unheld = Target::new(self.store, self.running, target.realm.clone())?;
-        unheld.pauses = target.pauses;
+        unheld.pace = target.pace;
         let added = workspace::add(target, &Frames::File(File::open(path)?), replaces, &reclaim);
         if added.is_ok() || workspace::mark(&unheld) == Ok(None) {
             remove(path, unheld.is_gentle())?;
@@ -289,7 +290,7 @@ impl<'a> Receiver<'a> {
             );
             return Ok(());
         };
-        target.pauses = 0;
+        target.pace = Pace::FULL_SPEED;
         match workspace::mark(&target)? {
             Some(_) => self.add_workspace(target, path, true),
             None => Ok(()),

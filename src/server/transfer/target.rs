@@ -10,6 +10,7 @@ use drover_engine::{skald, trueseal, weald};
 use drover_storage::archive::Item;
 use drover_storage::cluster::{Owner, Slot};
 use drover_storage::control::{ControlBatch, Outcome};
+use drover_storage::internal::pace::Pace;
 use drover_storage::stream::{Append, Delete, Part, Stream};
 use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError, wait};
 use std::ops::RangeInclusive;
@@ -32,8 +33,8 @@ pub(super) struct Target<'a> {
     pub(super) running: Option<&'a Running>,
     pub(super) realm: RealmId,
     generation: Generation,
-    /// While it [is gentle](Self::is_gentle), each write is followed by a pause of this many times its own length.
-    pub(super) pauses: u32,
+    /// The pace of its writes, unless the relay is idle.
+    pub(super) pace: Pace,
     /// Where the realm is held.
     held: Option<(usize, Protocol)>,
     /// Stream records that are not written yet, and their size.
@@ -63,7 +64,7 @@ impl<'a> Target<'a> {
             realm,
             generation,
             // On the embedded store, other tenants' commits usually share a writer and a sync with these.
-            pauses: running.map_or(0, |running| if running.member.is_none() { 3 } else { 1 }),
+            pace: Pace::pausing(running.map_or(0, |running| if running.member.is_none() { 3 } else { 1 })),
             held: None,
             part_bytes: 0,
             part_bytes_max: WRITE_BYTES,
@@ -72,7 +73,7 @@ impl<'a> Target<'a> {
 
     /// Whether other tenants may be waiting for the store now.
     pub(super) fn is_gentle(&self) -> bool {
-        self.pauses > 0 && !self.running.is_some_and(Running::is_idle)
+        self.pace.pauses() && !self.running.is_some_and(Running::is_idle)
     }
 
     /// Holds the realm until this is dropped.
@@ -123,7 +124,7 @@ impl<'a> Target<'a> {
         let began = Instant::now();
         let written = write().map_err(|error| self.failed(error))?;
         if self.is_gentle() {
-            std::thread::sleep(began.elapsed() * self.pauses);
+            self.pace.pause_after(began.elapsed());
         }
         Ok(written)
     }

@@ -16,20 +16,18 @@ use super::rewrite::{Finished, Rewriter};
 use super::view::Sealed;
 use super::{Core, Purpose};
 use crate::StoreError;
+use crate::internal::pace::Pace;
 use crate::stream::{Append, Kind, Stream};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Bytes of records that are read and written in one step.
 const STEP_BYTES: usize = 256 * 1024;
-/// A pause is this many times as long as the step before it.
-const PAUSE_FACTOR: u32 = 3;
-/// The longest pause. A step that took longer was probably blocked rather than busy.
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// A compaction has a quarter of the time at most.
+const PACE: Pace = Pace::pausing(3).at_most_ms(50);
 /// A segment is rewritten once 1/`DEAD_DIVISOR` of its record bytes are dead (deleted), or 1/`DEAD_DIVISOR_DISK_FULL`
 /// on a full disk.
 const DEAD_DIVISOR: u64 = 2;
@@ -340,9 +338,9 @@ fn pause(core: &Arc<Core>, began: Instant) -> Result<(), Stopped> {
 }
 
 pub(super) fn throttle(core: &Arc<Core>, began: Instant) {
-    let pause = (began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
+    let step = began.elapsed();
     maintenance::run_urgent_tasks(core);
     if !core.tasks_closed() {
-        thread::sleep(pause);
+        PACE.pause_after(step);
     }
 }

@@ -12,13 +12,13 @@ use super::view::{Hot, Sealed};
 use super::{Core, Purpose};
 use super::{compact, direct, erase, release};
 use crate::StoreError;
+use crate::internal::pace::Pace;
 use crate::stream::Stream;
 use crate::wake_queue::{Parked, WakeQueue};
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 /// The thread's `nice` value. At 10, a busy thread of normal priority gets nine times as much CPU.
@@ -40,8 +40,8 @@ const INDEX_BYTES_KEPT: usize = 32 << 20;
 const BUSY_SEGMENT: Duration = Duration::from_secs(20);
 /// Sealing does not pause when more than this many segments wait for it.
 const THROTTLED_BACKLOG_MAX: usize = 2;
-/// The longest pause. A step that took longer was probably blocked rather than busy.
-const THROTTLE_MAX: Duration = Duration::from_millis(5);
+/// Sealing and preallocation have half of the time at most.
+const PACE: Pace = Pace::pausing(1).at_most_ms(5);
 
 /// A task for the maintenance thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -477,13 +477,13 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Pauses for as long as the step since `began` took, up to [`THROTTLE_MAX`], unless sealing is falling behind or the
+/// Pauses after the step that started at `began`, unless sealing is falling behind or the
 /// log is closing. When all cores are busy, a thread that never sleeps keeps its core for milliseconds and delays the
 /// others.
 fn throttle(core: &Core, began: Instant) {
     let is_behind = complete(core).len() > THROTTLED_BACKLOG_MAX;
     if !is_behind && !core.closed() && !core.is_importing.load(Ordering::Relaxed) {
-        thread::sleep(began.elapsed().min(THROTTLE_MAX));
+        PACE.pause_after(began.elapsed());
     }
 }
 

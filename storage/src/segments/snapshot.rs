@@ -14,23 +14,21 @@ use super::recover::io_error;
 use super::synced::Synced;
 use super::view::{Files, Sealed};
 use crate::RealmId;
+use crate::internal::pace::Pace;
 use crate::report::OpenError;
 use crate::segments::ManifestStore;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Bytes copied in one step.
 const STEP_BYTES: usize = 256 << 10;
 /// Steps between syncs, so that no sync occupies the disk for long.
 const STEPS_PER_SYNC: usize = 8;
-/// A pause is this many times as long as the step before it.
-const PAUSE_FACTOR: u32 = 2;
-/// The longest pause. A step that took longer was probably blocked rather than busy.
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// A copy has a third of the time at most.
+const PACE: Pace = Pace::pausing(2).at_most_ms(20);
 
 /// A point-in-time view of a log.
 pub(crate) struct LogSnapshot {
@@ -187,7 +185,7 @@ fn copy(disk: &dyn Disk, from: &dyn DiskFile, bytes: u64, to: &Path) -> Result<(
         if steps % STEPS_PER_SYNC == 0 {
             file.sync().map_err(failed)?;
         }
-        thread::sleep((began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+        PACE.pause_after(began.elapsed());
     }
     file.sync().map_err(failed)
 }

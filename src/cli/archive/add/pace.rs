@@ -8,6 +8,7 @@ use crate::server::transfer::export::check_room;
 use crate::server::transfer::steps::{Action, Step};
 use drover_import::Scratch;
 use drover_storage::RealmId;
+use drover_storage::internal::pace::{Pace, PacedFile};
 use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Write};
@@ -19,8 +20,8 @@ const IDLE_FOR: Duration = Duration::from_millis(100);
 const BUSY_FOR: Duration = Duration::from_secs(1);
 /// What a file writes with one sync beside an idle relay. The first client that returns may have to wait for it.
 const IDLE_SYNCED_BYTES: usize = 8 << 20;
-/// Beside a busy relay, a sync is followed by a pause of this many times its own length.
-const PAUSES: u32 = 2;
+/// Beside a busy relay, a file has the disk for a third of the time at most.
+const BUSY_PACE: Pace = Pace::pausing(2);
 
 /// What the command knows of the relay on this machine.
 #[derive(Clone, Copy, PartialEq)]
@@ -32,12 +33,13 @@ enum Relay {
     Unknown,
 }
 
-pub(in crate::cli::archive) struct Pace<'a> {
+/// Watches whether the relay has clients.
+pub(in crate::cli::archive) struct Watch<'a> {
     config: &'a Config,
     last: Cell<(Relay, Instant)>,
 }
 
-impl<'a> Pace<'a> {
+impl<'a> Watch<'a> {
     pub(super) fn new(config: &'a Config) -> Self {
         let mut relay = refuse_beside_a_relay(config).map_or_else(|_| ask(config), |()| Relay::Absent);
         // Clients that connect for a moment show only between two questions.
@@ -64,17 +66,16 @@ impl<'a> Pace<'a> {
     }
 
     /// Whether a relay has clients now.
-    pub(super) fn is_gentle(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         matches!(self.relay(), Relay::Busy | Relay::Unknown)
     }
 
     /// Takes a file that is open for writing, and lies in this folder.
     pub(super) fn file(&'a self, file: File, folder: PathBuf) -> Paced<'a> {
         Paced {
-            pace: self,
-            file,
+            watch: self,
+            file: PacedFile::new(file),
             shares_disk: folder.starts_with(self.config.data_dir()).then_some(folder),
-            unsynced_bytes: 0,
         }
     }
 }
@@ -88,44 +89,38 @@ fn ask(config: &Config) -> Relay {
     }
 }
 
-/// A file that is written at the [`Pace`].
+/// A file that is written at the pace that the [`Watch`] calls for.
 pub(in crate::cli::archive) struct Paced<'a> {
-    pace: &'a Pace<'a>,
-    pub(in crate::cli::archive) file: File,
+    watch: &'a Watch<'a>,
+    file: PacedFile,
     /// Its folder, if it must leave the store's reserve alone.
     shares_disk: Option<PathBuf>,
-    unsynced_bytes: usize,
 }
 
 impl Paced<'_> {
+    pub(in crate::cli::archive) fn file(&self) -> &File {
+        &self.file.file
+    }
+
     /// Frees the file's blocks, if doing that at once would delay the relay.
     pub(in crate::cli::archive) fn discard(&self) {
-        if let Ok(file) = self.file.try_clone() {
-            drop(Scratch::of(file, self.pace.is_gentle()));
+        if let Ok(file) = self.file().try_clone() {
+            drop(Scratch::of(file, self.watch.is_busy()));
         }
     }
 }
 
 impl Write for Paced<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (synced_bytes, pauses) = match self.pace.relay() {
-            Relay::Absent => (usize::MAX, 0),
-            Relay::Idle => (IDLE_SYNCED_BYTES, 0),
-            Relay::Busy | Relay::Unknown => (Scratch::SYNCED_BYTES, PAUSES),
+        let (step_bytes, pace) = match self.watch.relay() {
+            Relay::Absent => (usize::MAX, Pace::FULL_SPEED),
+            Relay::Idle => (IDLE_SYNCED_BYTES, Pace::FULL_SPEED),
+            Relay::Busy | Relay::Unknown => (Scratch::SYNCED_BYTES, BUSY_PACE),
         };
-        if self.unsynced_bytes >= synced_bytes {
-            let began = Instant::now();
-            self.file.sync_data()?;
-            std::thread::sleep(began.elapsed() * pauses);
-            self.unsynced_bytes = 0;
-        }
-        let step = &bytes[..bytes.len().min(synced_bytes - self.unsynced_bytes)];
         if let Some(folder) = &self.shares_disk {
-            check_room(folder, step.len())?;
+            check_room(folder, bytes.len().min(step_bytes))?;
         }
-        let written = self.file.write(step)?;
-        self.unsynced_bytes += written;
-        Ok(written)
+        self.file.write(bytes, step_bytes, pace)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! Sends the steps of the tenants to the running relay, several in a request, or runs them here.
 
-use super::pace::Pace;
+use super::pace::Watch;
 use super::scratch_failure;
 use crate::base::config::Config;
 use crate::base::failure::Failure;
@@ -12,11 +12,12 @@ use crate::server::transfer::steps::{self, Action, Ended, Receiver, STEP_BYTES, 
 use crate::server::transfer::{Problem, Tenant};
 use drover_import::Scratch;
 use drover_storage::RealmId;
+use drover_storage::internal::pace::Pace;
 use rustix::fs::OFlags;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Steps in one request, besides a note.
 const REQUEST_STEPS: usize = 128;
@@ -25,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 
 pub(super) struct Sender<'a> {
     pub(super) config: &'a Config,
-    pub(super) pace: &'a Pace<'a>,
+    pub(super) watch: &'a Watch<'a>,
     pub(super) stopped: Option<Receiver<'a>>,
     pub(super) sorter: &'a Sorter<'a>,
     pub(super) replace: bool,
@@ -130,7 +131,7 @@ impl Sender<'_> {
                 .open(&path);
             file = opened
                 .ok()
-                .map(|file| self.pace.file(file, path.with_file_name("")));
+                .map(|file| self.watch.file(file, path.with_file_name("")));
         }
         for extent in &items.all {
             self.sorter.read(*extent, &mut data).map_err(scratch_failure)?;
@@ -147,11 +148,7 @@ impl Sender<'_> {
                 data.drain(..PART_BYTES);
                 offset += PART_BYTES as u64;
                 // The pause leaves the disk to the relay's own commits half of the time.
-                let began = Instant::now();
-                self.send()?;
-                if self.stopped.is_none() {
-                    std::thread::sleep(began.elapsed());
-                }
+                Pace::pausing(self.stopped.is_none().into()).step(|| self.send())?;
             }
             if !self.problems.is_empty() {
                 return Ok(());
