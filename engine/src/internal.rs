@@ -3,3 +3,19 @@
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::skald::records::namespace_of;
 pub use crate::weald::ids::{workspace_id, workspace_name};
+pub use crate::weald::tenant::incarnations::Incarnations;
+
+/// Adding a tenant to a store that may be in use, with a module for each kind of tenant.
+pub mod adding {
+    pub use crate::core::adding::{Host, Problem, Target};
+
+    pub mod workspace {
+        pub use crate::weald::tenant::adding::*;
+    }
+    pub mod namespace {
+        pub use crate::skald::adding::*;
+    }
+    pub mod inbox {
+        pub use crate::trueseal::adding::*;
+    }
+}

@@ -24,6 +24,7 @@ mod staging;
 mod stored;
 mod tail;
 mod tenants;
+mod watch;
 mod writer;
 
 use crate::base::failure::Failure;

@@ -6,63 +6,22 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`export`] | reading one workspace, or what has changed; the time of the last backup |
-//! | [`frames`] | chunks in a file |
-//! | [`incarnations`] | noticing workspaces that were deleted or replaced during an export |
-//! | [`runs`] | what the store remembers of an unfinished import |
 //! | [`steps`] | receiving tenants, and finishing those that a crash interrupted |
-//! | `target` | holding a realm and writing to it, slowly enough for the other tenants |
-//! | `workspace`, `namespace`, `inbox` | checking and writing a tenant of that kind |
+//! | `host` | holding a realm, and the pace of the writes |
+//!
+//! Each protocol checks and writes its own records, in its `adding` module in the engine.
 
 pub(crate) mod export;
-pub(crate) mod frames;
-mod inbox;
-pub(crate) mod incarnations;
-mod namespace;
-pub(crate) mod runs;
+mod host;
 pub(crate) mod steps;
-mod target;
-mod workspace;
 
 use drover_engine::internal::{namespace_of, workspace_name};
 use drover_engine::{skald, trueseal};
-use drover_storage::{RealmId, StoreError};
+use drover_storage::RealmId;
 use drover_wire::hex;
-use serde::{Deserialize, Serialize};
-use std::io;
 
-/// Stands for the highest blob id that any inbox of the source has used.
-pub(crate) const INBOX_FLOOR: &str = "trueseal:floor";
 /// A check of this name succeeds if the relay has no clients that an import could delay.
 pub(crate) const IDLE: &str = "relay:idle";
-
-/// Why a step did not succeed.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Problem {
-    /// The relay has a tenant of that name.
-    Exists,
-    /// The relay has this very tenant, from the same file.
-    Added,
-    /// Repeating the step would not help.
-    Refused(String),
-    /// The store or a node was not available.
-    Failed(String),
-}
-
-impl From<io::Error> for Problem {
-    fn from(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::InvalidData => Self::Refused(format!("its data is not valid: {error}")),
-            _ => Self::Failed(error.to_string()),
-        }
-    }
-}
-
-impl From<StoreError> for Problem {
-    fn from(error: StoreError) -> Self {
-        Self::Failed(error.to_string())
-    }
-}
 
 /// The kinds of tenants.
 #[derive(Clone, Copy, PartialEq)]
@@ -93,8 +52,4 @@ pub(crate) fn describe(realm: &RealmId) -> String {
     } else {
         realm.0.escape_debug().to_string()
     }
-}
-
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
 }

@@ -82,10 +82,6 @@ const CIRCLES: &[(&str, &str)] = &[
         "sources and tenants share types with the commands that read them",
     ),
     (
-        "src/cli/archive/add",
-        "the sender and its pace refer to each other",
-    ),
-    (
         "src/server/private",
         "readiness and metrics report each other, as do access and audit",
     ),

@@ -18,9 +18,10 @@
 //! | [`invariant`] | reporting a state that must not occur |
 //! | [`budget`], `refusal_log` | rate limits for admission; the log line about a limit that refuses |
 //! | [`wake`], [`Counter`] | push notifications; a metric |
-//! | [`import`] | where imported records go |
+//! | [`import`], `adding` | where imported records go; writing a tenant to a store that is in use |
 //! | `compat` | the store requests of release 0.1 |
 
+pub(crate) mod adding;
 pub mod budget;
 pub(crate) mod codec;
 mod commits;

@@ -3,11 +3,9 @@
 //!
 //! An agent that logs in before its namespace has arrived creates an *empty* one, without a phone or a message. That is filled.
 
-use super::frames::Frames;
-use super::target::{Heads, Target};
-use super::{Problem, Tenant, invalid};
+use super::records::{HEADER_KEY, purge_mark, queue_of};
+use crate::core::adding::{Frames, Heads, Problem, Target, invalid};
 use bytes::Bytes;
-use drover_engine::skald::{HEADER_KEY, purge_mark, queue_of};
 use drover_storage::archive::Item;
 use drover_storage::control::{Check, ControlBatch, Write};
 use drover_storage::stream::{Kind, Stream};
@@ -42,7 +40,7 @@ fn vacancy(target: &Target<'_>, queues: &HashSet<Stream>) -> Result<Option<Bytes
 }
 
 /// A repeated command names the queues. For any other, an empty namespace exists too.
-pub(super) fn check(target: &Target<'_>, frames: &Frames) -> Result<(), Problem> {
+pub fn check(target: &Target<'_>, frames: &Frames) -> Result<(), Problem> {
     let mut named = Heads::default();
     frames.items(|item, _| named.note(item))?;
     match vacancy(target, &named.0.keys().copied().collect())? {
@@ -51,7 +49,8 @@ pub(super) fn check(target: &Target<'_>, frames: &Frames) -> Result<(), Problem>
     }
 }
 
-pub(super) fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
+/// Writes the namespace.
+pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
     let (mut records, mut queues, mut heads) = (Vec::new(), HashSet::new(), Heads::default());
     frames.items(|item, _| match item {
         Item::Control {
@@ -74,7 +73,7 @@ pub(super) fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem
     }
     // Also before the hold, which closes the namespace's connections.
     vacancy(&target, &queues)?;
-    target.hold(Tenant::Namespace)?;
+    target.hold()?;
     let unchanged = match vacancy(&target, &queues)? {
         None => Check::Absent(HEADER_KEY.into()),
         Some(header) => {

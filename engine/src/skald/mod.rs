@@ -9,10 +9,11 @@
 //! | `delivery`, `queue` | store-and-forward and live messages |
 //! | `pipe` | spliced connections |
 //! | `records`, `load`, `sweep` | the stored form, reading it, and freeing what has expired |
-//! | [`import`] | the stored form of what another relay held |
+//! | [`import`], `adding` | the stored form of what another relay held; adding a namespace to a store that is in use |
 //! | `remote` | what is sent to other nodes |
 //! | `config`, `context` | settings and counters; what a shard's namespaces share |
 
+pub(crate) mod adding;
 mod config;
 mod context;
 mod control;

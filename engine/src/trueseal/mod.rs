@@ -15,10 +15,11 @@
 //! | `inbox`, `index` | an inbox in memory, and its live blobs |
 //! | `recover` | dropping an inbox whose memory cannot be trusted, or whose slot has gone |
 //! | [`import`] | the stored form of what another relay held |
-//! | [`transfer`] | what adding an inbox to a running relay needs |
+//! | [`transfer`], `adding` | the names and marks of inboxes; adding one to a store that is in use |
 //! | `config` | settings and counters |
 //! | `store_limit`, `disk_budget` | the limits on all inboxes together |
 
+pub(crate) mod adding;
 mod commit;
 mod config;
 mod deliver;

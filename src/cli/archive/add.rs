@@ -4,14 +4,13 @@
 //! are stored, and the tenants are sent one after the other. While that lasts, a file in the data folder names the source.
 //! A repeated command skips the tenants that the relay shows to have come from that source, and no others.
 
-pub(super) mod pace;
 mod sender;
 
-use self::pace::Watch;
 use self::sender::Sender;
 use super::reader::Member;
 use super::source::Source;
 use super::tenants::{Items, Sorter};
+use super::watch::Watch;
 use super::{Location, foreign};
 use crate::base::config::{Config, Key};
 use crate::base::database::{self, Opened};
@@ -21,7 +20,9 @@ use crate::base::output::Output;
 use crate::cli::remote::refuse_a_stray_default_store;
 use crate::protocols::weald::{blob, workspace};
 use crate::server::transfer::steps::Receiver;
-use crate::server::transfer::{Problem, Tenant, describe, runs};
+use crate::server::transfer::{Tenant, describe};
+use drover_engine::internal::adding::Problem;
+use drover_engine::internal::adding::inbox::runs;
 use drover_storage::RealmId;
 use drover_storage::blob::ObjectName;
 use std::collections::{BTreeSet, HashMap, HashSet};

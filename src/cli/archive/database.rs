@@ -16,11 +16,11 @@ use crate::server::transfer::describe;
 use crate::server::transfer::export::{
     CHUNKS_FILE, CLAIMS_PAGE, PREVIOUS_FILE, STATE_FILE, check_room, claims,
 };
-use crate::server::transfer::frames::Frames;
-use crate::server::transfer::incarnations::Incarnations;
+use drover_engine::internal::Incarnations;
 use drover_engine::internal::workspace_name;
 use drover_storage::archive::Source;
 use drover_storage::embedded::{Embedded, OpenError};
+use drover_storage::internal::frames::Frames;
 use drover_storage::{RealmId, Store, StoreError};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

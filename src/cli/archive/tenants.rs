@@ -1,8 +1,9 @@
 //! Sorts the items of an archive by tenant. They wait in a scratch file, since a stream may come before or after the
 //! record that names its owner. Memory holds only where each tenant's items lie.
 
-use super::add::pace::Paced;
-use crate::server::transfer::{INBOX_FLOOR, Tenant, frames};
+use super::watch::Paced;
+use crate::server::transfer::Tenant;
+use drover_engine::internal::adding::inbox::FLOOR_REALM;
 use drover_engine::internal::workspace_name;
 use drover_engine::weald::removal::DELETING;
 use drover_engine::weald::transfer::{SALT, UNFINISHED, partition_named};
@@ -10,6 +11,7 @@ use drover_engine::{skald, trueseal};
 use drover_storage::RealmId;
 use drover_storage::archive::Item;
 use drover_storage::control::DirectoryKind;
+use drover_storage::internal::frames;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::cbor::Reader;
 use drover_wire::trueseal::Key;
@@ -292,7 +294,7 @@ impl<'a> Sorter<'a> {
         match (self.realms.get(realm), Tenant::of(realm)) {
             (Some(found), Some(Tenant::Namespace)) => {
                 let queues = BTreeSet::from_iter(&found.streams).into_iter().take(QUEUES_MAX);
-                out = frame(queues.map(|queue| Item::Head(*queue, 0)))?;
+                out = frames::of(queues.map(|queue| Item::Head(*queue, 0)));
             }
             (Some(Found { salt: Some(salt), .. }), _) => self.read(*salt, &mut out)?,
             _ => {}
@@ -301,25 +303,16 @@ impl<'a> Sorter<'a> {
     }
 
     /// The frame that each tenant begins with.
-    pub(super) fn preamble(&self) -> io::Result<Vec<u8>> {
-        frame([Item::FirstSeq(self.first_seq)])
+    pub(super) fn preamble(&self) -> Vec<u8> {
+        frames::of([Item::FirstSeq(self.first_seq)])
     }
 
     /// The realm and the frame that raise the floor of the inboxes, if the source has one.
-    pub(super) fn floor(&self) -> io::Result<Option<(RealmId, Vec<u8>)>> {
+    pub(super) fn floor(&self) -> Option<(RealmId, Vec<u8>)> {
         let floor = Kind::INBOX
             .floor()
             .zip(self.inbox_floor)
             .filter(|_| self.wanted.is_empty());
-        let floor = floor
-            .map(|(stream, seq)| frame([Item::Head(stream, seq)]))
-            .transpose()?;
-        Ok(floor.map(|frame| (RealmId(INBOX_FLOOR.into()), frame)))
+        floor.map(|(stream, seq)| (RealmId(FLOOR_REALM.into()), frames::of([Item::Head(stream, seq)])))
     }
-}
-
-pub(super) fn frame<'a>(items: impl IntoIterator<Item = Item<'a>>) -> io::Result<Vec<u8>> {
-    let (mut chunk, mut frame) = (Vec::new(), Vec::new());
-    items.into_iter().for_each(|item| item.write(&mut chunk));
-    frames::write(&mut frame, &chunk).map(|()| frame)
 }

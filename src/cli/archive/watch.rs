@@ -1,11 +1,12 @@
-//! Keeps the command's files from holding up the syncs of a relay on the same disk, for as long as that has clients.
+//! The relay beside `import --add`. The command sends it steps and watches whether it has clients. While it does, the command
+//! writes its own files slowly, so that they do not hold up the relay's syncs.
 
-use super::sender::request;
 use crate::base::config::Config;
-use crate::cli::remote::refuse_beside_a_relay;
+use crate::base::failure::Failure;
+use crate::cli::remote::{ask_patiently_as_operator, refuse_beside_a_relay, unexpected};
 use crate::server::transfer::IDLE;
 use crate::server::transfer::export::check_room;
-use crate::server::transfer::steps::{Action, Step};
+use crate::server::transfer::steps::{Action, Ended, Step};
 use drover_import::Scratch;
 use drover_storage::RealmId;
 use drover_storage::internal::pace::{Pace, PacedFile};
@@ -15,6 +16,8 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+/// How long the relay may take to answer a request.
+const PATIENCE: Duration = Duration::from_secs(3600);
 /// How long the relay's answer holds if it is idle, and if it is not.
 const IDLE_FOR: Duration = Duration::from_millis(100);
 const BUSY_FOR: Duration = Duration::from_secs(1);
@@ -33,23 +36,44 @@ enum Relay {
     Unknown,
 }
 
-/// Watches whether the relay has clients.
-pub(in crate::cli::archive) struct Watch<'a> {
+/// The command's view of the relay.
+pub(super) struct Watch<'a> {
     config: &'a Config,
     last: Cell<(Relay, Instant)>,
 }
 
 impl<'a> Watch<'a> {
     pub(super) fn new(config: &'a Config) -> Self {
-        let mut relay = refuse_beside_a_relay(config).map_or_else(|_| ask(config), |()| Relay::Absent);
+        let watch = Self {
+            config,
+            last: Cell::new((Relay::Absent, Instant::now())),
+        };
+        let mut relay = refuse_beside_a_relay(config).map_or_else(|_| watch.ask(), |()| Relay::Absent);
         // Clients that connect for a moment show only between two questions.
         if relay == Relay::Idle {
             std::thread::sleep(IDLE_FOR);
-            relay = ask(config);
+            relay = watch.ask();
         }
-        Self {
-            config,
-            last: Cell::new((relay, Instant::now())),
+        watch.last.set((relay, Instant::now()));
+        watch
+    }
+
+    /// Has the running relay run these steps.
+    pub(super) fn request(&self, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
+        let body = serde_json::json!({ "steps": steps }).to_string();
+        let answer = ask_patiently_as_operator(self.config, "POST", "/import", &body, PATIENCE)?;
+        match (answer.status, serde_json::from_str::<Vec<Ended>>(&answer.body)) {
+            (200, Ok(ended)) if ended.len() == steps.len() => Ok(ended),
+            _ => Err(unexpected(&answer)),
+        }
+    }
+
+    fn ask(&self) -> Relay {
+        let question = Step::new(&RealmId(IDLE.into()), Action::Check, &[]);
+        match self.request(&[question]).as_deref() {
+            Ok([Some(Ok(()))]) => Relay::Idle,
+            Ok(_) => Relay::Busy,
+            Err(_) => Relay::Unknown,
         }
     }
 
@@ -60,7 +84,7 @@ impl<'a> Watch<'a> {
             (Relay::Busy, age) if age > BUSY_FOR => {}
             _ => return relay,
         }
-        let relay = ask(self.config);
+        let relay = self.ask();
         self.last.set((relay, Instant::now()));
         relay
     }
@@ -80,17 +104,8 @@ impl<'a> Watch<'a> {
     }
 }
 
-fn ask(config: &Config) -> Relay {
-    let question = Step::new(&RealmId(IDLE.into()), Action::Check, &[]);
-    match request(config, &[question]).as_deref() {
-        Ok([Some(Ok(()))]) => Relay::Idle,
-        Ok(_) => Relay::Busy,
-        Err(_) => Relay::Unknown,
-    }
-}
-
 /// A file that is written at the pace that the [`Watch`] calls for.
-pub(in crate::cli::archive) struct Paced<'a> {
+pub(super) struct Paced<'a> {
     watch: &'a Watch<'a>,
     file: PacedFile,
     /// Its folder, if it must leave the store's reserve alone.
@@ -98,12 +113,12 @@ pub(in crate::cli::archive) struct Paced<'a> {
 }
 
 impl Paced<'_> {
-    pub(in crate::cli::archive) fn file(&self) -> &File {
+    pub(super) fn file(&self) -> &File {
         &self.file.file
     }
 
     /// Frees the file's blocks, if doing that at once would delay the relay.
-    pub(in crate::cli::archive) fn discard(&self) {
+    pub(super) fn discard(&self) {
         if let Ok(file) = self.file().try_clone() {
             drop(Scratch::of(file, self.watch.is_busy()));
         }

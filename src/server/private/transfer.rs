@@ -7,14 +7,15 @@ use crate::protocols::weald::inspect::NO_SUCH;
 use crate::protocols::weald::workspace;
 use crate::server::identity::Identity;
 use crate::server::running::Running;
-use crate::server::transfer::incarnations::Incarnations;
 use crate::server::transfer::steps::{self, Action, Ended, Receiver, Step};
-use crate::server::transfer::{Problem, Tenant, export};
+use crate::server::transfer::{Tenant, export};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use drover_engine::internal::Incarnations;
+use drover_engine::internal::adding::Problem;
 use drover_engine::weald::transfer::UNFINISHED;
 use drover_storage::{Partition, RealmId, wait};
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -183,7 +184,7 @@ fn on_owner(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> BoxFuture
 fn with_receiver<T: Send + 'static>(
     running: Arc<Running>,
     adding: Arc<Adding>,
-    work: impl FnOnce(&Receiver<'_>) -> T + Send + 'static,
+    work: impl FnOnce(Receiver<'_>) -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || {
@@ -192,7 +193,7 @@ fn with_receiver<T: Send + 'static>(
             let ended = runtime.block_on(on_owner(running.clone(), adding.clone(), step));
             ended.unwrap_or_else(|| Err(Problem::Failed("another node did not answer".into())))
         };
-        work(&Receiver::running(&running, &to_owner))
+        work(Receiver::running(&running, &to_owner))
     })
 }
 
@@ -213,7 +214,7 @@ async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
             _ => {
                 let (sender, ended) = watch::channel(None);
                 all.insert(realm.clone(), (step.id, ended.clone()));
-                let add = move |receiver: &Receiver<'_>| drop(sender.send(Some(receiver.run(&step))));
+                let add = move |receiver: Receiver<'_>| drop(sender.send(Some(receiver.run(&step))));
                 drop(with_receiver(running, adding.clone(), add));
                 ended
             }

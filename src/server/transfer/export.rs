@@ -3,7 +3,6 @@
 //! A running relay has locked its embedded store. For one workspace or an increment, a snapshot would cost as much as a
 //! full export, so the relay reads the live store and leaves the result in the export's folder.
 
-use super::frames;
 use crate::protocols::weald::blob::lacks_claimed;
 use crate::server::running::Running;
 use crate::server::snapshot::EXPORT_FOLDER;
@@ -14,6 +13,7 @@ use drover_storage::archive::{Scope, Source, State, dump_since};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
 use drover_storage::folder::Space;
+use drover_storage::internal::frames;
 use drover_storage::{RealmId, Store, StoreError, wait};
 use std::fs::{self, File};
 use std::io;
@@ -34,7 +34,7 @@ pub(crate) fn previous_state(bytes: &[u8]) -> io::Result<State> {
     let state = bytes
         .try_into()
         .map_or_else(|_| State::decode(bytes), |key| Some(State::empty(key)));
-    state.ok_or_else(|| super::invalid("the state in its manifest is malformed"))
+    state.ok_or_else(|| frames::invalid("the state in its manifest is malformed"))
 }
 
 /// Passes on what the store, or one workspace, has and `previous` lacks. Returns the next state without its objects, or

@@ -5,20 +5,20 @@
 //! start can finish what a crash interrupted.
 
 use super::export::check_room;
-use super::frames::{self, Frames};
-use super::target::Target;
-use super::workspace::{self, Outline};
-use super::{IDLE, INBOX_FLOOR, Problem, Tenant, inbox, invalid, namespace, runs};
+use super::host::Process;
+use super::{IDLE, Tenant};
 use crate::server::running::Running;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use drover_engine::internal::adding::inbox::{self, runs};
+use drover_engine::internal::adding::{Host as _, Problem, Target, namespace, workspace};
 use drover_engine::weald::removal::is_placeholder;
 use drover_import::Scratch;
-use drover_storage::archive::Item;
-use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind};
+use drover_storage::cluster::{Owner, Slot};
 use drover_storage::folder::sync_if_supported;
-use drover_storage::internal::pace::Pace;
-use drover_storage::{RealmId, Store};
+use drover_storage::internal::frames::{Frames, invalid};
+use drover_storage::{Generation, RealmId, Store};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
@@ -112,7 +112,7 @@ fn part_name(id: u64) -> String {
 /// Where steps are run. Its methods block.
 pub(crate) struct Receiver<'a> {
     store: &'a dyn Store,
-    running: Option<&'a Running>,
+    process: Process<'a>,
     folder: PathBuf,
     /// Runs a step on the owner of its realm. `None` if that is always this process.
     to_owner: Option<&'a dyn Fn(Step) -> Result<(), Problem>>,
@@ -123,7 +123,10 @@ impl<'a> Receiver<'a> {
     pub(crate) fn stopped(store: &'a dyn Store, data_dir: &Path) -> Self {
         Self {
             store,
-            running: None,
+            process: Process {
+                running: None,
+                is_hurried: false,
+            },
             folder: data_dir.join(FOLDER),
             to_owner: None,
         }
@@ -134,7 +137,10 @@ impl<'a> Receiver<'a> {
         to_owner: &'a dyn Fn(Step) -> Result<(), Problem>,
     ) -> Self {
         Self {
-            running: Some(running),
+            process: Process {
+                running: Some(running),
+                is_hurried: false,
+            },
             to_owner: Some(to_owner),
             ..Self::stopped(&*running.store, &running.config.data_dir())
         }
@@ -152,21 +158,24 @@ impl<'a> Receiver<'a> {
 
     /// Runs a step. The caller must not run two `Add` or `Abandon` steps of one realm at once.
     pub(crate) fn run(&self, step: &Step) -> Result<(), Problem> {
-        if self.running.is_some_and(|running| !running.writes()) {
+        let running = self.process.running;
+        if running.is_some_and(|running| !running.writes()) {
             return Err(Problem::Refused("the relay is read-only".into()));
         }
-        let data = STANDARD
-            .decode(&step.data)
-            .map_err(|_| invalid("it is not Base64"))?;
-        let target = Target::new(self.store, self.running, step.realm())?;
-        match (step.action, Tenant::of(&target.realm)) {
+        let data = Bytes::from(
+            STANDARD
+                .decode(&step.data)
+                .map_err(|_| invalid("it is not Base64"))?,
+        );
+        let realm = step.realm();
+        let target = self.target(&realm)?;
+        match (step.action, Tenant::of(&realm)) {
             (Action::Check, Some(Tenant::Workspace)) => {
-                let outline = Outline::of(&target.realm, &Frames::Memory(data))?;
-                workspace::check(&target, &outline, step.replace).map(drop)
+                workspace::check(&target, &Frames::Memory(data), step.replace)
             }
             (Action::Check, Some(Tenant::Namespace)) => namespace::check(&target, &Frames::Memory(data)),
             (Action::Check, Some(Tenant::Inbox(key))) => inbox::check(&target, key, &Frames::Memory(data)),
-            (Action::Check, None) if step.realm == IDLE => match self.running.is_none_or(Running::is_idle) {
+            (Action::Check, None) if step.realm == IDLE => match running.is_none_or(Running::is_idle) {
                 true => Ok(()),
                 false => Err(Problem::Refused("the relay has clients".into())),
             },
@@ -177,20 +186,33 @@ impl<'a> Receiver<'a> {
                     .join(format!("{}.whole", blake3::hash(step.realm.as_bytes())));
                 fs::rename(self.receive(step, &data)?, &whole)?;
                 sync_if_supported(&self.folder)?;
-                self.add_workspace(target, &whole, step.replace)
+                self.add_workspace(&realm, &whole, step.replace)
             }
-            (Action::Abandon, Some(Tenant::Workspace)) => workspace::abandon(target),
+            (Action::Abandon, Some(Tenant::Workspace)) => {
+                workspace::abandon(target, running.map(|it| &*it.directory))
+            }
             (Action::Add, Some(Tenant::Namespace)) => namespace::add(target, &self.frames(step, data)?),
             (Action::Add, Some(Tenant::Inbox(key))) => inbox::add(target, key, &self.frames(step, data)?),
-            (Action::Add, None) if step.realm == INBOX_FLOOR => {
+            (Action::Add, None) if step.realm == inbox::FLOOR_REALM => {
                 inbox::raise_floor(target, &Frames::Memory(data))
             }
             (Action::Add, None) if step.is_note() => runs::note(&target, &data),
-            (Action::Reclaim, None) if is_placeholder(&target.realm) => {
-                give_up(&target, &Frames::Memory(data))
+            (Action::Reclaim, None) if is_placeholder(&realm) => {
+                workspace::give_up(&target, &Frames::Memory(data))
             }
             _ => Err(Problem::Refused("there is no such step for it".into())),
         }
+    }
+
+    /// Fails if this node does not serve the realm.
+    fn target(&self, realm: &RealmId) -> Result<Target<'_>, Problem> {
+        let member = self.process.running.and_then(|running| running.member.as_ref());
+        let generation = match member.map(|member| Some(member.node.view()?.owner(Slot::of(realm)))) {
+            None => Generation::FIRST,
+            Some(Some(Owner::Here(generation))) => generation,
+            Some(_) => return Err(Problem::Failed("its owner is changing".into())),
+        };
+        Ok(Target::new(self.store, &self.process, realm.clone(), generation))
     }
 
     /// Appends to the tenant's file, durably, and returns its path.
@@ -216,7 +238,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// All data of a tenant whose last part is `data`.
-    fn frames(&self, step: &Step, data: Vec<u8>) -> io::Result<Frames> {
+    fn frames(&self, step: &Step, data: Bytes) -> io::Result<Frames> {
         if step.offset == 0 {
             return Ok(Frames::Memory(data));
         }
@@ -226,36 +248,32 @@ impl<'a> Receiver<'a> {
     }
 
     /// Adds the workspace in a file, and removes that unless it is needed to finish the workspace.
-    fn add_workspace(&self, target: Target<'_>, path: &Path, replaces: bool) -> Result<(), Problem> {
-        let reclaim = |placeholder: &RealmId, groups: &[DirectoryEntry]| {
-            let (mut chunk, mut data) = (Vec::new(), Vec::new());
-            for DirectoryEntry { key, .. } in groups {
-                Item::Name {
-                    kind: key.kind,
-                    name: &key.name,
-                    owner: "",
-                    value: &[],
-                }
-                .write(&mut chunk);
-            }
-            frames::write(&mut data, &chunk)?;
+    fn add_workspace(&self, realm: &RealmId, path: &Path, replaces: bool) -> Result<(), Problem> {
+        let reclaim = |placeholder: &RealmId, data: Vec<u8>| {
             let step = Step::new(placeholder, Action::Reclaim, &data);
             match self.to_owner {
                 Some(to_owner) => to_owner(step),
                 None => self.run(&step),
             }
         };
-        let mut unheld = Target::new(self.store, self.running, target.realm.clone())?;
-        unheld.pace = target.pace;
-        let added = workspace::add(target, &Frames::File(File::open(path)?), replaces, &reclaim);
+        let (target, unheld) = (self.target(realm)?, self.target(realm)?);
+        let directory = self.process.running.map(|running| &*running.directory);
+        let added = workspace::add(
+            target,
+            &Frames::File(File::open(path)?),
+            replaces,
+            directory,
+            &reclaim,
+        );
         if added.is_ok() || workspace::mark(&unheld) == Ok(None) {
-            remove(path, unheld.is_gentle())?;
+            remove(path, self.process.pace().pauses())?;
         }
         added
     }
 
     /// At a start: finishes the workspaces that were being written, if this node serves them, and removes all other files.
-    pub(in crate::server) fn resume(&self) {
+    pub(in crate::server) fn resume(mut self) {
+        self.process.is_hurried = true;
         for path in files(&self.folder) {
             let finished = match path.extension().is_some_and(|end| end == "whole") {
                 true => self.finish(&path),
@@ -271,28 +289,17 @@ impl<'a> Receiver<'a> {
     }
 
     fn finish(&self, path: &Path) -> Result<(), Problem> {
-        let mut realm = None;
-        Frames::File(File::open(path)?).items(|item, _| {
-            if let Item::Name {
-                kind: DirectoryKind::Realm,
-                owner,
-                ..
-            } = item
-            {
-                realm = Some(RealmId(owner.into()));
-            }
-            Ok::<_, io::Error>(())
-        })?;
-        let Some(realm) = realm else { return Ok(()) };
-        let Ok(mut target) = Target::new(self.store, self.running, realm) else {
+        let Some(realm) = workspace::realm_in(&Frames::File(File::open(path)?))? else {
+            return Ok(());
+        };
+        let Ok(target) = self.target(&realm) else {
             tracing::warn!(
                 "another node serves a workspace whose import was interrupted: run the import again"
             );
             return Ok(());
         };
-        target.pace = Pace::FULL_SPEED;
         match workspace::mark(&target)? {
-            Some(_) => self.add_workspace(target, path, true),
+            Some(_) => self.add_workspace(&realm, path, true),
             None => Ok(()),
         }
     }
@@ -313,33 +320,15 @@ pub(in crate::server) fn remove_abandoned(data_dir: &Path) {
 }
 
 /// Removes a file. Its blocks are freed afterwards, so a crash cannot leave a part of it.
-fn remove(path: &Path, is_gentle: bool) -> io::Result<()> {
+fn remove(path: &Path, is_paced: bool) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     fs::remove_file(path)?;
     sync_if_supported(&path.with_file_name("."))?;
-    drop(Scratch::of(file, is_gentle));
+    drop(Scratch::of(file, is_paced));
     Ok(())
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries.map(|entry| entry.path()).collect()
-}
-
-/// Releases a placeholder's groups.
-fn give_up(target: &Target<'_>, names: &Frames) -> Result<(), Problem> {
-    let mut batch = ControlBatch::default();
-    names.items(|item, _| {
-        if let Item::Name { kind, name, .. } = item {
-            batch.directory.push((
-                DirectoryKey {
-                    kind,
-                    name: name.into(),
-                },
-                None,
-            ));
-        }
-        Ok::<_, io::Error>(())
-    })?;
-    target.commit(target.main(), batch)
 }

@@ -1,28 +1,42 @@
 //! Chunks of an archive in a file or a buffer, each after its length (4 bytes, little-endian).
 
-use super::invalid;
+use crate::archive::{CHUNK_BYTES_MAX, Item};
 use bytes::Bytes;
-use drover_storage::archive::{CHUNK_BYTES_MAX, Item};
 use drover_wire::cbor::Reader;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek as _, Write};
 
-pub(crate) fn write(out: &mut impl Write, chunk: &[u8]) -> io::Result<()> {
+/// Appends a chunk.
+pub fn write(out: &mut impl Write, chunk: &[u8]) -> io::Result<()> {
     out.write_all(&(chunk.len() as u32).to_le_bytes())?;
     out.write_all(chunk)
 }
 
+/// One frame with these items.
+pub fn of<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Vec<u8> {
+    let mut frame = vec![0; 4];
+    items.into_iter().for_each(|item| item.write(&mut frame));
+    let length = frame.len() as u32 - 4;
+    frame[..4].copy_from_slice(&length.to_le_bytes());
+    frame
+}
+
+/// The error for data that is not what it should be.
+pub fn invalid(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
 /// Frames that can be read again and again.
-pub(crate) enum Frames {
-    Memory(Vec<u8>),
+pub enum Frames {
+    /// In a buffer.
+    Memory(Bytes),
+    /// In a file, from its start.
     File(File),
 }
 
 impl Frames {
-    pub(crate) fn each<E: From<io::Error>>(
-        &self,
-        mut visit: impl FnMut(Bytes) -> Result<(), E>,
-    ) -> Result<(), E> {
+    /// Visits each chunk.
+    pub fn each<E: From<io::Error>>(&self, mut visit: impl FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
         let mut input: Box<dyn BufRead + '_> = match self {
             Self::Memory(bytes) => Box::new(&bytes[..]),
             Self::File(file) => {
@@ -46,7 +60,7 @@ impl Frames {
     }
 
     /// Visits each item, with the chunk that it lies in.
-    pub(super) fn items<E: From<io::Error>>(
+    pub fn items<E: From<io::Error>>(
         &self,
         mut visit: impl FnMut(Item<'_>, &Bytes) -> Result<(), E>,
     ) -> Result<(), E> {

@@ -1,42 +1,27 @@
-//! The store that tenants are added to. Beside a running relay, a tenant is *held* while it is written, so that its shard
-//! neither loads nor changes it. Unless the relay is idle, its writes are small and spaced out, so that other tenants' commits
-//! seldom wait.
+//! The realm that a tenant is written to. It is *held* meanwhile, so that its shard neither loads nor changes it. While the
+//! host asks for pauses, the writes are also small.
 
-use super::{Problem, Tenant};
-use crate::server::running::Running;
+use super::{Host, Problem};
 use bytes::Bytes;
-use drover_engine::core::{Mail, Protocol, shard_of};
-use drover_engine::{skald, trueseal, weald};
 use drover_storage::archive::Item;
-use drover_storage::cluster::{Owner, Slot};
 use drover_storage::control::{ControlBatch, Outcome};
-use drover_storage::internal::pace::Pace;
 use drover_storage::stream::{Append, Delete, Part, Stream};
 use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError, wait};
 use std::ops::RangeInclusive;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
 
 /// Limits of one write, in bytes and in control records or names.
-pub(super) const WRITE_BYTES: usize = 64 << 10;
-pub(super) const COMMIT_ITEMS: usize = 128;
+pub(crate) const WRITE_BYTES: usize = 64 << 10;
+pub(crate) const COMMIT_ITEMS: usize = 128;
 /// The size of a write to a stream while nobody else waits for the store.
 const IDLE_WRITE_BYTES: usize = 2 << 20;
-/// How long a realm's own writes may take to end, and the pause before its shard is asked again.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
-const HOLD_RETRY: Duration = Duration::from_millis(5);
 
 /// One realm of the store.
-pub(super) struct Target<'a> {
-    pub(super) store: &'a dyn Store,
-    /// `None` in a command that has the store to itself.
-    pub(super) running: Option<&'a Running>,
-    pub(super) realm: RealmId,
+pub struct Target<'a> {
+    pub(crate) store: &'a dyn Store,
+    pub(crate) host: &'a dyn Host,
+    pub(crate) realm: RealmId,
     generation: Generation,
-    /// The pace of its writes, unless the relay is idle.
-    pub(super) pace: Pace,
-    /// Where the realm is held.
-    held: Option<(usize, Protocol)>,
+    is_held: bool,
     /// Stream records that are not written yet, and their size.
     part: Part,
     part_bytes: usize,
@@ -45,72 +30,35 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// Fails if this node does not serve the realm.
-    pub(super) fn new(
-        store: &'a dyn Store,
-        running: Option<&'a Running>,
-        realm: RealmId,
-    ) -> Result<Self, Problem> {
-        let member = running.and_then(|running| running.member.as_ref());
-        let generation = match member.map(|member| Some(member.node.view()?.owner(Slot::of(&realm)))) {
-            None => Generation::FIRST,
-            Some(Some(Owner::Here(generation))) => generation,
-            Some(_) => return Err(Problem::Failed("its owner is changing".into())),
-        };
-        Ok(Self {
+    /// `generation` is the one under which the host serves the realm.
+    pub fn new(store: &'a dyn Store, host: &'a dyn Host, realm: RealmId, generation: Generation) -> Self {
+        Self {
             store,
-            running,
+            host,
             part: Part::new(realm.clone(), generation),
             realm,
             generation,
-            // On the embedded store, other tenants' commits usually share a writer and a sync with these.
-            pace: Pace::pausing(running.map_or(0, |running| if running.member.is_none() { 3 } else { 1 })),
-            held: None,
+            is_held: false,
             part_bytes: 0,
             part_bytes_max: WRITE_BYTES,
-        })
-    }
-
-    /// Whether other tenants may be waiting for the store now.
-    pub(super) fn is_gentle(&self) -> bool {
-        self.pace.pauses() && !self.running.is_some_and(Running::is_idle)
+        }
     }
 
     /// Holds the realm until this is dropped.
-    pub(super) fn hold(&mut self, tenant: Tenant) -> Result<(), Problem> {
-        let Some(running) = self.running else {
-            return Ok(());
-        };
-        let shards = running.config.shards();
-        let (shard, protocol) = match tenant {
-            Tenant::Workspace => (shard_of(&self.realm, shards), weald::PROTOCOL),
-            Tenant::Namespace => (shard_of(&self.realm, shards), skald::PROTOCOL),
-            Tenant::Inbox(key) => (trueseal::transfer::shard_of(key, shards), trueseal::PROTOCOL),
-        };
-        self.held = Some((shard, protocol));
-        let began = Instant::now();
-        while began.elapsed() < HOLD_TIMEOUT && !running.is_stopping() {
-            let (sender, receiver) = mpsc::channel();
-            let reply = Box::new(move |is_held| _ = sender.send(is_held));
-            running.with_relay(|relay| relay.post(shard, Mail::hold(protocol, self.realm.clone(), reply)));
-            match receiver.recv_timeout(HOLD_TIMEOUT) {
-                // Without a reply, the protocol is turned off.
-                Ok(true) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
-                Ok(false) | Err(RecvTimeoutError::Timeout) => std::thread::sleep(HOLD_RETRY),
-            }
-        }
-        Err(Problem::Failed("the relay keeps using it".into()))
+    pub(crate) fn hold(&mut self) -> Result<(), Problem> {
+        self.is_held = true;
+        self.host.hold(&self.realm)
     }
 
-    pub(super) fn main(&self) -> Partition {
+    pub(crate) fn main(&self) -> Partition {
         Partition::main(self.realm.clone())
     }
 
-    pub(super) fn failed(&self, error: StoreError) -> Problem {
+    pub(crate) fn failed(&self, error: StoreError) -> Problem {
         Problem::Failed(error.explain(self.store))
     }
 
-    pub(super) fn read<T: Send + 'static>(
+    pub(crate) fn read<T: Send + 'static>(
         &self,
         request: impl FnOnce(&dyn Store, Done<T>),
     ) -> Result<T, Problem> {
@@ -118,18 +66,13 @@ impl<'a> Target<'a> {
     }
 
     fn write<T>(&self, write: impl FnOnce() -> Result<T, StoreError>) -> Result<T, Problem> {
-        if self.running.is_some_and(Running::is_stopping) {
+        if self.host.is_stopping() {
             return Err(Problem::Failed("the relay is stopping".into()));
         }
-        let began = Instant::now();
-        let written = write().map_err(|error| self.failed(error))?;
-        if self.is_gentle() {
-            self.pace.pause_after(began.elapsed());
-        }
-        Ok(written)
+        self.host.pace().step(write).map_err(|error| self.failed(error))
     }
 
-    pub(super) fn commit(&self, partition: Partition, batch: ControlBatch) -> Result<(), Problem> {
+    pub(crate) fn commit(&self, partition: Partition, batch: ControlBatch) -> Result<(), Problem> {
         if batch.writes.is_empty() && batch.directory.is_empty() {
             return Ok(());
         }
@@ -140,12 +83,12 @@ impl<'a> Target<'a> {
     }
 
     /// A stream's head, after which no earlier owner's write lands.
-    pub(super) fn take(&self, stream: Stream) -> Result<Option<u64>, Problem> {
+    pub(crate) fn take(&self, stream: Stream) -> Result<Option<u64>, Problem> {
         self.read(|store, done| store.take(self.realm.clone(), stream, self.generation, done))
     }
 
     /// Makes a stream's numbers free again. Returns the head that it had.
-    pub(super) fn reset(&self, stream: Stream) -> Result<Option<u64>, Problem> {
+    pub(crate) fn reset(&self, stream: Stream) -> Result<Option<u64>, Problem> {
         let head = self.take(stream)?;
         if head.is_some() {
             self.write(|| self.store.reset(&self.realm, stream, self.generation))?;
@@ -154,10 +97,10 @@ impl<'a> Target<'a> {
     }
 
     /// Takes a stream's record or head, which lies in `chunk`, and ignores other items. [`Self::flush`] must follow.
-    pub(super) fn push(&mut self, item: Item<'_>, chunk: &Bytes) -> Result<(), Problem> {
+    pub(crate) fn push(&mut self, item: Item<'_>, chunk: &Bytes) -> Result<(), Problem> {
         if let Item::Record { bytes, .. } = item {
             if self.part_bytes >= self.part_bytes_max {
-                if self.part_bytes >= IDLE_WRITE_BYTES || self.is_gentle() {
+                if self.part_bytes >= IDLE_WRITE_BYTES || self.host.pace().pauses() {
                     self.flush(None)?;
                 } else {
                     self.part_bytes_max = self.part_bytes + WRITE_BYTES;
@@ -170,11 +113,11 @@ impl<'a> Target<'a> {
     }
 
     /// Deletes records. [`Self::flush`] must follow.
-    pub(super) fn delete(&mut self, stream: Stream, seqs: RangeInclusive<u64>) {
+    pub(crate) fn delete(&mut self, stream: Stream, seqs: RangeInclusive<u64>) {
         self.part.deletes.push(Delete::Range(stream, seqs));
     }
 
-    pub(super) fn flush(&mut self, usage: Option<u64>) -> Result<(), Problem> {
+    pub(crate) fn flush(&mut self, usage: Option<u64>) -> Result<(), Problem> {
         let mut part = std::mem::replace(&mut self.part, Part::new(self.realm.clone(), self.generation));
         (part.usage, self.part_bytes, self.part_bytes_max) = (usage, 0, WRITE_BYTES);
         if part.is_empty() {
@@ -188,26 +131,26 @@ impl<'a> Target<'a> {
     }
 
     /// Forgets what was pushed and not written.
-    pub(super) fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.part = Part::new(self.realm.clone(), self.generation);
     }
 }
 
 impl Drop for Target<'_> {
     fn drop(&mut self) {
-        if let Some((running, (shard, protocol))) = self.running.zip(self.held) {
-            running.with_relay(|relay| relay.post(shard, Mail::release(protocol, self.realm.clone())));
+        if self.is_held {
+            self.host.release(&self.realm);
         }
     }
 }
 
 /// Checks that the numbers of each stream rise, which the embedded store relies on.
 #[derive(Default)]
-pub(super) struct Heads(pub(super) std::collections::HashMap<Stream, u64>);
+pub(crate) struct Heads(pub(crate) std::collections::HashMap<Stream, u64>);
 
 impl Heads {
     /// Notes a record or a head, and ignores other items.
-    pub(super) fn note(&mut self, item: Item<'_>) -> std::io::Result<()> {
+    pub(crate) fn note(&mut self, item: Item<'_>) -> std::io::Result<()> {
         match item {
             Item::Record { stream, seq, .. } | Item::Head(stream, seq)
                 if self.0.insert(stream, seq) >= Some(seq) =>

@@ -4,28 +4,24 @@
 //! delete them, and the last write removes that mark. Otherwise they are *merged*: those that the inbox lacks are appended
 //! under new ids. That touches nothing that the inbox holds, and can be repeated.
 
-use super::frames::Frames;
-use super::runs::Run;
-use super::target::{Heads, Target};
-use super::{Problem, Tenant, invalid};
+pub mod runs;
+
+use super::index::stream;
+use super::transfer::UNFINISHED;
+use crate::core::adding::{Frames, Heads, Problem, Target, invalid};
 use bytes::Bytes;
-use drover_engine::trueseal::transfer::UNFINISHED;
 use drover_storage::archive::Item;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::Hash;
 use drover_wire::trueseal::Key;
+use runs::Run;
 use std::collections::HashMap;
 
+/// The realm of the step that [raises the floor](raise_floor) of the inboxes.
+pub const FLOOR_REALM: &str = "trueseal:floor";
 /// Limits of one read of an inbox's blobs.
 const PAGE_BLOBS: usize = 256;
 const PAGE_BYTES: usize = 256 << 10;
-
-fn stream(key: Key) -> Stream {
-    Stream {
-        kind: Kind::INBOX,
-        key: key.0,
-    }
-}
 
 #[derive(PartialEq)]
 enum Content {
@@ -52,7 +48,7 @@ fn run(target: &Target<'_>, item: Item<'_>, found: &mut Option<Run>) -> Result<(
 }
 
 /// An inbox exists while it holds a blob. A repeated command names its run, and only asks whether that has added the inbox.
-pub(super) fn check(target: &Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
+pub fn check(target: &Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
     let mut repeated = None;
     frames.items(|item, _| run(target, item, &mut repeated))?;
     match repeated {
@@ -62,7 +58,8 @@ pub(super) fn check(target: &Target<'_>, key: Key, frames: &Frames) -> Result<()
     }
 }
 
-pub(super) fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
+/// Writes the inbox.
+pub fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
     let (stream, mut heads) = (stream(key), Heads::default());
     let (mut first, mut named) = (u64::MAX, None);
     heads.note(Item::Head(stream, UNFINISHED.0))?;
@@ -76,7 +73,7 @@ pub(super) fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(
     if heads.0.len() > 1 {
         return Err(invalid("a blob belongs to another inbox").into());
     }
-    target.hold(Tenant::Inbox(key))?;
+    target.hold()?;
     let head = target.take(stream)?.unwrap_or(0);
     let content = content(&target, stream)?;
     let used = target.read(|store, done| store.internal_own_head(stream, done))?;
@@ -150,7 +147,7 @@ fn fingerprints(target: &Target<'_>, stream: Stream) -> Result<HashMap<Hash, u32
 }
 
 /// Makes new blob ids higher than all that the source has given out.
-pub(super) fn raise_floor(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
+pub fn raise_floor(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
     frames.items(|item, chunk| match item {
         Item::Head(stream, _) if Some(stream) == Kind::INBOX.floor() => target.push(item, chunk),
         _ => Err(invalid("it is not the floor of the inboxes").into()),

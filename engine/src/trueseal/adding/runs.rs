@@ -4,8 +4,7 @@
 //! once its device has emptied it. So inboxes are added in the order of their keys, and a realm of the run notes how far
 //! that has come. The note is in the store, because it must not outlive the inboxes if the store is replaced.
 
-use super::target::Target;
-use super::{Problem, invalid};
+use crate::core::adding::{Problem, Target, invalid};
 use bytes::Bytes;
 use drover_storage::archive::Item;
 use drover_storage::control::{ControlBatch, Write};
@@ -19,16 +18,17 @@ const FLOOR: &[u8] = b"floor";
 const LAST_INBOX: &[u8] = b"inbox";
 
 /// The realm of a run.
-pub(crate) fn realm(name: &str) -> RealmId {
+pub fn realm(name: &str) -> RealmId {
     RealmId(format!("{PREFIX}{name}").into())
 }
 
-pub(crate) fn is_run(realm: &str) -> bool {
+/// Whether this is the realm of a run.
+pub fn is_run(realm: &str) -> bool {
     realm.starts_with(PREFIX)
 }
 
 /// The item that names the run in the data of an inbox. Earlier releases ignore it.
-pub(crate) fn item(run: &RealmId) -> Item<'_> {
+pub fn item(run: &RealmId) -> Item<'_> {
     Item::Control {
         partition: &run.0,
         key: &[],
@@ -38,7 +38,7 @@ pub(crate) fn item(run: &RealmId) -> Item<'_> {
 
 /// The data of an `Add` step for a run's realm. Earlier releases refuse that step.
 #[derive(Clone, Copy)]
-pub(crate) enum Note {
+pub enum Note {
     /// The run begins, unless it has.
     Begin,
     /// This inbox and all before it are added.
@@ -48,7 +48,8 @@ pub(crate) enum Note {
 }
 
 impl Note {
-    pub(crate) fn encode(self) -> Vec<u8> {
+    /// The data of the step.
+    pub fn encode(self) -> Vec<u8> {
         match self {
             Self::Begin => vec![0],
             Self::Added(key) => [&[1][..], &key.0].concat(),
@@ -58,7 +59,7 @@ impl Note {
 }
 
 /// Stores an encoded [`Note`].
-pub(super) fn note(target: &Target<'_>, data: &[u8]) -> Result<(), Problem> {
+pub fn note(target: &Target<'_>, data: &[u8]) -> Result<(), Problem> {
     let write = |key: &[u8], value: Option<&[u8]>| Write {
         key: key.into(),
         value: value.map(Bytes::copy_from_slice),

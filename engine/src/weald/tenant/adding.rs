@@ -4,30 +4,29 @@
 //! had is then cleared, and the new data is written. The last commit removes the mark and lists the workspace. After a
 //! crash the mark is still there, and everything is repeated.
 
-use super::frames::Frames;
-use super::target::{COMMIT_ITEMS, Heads, Target, WRITE_BYTES};
-use super::{Problem, Tenant, describe, invalid};
+use super::transfer::{SALT, TOTALS_PART, abandonment, announce, partition_named, select, streams_of};
+use crate::core::adding::{COMMIT_ITEMS, Frames, Heads, Problem, Target, WRITE_BYTES, invalid};
+use crate::weald::ids::workspace_name;
+use crate::weald::realm::bootstrap::{FIRST_WORKSPACE, realm_key};
+use crate::weald::realm::directory::Directory;
+use crate::weald::realm::names::{DELETING, is_placeholder};
+use crate::weald::realm::records::{FIRST_SEQ, UNFINISHED};
 use bytes::Bytes;
-use drover_engine::weald::bootstrap::{FIRST_WORKSPACE, realm_key};
-use drover_engine::weald::removal::{DELETING, is_placeholder};
-use drover_engine::weald::transfer::{
-    FIRST_SEQ, SALT, TOTALS_PART, UNFINISHED, abandonment, announce, partition_named, select, streams_of,
-};
 use drover_storage::archive::Item;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Write};
+use drover_storage::internal::frames;
 use drover_storage::stream::Kind;
 use drover_storage::{Partition, RealmId, first_seq_of_copy};
 use drover_wire::hex;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
-use std::time::SystemTime;
 
-/// Takes groups away from the placeholder realm that has owned them since their workspace was deleted.
-pub(super) type Reclaim<'a> = &'a dyn Fn(&RealmId, &[DirectoryEntry]) -> Result<(), Problem>;
+/// Has the owner of a placeholder realm call [`give_up`] with these frames. A placeholder owns the groups of a deleted workspace.
+pub type Reclaim<'a> = &'a dyn Fn(&RealmId, Vec<u8>) -> Result<(), Problem>;
 
 /// What a first reading of a workspace's items finds.
 #[derive(Default)]
-pub(super) struct Outline {
+struct Outline {
     /// Its directory entries, its own among them.
     names: Vec<DirectoryEntry>,
     salt: Option<Bytes>,
@@ -38,7 +37,7 @@ pub(super) struct Outline {
 
 impl Outline {
     /// Fails if an item is not the workspace's.
-    pub(super) fn of(realm: &RealmId, frames: &Frames) -> io::Result<Self> {
+    fn of(realm: &RealmId, frames: &Frames) -> io::Result<Self> {
         let mut outline = Self::default();
         let foreign = || invalid("an item belongs to something else");
         frames.items(|item, _| {
@@ -102,7 +101,7 @@ fn groups(names: &[DirectoryEntry]) -> impl Iterator<Item = [u8; 32]> {
 }
 
 /// The value of the workspace's mark, if it is unfinished.
-pub(super) fn mark(target: &Target<'_>) -> Result<Option<Bytes>, Problem> {
+pub fn mark(target: &Target<'_>) -> Result<Option<Bytes>, Problem> {
     target.read(|store, done| store.get(target.main(), UNFINISHED.into(), done))
 }
 
@@ -119,8 +118,13 @@ fn existing(target: &Target<'_>, replaces: bool) -> Result<Option<Bytes>, Proble
     }
 }
 
-/// Refuses a workspace that exists, or whose names another has. Returns the entries of groups that a placeholder has.
-pub(super) fn check(
+/// Refuses a workspace that exists, or whose names another has.
+pub fn check(target: &Target<'_>, frames: &Frames, replaces: bool) -> Result<(), Problem> {
+    check_outline(target, &Outline::of(&target.realm, frames)?, replaces).map(drop)
+}
+
+/// As [`check`]. Returns the entries of groups that a placeholder has.
+fn check_outline(
     target: &Target<'_>,
     outline: &Outline,
     replaces: bool,
@@ -154,8 +158,8 @@ pub(super) fn check(
                     _ => "push handle".into(),
                 };
                 return Err(Problem::Refused(format!(
-                    "its {what} exists already, in {}",
-                    describe(&owner)
+                    "its {what} exists already, in workspace {}",
+                    workspace_name(&owner.0).unwrap_or(&owner.0).escape_debug()
                 )));
             }
         }
@@ -163,11 +167,13 @@ pub(super) fn check(
     Ok(retired)
 }
 
-/// Writes the workspace. If a new one fails, what was written of it is removed again.
-pub(super) fn add(
+/// Writes the workspace. If a new one fails, what was written of it is removed again. `directory` is that of a running
+/// relay.
+pub fn add(
     mut target: Target<'_>,
     frames: &Frames,
     replaces: bool,
+    directory: Option<&Directory>,
     reclaim: Reclaim<'_>,
 ) -> Result<(), Problem> {
     let mut outline = Outline::of(&target.realm, frames)?;
@@ -178,8 +184,8 @@ pub(super) fn add(
     let mut own = outline
         .names
         .remove(own.ok_or_else(|| invalid("it is not in the list of workspaces"))?);
-    let retired = check(&target, &outline, replaces)?;
-    target.hold(Tenant::Workspace)?;
+    let retired = check_outline(&target, &outline, replaces)?;
+    target.hold()?;
     let written = existing(&target, replaces).and_then(|before| {
         // Which workspace is the relay's first does not move with the data.
         if own.value == FIRST_WORKSPACE {
@@ -204,28 +210,62 @@ pub(super) fn add(
     });
     let mut names = outline.names;
     names.push(own);
-    if let Some(running) = target.running {
+    if let Some(directory) = directory {
         let is_listed =
             written.is_ok() || (matches!(mark(&target), Ok(None)) && existing(&target, true)?.is_some());
         if is_listed {
             let names = if written.is_ok() { &names[..] } else { &[] };
-            announce(&running.directory, target.store, &target.realm, names)
-                .map_err(|error| target.failed(error))?;
+            announce(directory, target.store, &target.realm, names).map_err(|error| target.failed(error))?;
         }
     }
     written
 }
 
 /// If the workspace is unfinished, lists it as being deleted.
-pub(super) fn abandon(mut target: Target<'_>) -> Result<(), Problem> {
-    let Some(running) = mark(&target)?.and(target.running) else {
+pub fn abandon(mut target: Target<'_>, directory: Option<&Directory>) -> Result<(), Problem> {
+    let Some(directory) = mark(&target)?.and(directory) else {
         return Ok(());
     };
-    target.hold(Tenant::Workspace)?;
+    target.hold()?;
     target.commit(target.main(), abandonment(&target.realm))?;
     select(target.store, &target.realm)
-        .and_then(|all| announce(&running.directory, target.store, &target.realm, &all.names))
+        .and_then(|all| announce(directory, target.store, &target.realm, &all.names))
         .map_err(|error| target.failed(error))
+}
+
+/// Releases a placeholder's groups.
+pub fn give_up(target: &Target<'_>, names: &Frames) -> Result<(), Problem> {
+    let mut batch = ControlBatch::default();
+    names.items(|item, _| {
+        if let Item::Name { kind, name, .. } = item {
+            batch.directory.push((
+                DirectoryKey {
+                    kind,
+                    name: name.into(),
+                },
+                None,
+            ));
+        }
+        Ok::<_, io::Error>(())
+    })?;
+    target.commit(target.main(), batch)
+}
+
+/// The workspace that these frames hold.
+pub fn realm_in(frames: &Frames) -> io::Result<Option<RealmId>> {
+    let mut realm = None;
+    frames.items(|item, _| {
+        if let Item::Name {
+            kind: DirectoryKind::Realm,
+            owner,
+            ..
+        } = item
+        {
+            realm = Some(RealmId(owner.into()));
+        }
+        Ok::<_, io::Error>(())
+    })?;
+    Ok(realm)
 }
 
 fn put(key: &[u8], value: Option<&[u8]>) -> Write {
@@ -279,7 +319,13 @@ fn write(
         .chunk_by(|a, b| a.realm == b.realm)
         .flat_map(|owned| owned.chunks(COMMIT_ITEMS))
     {
-        reclaim(&some[0].realm, some)?;
+        let names = some.iter().map(|DirectoryEntry { key, .. }| Item::Name {
+            kind: key.kind,
+            name: &key.name,
+            owner: "",
+            value: &[],
+        });
+        reclaim(&some[0].realm, frames::of(names))?;
     }
     // `clear` finds streams and anchors through the groups, and the other names through the records.
     let (groups, others): (Vec<_>, Vec<_>) = outline
@@ -328,7 +374,7 @@ fn write(
     let used = heads
         .map(|(_, head)| *head)
         .chain([highest, outline.first_seq, target.store.first_seq()]);
-    Ok(first_seq_of_copy(used.max().unwrap_or(0), SystemTime::now()))
+    Ok(first_seq_of_copy(used.max().unwrap_or(0), target.host.now()))
 }
 
 fn partition(name: &str) -> io::Result<Partition> {

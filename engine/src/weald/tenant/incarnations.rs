@@ -1,10 +1,11 @@
 //! Notices the workspaces that were deleted, replaced or added while an export read them. An export reads a workspace's parts
 //! at different times, so it could hold some of one incarnation and some of another, or none.
 
-use drover_engine::weald::blob::ledger_prefixes;
-use drover_engine::weald::bootstrap::realm_key;
-use drover_engine::weald::removal::DELETING;
-use drover_engine::weald::transfer::{FIRST_SEQ, SALT, UNFINISHED};
+use super::transfer::SALT;
+use crate::weald::realm::bootstrap::realm_key;
+use crate::weald::realm::ledger::ledger_prefixes;
+use crate::weald::realm::names::DELETING;
+use crate::weald::realm::records::{FIRST_SEQ, UNFINISHED};
 use drover_storage::control::Names;
 use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
@@ -22,11 +23,11 @@ struct Incarnation {
 
 /// The listed workspaces, by the name of their realm.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Incarnations(BTreeMap<String, Incarnation>);
+pub struct Incarnations(BTreeMap<String, Incarnation>);
 
 impl Incarnations {
     /// Those of all workspaces, or of one. That one is found even while an import has taken it off the list. Blocks.
-    pub(crate) fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Self, StoreError> {
+    pub fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Self, StoreError> {
         if let Some(realm) = workspace
             && wait(|done| store.get(Partition::main(realm.clone()), UNFINISHED.into(), done))?.is_some()
         {
@@ -62,7 +63,7 @@ impl Incarnations {
     }
 
     /// Those in a snapshot that have objects. Their records are from one moment, but a deletion can still take the objects.
-    pub(crate) fn with_objects(snapshot: &dyn Store) -> Result<Self, StoreError> {
+    pub fn with_objects(snapshot: &dyn Store) -> Result<Self, StoreError> {
         let mut kept = BTreeMap::new();
         for (name, incarnation) in Self::read(snapshot, None)?.0 {
             let (main, mut has_objects) = (Partition::main(RealmId(name.as_str().into())), false);
@@ -77,12 +78,13 @@ impl Incarnations {
         Ok(Self(kept))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether there is no workspace.
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Those of these that are gone, or were made anew, by the time of `later`.
-    pub(crate) fn gone<'a>(&'a self, later: &Self) -> Vec<&'a str> {
+    pub fn gone<'a>(&'a self, later: &Self) -> Vec<&'a str> {
         let is_gone = |(name, was): &(&String, &Incarnation)| {
             (later.0.get(*name)).is_none_or(|is| is.deleting || is.created != was.created)
         };
@@ -91,7 +93,7 @@ impl Incarnations {
 
     /// The workspaces that were deleted, replaced or added by the time of `later`. One that is merely new does not count: it
     /// was whole from its first commit.
-    pub(crate) fn changed<'a>(&'a self, later: &'a Self) -> Vec<&'a str> {
+    pub fn changed<'a>(&'a self, later: &'a Self) -> Vec<&'a str> {
         let known = self
             .0
             .iter()
@@ -102,7 +104,7 @@ impl Incarnations {
     }
 
     /// Whether a workspace has changed by a deletion, and not by an import. `later` must have been read for it alone.
-    pub(crate) fn was_deleted(&self, name: &str, later: &Self) -> bool {
+    pub fn was_deleted(&self, name: &str, later: &Self) -> bool {
         let is_another = |is: &Incarnation| self.0.get(name).is_some_and(|was| was.created != is.created);
         (later.0.get(name)).is_none_or(|is| is.deleting || (is.imported.is_none() && is_another(is)))
     }

@@ -9,10 +9,12 @@
 //! | `orders` | the operator's requests: show, change, delete |
 //! | `operator` | creating a workspace, and reporting its counts and its transparency log |
 //! | `meter` | saves the usage that was counted in memory |
-//! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
+//! | `removal`, `transfer`, `adding`, `incarnations`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
+pub(crate) mod adding;
 pub(crate) mod handoffs;
 pub(crate) mod import;
+pub(crate) mod incarnations;
 pub(crate) mod meter;
 pub(crate) mod operator;
 pub(crate) mod orders;

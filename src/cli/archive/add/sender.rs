@@ -1,28 +1,26 @@
 //! Sends the steps of the tenants to the running relay, several in a request, or runs them here.
 
-use super::pace::Watch;
 use super::scratch_failure;
 use crate::base::config::Config;
 use crate::base::failure::Failure;
-use crate::cli::archive::tenants::{Items, Sorter, frame};
+use crate::cli::archive::tenants::{Items, Sorter};
+use crate::cli::archive::watch::Watch;
 use crate::cli::progress::Progress;
-use crate::cli::remote::{ask_patiently_as_operator, unexpected};
-use crate::server::transfer::runs::{self, Note};
+use crate::server::transfer::Tenant;
 use crate::server::transfer::steps::{self, Action, Ended, Receiver, STEP_BYTES, Step};
-use crate::server::transfer::{Problem, Tenant};
+use drover_engine::internal::adding::Problem;
+use drover_engine::internal::adding::inbox::runs::{self, Note};
 use drover_import::Scratch;
 use drover_storage::RealmId;
+use drover_storage::internal::frames;
 use drover_storage::internal::pace::Pace;
 use rustix::fs::OFlags;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::time::Duration;
 
 /// Steps in one request, besides a note.
 const REQUEST_STEPS: usize = 128;
-/// How long the relay may take to answer one.
-const PATIENCE: Duration = Duration::from_secs(3600);
 
 pub(super) struct Sender<'a> {
     pub(super) config: &'a Config,
@@ -43,11 +41,10 @@ impl Sender<'_> {
     pub(super) fn check(&mut self) -> Result<Vec<(RealmId, Problem)>, Failure> {
         for items in self.sorter.tenants() {
             let origin = match (self.is_repeated, Tenant::of(&items.realm)) {
-                (false, _) => Ok(Vec::new()),
-                (true, Some(Tenant::Inbox(_))) => frame([runs::item(&self.run)]),
-                (true, _) => self.sorter.origin(&items.realm),
+                (false, _) => Vec::new(),
+                (true, Some(Tenant::Inbox(_))) => frames::of([runs::item(&self.run)]),
+                (true, _) => self.sorter.origin(&items.realm).map_err(scratch_failure)?,
             };
-            let origin = origin.map_err(scratch_failure)?;
             let mut data = origin.clone();
             for extent in &items.names {
                 if data.len() >= STEP_BYTES / 4 {
@@ -69,7 +66,7 @@ impl Sender<'_> {
         tenants: impl Iterator<Item = Items>,
         total_bytes: u64,
     ) -> Result<(), Failure> {
-        if let Some((realm, data)) = self.sorter.floor().map_err(scratch_failure)? {
+        if let Some((realm, data)) = self.sorter.floor() {
             if !self.is_repeated {
                 self.note(Note::End)?;
             }
@@ -101,7 +98,7 @@ impl Sender<'_> {
 
     /// Has the store forget the run, which is complete. A note that stays does no harm.
     pub(super) fn finish(&mut self) {
-        if matches!(self.sorter.floor(), Ok(Some(_))) {
+        if self.sorter.floor().is_some() {
             let _ = self.note(Note::End);
         }
     }
@@ -115,9 +112,9 @@ impl Sender<'_> {
             offset,
             ..Step::new(&items.realm, action, data)
         };
-        let (mut data, mut offset) = (self.sorter.preamble().map_err(scratch_failure)?, 0);
+        let (mut data, mut offset) = (self.sorter.preamble(), 0);
         if let Some(Tenant::Inbox(_)) = Tenant::of(&items.realm) {
-            data.extend(frame([runs::item(&self.run)]).map_err(scratch_failure)?);
+            data.extend(frames::of([runs::item(&self.run)]));
         }
         // An empty step has the owner create the tenant's file. If that appears here, the data need not travel in requests.
         let (path, mut file) = (steps::part_file(&self.config.data_dir(), id), None);
@@ -191,7 +188,7 @@ impl Sender<'_> {
             steps.extend(note.map(|note| Step::new(&self.run, Action::Add, &note.encode())));
             let ended = match &self.stopped {
                 Some(receiver) => receiver.run_all(&steps),
-                None => request(self.config, &steps)?,
+                None => self.watch.request(&steps)?,
             };
             for (step, ended) in steps.into_iter().zip(ended) {
                 self.take(step, ended);
@@ -219,15 +216,5 @@ impl Sender<'_> {
             }
         };
         self.problems.push((step.realm(), problem));
-    }
-}
-
-/// Has the running relay run these steps.
-pub(super) fn request(config: &Config, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
-    let body = serde_json::json!({ "steps": steps }).to_string();
-    let answer = ask_patiently_as_operator(config, "POST", "/import", &body, PATIENCE)?;
-    match (answer.status, serde_json::from_str::<Vec<Ended>>(&answer.body)) {
-        (200, Ok(ended)) if ended.len() == steps.len() => Ok(ended),
-        _ => Err(unexpected(&answer)),
     }
 }

@@ -1,0 +1,89 @@
+//! What a tenant that is added needs from this process: a hold on its realm, and a pace that spares the relay's clients.
+
+use super::Tenant;
+use crate::server::running::Running;
+use drover_engine::core::{Mail, Protocol, shard_of};
+use drover_engine::internal::adding::{Host, Problem};
+use drover_engine::{skald, trueseal, weald};
+use drover_storage::RealmId;
+use drover_storage::internal::pace::Pace;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant, SystemTime};
+
+/// How long a realm's own writes may take to end, and the pause before its shard is asked again.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
+const HOLD_RETRY: Duration = Duration::from_millis(5);
+/// On the embedded store, other tenants' commits usually share a writer and a sync with an import's. In a database they do not.
+const EMBEDDED_PACE: Pace = Pace::pausing(3);
+const DATABASE_PACE: Pace = Pace::pausing(1);
+
+/// The process in which tenants are added.
+#[derive(Clone, Copy)]
+pub(super) struct Process<'a> {
+    /// `None` in a command that has the store to itself.
+    pub(super) running: Option<&'a Running>,
+    /// Whether it writes at full speed even if it has clients.
+    pub(super) is_hurried: bool,
+}
+
+impl Process<'_> {
+    /// The relay, and the shard and the protocol that serve the realm in it.
+    fn place(&self, realm: &RealmId) -> Option<(&Running, usize, Protocol)> {
+        let running = self.running?;
+        let shards = running.config.shards();
+        Some(match Tenant::of(realm)? {
+            Tenant::Workspace => (running, shard_of(realm, shards), weald::PROTOCOL),
+            Tenant::Namespace => (running, shard_of(realm, shards), skald::PROTOCOL),
+            Tenant::Inbox(key) => (
+                running,
+                trueseal::transfer::shard_of(key, shards),
+                trueseal::PROTOCOL,
+            ),
+        })
+    }
+}
+
+impl Host for Process<'_> {
+    fn hold(&self, realm: &RealmId) -> Result<(), Problem> {
+        let Some((running, shard, protocol)) = self.place(realm) else {
+            return Ok(());
+        };
+        let began = Instant::now();
+        while began.elapsed() < HOLD_TIMEOUT && !running.is_stopping() {
+            let (sender, receiver) = mpsc::channel();
+            let reply = Box::new(move |is_held| _ = sender.send(is_held));
+            running.with_relay(|relay| relay.post(shard, Mail::hold(protocol, realm.clone(), reply)));
+            match receiver.recv_timeout(HOLD_TIMEOUT) {
+                // Without a reply, the protocol is turned off.
+                Ok(true) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                Ok(false) | Err(RecvTimeoutError::Timeout) => std::thread::sleep(HOLD_RETRY),
+            }
+        }
+        Err(Problem::Failed("the relay keeps using it".into()))
+    }
+
+    fn release(&self, realm: &RealmId) {
+        if let Some((running, shard, protocol)) = self.place(realm) {
+            running.with_relay(|relay| relay.post(shard, Mail::release(protocol, realm.clone())));
+        }
+    }
+
+    fn pace(&self) -> Pace {
+        match self
+            .running
+            .filter(|running| !self.is_hurried && !running.is_idle())
+        {
+            None => Pace::FULL_SPEED,
+            Some(running) if running.member.is_none() => EMBEDDED_PACE,
+            Some(_) => DATABASE_PACE,
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.running.is_some_and(Running::is_stopping)
+    }
+
+    fn now(&self) -> SystemTime {
+        SystemTime::now()
+    }
+}
