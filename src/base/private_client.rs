@@ -21,6 +21,17 @@ pub(crate) struct Response {
     pub(crate) body: String,
 }
 
+/// The body of a request: text is JSON, and bytes are a CBOR sequence.
+pub(crate) trait Payload: AsRef<[u8]> {
+    const TYPE: &'static str = "application/json";
+}
+
+impl Payload for str {}
+impl Payload for String {}
+impl Payload for Vec<u8> {
+    const TYPE: &'static str = "application/cbor-seq";
+}
+
 /// Sends a request to the private listener, and waits up to `patience` for each piece of the response.
 ///
 /// # Errors
@@ -30,7 +41,7 @@ pub(crate) fn ask(
     method: &str,
     path: &str,
     bearer: Option<&str>,
-    body: &str,
+    body: &(impl Payload + ?Sized),
     patience: Duration,
 ) -> io::Result<Response> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
@@ -56,23 +67,24 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-fn exchange(
+fn exchange<P: Payload + ?Sized>(
     mut stream: TcpStream,
     method: &str,
     path: &str,
     bearer: Option<&str>,
-    body: &str,
+    body: &P,
 ) -> io::Result<Response> {
     stream.set_write_timeout(Some(STEP))?;
     let authorization = bearer
         .map(|token| format!("Authorization: Bearer {token}\r\n"))
         .unwrap_or_default();
-    let request = format!(
+    let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{authorization}\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
+         Content-Type: {}\r\nContent-Length: {}\r\n\r\n",
+        P::TYPE,
+        body.as_ref().len()
     );
-    stream.write_all(request.as_bytes())?;
+    stream.write_all(&[head.as_bytes(), body.as_ref()].concat())?;
     let mut answer = String::new();
     stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer)?;
     if answer.len() as u64 == ANSWER_BYTES_MAX {

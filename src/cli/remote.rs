@@ -6,7 +6,7 @@
 
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
-use crate::base::private_client;
+use crate::base::private_client::{self, Payload};
 use crate::server::operator_key;
 use crate::server::preflight::check_owners;
 use drover_storage::embedded::{Embedded, OpenError};
@@ -91,7 +91,7 @@ pub(crate) fn ask_patiently_as_operator(
     config: &Config,
     method: &str,
     path: &str,
-    body: &str,
+    body: &(impl Payload + ?Sized),
     patience: Duration,
 ) -> Result<private_client::Response, Failure> {
     let key = operator_key::read(&config.data_dir());
@@ -141,7 +141,7 @@ pub(crate) fn ask_patiently(
     method: &str,
     path: &str,
     bearer: Option<&str>,
-    body: &str,
+    body: &(impl Payload + ?Sized),
     patience: Duration,
 ) -> Result<private_client::Response, Failure> {
     let listener = config.address(Key::ObservabilityListen);

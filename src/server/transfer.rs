@@ -6,13 +6,15 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`export`] | reading one workspace, or what has changed; the time of the last backup |
-//! | [`steps`] | receiving tenants, and finishing those that a crash interrupted |
+//! | [`steps`] | the steps, and their encoding |
+//! | [`receiver`] | receiving tenants, and finishing those that a crash interrupted |
 //! | `host` | holding a realm, and the pace of the writes |
 //!
 //! Each protocol checks and writes its own records, in its `adding` module in the engine.
 
 pub(crate) mod export;
 mod host;
+pub(crate) mod receiver;
 pub(crate) mod steps;
 
 use drover_engine::internal::{namespace_of, workspace_name};

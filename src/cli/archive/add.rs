@@ -19,7 +19,7 @@ use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::remote::refuse_a_stray_default_store;
 use crate::protocols::weald::{blob, workspace};
-use crate::server::transfer::steps::Receiver;
+use crate::server::transfer::receiver::Receiver;
 use crate::server::transfer::{Tenant, describe};
 use drover_engine::internal::adding::Problem;
 use drover_engine::internal::adding::inbox::runs;

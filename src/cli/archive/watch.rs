@@ -6,7 +6,7 @@ use crate::base::failure::Failure;
 use crate::cli::remote::{ask_patiently_as_operator, refuse_beside_a_relay, unexpected};
 use crate::server::transfer::IDLE;
 use crate::server::transfer::export::check_room;
-use crate::server::transfer::steps::{Action, Ended, Step};
+use crate::server::transfer::steps::{self, Action, Ended, Step};
 use drover_import::Scratch;
 use drover_storage::RealmId;
 use drover_storage::internal::pace::{Pace, PacedFile};
@@ -40,6 +40,8 @@ enum Relay {
 pub(super) struct Watch<'a> {
     config: &'a Config,
     last: Cell<(Relay, Instant)>,
+    /// Whether it is of a release that takes steps only in that form.
+    takes_only_json: Cell<bool>,
 }
 
 impl<'a> Watch<'a> {
@@ -47,6 +49,7 @@ impl<'a> Watch<'a> {
         let watch = Self {
             config,
             last: Cell::new((Relay::Absent, Instant::now())),
+            takes_only_json: Cell::new(false),
         };
         let mut relay = refuse_beside_a_relay(config).map_or_else(|_| watch.ask(), |()| Relay::Absent);
         // Clients that connect for a moment show only between two questions.
@@ -60,8 +63,18 @@ impl<'a> Watch<'a> {
 
     /// Has the running relay run these steps.
     pub(super) fn request(&self, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
-        let body = serde_json::json!({ "steps": steps }).to_string();
-        let answer = ask_patiently_as_operator(self.config, "POST", "/import", &body, PATIENCE)?;
+        let answer = match self.takes_only_json.get() {
+            false => {
+                ask_patiently_as_operator(self.config, "POST", "/import", &steps::encode(steps), PATIENCE)?
+            }
+            true => {
+                let body = serde_json::json!({ "steps": steps }).to_string();
+                ask_patiently_as_operator(self.config, "POST", "/import", &body, PATIENCE)?
+            }
+        };
+        if answer.status == 400 && !self.takes_only_json.replace(true) {
+            return self.request(steps);
+        }
         match (answer.status, serde_json::from_str::<Vec<Ended>>(&answer.body)) {
             (200, Ok(ended)) if ended.len() == steps.len() => Ok(ended),
             _ => Err(unexpected(&answer)),
@@ -69,7 +82,7 @@ impl<'a> Watch<'a> {
     }
 
     fn ask(&self) -> Relay {
-        let question = Step::new(&RealmId(IDLE.into()), Action::Check, &[]);
+        let question = Step::new(&RealmId(IDLE.into()), Action::Check, Vec::new());
         match self.request(&[question]).as_deref() {
             Ok([Some(Ok(()))]) => Relay::Idle,
             Ok(_) => Relay::Busy,

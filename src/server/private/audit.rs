@@ -7,11 +7,12 @@ use super::access::Role;
 use crate::base::http::listener::Unread;
 use crate::base::logging::{AUDIT, Safe};
 use crate::server::transfer::Tenant;
+use crate::server::transfer::steps::{self, Action, Step};
 use axum::body::to_bytes;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use drover_storage::RealmId;
+use drover_engine::internal::workspace_name;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -86,13 +87,16 @@ pub(super) async fn record<F: Future<Output = Response>>(
     };
     let response = match body {
         Ok(body) => {
-            let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
-            let json: Value = serde_json::from_slice(json).unwrap_or_default();
-            match json["steps"].as_array().filter(|_| entry.path == "/import") {
-                Some(steps) => entry.fields = describe_steps(steps),
-                None => describe("", &json, &mut entry.fields),
+            if entry.path == "/import" {
+                entry.fields = describe_steps(&steps::decode(&body).unwrap_or_default());
+            } else {
+                let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
+                describe(
+                    "",
+                    &serde_json::from_slice(json).unwrap_or_default(),
+                    &mut entry.fields,
+                );
             }
-            drop(json);
             handle(Request::from_parts(head, body.into())).await
         }
         Err(status) => status.into_response(),
@@ -102,17 +106,15 @@ pub(super) async fn record<F: Future<Output = Response>>(
 }
 
 /// `ACTION.workspace=NAME` for each step of an import. Namespaces and inboxes are named after keys, so they are only counted.
-fn describe_steps(steps: &[Value]) -> Vec<String> {
+fn describe_steps(steps: &[Step]) -> Vec<String> {
     let (mut fields, mut counts) = (Vec::new(), BTreeMap::<_, usize>::new());
-    for step in steps {
-        let [action, realm] = ["action", "realm"].map(|name| step[name].as_str().unwrap_or_default());
-        let action = match action {
-            "add" if step["replace"] == true => "replace",
-            _ if action.len() > NAME_BYTES_MAX || realm.len() > TEXT_BYTES_MAX => continue,
-            _ => action,
+    for step in steps.iter().filter(|step| step.realm.len() <= TEXT_BYTES_MAX) {
+        let action = match step.action {
+            Action::Add if step.replace => "replace",
+            action => action.name(),
         };
-        match (Tenant::of(&RealmId(realm.into())), realm.split_once(':')) {
-            (Some(Tenant::Workspace), Some((_, name))) => fields.push(format!("{action}.workspace={name}")),
+        match (Tenant::of(&step.realm()), workspace_name(&step.realm)) {
+            (_, Some(name)) => fields.push(format!("{action}.workspace={name}")),
             (Some(Tenant::Namespace), _) => *counts.entry((action, "namespaces")).or_default() += 1,
             (Some(Tenant::Inbox(_)), _) => *counts.entry((action, "inboxes")).or_default() += 1,
             _ => {}

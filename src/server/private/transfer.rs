@@ -7,7 +7,8 @@ use crate::protocols::weald::inspect::NO_SUCH;
 use crate::protocols::weald::workspace;
 use crate::server::identity::Identity;
 use crate::server::running::Running;
-use crate::server::transfer::steps::{self, Action, Ended, Receiver, Step};
+use crate::server::transfer::receiver::{Receiver, remove_abandoned};
+use crate::server::transfer::steps::{self, Action, Ended, Step};
 use crate::server::transfer::{Tenant, export};
 use axum::Json;
 use axum::body::Bytes;
@@ -20,7 +21,6 @@ use drover_engine::weald::transfer::UNFINISHED;
 use drover_storage::{Partition, RealmId, wait};
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{self, StreamExt as _};
-use serde::Deserialize;
 use serde_json::json;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -96,28 +96,19 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Steps {
-    steps: Vec<Step>,
+fn malformed(cause: String) -> Refusal {
+    (
+        StatusCode::BAD_REQUEST,
+        format!("the body must hold steps of an import: {cause}\n"),
+    )
 }
 
-fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refusal> {
-    let refuse = |error| {
-        (
-            StatusCode::BAD_REQUEST,
-            format!("the body must hold steps of an import: {error}\n"),
-        )
-    };
-    serde_json::from_slice(body).map_err(refuse)
-}
-
-/// `{"steps": […]}`: runs each step on the owner of its realm, and answers how each has ended.
+/// Runs each step of the body on the owner of its realm, and answers how each has ended.
 pub(super) async fn import(
     State(surface): State<Arc<Surface>>,
     body: Bytes,
 ) -> Result<Json<Vec<Ended>>, Refusal> {
-    let Steps { mut steps } = parse(&body)?;
+    let mut steps = steps::decode(&body).map_err(malformed)?;
     let is_heavy =
         |step: &Step| step.action != Action::Check && Tenant::of(&step.realm()) == Some(Tenant::Workspace);
     let at_once = if surface.running.is_idle() {
@@ -156,8 +147,9 @@ pub(super) async fn for_peer(
     State(surface): State<Arc<Surface>>,
     body: Bytes,
 ) -> Result<Json<Ended>, Refusal> {
+    let step = steps::decode_one(&body).map_err(malformed)?;
     Ok(Json(
-        here(surface.running.clone(), surface.adding.clone(), parse(&body)?).await,
+        here(surface.running.clone(), surface.adding.clone(), step).await,
     ))
 }
 
@@ -172,8 +164,13 @@ fn on_owner(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> BoxFuture
         let Some(link) = running.link().filter(|_| !is_here) else {
             return here(running, adding, step).await;
         };
-        let body = serde_json::to_vec(&step).unwrap_or_default();
-        let answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
+        let body = steps::encode(std::slice::from_ref(&step));
+        let mut answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
+        // The owner is of a release that takes only JSON.
+        if answer.status() == StatusCode::BAD_REQUEST {
+            let body = serde_json::to_vec(&step).unwrap_or_default();
+            answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
+        }
         serde_json::from_slice(answer.body())
             .unwrap_or_else(|_| failed(&String::from_utf8_lossy(answer.body())))
     };
@@ -244,7 +241,7 @@ pub(super) async fn abandon(surface: &Surface, realm: &RealmId) -> Result<(), Re
     if matches!(mark.await, Ok(Ok(None))) {
         return Ok(());
     }
-    let step = Step::new(realm, Action::Abandon, &[]);
+    let step = Step::new(realm, Action::Abandon, Bytes::new());
     match here(surface.running.clone(), surface.adding.clone(), step).await {
         Some(Ok(())) => Ok(()),
         Some(Err(Problem::Failed(cause) | Problem::Refused(cause))) => {
@@ -262,7 +259,7 @@ pub(in crate::server) async fn resume(running: &Arc<Running>) {
         while running.strong_count() > 0 {
             tokio::time::sleep(SWEEP).await;
             let data_dir = data_dir.clone();
-            let _ = tokio::task::spawn_blocking(move || steps::remove_abandoned(&data_dir)).await;
+            let _ = tokio::task::spawn_blocking(move || remove_abandoned(&data_dir)).await;
         }
     });
 }

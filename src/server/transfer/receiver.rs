@@ -1,4 +1,4 @@
-//! The steps in which a tenant arrives.
+//! Runs the steps in which a tenant arrives.
 //!
 //! Nothing is written to the store before all of a tenant is here, so a command that is killed leaves only a file, which
 //! is removed later. A workspace's file is durable before the first write, and stays until the last, so that the next
@@ -6,10 +6,9 @@
 
 use super::export::check_room;
 use super::host::Process;
+use super::steps::{Action, Ended, Step};
 use super::{IDLE, Tenant};
 use crate::server::running::Running;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use drover_engine::internal::adding::inbox::{self, runs};
 use drover_engine::internal::adding::{Host as _, Problem, Target, namespace, workspace};
@@ -17,88 +16,18 @@ use drover_engine::weald::removal::is_placeholder;
 use drover_import::Scratch;
 use drover_storage::cluster::{Owner, Slot};
 use drover_storage::folder::sync_if_supported;
-use drover_storage::internal::frames::{Frames, invalid};
+use drover_storage::internal::frames::Frames;
 use drover_storage::{Generation, RealmId, Store};
-use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The most data in one step, and in all steps of a request.
-pub(crate) const STEP_BYTES: usize = 256 << 10;
 /// In the data folder: tenants that are arriving (`.part`), and workspaces that are being written (`.whole`).
 const FOLDER: &str = "import.tmp";
 /// A file that has not grown for this long belongs to a command that was killed.
 const ABANDONED: Duration = Duration::from_secs(600);
-
-/// What a step does.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Action {
-    /// Only checks that the tenant could be added. The data has some of its names and, if the command is repeated, what
-    /// shows that it has added the tenant before.
-    Check,
-    /// Takes the next part of the tenant's data.
-    Receive,
-    /// Takes the last part, and adds the tenant. For the realm of a run, stores a [note](runs::Note).
-    Add,
-    /// Waits for an `Add` that was still running.
-    Wait,
-    /// From one owner to another: a placeholder gives up the groups in the data.
-    Reclaim,
-    /// From the route that deletes a workspace: gives up one that is unfinished.
-    #[serde(skip)]
-    Abandon,
-}
-
-/// One step, as JSON in a request.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Step {
-    pub(crate) realm: String,
-    pub(crate) action: Action,
-    /// Random, and the same in all steps of one tenant.
-    pub(crate) id: u64,
-    /// The bytes that earlier steps have brought, or that the command has appended to the [`part_file`] itself.
-    pub(crate) offset: u64,
-    /// Base64 of a part of the tenant's [`Frames`].
-    pub(crate) data: String,
-    /// Whether a workspace of this name may be replaced.
-    pub(crate) replace: bool,
-}
-
-/// How a step has ended; `None` if it is still running.
-pub(crate) type Ended = Option<Result<(), Problem>>;
-
-impl Step {
-    pub(crate) fn new(realm: &RealmId, action: Action, data: &[u8]) -> Self {
-        Self {
-            realm: realm.0.to_string(),
-            action,
-            id: 0,
-            offset: 0,
-            data: STANDARD.encode(data),
-            replace: false,
-        }
-    }
-
-    pub(crate) fn realm(&self) -> RealmId {
-        RealmId(self.realm.as_str().into())
-    }
-
-    /// A note comes last in its request, and runs only after all other steps have succeeded.
-    pub(crate) fn is_note(&self) -> bool {
-        self.action == Action::Add && runs::is_run(&self.realm)
-    }
-
-    /// How it ends without being run, if it is a note and the steps before it have ended like this.
-    pub(crate) fn withheld_after(&self, earlier: &[Ended]) -> Option<Ended> {
-        (self.is_note() && earlier.iter().any(|ended| *ended != Some(Ok(()))))
-            .then(|| Some(Err(Problem::Refused("a step before it has not succeeded".into()))))
-    }
-}
 
 /// The file in which the tenant with this id arrives.
 pub(crate) fn part_file(data_dir: &Path, id: u64) -> PathBuf {
@@ -162,12 +91,7 @@ impl<'a> Receiver<'a> {
         if running.is_some_and(|running| !running.writes()) {
             return Err(Problem::Refused("the relay is read-only".into()));
         }
-        let data = Bytes::from(
-            STANDARD
-                .decode(&step.data)
-                .map_err(|_| invalid("it is not Base64"))?,
-        );
-        let realm = step.realm();
+        let (realm, data) = (step.realm(), step.data.clone());
         let target = self.target(&realm)?;
         match (step.action, Tenant::of(&realm)) {
             (Action::Check, Some(Tenant::Workspace)) => {
@@ -250,7 +174,7 @@ impl<'a> Receiver<'a> {
     /// Adds the workspace in a file, and removes that unless it is needed to finish the workspace.
     fn add_workspace(&self, realm: &RealmId, path: &Path, replaces: bool) -> Result<(), Problem> {
         let reclaim = |placeholder: &RealmId, data: Vec<u8>| {
-            let step = Step::new(placeholder, Action::Reclaim, &data);
+            let step = Step::new(placeholder, Action::Reclaim, data);
             match self.to_owner {
                 Some(to_owner) => to_owner(step),
                 None => self.run(&step),

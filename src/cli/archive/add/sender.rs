@@ -7,7 +7,9 @@ use crate::cli::archive::tenants::{Items, Sorter};
 use crate::cli::archive::watch::Watch;
 use crate::cli::progress::Progress;
 use crate::server::transfer::Tenant;
-use crate::server::transfer::steps::{self, Action, Ended, Receiver, STEP_BYTES, Step};
+use crate::server::transfer::receiver::{Receiver, part_file};
+use crate::server::transfer::steps::{Action, Ended, STEP_BYTES, Step};
+use bytes::Bytes;
 use drover_engine::internal::adding::Problem;
 use drover_engine::internal::adding::inbox::runs::{self, Note};
 use drover_import::Scratch;
@@ -48,12 +50,12 @@ impl Sender<'_> {
             let mut data = origin.clone();
             for extent in &items.names {
                 if data.len() >= STEP_BYTES / 4 {
-                    self.queue(Step::new(&items.realm, Action::Check, &data))?;
+                    self.queue(Step::new(&items.realm, Action::Check, data.clone()))?;
                     data.truncate(origin.len());
                 }
                 self.sorter.read(*extent, &mut data).map_err(scratch_failure)?;
             }
-            self.queue(Step::new(&items.realm, Action::Check, &data))?;
+            self.queue(Step::new(&items.realm, Action::Check, data))?;
         }
         self.send()?;
         self.problems.dedup();
@@ -72,7 +74,7 @@ impl Sender<'_> {
             }
             self.note(Note::Begin)?;
             if self.problems.is_empty() {
-                self.queue(Step::new(&realm, Action::Add, &data))?;
+                self.queue(Step::new(&realm, Action::Add, data))?;
                 self.send()?;
             }
         }
@@ -107,7 +109,7 @@ impl Sender<'_> {
     fn tenant(&mut self, items: &Items, id: u64, show: &mut dyn FnMut(u32)) -> Result<(), Failure> {
         // Each step is parsed and synced at once, and a running relay's clients would wait for a large one.
         const PART_BYTES: usize = Scratch::SYNCED_BYTES;
-        let step = |action, offset, data: &[u8]| Step {
+        let step = |action, offset, data: Vec<u8>| Step {
             id,
             offset,
             ..Step::new(&items.realm, action, data)
@@ -117,10 +119,10 @@ impl Sender<'_> {
             data.extend(frames::of([runs::item(&self.run)]));
         }
         // An empty step has the owner create the tenant's file. If that appears here, the data need not travel in requests.
-        let (path, mut file) = (steps::part_file(&self.config.data_dir(), id), None);
+        let (path, mut file) = (part_file(&self.config.data_dir(), id), None);
         if items.bytes() > PART_BYTES as u64 {
             self.send()?;
-            self.queue(step(Action::Receive, 0, &[]))?;
+            self.queue(step(Action::Receive, 0, Vec::new()))?;
             self.send()?;
             let opened = File::options()
                 .append(true)
@@ -141,8 +143,7 @@ impl Sender<'_> {
                 data.clear();
             }
             while data.len() > PART_BYTES && self.problems.is_empty() {
-                self.queue(step(Action::Receive, offset, &data[..PART_BYTES]))?;
-                data.drain(..PART_BYTES);
+                self.queue(step(Action::Receive, offset, data.drain(..PART_BYTES).collect()))?;
                 offset += PART_BYTES as u64;
                 // The pause leaves the disk to the relay's own commits half of the time.
                 Pace::pausing(self.stopped.is_none().into()).step(|| self.send())?;
@@ -152,17 +153,17 @@ impl Sender<'_> {
             }
             show(extent.bytes);
         }
-        self.queue(step(Action::Add, offset, &data))
+        self.queue(step(Action::Add, offset, data))
     }
 
     fn note(&mut self, note: Note) -> Result<(), Failure> {
-        self.queue(Step::new(&self.run, Action::Add, &note.encode()))?;
+        self.queue(Step::new(&self.run, Action::Add, note.encode()))?;
         self.send()
     }
 
     fn queue(&mut self, step: Step) -> Result<(), Failure> {
-        let encoded_bytes: usize = self.steps.iter().map(|step| step.data.len()).sum();
-        if self.steps.len() == REQUEST_STEPS || encoded_bytes + step.data.len() > STEP_BYTES / 3 * 4 {
+        let queued_bytes: usize = self.steps.iter().map(|step| step.data.len()).sum();
+        if self.steps.len() == REQUEST_STEPS || queued_bytes + step.data.len() > STEP_BYTES {
             self.send()?;
         }
         self.steps.push(Step {
@@ -185,7 +186,7 @@ impl Sender<'_> {
             let mut steps = std::mem::take(&mut self.steps);
             // In the same request, so that it is stored even if this command is interrupted.
             let note = last_inbox.filter(|_| self.problems.is_empty()).map(Note::Added);
-            steps.extend(note.map(|note| Step::new(&self.run, Action::Add, &note.encode())));
+            steps.extend(note.map(|note| Step::new(&self.run, Action::Add, note.encode())));
             let ended = match &self.stopped {
                 Some(receiver) => receiver.run_all(&steps),
                 None => self.watch.request(&steps)?,
@@ -210,7 +211,7 @@ impl Sender<'_> {
             None => {
                 return self.steps.push(Step {
                     action: Action::Wait,
-                    data: String::new(),
+                    data: Bytes::new(),
                     ..step
                 });
             }

@@ -1,0 +1,229 @@
+//! The steps in which a tenant arrives, and their encoding between the command, the relay and other nodes.
+//!
+//! A body is a CBOR sequence (RFC 8742) with one array for each step: `[realm, action, id, offset, data, replace]`. Release
+//! 588bd21a knows only JSON with the data in Base64, and answers anything else with 400. That form is still accepted, and is
+//! sent after such an answer.
+
+use bytes::Bytes;
+use drover_engine::internal::adding::Problem;
+use drover_engine::internal::adding::inbox::runs;
+use drover_storage::RealmId;
+use drover_wire::cbor::{self, Reader, Writer};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The most data in one step, and in all steps of a request.
+pub(crate) const STEP_BYTES: usize = 256 << 10;
+/// The first byte of a step, an array of six. No JSON text begins with it.
+const STEP_HEAD: u8 = 0x86;
+
+/// What a step does.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Action {
+    /// Only checks that the tenant could be added. The data has some of its names and, if the command is repeated, what
+    /// shows that it has added the tenant before.
+    Check,
+    /// Takes the next part of the tenant's data.
+    Receive,
+    /// Takes the last part, and adds the tenant. For the realm of a run, stores a [note](runs::Note).
+    Add,
+    /// Waits for an `Add` that was still running.
+    Wait,
+    /// From one owner to another: a placeholder gives up the groups in the data.
+    Reclaim,
+    /// From the route that deletes a workspace: gives up one that is unfinished.
+    #[serde(skip)]
+    Abandon,
+}
+
+impl Action {
+    /// Its name in a body and in the audit log.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Check => "check",
+            Self::Receive => "receive",
+            Self::Add => "add",
+            Self::Wait => "wait",
+            Self::Reclaim => "reclaim",
+            Self::Abandon => "abandon",
+        }
+    }
+
+    /// The action of this name, if a body may ask for it.
+    fn named(name: &str) -> Option<Self> {
+        let sent = [Self::Check, Self::Receive, Self::Add, Self::Wait, Self::Reclaim];
+        sent.into_iter().find(|action| action.name() == name)
+    }
+}
+
+/// One step.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Step {
+    pub(crate) realm: String,
+    pub(crate) action: Action,
+    /// Random, and the same in all steps of one tenant.
+    pub(crate) id: u64,
+    /// The bytes that earlier steps have brought, or that the command has appended to the tenant's file itself.
+    pub(crate) offset: u64,
+    /// A part of the tenant's [frames](drover_storage::internal::frames).
+    #[serde(with = "in_base64")]
+    pub(crate) data: Bytes,
+    /// Whether a workspace of this name may be replaced.
+    pub(crate) replace: bool,
+}
+
+/// How a step has ended; `None` if it is still running.
+pub(crate) type Ended = Option<Result<(), Problem>>;
+
+impl Step {
+    pub(crate) fn new(realm: &RealmId, action: Action, data: impl Into<Bytes>) -> Self {
+        Self {
+            realm: realm.0.to_string(),
+            action,
+            id: 0,
+            offset: 0,
+            data: data.into(),
+            replace: false,
+        }
+    }
+
+    pub(crate) fn realm(&self) -> RealmId {
+        RealmId(self.realm.as_str().into())
+    }
+
+    /// A note comes last in its request, and runs only after all other steps have succeeded.
+    pub(crate) fn is_note(&self) -> bool {
+        self.action == Action::Add && runs::is_run(&self.realm)
+    }
+
+    /// How it ends without being run, if it is a note and the steps before it have ended like this.
+    pub(crate) fn withheld_after(&self, earlier: &[Ended]) -> Option<Ended> {
+        (self.is_note() && earlier.iter().any(|ended| *ended != Some(Ok(()))))
+            .then(|| Some(Err(Problem::Refused("a step before it has not succeeded".into()))))
+    }
+}
+
+/// The body for these steps.
+pub(crate) fn encode(steps: &[Step]) -> Vec<u8> {
+    let mut body = Vec::new();
+    let mut writer = Writer::new(&mut body);
+    for step in steps {
+        writer.array(6).text(&step.realm).text(step.action.name());
+        writer
+            .uint(step.id)
+            .uint(step.offset)
+            .bytes(&step.data)
+            .bool(step.replace);
+    }
+    body
+}
+
+/// The steps in a command's body, of either form.
+pub(crate) fn decode(body: &Bytes) -> Result<Vec<Step>, String> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Steps {
+        steps: Vec<Step>,
+    }
+    decode_or(body, |Steps { steps }| steps)
+}
+
+/// The step in another node's body, of either form.
+pub(crate) fn decode_one(body: &Bytes) -> Result<Step, String> {
+    let steps: Result<[Step; 1], _> = decode_or(body, |step| vec![step])?.try_into();
+    steps
+        .map(|[step]| step)
+        .map_err(|_| "there is more than one".into())
+}
+
+fn decode_or<J: DeserializeOwned>(body: &Bytes, from_json: fn(J) -> Vec<Step>) -> Result<Vec<Step>, String> {
+    if body.first() != Some(&STEP_HEAD) {
+        return serde_json::from_slice(body)
+            .map(from_json)
+            .map_err(|error| error.to_string());
+    }
+    let (mut reader, mut steps) = (Reader::new(body), Vec::new());
+    while !reader.rest().is_empty() {
+        steps.push(read(&mut reader, body).map_err(|error| error.to_string())?);
+    }
+    Ok(steps)
+}
+
+fn read(reader: &mut Reader<'_>, body: &Bytes) -> Result<Step, cbor::Error> {
+    reader.array_of(6)?;
+    Ok(Step {
+        realm: reader.text()?.into(),
+        action: Action::named(reader.text()?).ok_or(cbor::Error::WrongType)?,
+        id: reader.uint()?,
+        offset: reader.uint()?,
+        data: body.slice_ref(reader.bytes()?),
+        replace: reader.bool()?,
+    })
+}
+
+/// A step's data in the JSON form.
+mod in_base64 {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use bytes::Bytes;
+    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
+
+    pub(super) fn serialize<S: Serializer>(data: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&STANDARD.encode(data))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Bytes, D::Error> {
+        let data = STANDARD.decode(String::deserialize(from)?);
+        data.map(Bytes::from)
+            .map_err(|_| D::Error::custom("the data is not Base64"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JSON: &str = r#"{"realm":"ws:a","action":"add","id":7,"offset":24,"data":"AP8=","replace":true}"#;
+    const CBOR: &[u8] = b"\x86\x64ws:a\x63add\x07\x18\x18\x42\x00\xff\xf5";
+
+    fn step(action: Action) -> Step {
+        Step {
+            id: 7,
+            offset: 24,
+            replace: true,
+            ..Step::new(&RealmId("ws:a".into()), action, vec![0, 255])
+        }
+    }
+
+    #[test]
+    fn both_forms_stay_as_other_releases_read_and_write_them() {
+        let two = [step(Action::Add), step(Action::Add)];
+        assert_eq!(encode(&two), CBOR.repeat(2));
+        assert_eq!(serde_json::to_string(&two[0]).unwrap(), JSON);
+        for body in [
+            CBOR.repeat(2).into(),
+            format!(r#"{{"steps":[{JSON},{JSON}]}}"#).into(),
+        ] {
+            assert_eq!(decode(&body).unwrap(), two);
+            assert!(decode_one(&body).is_err());
+        }
+        for body in [CBOR.into(), JSON.into()] {
+            assert_eq!(decode_one(&body).unwrap(), two[0]);
+        }
+    }
+
+    #[test]
+    fn a_body_that_is_cut_or_extended_or_asks_to_abandon_is_refused() {
+        let cut = (0..CBOR.len()).map(|end| CBOR[..end].to_vec());
+        let others = [
+            [CBOR, &[0]].concat(),
+            encode(&[step(Action::Abandon)]),
+            JSON.replace("add", "abandon").into(),
+        ];
+        for body in cut.chain(others) {
+            assert!(decode_one(&body.clone().into()).is_err(), "{body:?}");
+        }
+    }
+}
