@@ -134,7 +134,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             logging::fatal(failure.report());
-            ExitCode::from(failure.code)
+            ExitCode::from(failure.code())
         }
     }
 }

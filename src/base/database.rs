@@ -89,8 +89,11 @@ pub(crate) fn store_failure(error: OpenError) -> Failure {
     {
         return Failure::config(format!("the store: {error}{}", owner_hint(file, cause)));
     }
-    match error {
-        OpenError::Locked(_) | OpenError::Io { .. } => Failure::unavailable(format!("the store: {error}")),
+    match &error {
+        OpenError::Locked(_) => Failure::unavailable(format!("the store: {error}")),
+        OpenError::Io { error: cause, .. } => {
+            Failure::unavailable(format!("the store: {error}")).writing(cause)
+        }
         OpenError::Unusable { .. } => Failure::config(format!("the store: {error}")),
     }
 }
@@ -166,8 +169,8 @@ fn with_identity<T>(
     make_private(Key::DataDir, &config.data_dir())?;
     let path = lock_path(config, &options.keyspace);
     options.internal_set_witness(path.with_extension("seen"));
-    let file =
-        File::create(&path).map_err(|error| Failure::unavailable(format!("{}: {error}", path.display())))?;
+    let file = File::create(&path)
+        .map_err(|error| Failure::unavailable(format!("{}: {error}", path.display())).writing(&error))?;
     match (
         file.try_lock(),
         file.metadata(),

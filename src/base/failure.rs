@@ -1,96 +1,141 @@
-//! Why a command failed, and its exit code. Except for 1, the codes are those of sysexits, which init systems branch
-//! on. `import` and `export` add 65 and 73 to those below.
+//! Why a command failed, what the operator can do about it, and its exit code.
 
 use crate::base::config::ConfigError;
-use rustix::io::Errno;
+use std::error::Error;
+use std::io::{self, ErrorKind};
 
-/// A command's failure: exit code and message.
+/// The kinds of failure, with their exit codes. Except for 1, these are those of sysexits, which init systems branch on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The command ran and found a problem.
+    Found = 1,
+    /// The arguments are invalid.
+    Usage = 64,
+    /// The file to import is missing, damaged or refused.
+    BadInput = 65,
+    /// A dependency is unavailable; a retry may succeed.
+    Unavailable = 69,
+    /// An archive or a restored file could not be written.
+    Unwritten = 73,
+    /// The output could not be written.
+    Output = 74,
+    /// The command lost its peer midway, so its results are incomplete.
+    #[cfg(feature = "conform")]
+    CutShort = 75,
+    /// The configuration or the store is unusable; a retry will not help.
+    Config = 78,
+}
+
+/// A command's failure.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Failure {
-    pub(crate) code: u8,
+    pub(crate) kind: Kind,
     pub(crate) message: String,
+    /// Empty, or a further line with advice.
+    pub(crate) hint: &'static str,
 }
 
 impl Failure {
+    pub(crate) fn new(kind: Kind, message: impl Into<String>) -> Self {
+        Self {
+            kind,
+            message: message.into(),
+            hint: "",
+        }
+    }
+
+    pub(crate) fn found(message: impl Into<String>) -> Self {
+        Self::new(Kind::Found, message)
+    }
+
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::new(Kind::Usage, message)
+    }
+
+    pub(crate) fn bad_input(message: impl Into<String>) -> Self {
+        Self::new(Kind::BadInput, message)
+    }
+
+    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(Kind::Unavailable, message)
+    }
+
+    pub(crate) fn output(message: impl Into<String>) -> Self {
+        Self::new(Kind::Output, message)
+    }
+
+    #[cfg(feature = "conform")]
+    pub(crate) fn cut_short(message: impl Into<String>) -> Self {
+        Self::new(Kind::CutShort, message)
+    }
+
+    pub(crate) fn config(message: impl Into<String>) -> Self {
+        Self::new(Kind::Config, message)
+    }
+
+    /// Adds the [`write_hint`] for the error that has caused it.
+    pub(crate) fn writing(self, error: &(dyn Error + 'static)) -> Self {
+        Self {
+            hint: write_hint(error),
+            ..self
+        }
+    }
+
+    /// Adds advice for the error with which an address could not be bound.
+    pub(crate) fn listening(self, error: &io::Error) -> Self {
+        let hint = match error.kind() {
+            ErrorKind::PermissionDenied => {
+                "\nPorts below 1024 need CAP_NET_BIND_SERVICE, which the supplied systemd unit grants."
+            }
+            ErrorKind::AddrNotAvailable => {
+                "\nThis machine does not have that address. Behind NAT, listen on 0.0.0.0."
+            }
+            _ => "",
+        };
+        Self { hint, ..self }
+    }
+
     /// The exit code.
-    pub(crate) fn code(&self) -> i32 {
-        i32::from(self.code)
+    pub(crate) fn code(&self) -> u8 {
+        self.kind as u8
     }
 
     /// The message and its hint. Further lines are indented, so that quoted text cannot pose as a message of its own. A
     /// usage error keeps the layout of the help.
     pub(crate) fn report(&self) -> String {
-        let line_end = if self.code == 64 { "\n" } else { "\n  " };
-        self.message.replace('\n', line_end) + self.hint()
+        let line_end = if self.kind == Kind::Usage { "\n" } else { "\n  " };
+        self.message.replace('\n', line_end) + self.hint
     }
+}
 
-    /// Advice for system errors that come from how the program is deployed, and that any path or listener can meet.
-    pub(crate) fn hint(&self) -> &'static str {
-        let says = |errno: Errno| self.message.contains(&std::io::Error::from(errno).to_string());
-        if says(Errno::ROFS) {
+/// A further line with advice if a read-only file system is among the causes of `error`, and otherwise nothing.
+pub(crate) fn write_hint(error: &(dyn Error + 'static)) -> &'static str {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    let mut system = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    match system.any(|cause| cause.kind() == ErrorKind::ReadOnlyFilesystem) {
+        true => {
             "\nUnder systemd, add the folder to the unit's ReadWritePaths=; in a container, use a volume."
-        } else if says(Errno::ACCESS) && self.message.contains("cannot listen") {
-            "\nPorts below 1024 need CAP_NET_BIND_SERVICE, which the supplied systemd unit grants."
-        } else if says(Errno::ADDRNOTAVAIL) && self.message.contains("cannot listen") {
-            "\nThis machine does not have that address. Behind NAT, listen on 0.0.0.0."
-        } else {
-            ""
         }
-    }
-
-    /// 1: the command ran and found a problem.
-    pub(crate) fn found(message: impl Into<String>) -> Self {
-        Self {
-            code: 1,
-            message: message.into(),
-        }
-    }
-
-    /// 64: invalid arguments.
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self {
-            code: 64,
-            message: message.into(),
-        }
-    }
-
-    /// 69: a dependency is unavailable; a retry may succeed.
-    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
-        Self {
-            code: 69,
-            message: message.into(),
-        }
-    }
-
-    /// 74: output could not be written.
-    pub(crate) fn output(message: impl Into<String>) -> Self {
-        Self {
-            code: 74,
-            message: message.into(),
-        }
-    }
-
-    /// 75: the command lost its peer midway, so its results are incomplete.
-    #[cfg(feature = "conform")]
-    pub(crate) fn cut_short(message: impl Into<String>) -> Self {
-        Self {
-            code: 75,
-            message: message.into(),
-        }
-    }
-
-    /// 78: the configuration or the store is unusable; a retry will not help.
-    pub(crate) fn config(message: impl Into<String>) -> Self {
-        Self {
-            code: 78,
-            message: message.into(),
-        }
+        false => "",
     }
 }
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
         Self::config(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_follows_the_cause_and_not_the_words() {
+        let read_only = || io::Error::from(rustix::io::Errno::ROFS);
+        let hint = |error: anyhow::Error| Failure::config(format!("{error:#}")).writing(&*error).report();
+        assert!(hint(anyhow::Error::new(read_only()).context("a key")).contains("ReadWritePaths"));
+        assert!(!hint(anyhow::anyhow!("{}", read_only())).contains("ReadWritePaths"));
     }
 }

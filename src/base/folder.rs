@@ -24,7 +24,7 @@ pub(crate) fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
             | ErrorKind::PermissionDenied
             | ErrorKind::ReadOnlyFilesystem
             | ErrorKind::InvalidFilename
-            | ErrorKind::InvalidInput => Failure::config(what),
+            | ErrorKind::InvalidInput => Failure::config(what).writing(&error),
             _ => Failure::unavailable(what),
         }
     })

@@ -97,7 +97,7 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) if error.is::<Failure>() => Err(Failure::usage(error.to_string())),
         Ok(Err(_)) if out.is_closed() => Ok(()),
-        Ok(Err(error)) => Err(Failure::unavailable(format!("demo: {error:#}"))),
+        Ok(Err(error)) => Err(Failure::unavailable(format!("demo: {error:#}")).writing(&*error)),
         Err(_) => Err(Failure::unavailable("demo: it took longer than a minute")),
     }
 }

@@ -28,11 +28,8 @@ impl Command {
 fn healthcheck(config: &Config) -> Result<(), Failure> {
     match ask(config, "GET", "/healthz", None, "") {
         Ok(answer) if answer.status == 200 => Ok(()),
-        Ok(answer) => Err(Failure {
-            code: 1,
-            message: format!("the relay answered {}", answer.status),
-        }),
-        Err(failure) => Err(Failure { code: 1, ..failure }),
+        Ok(answer) => Err(Failure::found(format!("the relay answered {}", answer.status))),
+        Err(failure) => Err(Failure::found(failure.message)),
     }
 }
 
@@ -42,9 +39,6 @@ fn status(config: &Config, out: &mut Output<'_>) -> Result<(), Failure> {
     let _ = out.print(&format!("{}\n", answer.body.trim_end()));
     match answer.status {
         200 => Ok(()),
-        status => Err(Failure {
-            code: 1,
-            message: format!("the relay is not ready ({status})"),
-        }),
+        status => Err(Failure::found(format!("the relay is not ready ({status})"))),
     }
 }

@@ -17,7 +17,7 @@ fn drover(args: &[&str], environment: &[(&str, &str)]) -> (u8, String, String) {
     let mut out = Vec::new();
     let (code, message) = match run(&args, &environment, &mut out) {
         Ok(()) => (0, String::new()),
-        Err(failure) => (failure.code, failure.message),
+        Err(failure) => (failure.code(), failure.message),
     };
     (code, String::from_utf8(out).unwrap(), message)
 }
@@ -171,7 +171,7 @@ fn a_write_that_fails_is_noticed() {
             .map(OsString::from)
             .collect();
         let ended = run(&args, &environment, &mut Full { room, kind });
-        ended.map_or_else(|failure| failure.code, |()| 0)
+        ended.map_or_else(|failure| failure.code(), |()| 0)
     };
     assert_eq!(ends(&["workspace", "new", "a.example"], 10, BrokenPipe), 74);
     assert_eq!(ends(&["workspace", "new", "b.example"], 10, StorageFull), 74);

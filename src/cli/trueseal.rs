@@ -156,8 +156,9 @@ fn address(config: &Config, host: Option<&str>) -> Result<RelayAddress, Failure>
 /// Scripts written for trueseal-relay parse the two lines that this returns.
 fn genkey(path: &Path) -> Result<String, Failure> {
     let keypair = Keypair::generate();
-    key_file::create(path, &keypair)
-        .map_err(|error| Failure::config(format!("cannot create the key file {path:?}: {error}")))?;
+    key_file::create(path, &keypair).map_err(|error| {
+        Failure::config(format!("cannot create the key file {path:?}: {error}")).writing(&error)
+    })?;
     Ok(format!(
         "keypair written to {}\nrelay public key (share with clients): {}",
         path.display(),

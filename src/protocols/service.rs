@@ -82,7 +82,8 @@ pub(crate) fn unraised(key: Key, outcome: Result<(), u64>) -> Option<Key> {
 /// 78 for an unusable certificate, otherwise 69.
 pub(crate) fn bind_failure(error: BindError) -> Failure {
     match error {
-        BindError::Tls(error) => Failure::config(format!("WEALD_RELAY_TLS: {error}")),
+        BindError::Tls(error) => Failure::config(format!("WEALD_RELAY_TLS: {error}")).writing(&error),
+        BindError::Listen { ref source, .. } => Failure::unavailable(error.to_string()).listening(source),
         error => Failure::unavailable(error.to_string()),
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn start(config: &Config) -> Result<(), Failure> {
         return Ok(());
     }
     drover_transport::log_tls_secrets(path.as_ref())
-        .map_err(|error| Failure::config(format!("{VARIABLE} cannot be written: {error}")))?;
+        .map_err(|error| Failure::config(format!("{VARIABLE} cannot be written: {error}")).writing(&error))?;
     tracing::warn!(
         "TLS secrets are written to SSLKEYLOGFILE: whoever reads it can decrypt captured connections"
     );

@@ -106,6 +106,7 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
                     "the blob folder {} can't be written: {error}",
                     folder.display()
                 ))
+                .writing(&error)
             })?,
             bucket => bucket.to_string(),
         };

@@ -71,11 +71,9 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
 fn unbindable(config: &Config) -> impl Iterator<Item = String> {
     config.listeners().filter_map(|key| {
         let address = config.address(key);
-        let failure = Failure::unavailable(format!(
-            "cannot listen on {address}: {}",
-            try_bind(address).err()?
-        ));
-        Some(format!("{}: {failure}{}", key.name, failure.hint()))
+        let error = try_bind(address).err()?;
+        let failure = Failure::unavailable(format!("cannot listen on {address}: {error}")).listening(&error);
+        Some(format!("{}: {failure}{}", key.name, failure.hint))
     })
 }
 

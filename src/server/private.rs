@@ -37,6 +37,7 @@ mod tests;
 pub(super) mod transfer;
 mod workspaces;
 
+use crate::base::failure::write_hint;
 use crate::base::http::body::{Body, Refusal};
 use crate::base::http::{peers, sorted};
 use crate::protocols::weald::blob;
@@ -48,6 +49,7 @@ use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
+use drover_storage::embedded::OpenError;
 use drover_storage::prometheus;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -214,7 +216,13 @@ async fn snapshot(State(surface): State<Arc<Surface>>, body: Bytes) -> Result<Re
     }
     Ok(match surface.running.snapshot(folder).await {
         Ok(Some(Ok(copied))) => (StatusCode::CREATED, body.reply(copied)).into_response(),
-        Ok(Some(Err(error))) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
+        Ok(Some(Err(error))) => {
+            let hint = match &error {
+                OpenError::Io { error, .. } => write_hint(error),
+                _ => "",
+            };
+            (StatusCode::CONFLICT, format!("{error}{hint}\n")).into_response()
+        }
         Ok(None) => (StatusCode::CONFLICT, "a copy is being made\n").into_response(),
         Err(error) => {
             tracing::error!(%error, "copying the store ended early");

@@ -87,7 +87,7 @@ fn run(config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Fa
                 // Operators search for this line, so it is the same whichever part failed.
                 tracing::error!(%error, "wealdrelay listener stopped while serving");
                 let failure = Failure::unavailable(format!("stopped while serving: {error}"));
-                let code = failure.code();
+                let code = failure.code().into();
                 thread::spawn(move || {
                     thread::sleep(LAST_RESORT);
                     std::process::exit(code);
@@ -206,8 +206,9 @@ impl Server {
         };
 
         let key = operator_key::hold(&config.data_dir());
-        let key =
-            key.map_err(|error| Failure::unavailable(format!("operator.key in DROVER_DATA_DIR: {error}")))?;
+        let key = key.map_err(|error| {
+            Failure::unavailable(format!("operator.key in DROVER_DATA_DIR: {error}")).writing(&error)
+        })?;
         if key.is_shared && !config.is_set(Key::NodeSecret) {
             tracing::warn!(folder = %config.data_dir().display(),
                 "another relay is running on this DROVER_DATA_DIR: give each its own. This one deletes no media objects, since they may be the other's");
@@ -382,6 +383,7 @@ fn open_blobs(config: &Config) -> Result<(), Failure> {
             "the blob folder {} can't be written: {error}",
             folder.display()
         ))
+        .writing(&error)
     })
 }
 

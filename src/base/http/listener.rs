@@ -185,7 +185,9 @@ pub(crate) fn listen_http(address: &HostPort) -> Result<(Vec<TcpListener>, Socke
         });
         Ok((all.collect::<io::Result<_>>()?, local))
     };
-    bind().map_err(|error| Failure::unavailable(format!("cannot listen on {address}: {error}")))
+    bind().map_err(|error| {
+        Failure::unavailable(format!("cannot listen on {address}: {error}")).listening(&error)
+    })
 }
 
 #[cfg(test)]

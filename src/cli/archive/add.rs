@@ -14,7 +14,7 @@ use super::watch::Watch;
 use super::{Location, foreign};
 use crate::base::config::{Config, Key};
 use crate::base::database::{self, Opened};
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::remote::refuse_a_stray_default_store;
@@ -35,11 +35,7 @@ const NAMED_MAX: usize = 100;
 const TAKEN: &str = "Each was created on this relay meanwhile, and does not have this file's data";
 
 fn scratch_failure(error: io::Error) -> Failure {
-    Failure::unavailable(format!("no scratch space for the import: {error}"))
-}
-
-fn refused(message: String) -> Failure {
-    Failure { code: 65, message }
+    Failure::unavailable(format!("no scratch space for the import: {error}")).writing(&error)
 }
 
 pub(super) fn run(
@@ -73,7 +69,10 @@ pub(super) fn run(
         .map_or_else(|| sorter.finish(), Err)
         .map_err(scratch_failure)?;
     if let Some(missing) = wanted.iter().find(|realm| !sorter.has(realm)) {
-        return Err(refused(format!("{from} does not hold {}", describe(missing))));
+        return Err(Failure::bad_input(format!(
+            "{from} does not hold {}",
+            describe(missing)
+        )));
     }
     for realm in sorter.partial() {
         complain(format_args!(
@@ -166,7 +165,7 @@ pub(super) fn run(
         Ok(objects)
     });
     let objects = added.map_err(|mut failure| {
-        if failure.code == 69 {
+        if failure.kind == Kind::Unavailable {
             failure.message += ". Run the same command again to finish";
         }
         failure
@@ -214,7 +213,7 @@ fn count(tenants: impl Iterator<Item = Items>) -> [u64; 3] {
     [workspaces, namespaces, inboxes]
 }
 
-/// Fails if there is a problem: with 65 if it is a refusal, which `consequence` follows.
+/// Fails if there is a problem: as bad input if it is a refusal, which `consequence` follows.
 fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for (realm, problem) in problems {
@@ -234,7 +233,7 @@ fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Fail
     }
     match lines.is_empty() {
         true => Ok(()),
-        false => Err(refused(format!("{}\n{consequence}", lines.join("\n")))),
+        false => Err(Failure::bad_input(format!("{}\n{consequence}", lines.join("\n")))),
     }
 }
 

@@ -269,7 +269,7 @@ impl<'a> Origin<'a> {
 }
 
 fn failed(error: io::Error) -> Failure {
-    Failure::unavailable(format!("no scratch space for the export: {error}"))
+    Failure::unavailable(format!("no scratch space for the export: {error}")).writing(&error)
 }
 
 fn read_part<'a>(

@@ -13,7 +13,7 @@ use super::stored::Access;
 use super::writer::Writer;
 use super::{Location, keys};
 use crate::base::config::Config;
-use crate::base::failure::Failure;
+use crate::base::failure::{self, Failure};
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::protocols::weald::{blob, workspace};
@@ -140,7 +140,14 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
     let Written { bytes, missing, .. } = loop {
         let mut unwritten = match repository.prepare(next).and_then(|()| export.deliver(false, out)) {
             Ok(written) => break written,
-            Err(Unwritten { failure, .. }) if !matches!(failure.code, 69 | 73) => return Err(failure),
+            Err(Unwritten { failure, .. })
+                if !matches!(
+                    failure.kind,
+                    failure::Kind::Unavailable | failure::Kind::Unwritten
+                ) =>
+            {
+                return Err(failure);
+            }
             Err(unwritten) => unwritten,
         };
         // A bucket's quota and the relay's own disk fail in other ways, so any failure is a reason to prune first.
@@ -158,7 +165,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
     repository.add(next, bytes)?;
     match repository.prune(next, keep, &missing, out) {
         // An increment of a damaged chain is no backup.
-        Err(failure) if failure.code == 65 => Err(failure),
+        Err(failure) if failure.kind == failure::Kind::BadInput => Err(failure),
         pruned => export.conclude(&missing, true).and(pruned),
     }
 }

@@ -48,14 +48,12 @@ impl Input {
         };
         let converted =
             drover_import::convert(&file, path, &options, &show).map_err(|error| match error {
-                Error::Scratch(_) => Failure::unavailable(format!(
+                Error::Scratch(ref cause) => Failure::unavailable(format!(
                     "{}: {error}. Nothing was changed",
                     options.scratch.display()
-                )),
-                _ => Failure {
-                    code: 65,
-                    message: format!("{from}: {error}"),
-                },
+                ))
+                .writing(cause),
+                _ => Failure::bad_input(format!("{from}: {error}")),
             })?;
         if let Some(report) = converted.as_ref().map(Converted::report)
             && let claimed @ [_, ..] = report.some_claimed()

@@ -15,7 +15,7 @@ use super::source::{Source, unusable};
 use super::stored::Access;
 use super::{Location, add, keys, room};
 use crate::base::config::Config;
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::remote::refuse_a_stray_default_store;
@@ -74,8 +74,8 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
     let imported = repository
         .files(point)
         .and_then(|files| import(config, &args, files, out));
-    imported.map_err(|failure| match failure.code {
-        65 => repository.name_last_good(point, failure),
+    imported.map_err(|failure| match failure.kind {
+        Kind::BadInput => repository.name_last_good(point, failure),
         _ => failure,
     })
 }

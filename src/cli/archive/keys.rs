@@ -3,7 +3,7 @@
 
 use crate::base::config::sections::tls::is_dns_name;
 use crate::base::config::{Config, Key};
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
 use drover_storage::folder::sync_if_supported;
 use std::fs::{self, DirBuilder};
@@ -126,12 +126,15 @@ pub(super) fn restore(config: &Config, files: &[KeyFile]) -> Result<String, Fail
     for (name, content) in files {
         match path(config, name) {
             Ok(path) => {
-                report += &put(&path, content).map_err(|error| Failure {
-                    code: 73,
-                    message: format!(
-                        "the data is restored, but the key file {} cannot be written: {error}",
-                        path.display()
-                    ),
+                report += &put(&path, content).map_err(|error| {
+                    Failure::new(
+                        Kind::Unwritten,
+                        format!(
+                            "the data is restored, but the key file {} cannot be written: {error}",
+                            path.display()
+                        ),
+                    )
+                    .writing(&error)
                 })?
             }
             Err(key) => complain(format_args!(

@@ -21,10 +21,7 @@ use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read};
 
 pub(super) fn unusable(what: impl std::fmt::Display, error: &io::Error) -> Failure {
-    Failure {
-        code: 65,
-        message: format!("{what}: {error}"),
-    }
+    Failure::bad_input(format!("{what}: {error}"))
 }
 
 pub(super) struct Source {
@@ -282,7 +279,8 @@ fn scratch(config: &Config, bytes: u64) -> io::Result<File> {
 
 /// The archive as a file that can be read twice. A stream is saved in a [`scratch`] file.
 pub(super) fn fetch(config: &Config, from: &Location) -> Result<File, Failure> {
-    let failed = |error: io::Error| Failure::unavailable(format!("cannot receive {from}: {error}"));
+    let failed =
+        |error: io::Error| Failure::unavailable(format!("cannot receive {from}: {error}")).writing(&error);
     let (bytes, stream): (u64, Box<dyn Read>) = match from {
         Location::Pipe => (1, Box::new(io::stdin())),
         Location::File(path) => match File::open(path).map_err(|error| unusable(from, &error))? {

@@ -4,7 +4,7 @@
 use super::manifest::Label;
 use super::stored::{Access, Cause};
 use super::{Location, reader};
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Kind};
 use drover_storage::folder::sync_if_supported;
 use rustix::fs::{CWD, OFlags, RenameFlags};
 use std::fs::{self, File};
@@ -31,7 +31,7 @@ impl Unwritten {
             _ => message,
         };
         Self {
-            failure: Failure { code: 73, message },
+            failure: Failure::new(Kind::Unwritten, message).writing(error),
             lacks_room: is_full && matches!(to, Location::File(_)),
         }
     }

@@ -5,7 +5,7 @@ use super::encryption::{BackupKey, LacksKey, Seekable, is_encrypted};
 use super::manifest::Label;
 use super::{reader, tail};
 use crate::base::config::Config;
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Kind};
 use crate::protocols::weald::blob;
 use drover_backends::objects::BlobStore;
 use std::cell::{Cell, RefCell};
@@ -62,12 +62,12 @@ impl Unreadable {
 
 impl From<Unreadable> for Failure {
     fn from(Unreadable { cause, message }: Unreadable) -> Self {
-        let code = match cause {
-            Cause::Missing | Cause::Damaged => 65,
-            Cause::Cold | Cause::Unavailable => 69,
-            Cause::LacksKey => 78,
+        let kind = match cause {
+            Cause::Missing | Cause::Damaged => Kind::BadInput,
+            Cause::Cold | Cause::Unavailable => Kind::Unavailable,
+            Cause::LacksKey => Kind::Config,
         };
-        Self { code, message }
+        Self::new(kind, message)
     }
 }
 
@@ -131,8 +131,8 @@ impl<'a> Access<'a> {
             }
             Location::File(path) if matches!(path.try_exists(), Ok(false)) => return Err(missing()),
             _ => Box::new(
-                super::source::fetch(self.config, at).map_err(|failure| match failure.code {
-                    65 => Unreadable {
+                super::source::fetch(self.config, at).map_err(|failure| match failure.kind {
+                    Kind::BadInput => Unreadable {
                         cause: Cause::Damaged,
                         message: failure.message,
                     },

@@ -280,7 +280,7 @@ pub(super) fn get(
         let downloaded = transfer.download(&mut client, hash, &file).await;
         client.close().await;
         downloaded.map_err(|error| match error {
-            Error::File(cause) => Failure::output(format!("{}: {cause}", file.display())),
+            Error::File(cause) => Failure::output(format!("{}: {cause}", file.display())).writing(&cause),
             error => explained(&transfer, error),
         })
     })?;

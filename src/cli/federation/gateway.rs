@@ -95,7 +95,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
         .open(&witness)
         .and_then(|_| Anchor::shown_as(&witness, &config.data_dir()))
         .map(Arc::new)
-        .map_err(|error| Failure::unavailable(format!("{}: {error}", folder.display())))?;
+        .map_err(|error| Failure::unavailable(format!("{}: {error}", folder.display())).writing(&error))?;
     tokio::spawn(watch_folder(anchor.clone()));
     let listen = address.map_or("off".into(), |address| address.to_string());
     tracing::info!(id = %Safe(&id), listen = %Safe(listen), "federation gateway started");

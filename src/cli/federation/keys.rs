@@ -194,7 +194,7 @@ fn write(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), Failur
         ErrorKind::AlreadyExists => {
             Failure::usage(format!("{} exists; --force overwrites it", path.display()))
         }
-        _ => Failure::output(format!("{}: {error}", path.display())),
+        _ => Failure::output(format!("{}: {error}", path.display())).writing(&error),
     })
 }
 

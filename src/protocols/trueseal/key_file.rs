@@ -80,9 +80,10 @@ fn unusable(config: &Config, how: &str, cause: &io::Error) -> ConfigError {
         config,
         Key::TrueSealKeypairPath,
         &format!(
-            "names the key file {:?}, which cannot be {how}: {cause}{}",
+            "names the key file {:?}, which cannot be {how}: {cause}{}{}",
             path(config),
-            crate::base::owner::owner_hint(path(config), cause)
+            crate::base::owner::owner_hint(path(config), cause),
+            crate::base::failure::write_hint(cause)
         ),
     )
 }

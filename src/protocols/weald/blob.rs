@@ -114,7 +114,7 @@ fn patient(store: BlobStore) -> BlobStore {
 }
 
 pub(crate) fn unavailable(config: &Config, error: &io::Error) -> Failure {
-    Failure::unavailable(format!("the object store {}: {error}", config.storage()))
+    Failure::unavailable(format!("the object store {}: {error}", config.storage())).writing(error)
 }
 
 /// The keys of signed URLs, at least one. The first signs, and all are accepted. Nodes derive them from their secrets.
@@ -125,7 +125,9 @@ fn url_keys(config: &Config) -> Result<Vec<[u8; 32]>, Failure> {
         return Ok(derived);
     }
     let key = signing_key(&config.data_dir()).map(|key| vec![key]);
-    key.map_err(|error| Failure::unavailable(format!("{KEY_FILE} in DROVER_DATA_DIR: {error}")))
+    key.map_err(|error| {
+        Failure::unavailable(format!("{KEY_FILE} in DROVER_DATA_DIR: {error}")).writing(&error)
+    })
 }
 
 /// Reads the key, or creates it. A damaged key is replaced, which only invalidates open URLs.

@@ -7,9 +7,10 @@ use crate::base::config::Value;
 use crate::base::config::sections::{federation, quic as settings};
 use crate::base::config::table::Kind;
 use crate::base::config::{Config, Key};
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Kind};
 use crate::base::logging::Safe;
 use crate::protocols::service::Setup;
+use crate::protocols::service::bind_failure;
 use drover_transport::quic::{Application, QuicListener};
 use drover_transport::{Route, TlsSource, WebSocketListener};
 
@@ -36,7 +37,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
         tracing::info!(reason = %Safe(reason), "quic is off");
         return Ok(());
     }
-    let qlog = settings::qlog(config).map_err(Failure::config)?;
+    let qlog = settings::qlog(config)
+        .map_err(|error| Failure::config(format!("{}: {error}", Key::QuicQlogDir.name())).writing(&error))?;
     for (name, profile) in settings::profiles(config) {
         let listen = match profile.is_set(Key::QuicListen) {
             true => profile.address(Key::QuicListen).to_string(),
@@ -61,10 +63,14 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
                 tracing::warn!(profile = %Safe(name), %error, "quic is off")
             }
             Err(error) => {
-                return Err(Failure::unavailable(format!(
-                    "{}: {error}",
-                    Key::QuicListen.name()
-                )));
+                let mut failure = bind_failure(error);
+                failure
+                    .message
+                    .insert_str(0, &format!("{}: ", Key::QuicListen.name()));
+                return Err(Failure {
+                    kind: Kind::Unavailable,
+                    ..failure
+                });
             }
         }
     }

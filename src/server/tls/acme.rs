@@ -38,7 +38,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::sync::Notify;
 
 fn unusable(error: anyhow::Error) -> Failure {
-    Failure::config(format!("WEALD_RELAY_TLS=acme: {error:#}"))
+    Failure::config(format!("WEALD_RELAY_TLS=acme: {error:#}")).writing(&*error)
 }
 
 /// Makes sure that the relay has the key of its name, and a certificate to start with.

@@ -162,13 +162,12 @@ pub(crate) fn tuning(profile: &Config) -> Tuning {
 }
 
 /// Opens the directory of traces, if one is set.
-pub(crate) fn qlog(config: &Config) -> Result<Option<Arc<Qlog>>, String> {
+pub(crate) fn qlog(config: &Config) -> std::io::Result<Option<Arc<Qlog>>> {
     let bytes_max = config.number(Key::QuicQlogMaxMb).saturating_mul(1_000_000);
     let qlog = config
         .text(Key::QuicQlogDir)
         .map(|dir| Qlog::open(dir.as_ref(), bytes_max));
     qlog.transpose()
-        .map_err(|error| format!("{}: {error}", Key::QuicQlogDir.name()))
 }
 
 /// Which of a profile's connections are traced.

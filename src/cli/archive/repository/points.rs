@@ -32,9 +32,9 @@ impl Repository<'_> {
 
     /// The newest point, or the newest that is not later than `at_ms`.
     pub(in crate::cli::archive) fn point(&self, at_ms: Option<u64>) -> Result<Number, Failure> {
-        let refuse = |message| Failure { code: 65, message };
         let newest = self.archives.keys().next_back().copied();
-        let newest = newest.ok_or_else(|| refuse(format!("there is no chain in {}", self.place)))?;
+        let newest =
+            newest.ok_or_else(|| Failure::bad_input(format!("there is no chain in {}", self.place)))?;
         let Some(at_ms) = at_ms else { return Ok(newest) };
         let mut points = Vec::new();
         for &number in self.archives.keys() {
@@ -45,7 +45,7 @@ impl Repository<'_> {
         points.sort_unstable();
         let found = points.iter().rfind(|point| point.0 <= at_ms);
         found.map(|point| point.2).ok_or_else(|| {
-            refuse(format!(
+            Failure::bad_input(format!(
                 "the oldest restore point in {} is of {}",
                 self.place,
                 show_time(points[0].0)

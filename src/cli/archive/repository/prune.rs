@@ -149,7 +149,7 @@ impl Repository<'_> {
             // From the end, so that what an interruption leaves can still be restored.
             for number in archives.iter().rev() {
                 self.delete_archive(*number).map_err(|error| {
-                    Failure::unavailable(format!("chain {chain} was not deleted: {error}"))
+                    Failure::unavailable(format!("chain {chain} was not deleted: {error}")).writing(&error)
                 })?;
                 self.archives.remove(number);
             }
