@@ -1,6 +1,7 @@
 //! Applies the relay's QUIC settings to the clients of `drover bench`, with the relay's own parser and code.
 
 use crate::base::config::Config;
+use crate::base::config::Key;
 use crate::base::config::sections::quic as settings;
 use drover_benches::{HandleEvent, QuicClient};
 use drover_transport::quic::quinn_proto::{Side, TransportConfig};
@@ -32,10 +33,12 @@ pub(super) fn client(stated: &[(&str, &str)]) -> Result<Arc<dyn QuicClient>, Str
     let config = Config::without_file(&environment).map_err(|error| error.to_string())?;
     Ok(Arc::new(Client {
         tuning: settings::tuning(&config),
-        qlog: settings::qlog(&config)?.map(|qlog| QlogFilter {
-            source: None,
-            ..settings::qlog_filter(&config, qlog)
-        }),
+        qlog: settings::qlog(&config)
+            .map_err(|error| format!("{}: {error}", Key::QuicQlogDir.name()))?
+            .map(|qlog| QlogFilter {
+                source: None,
+                ..settings::qlog_filter(&config, qlog)
+            }),
     }))
 }
 

@@ -57,29 +57,25 @@ pub(super) fn open(
         options.address = Some(address);
         options.weight = config.number(Key::NodeWeight) as u8;
         options.internal_set_policy(policy::of(config, alone));
+        options.internal_set_advice(&advice());
         options.require(Key::NodeSecret.name(), &secrets);
         for (name, value) in common_settings(config, alone)? {
             options.require(name, [value]);
         }
     }
-    let (store, node) = database::open_node(config, keyspace, options).map_err(with_advice)?;
+    let (store, node) = database::open_node(config, keyspace, options)?;
     Ok((store, Member { node, link }))
 }
 
-/// Explains a refusal for which the setting's text may be the same on both nodes.
-fn with_advice(mut failure: Failure) -> Failure {
-    #[rustfmt::skip]
-    let advice = [
+/// Advice for the settings whose text may be the same on two nodes that differ in them.
+#[rustfmt::skip]
+fn advice() -> [(&'static str, &'static str); 4] {
+    [
         (WEALD, "run all nodes with the same command, such as drover serve"),
         (Key::TrueSealKeypairPath.name(), "give all nodes the same key, in that file or in DROVER_TRUESEAL_KEYPAIR_HEX"),
         (Key::FederationKeyFile.name(), "copy one key file to all nodes"),
         (Key::StorageUrl.name(), "all nodes need the same bucket, or one shared folder that is mounted"),
-    ];
-    let differs = |name: &str| failure.message.contains(&format!(" {name} differs"));
-    if let Some((_, advice)) = advice.iter().find(|(name, _)| differs(name)) {
-        failure.message += &format!(": {advice}");
-    }
-    failure
+    ]
 }
 
 /// What all nodes must agree on besides the secret, under the name that a refusal shows. The names are stored, so later

@@ -61,6 +61,7 @@ pub(crate) async fn run(
 fn with_location(stop: Stop, place: &str) -> Stop {
     match stop {
         Stop::Failed(why) => Stop::Failed(format!("{place}: {why}")),
+        Stop::Full(why) => Stop::Full(format!("{place}: {why}")),
         Stop::Refused { code, why } => Stop::Refused {
             code,
             why: format!("{place}: {why}"),

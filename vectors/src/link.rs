@@ -20,6 +20,9 @@ pub enum Stop {
     /// The relay did not do what the rule says.
     #[error("{0}")]
     Failed(String),
+    /// The relay is at its connection limit, which breaks no rule.
+    #[error("{0}")]
+    Full(String),
     /// The relay refused a request that the rule requires it to accept.
     #[error("{why}")]
     Refused {
@@ -86,7 +89,7 @@ impl Link {
                 closed: false,
                 reserve: None,
             }),
-            Err((drover_client::Error::Unavailable { status: 503, .. }, _)) => fail(FULL),
+            Err((drover_client::Error::Unavailable { status: 503, .. }, _)) => Err(Stop::Full(FULL.into())),
             Err((_, reason)) => fail(format!("no connection: {reason}")),
         }
     }

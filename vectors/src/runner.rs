@@ -163,9 +163,9 @@ impl Runner {
                 self.crashed(&script.rule).await
             }
             Ok(()) => Verdict::Kept,
-            Err(stop) if stop.to_string().contains(FULL) => {
+            Err(Stop::Full(why)) => {
                 self.gone.lock().await.get_or_insert_with(|| FULL.to_owned());
-                Verdict::CutOff(stop.to_string())
+                Verdict::CutOff(why)
             }
             Err(stop) if self.is_gone().await => Verdict::CutOff(stop.to_string()),
             Err(stop) => Verdict::Failed(stop.to_string()),

@@ -96,7 +96,7 @@ impl Fault {
     /// A request without a complete answer.
     pub(super) fn unanswered(error: &HttpError) -> Self {
         let cause = root_cause(error);
-        if cause.contains("certificate") {
+        if causes(error).any(is_about_a_certificate) {
             return Self::new(format!(
                 "the bucket's certificate is not trusted ({cause}): check the host name in AWS_ENDPOINT_URL_S3, \
                  or name the certificate authority's file in AWS_CA_BUNDLE"
@@ -151,6 +151,13 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
         Some(wrapper) => wrapper.get_ref().map(|inner| inner as &(dyn Error + 'static)),
         None => error.source(),
     })
+}
+
+fn is_about_a_certificate(error: &(dyn Error + 'static)) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)
+    )
 }
 
 /// The innermost cause, short and escaped: it may quote a service.

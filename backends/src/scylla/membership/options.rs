@@ -20,6 +20,8 @@ pub struct NodeOptions {
     pub release: String,
     /// Names, each with the value in use and then the others that are accepted.
     settings: Vec<(String, Vec<Vec<u8>>)>,
+    /// Names of settings, each with what to do if it differs.
+    pub(super) advice: Vec<(&'static str, &'static str)>,
     pub(super) policy: Policy,
 }
 
@@ -31,6 +33,7 @@ impl Default for NodeOptions {
             weight: 1,
             release: env!("CARGO_PKG_VERSION").into(),
             settings: Vec::new(),
+            advice: Vec::new(),
             policy: Policy::default(),
         }
     }
@@ -49,6 +52,12 @@ impl NodeOptions {
     #[doc(hidden)]
     pub fn internal_set_policy(&mut self, policy: Policy) {
         self.policy = policy;
+    }
+
+    /// Sets the advice that ends a refusal for one of these settings.
+    #[doc(hidden)]
+    pub fn internal_set_advice(&mut self, advice: &[(&'static str, &'static str)]) {
+        self.advice = advice.into();
     }
 
     pub(super) fn lease_ms(&self) -> u64 {

@@ -297,7 +297,11 @@ impl<'a> Steering<'a> {
         let policy = self.node.policy.load();
         let laxer = Report::decode(&row.settings).and_then(|report| policy.laxer_than(&report));
         let reason = match (options.difference(id, &row.settings), laxer) {
-            (Some(name), _) => format!("{name} differs from that of the running node {id} at {theirs}"),
+            (Some(name), _) => {
+                let advice = options.advice.iter().find(|(setting, _)| *setting == name);
+                let advice = advice.map_or(String::new(), |(_, advice)| format!(": {advice}"));
+                format!("{name} differs from that of the running node {id} at {theirs}{advice}")
+            }
             (None, Some(name)) => format!(
                 "{name} allows what the running node {id} at {theirs} refuses: use that node's value, or stop all nodes to relax it"
             ),
