@@ -8,6 +8,7 @@ mod add;
 pub(crate) mod database;
 mod encryption;
 mod export;
+mod fetch;
 mod foreign;
 mod import;
 mod keys;

@@ -37,20 +37,12 @@ const WEALD_ITSELF: [&str; 3] = ["rules", "router", "session"];
 /// The folders whose modules still import each other in a circle, and why. Remove an entry with its circle.
 const CIRCLES: &[(&str, &str)] = &[
     (
-        "backends/src/objects/s3",
-        "incoming uploads start moves, which update them",
-    ),
-    (
         "backends/src/scylla",
         "the session prepares the schema's statements, which run on it",
     ),
     (
         "benches/src/scenario",
         "the cluster scenarios and their table share types",
-    ),
-    (
-        "client/src/net",
-        "a transport is dialled and upgraded by code that returns one",
     ),
     (
         "engine/src/federation",
@@ -70,16 +62,8 @@ const CIRCLES: &[(&str, &str)] = &[
         "statements are parsed against the schema, which statements define",
     ),
     (
-        "sim/src/harness",
-        "the agenda holds network events, which the network schedules",
-    ),
-    (
         "src/base/config",
         "the table lists the sections, which are declared with it",
-    ),
-    (
-        "src/cli/archive",
-        "sources and tenants share types with the commands that read them",
     ),
     (
         "src/server/private",
@@ -104,10 +88,6 @@ const CIRCLES: &[(&str, &str)] = &[
     (
         "transport/src/front_end/quic",
         "listener, port and link hand packets to each other",
-    ),
-    (
-        "transport/src/front_end/tls",
-        "a development certificate is a source that uses the others' types",
     ),
     (
         "transport/src/front_end/ws",

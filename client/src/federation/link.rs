@@ -1,7 +1,7 @@
 //! A connection to a hub, frame by frame, over WebSocket or QUIC.
 
 use super::Options;
-use crate::net::transport::WebSocket;
+use crate::net::upgrade::WebSocket;
 use crate::{Endpoint, Error, RelayUrl};
 use bytes::Bytes;
 use drover_wire::federation::{ALPN, FRAME_BYTES_MAX, PATH, SUBPROTOCOL};

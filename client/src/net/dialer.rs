@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use crate::error::Error;
 use crate::limits::{CONNECT_TIMEOUT, QUIC_HEAD_START};
 use crate::net::backoff::Backoff;
-use crate::net::transport::{self, Endpoint, Socket};
+use crate::net::transport::{self, Dialed, Endpoint};
 use crate::net::{quic, upgrade};
 
 /// How long QUIC may still take once WebSocket has failed. The relay is probably down, which UDP does not report.
@@ -50,9 +50,6 @@ struct Memory {
     chosen: Option<Transport>,
     server_text: Option<String>,
 }
-
-/// An open connection, and the QUIC features that were granted if it is QUIC.
-pub(crate) type Dialed = (Socket, Option<Features>);
 
 impl Dialer {
     /// A dialer that follows the URL's scheme.

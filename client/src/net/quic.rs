@@ -27,8 +27,8 @@ use tokio_tungstenite::tungstenite::{Error as WsError, Message};
 use crate::error::Error;
 use crate::limits::{CONNECT_GROUPS_MAX, MESSAGE_BYTES_MAX, QUIC_IDLE_TIMEOUT, QUIC_KEEP_ALIVE};
 use crate::net::dial;
-use crate::net::dialer::Dialed;
 use crate::net::slow_link::LastRead;
+use crate::net::transport::Dialed;
 use crate::net::transport::{Endpoint, Messages};
 
 /// Streams the relay may open: one per group, and as many again for MEDIA and for replacing reset ones.

@@ -1,12 +1,12 @@
 //! From an address to an open stream, and the limits of a WebSocket on it.
 
+use drover_wire::quic::Features;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Sink, Stream};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, Message};
 
@@ -36,8 +36,6 @@ impl From<RelayUrl> for Endpoint {
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Duplex for T {}
 
-pub(crate) type WebSocket = WebSocketStream<crate::net::upgrade::Lent>;
-
 /// Messages in both directions, over WebSocket or QUIC.
 pub(crate) trait Messages:
     Stream<Item = Result<Message, tungstenite::Error>> + Sink<Message, Error = tungstenite::Error> + Unpin + Send
@@ -45,13 +43,10 @@ pub(crate) trait Messages:
     fn last_read(&self) -> LastRead;
 }
 
-impl Messages for WebSocket {
-    fn last_read(&self) -> LastRead {
-        self.get_ref().last_read.clone()
-    }
-}
-
 pub(crate) type Socket = Box<dyn Messages>;
+
+/// An open connection, and the QUIC features that were granted if it is QUIC.
+pub(crate) type Dialed = (Socket, Option<Features>);
 
 impl Endpoint {
     pub(crate) fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {

@@ -4,6 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio_tungstenite::WebSocketStream;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
@@ -14,7 +15,15 @@ use tokio_tungstenite::tungstenite::{self, protocol::WebSocketConfig};
 
 use crate::error::Error;
 use crate::net::slow_link::LastRead;
-use crate::net::transport::{self, Duplex, Endpoint, WebSocket};
+use crate::net::transport::{self, Duplex, Endpoint, Messages};
+
+pub(crate) type WebSocket = WebSocketStream<Lent>;
+
+impl Messages for WebSocket {
+    fn last_read(&self) -> LastRead {
+        self.get_ref().last_read.clone()
+    }
+}
 
 /// How much of a refusal's body is kept, and how long it is waited for.
 pub(crate) const BODY_BYTES_MAX: usize = 512;

@@ -1,11 +1,13 @@
 //! The event queue. Simultaneous events run in the order they were added.
 
-use super::net::Line;
 use drover_engine::core::Ticket;
 use drover_storage::StoreError;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::BinaryHeap;
+
+/// A connection's number, in the order of opening.
+pub type Line = usize;
 
 /// A scheduled event. Those with a `process` are void once that process has crashed.
 #[derive(Debug)]

@@ -1,15 +1,13 @@
 //! Simulated sockets. The relay's output is a byte stream with a bounded buffer and latency, and can end at any byte. A
 //! client's messages arrive whole or not at all.
 
+pub use super::agenda::Line;
 use super::agenda::{EventQueue, Scheduled};
 use bytes::{Buf, Bytes, BytesMut};
 use drover_engine::ConnId;
 use drover_engine::core::Migration;
 use drover_engine::core::outbox::{Outbound, Outbox};
 use std::collections::{BTreeMap, VecDeque};
-
-/// A connection's number, in the order of opening.
-pub type Line = usize;
 
 /// How far a message has been written to the socket.
 pub enum Progress<'a> {

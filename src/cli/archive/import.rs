@@ -6,12 +6,13 @@
 //! added are deleted. A successful import marks the store as restored, which for some listing passes keeps the
 //! collector from deleting objects that the archive does not know.
 
+use super::fetch::unusable;
 use super::objects::Added;
 use super::reader::Member;
 use super::replace::{Consent, replace};
 use super::repository::Repository;
 use super::repository::points::{parse_time, show_time};
-use super::source::{Source, unusable};
+use super::source::Source;
 use super::stored::Access;
 use super::{Location, add, keys, room};
 use crate::base::config::Config;

@@ -1,16 +1,14 @@
 //! What an import reads: one file, or a full archive and its increments, which it sees as one archive.
 
 use super::encryption::{BackupKey, is_encrypted};
+use super::fetch::{fetch, unusable};
 use super::foreign::Input;
 use super::manifest::{Entries, Link};
 use super::reader::{self, Member, Summary};
-use super::room::Sparing;
 use super::stored::Unreadable;
 use super::{Location, tail};
 use crate::base::config::Config;
 use crate::base::failure::Failure;
-use crate::cli::progress::Progress;
-use crate::protocols::weald::blob;
 use crate::server::transfer::export::previous_state;
 use drover_engine::weald::blob::ledger_prefixes;
 use drover_engine::weald::transfer::abandonment;
@@ -18,11 +16,7 @@ use drover_storage::RealmId;
 use drover_storage::archive::{Item, Merge};
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, Read};
-
-pub(super) fn unusable(what: impl std::fmt::Display, error: &io::Error) -> Failure {
-    Failure::bad_input(format!("{what}: {error}"))
-}
+use std::io;
 
 pub(super) struct Source {
     files: Vec<(Location, Content)>,
@@ -266,38 +260,4 @@ impl Source {
             )),
         }
     }
-}
-
-/// An unnamed file for at least `bytes`. It is in the temporary directory if they would take the relay's reserve.
-fn scratch(config: &Config, bytes: u64) -> io::Result<File> {
-    let near = tempfile::tempfile_in(super::foreign::scratch(config))?;
-    match Sparing::new(&near, Some(config)).has_room(bytes) {
-        true => Ok(near),
-        false => tempfile::tempfile(),
-    }
-}
-
-/// The archive as a file that can be read twice. A stream is saved in a [`scratch`] file.
-pub(super) fn fetch(config: &Config, from: &Location) -> Result<File, Failure> {
-    let failed =
-        |error: io::Error| Failure::unavailable(format!("cannot receive {from}: {error}")).writing(&error);
-    let (bytes, stream): (u64, Box<dyn Read>) = match from {
-        Location::Pipe => (1, Box::new(io::stdin())),
-        Location::File(path) => match File::open(path).map_err(|error| unusable(from, &error))? {
-            file if path.is_file() || path.is_dir() => return Ok(file),
-            pipe => (1, Box::new(pipe)),
-        },
-        Location::S3 { bucket, key } => {
-            let found = blob::bucket(config, bucket, "")?.read(key).map_err(failed)?;
-            found.ok_or_else(|| unusable(from, &ErrorKind::NotFound.into()))?
-        }
-    };
-    let file = scratch(config, bytes).map_err(failed)?;
-    let progress = Progress::new("receiving");
-    io::copy(
-        &mut BufReader::with_capacity(256 << 10, progress.reader(stream, 0, None)),
-        &mut Sparing::new(&file, Some(config)),
-    )
-    .map_err(failed)?;
-    Ok(file)
 }

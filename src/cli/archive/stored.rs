@@ -131,7 +131,7 @@ impl<'a> Access<'a> {
             }
             Location::File(path) if matches!(path.try_exists(), Ok(false)) => return Err(missing()),
             _ => Box::new(
-                super::source::fetch(self.config, at).map_err(|failure| match failure.kind {
+                super::fetch::fetch(self.config, at).map_err(|failure| match failure.kind {
                     Kind::BadInput => Unreadable {
                         cause: Cause::Damaged,
                         message: failure.message,

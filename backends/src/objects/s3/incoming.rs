@@ -4,7 +4,6 @@
 //! `_incoming/NAME`, and the relay [moves](super::moves) the object to `NAME` when it first looks for it, unless one is
 //! there. No client is ever given a URL that writes `NAME`.
 
-use super::moves::is_placed;
 use super::{Bucket, Entry};
 use crate::objects::{Object, ObjectName};
 use std::collections::BTreeMap;
@@ -100,4 +99,10 @@ fn object(entry: Entry, within: &str) -> Option<Object> {
         bytes: entry.bytes,
         modified_ms: entry.modified_ms,
     })
+}
+
+/// Whether an object of this length is a finished copy. No upload is empty, but a service without CopyObject may take
+/// that request for an upload of nothing.
+pub(super) fn is_placed(bytes: Option<u64>) -> bool {
+    bytes.is_some_and(|bytes| bytes > 0)
 }

@@ -5,7 +5,7 @@
 
 use super::Bucket;
 use super::fault::Fault;
-use super::incoming::upload_key;
+use super::incoming::{is_placed, upload_key};
 use crate::objects::{CONCURRENCY, ObjectName, RUNTIME};
 use futures_util::future::try_join;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -251,10 +251,4 @@ impl Bucket {
             .buffer_unordered(CONCURRENCY / 2);
         RUNTIME.block_on(moves.fold(Ok(()), async |all: io::Result<()>, one| all.and(one.map(drop))))
     }
-}
-
-/// Whether an object of this length is a finished copy. No upload is empty, but a service without CopyObject may take
-/// that request for an upload of nothing.
-pub(super) fn is_placed(bytes: Option<u64>) -> bool {
-    bytes.is_some_and(|bytes| bytes > 0)
 }

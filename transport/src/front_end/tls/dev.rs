@@ -3,8 +3,7 @@
 //! Browsers pin a certificate for WebTransport only if it is valid for at most 14 days. Clients that pin the key, or that
 //! take an earlier certificate as a trust anchor (a subject and a key), accept the later ones too.
 
-use super::identity::{DAY_S, Identity};
-use super::source::read;
+use super::identity::{DAY_S, Identity, read};
 use crate::config::TlsError;
 use std::fs;
 use std::io::{self, Write as _};

@@ -6,7 +6,7 @@
 
 use super::dev;
 use super::folder::{self, Folder, News};
-use super::identity::{DAY_S, Identity, Leaf};
+use super::identity::{DAY_S, Identity, Leaf, read};
 use super::resolver::{ACME_ALPN, ChallengeAnswer, Hosts, Resolver};
 use crate::config::{TlsError, TlsSource};
 use arc_swap::ArcSwap;
@@ -402,13 +402,6 @@ fn server_config(resolver: Resolver) -> Result<ServerConfig, TlsError> {
     config.ticketer = aws_lc_rs::Ticketer::new()?;
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(config)
-}
-
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| TlsError::File {
-        path: path.into(),
-        source,
-    })
 }
 
 #[cfg(test)]
