@@ -17,7 +17,7 @@ use drover_storage::cluster::SlotSet;
 pub struct Shard {
     /// By protocol number.
     protocols: Vec<Option<Box<dyn Rules>>>,
-    /// What each connection speaks, by slot.
+    /// What each connection speaks, by its index.
     speaks: Vec<Protocol>,
     draining: bool,
 }

@@ -16,8 +16,8 @@ use tungstenite::{Message, WebSocket};
 /// Concurrent connections: below the half-open limit of one address.
 const TOGETHER: usize = 200;
 const CONNECTIONS: usize = 10_000;
-/// Initial size of a receive pool. Leaking one slot per connection would exhaust it many times over.
-const SLOTS_AT_FIRST: u64 = 64;
+/// Initial size of a receive pool. Leaking one buffer per connection would exhaust it many times over.
+const BUFFERS_AT_FIRST: u64 = 64;
 
 /// `DROVER_IO` selects the driver, as it does for the relay.
 fn io() -> Io {
@@ -74,7 +74,7 @@ fn come(kind: usize, address: SocketAddr) -> TcpStream {
             while client.read().is_ok() {}
             client.get_ref().try_clone().unwrap()
         }
-        // Ended in the middle of a message that needs several slots.
+        // Ended in the middle of a message that needs several buffers.
         3 => {
             let client = upgraded(address);
             let mut stream = client.get_ref();
@@ -165,7 +165,7 @@ fn ten_thousand_connections_leave_nothing_behind() {
     });
     let pools = if io == "uring" { 2 } else { 0 };
     assert!(
-        m.receive_slots <= pools * SLOTS_AT_FIRST,
+        m.receive_slots <= pools * BUFFERS_AT_FIRST,
         "the pool grew: {}",
         m.receive_slots
     );

@@ -27,8 +27,8 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let bench = Bench::enter(args, connections)?;
     let group = bench.workspace.groups(1)[0];
     let mut opener = Opener::new(&bench, group)?;
-    for slot in 0..connections {
-        let attempt = opener.attempt(slot)?;
+    for index in 0..connections {
+        let attempt = opener.attempt(index)?;
         opener.attempts.push(attempt);
     }
     let mut runs = Vec::new();
@@ -76,11 +76,11 @@ impl<'a> Opener<'a> {
         })
     }
 
-    /// Begins to open the connection of this slot.
-    fn attempt(&self, slot: usize) -> Result<Attempt, Error> {
+    /// Begins to open the connection of this index.
+    fn attempt(&self, index: usize) -> Result<Attempt, Error> {
         let started = Instant::now();
         let mut link = self.bench.target.connect()?;
-        link.register(&self.poll, slot)?;
+        link.register(&self.poll, index)?;
         let upgraded = matches!(link, Link::Quic(_));
         let mut out = Vec::new();
         match upgraded {
@@ -110,18 +110,18 @@ impl<'a> Opener<'a> {
             }
             let now = Instant::now();
             let due = (0..self.attempts.len())
-                .filter(|slot| self.attempts[*slot].link.deadline().is_some_and(|at| at <= now));
-            let slots: Vec<usize> = events.iter().map(|event| event.token().0).chain(due).collect();
-            for slot in slots {
-                let device = self.bench.workspace.device(slot);
-                let attempt = &mut self.attempts[slot];
+                .filter(|index| self.attempts[*index].link.deadline().is_some_and(|at| at <= now));
+            let indexes: Vec<usize> = events.iter().map(|event| event.token().0).chain(due).collect();
+            for index in indexes {
+                let device = self.bench.workspace.device(index);
+                let attempt = &mut self.attempts[index];
                 attempt.advance(device, &self.named)?;
                 if attempt.ready {
                     let latency = attempt.started.elapsed();
                     record(&mut self.latencies, latency.as_nanos() as u64, 1);
                     self.opened += 1;
                     // Replacing the connection closes it.
-                    self.attempts[slot] = self.attempt(slot)?;
+                    self.attempts[index] = self.attempt(index)?;
                 }
             }
         }

@@ -77,12 +77,12 @@ pub async fn fetch_key_packages(
 pub enum WrapStored {
     /// The wrap is now current. The one it replaced is kept for 30 days.
     Now,
-    /// The slot already holds this epoch or a later one; the value is the stored epoch if the relay named it. Repeating a
+    /// The tag already holds this epoch or a later one; the value is the stored epoch if the relay named it. Repeating a
     /// wrap whose acknowledgement was lost also gives this result.
     NotNewer(Option<u64>),
 }
 
-/// Stores a group secret sealed for recovery in its slot. No frame reads it back: devices recover from the copies
+/// Stores a group secret sealed for recovery under its tag. No frame reads it back: devices recover from the copies
 /// in the group's log, [`crate::weald::payload::RecoveryWrap`].
 ///
 /// # Errors

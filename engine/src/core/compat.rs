@@ -1,4 +1,4 @@
-//! The store requests of release 0.1, for an [`Effects`](super::Effects) that implements only `store`.
+//! The store requests of release 0.1, for an [`Effects`](super::Effects) that implements only `store`, and earlier names.
 
 use super::{Answer, Request};
 use bytes::Bytes;
@@ -155,5 +155,12 @@ impl From<StoreAnswer> for Answer {
             StoreAnswer::Commit(result) => Self::Commit(result),
             StoreAnswer::Claim(result) => Self::Claim(result),
         }
+    }
+}
+
+impl<R, W> super::Realms<R, W> {
+    /// The earlier name of [`Self::find_or_add`].
+    pub fn slot(&mut self, id: &RealmId) -> u32 {
+        self.find_or_add(id)
     }
 }

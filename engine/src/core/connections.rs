@@ -2,17 +2,17 @@
 
 use super::ConnId;
 
-/// A table indexed by the connection's slot. A stale id, of an earlier connection in the same slot, finds nothing.
+/// A table by the connection's index. A stale id, of an earlier connection with the same index, finds nothing.
 ///
-/// Sessions are boxed, since the slots of other protocols' connections stay empty here.
+/// Sessions are boxed, since the entries of other protocols' connections stay empty here.
 #[derive(Debug)]
 pub struct Connections<S> {
-    slots: Vec<Option<(u32, Box<S>)>>,
+    entries: Vec<Option<(u32, Box<S>)>>,
 }
 
 impl<S> Default for Connections<S> {
     fn default() -> Self {
-        Self { slots: Vec::new() }
+        Self { entries: Vec::new() }
     }
 }
 
@@ -20,35 +20,41 @@ impl<S> Connections<S> {
     /// Adds the session of a new connection.
     pub fn insert(&mut self, conn: ConnId, session: impl Into<Box<S>>) {
         let at = conn.slot as usize;
-        if self.slots.len() <= at {
-            self.slots.resize_with(at + 1, || None);
+        if self.entries.len() <= at {
+            self.entries.resize_with(at + 1, || None);
         }
-        self.slots[at] = Some((conn.generation, session.into()));
+        self.entries[at] = Some((conn.generation, session.into()));
     }
 
     /// The connection's session.
     pub fn get(&self, conn: ConnId) -> Option<&S> {
-        let (generation, session) = self.slots.get(conn.slot as usize)?.as_ref()?;
+        let (generation, session) = self.entries.get(conn.slot as usize)?.as_ref()?;
         (*generation == conn.generation).then_some(session)
     }
 
     /// The connection's session, mutably.
     pub fn get_mut(&mut self, conn: ConnId) -> Option<&mut S> {
-        let (generation, session) = self.slots.get_mut(conn.slot as usize)?.as_mut()?;
+        let (generation, session) = self.entries.get_mut(conn.slot as usize)?.as_mut()?;
         (*generation == conn.generation).then_some(session)
     }
 
     /// Takes the session out, when the connection closes or moves.
     pub fn remove(&mut self, conn: ConnId) -> Option<Box<S>> {
-        let slot = self.slots.get_mut(conn.slot as usize)?;
-        Some(slot.take_if(|(generation, _)| *generation == conn.generation)?.1)
+        let entry = self.entries.get_mut(conn.slot as usize)?;
+        Some(entry.take_if(|(generation, _)| *generation == conn.generation)?.1)
     }
 
-    /// All sessions, by slot.
+    /// All sessions, by index.
     pub fn iter(&self) -> impl Iterator<Item = (ConnId, &S)> {
-        (0..).zip(&self.slots).filter_map(|(slot, entry)| {
+        (0..).zip(&self.entries).filter_map(|(index, entry)| {
             let &(generation, ref session) = entry.as_ref()?;
-            Some((ConnId { slot, generation }, &**session))
+            Some((
+                ConnId {
+                    slot: index,
+                    generation,
+                },
+                &**session,
+            ))
         })
     }
 

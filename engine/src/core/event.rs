@@ -7,9 +7,9 @@ use drover_wire::ws;
 /// Identifies a connection on one shard. Assigned by the transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId {
-    /// Slot in the shard's table; small and reused.
+    /// Its index in the shard's table; small and reused. It has nothing to do with the slots of a cluster.
     pub slot: u32,
-    /// Distinguishes this connection from earlier ones in the same slot.
+    /// Distinguishes this connection from earlier ones with the same index.
     pub generation: u32,
 }
 

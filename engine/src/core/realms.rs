@@ -35,10 +35,10 @@ pub struct RealmSlot<R, W> {
     pub state: RealmState<R, W>,
 }
 
-/// A shard's realms. Each has a slot number, so that hot paths hash no name. `W` is a request that waits for a load.
+/// A shard's realms. Each has an index, so that hot paths hash no name. `W` is a request that waits for a load.
 #[derive(Debug)]
 pub struct Realms<R, W> {
-    slots: Vec<RealmSlot<R, W>>,
+    entries: Vec<RealmSlot<R, W>>,
     by_id: HashMap<RealmId, u32>,
     free: Vec<u32>,
 }
@@ -46,7 +46,7 @@ pub struct Realms<R, W> {
 impl<R, W> Default for Realms<R, W> {
     fn default() -> Self {
         Self {
-            slots: Vec::new(),
+            entries: Vec::new(),
             by_id: HashMap::new(),
             free: Vec::new(),
         }
@@ -54,56 +54,56 @@ impl<R, W> Default for Realms<R, W> {
 }
 
 impl<R, W> Realms<R, W> {
-    /// The realm's slot, if it has one.
+    /// The realm's index, if it has one.
     pub fn find(&self, id: &RealmId) -> Option<u32> {
         self.by_id.get(id).copied()
     }
 
-    /// The realm's slot. A new one is [`RealmState::Absent`].
-    pub fn slot(&mut self, id: &RealmId) -> u32 {
-        if let Some(slot) = self.find(id) {
-            return slot;
+    /// The realm's index. A realm that is added is [`RealmState::Absent`].
+    pub fn find_or_add(&mut self, id: &RealmId) -> u32 {
+        if let Some(index) = self.find(id) {
+            return index;
         }
-        let slot = self.free.pop().unwrap_or(self.slots.len() as u32);
-        match self.slots.get_mut(slot as usize) {
+        let index = self.free.pop().unwrap_or(self.entries.len() as u32);
+        match self.entries.get_mut(index as usize) {
             Some(reused) => reused.id = id.clone(),
-            None => self.slots.push(RealmSlot {
+            None => self.entries.push(RealmSlot {
                 id: id.clone(),
                 state: RealmState::Absent,
             }),
         }
-        self.by_id.insert(id.clone(), slot);
-        slot
+        self.by_id.insert(id.clone(), index);
+        index
     }
 
     /// The realm, if it is in memory.
-    pub fn get(&self, slot: u32) -> Option<&R> {
-        match &self.slots.get(slot as usize)?.state {
+    pub fn get(&self, index: u32) -> Option<&R> {
+        match &self.entries.get(index as usize)?.state {
             RealmState::Ready(realm) => Some(realm),
             _ => None,
         }
     }
 
     /// The realm, mutably, if it is in memory.
-    pub fn get_mut(&mut self, slot: u32) -> Option<&mut R> {
-        match &mut self.slots.get_mut(slot as usize)?.state {
+    pub fn get_mut(&mut self, index: u32) -> Option<&mut R> {
+        match &mut self.entries.get_mut(index as usize)?.state {
             RealmState::Ready(realm) => Some(realm),
             _ => None,
         }
     }
 
     /// Marks an absent realm as loading. Returns whether it was absent: the caller then asks the store.
-    pub fn begin_load(&mut self, slot: u32) -> bool {
-        let is_absent = matches!(self[slot].state, RealmState::Absent);
+    pub fn begin_load(&mut self, index: u32) -> bool {
+        let is_absent = matches!(self[index].state, RealmState::Absent);
         if is_absent {
-            self[slot].state = RealmState::Loading(Vec::new());
+            self[index].state = RealmState::Loading(Vec::new());
         }
         is_absent
     }
 
     /// Keeps `waiter` until the load ends. Gives it back if the realm is not loading.
-    pub fn wait(&mut self, slot: u32, waiter: W) -> Option<W> {
-        let RealmState::Loading(waiters) = &mut self[slot].state else {
+    pub fn wait(&mut self, index: u32, waiter: W) -> Option<W> {
+        let RealmState::Loading(waiters) = &mut self[index].state else {
             return Some(waiter);
         };
         waiters.push(waiter);
@@ -111,49 +111,49 @@ impl<R, W> Realms<R, W> {
     }
 
     /// Ends a load, with `None` if it failed. Returns the waiters in order.
-    pub fn end_load(&mut self, slot: u32, realm: Option<R>) -> Vec<W> {
+    pub fn end_load(&mut self, index: u32, realm: Option<R>) -> Vec<W> {
         let state = realm.map_or(RealmState::Absent, |realm| RealmState::Ready(Box::new(realm)));
-        match std::mem::replace(&mut self[slot].state, state) {
+        match std::mem::replace(&mut self[index].state, state) {
             RealmState::Loading(waiters) => waiters,
             _ => Vec::new(),
         }
     }
 
-    /// Takes a loaded realm out of memory. Its slot stays valid.
-    pub fn unload(&mut self, slot: u32) -> Option<Box<R>> {
-        self.get(slot)?;
-        match std::mem::replace(&mut self[slot].state, RealmState::Absent) {
+    /// Takes a loaded realm out of memory. Its index stays valid.
+    pub fn unload(&mut self, index: u32) -> Option<Box<R>> {
+        self.get(index)?;
+        match std::mem::replace(&mut self[index].state, RealmState::Absent) {
             RealmState::Ready(realm) => Some(realm),
             _ => None,
         }
     }
 
-    /// Frees a slot for another realm. No session, batch or ticket may still hold its number.
-    pub fn release(&mut self, slot: u32) {
-        if self.find(&self[slot].id) == Some(slot) {
-            self[slot].state = RealmState::Absent;
-            self.by_id.remove(&self.slots[slot as usize].id);
-            self.free.push(slot);
+    /// Frees an index for another realm. No session, batch or ticket may still hold it.
+    pub fn release(&mut self, index: u32) {
+        if self.find(&self[index].id) == Some(index) {
+            self[index].state = RealmState::Absent;
+            self.by_id.remove(&self.entries[index as usize].id);
+            self.free.push(index);
         }
     }
 
-    /// The realms in memory, by slot.
+    /// The realms in memory, by index.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &R)> {
-        (0..self.slots.len() as u32).filter_map(|slot| Some((slot, self.get(slot)?)))
+        (0..self.entries.len() as u32).filter_map(|index| Some((index, self.get(index)?)))
     }
 }
 
 impl<R, W> Index<u32> for Realms<R, W> {
     type Output = RealmSlot<R, W>;
 
-    fn index(&self, slot: u32) -> &Self::Output {
-        &self.slots[slot as usize]
+    fn index(&self, index: u32) -> &Self::Output {
+        &self.entries[index as usize]
     }
 }
 
 impl<R, W> IndexMut<u32> for Realms<R, W> {
-    fn index_mut(&mut self, slot: u32) -> &mut Self::Output {
-        &mut self.slots[slot as usize]
+    fn index_mut(&mut self, index: u32) -> &mut Self::Output {
+        &mut self.entries[index as usize]
     }
 }
 
@@ -164,25 +164,28 @@ mod tests {
     #[test]
     fn a_realm_is_loaded_once_and_again_after_a_failure() {
         let mut realms = Realms::<char, u8>::default();
-        let slot = realms.slot(&RealmId("a".into()));
-        assert!(realms.begin_load(slot) && !realms.begin_load(slot));
-        assert_eq!([1, 2].map(|waiter| realms.wait(slot, waiter)), [None, None]);
-        assert_eq!(realms.unload(slot), None);
-        assert_eq!(realms.end_load(slot, None), [1, 2]);
-        assert!(realms.begin_load(slot));
-        realms.end_load(slot, Some('a'));
-        assert_eq!((realms.wait(slot, 3), realms.get(slot)), (Some(3), Some(&'a')));
+        let index = realms.find_or_add(&RealmId("a".into()));
+        assert!(realms.begin_load(index) && !realms.begin_load(index));
+        assert_eq!([1, 2].map(|waiter| realms.wait(index, waiter)), [None, None]);
+        assert_eq!(realms.unload(index), None);
+        assert_eq!(realms.end_load(index, None), [1, 2]);
+        assert!(realms.begin_load(index));
+        realms.end_load(index, Some('a'));
+        assert_eq!((realms.wait(index, 3), realms.get(index)), (Some(3), Some(&'a')));
     }
 
     #[test]
-    fn a_released_slot_is_reused_once_and_empty() {
+    fn a_released_index_is_reused_once_and_empty() {
         let [a, b, c] = ["a", "b", "c"].map(|name| RealmId(name.into()));
         let mut realms = Realms::<char, u8>::default();
-        let slot = realms.slot(&a);
-        realms.end_load(slot, Some('a'));
-        realms.release(slot);
-        realms.release(slot);
-        assert_eq!((realms.slot(&b), realms.slot(&c)), (slot, slot + 1));
-        assert_eq!((realms.find(&a), realms.get(slot)), (None, None));
+        let index = realms.find_or_add(&a);
+        realms.end_load(index, Some('a'));
+        realms.release(index);
+        realms.release(index);
+        assert_eq!(
+            (realms.find_or_add(&b), realms.find_or_add(&c)),
+            (index, index + 1)
+        );
+        assert_eq!((realms.find(&a), realms.get(index)), (None, None));
     }
 }

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A namespace's index in its shard's table.
-pub(super) type Slot = u32;
+pub(super) type NamespaceIdx = u32;
 
 /// A shard's state outside its namespaces.
 pub(super) struct Common {
@@ -33,7 +33,7 @@ pub(super) struct Common {
     pub(super) timers: Timers<Timer>,
     pub(super) commits: Commits<Batch>,
     /// Members whose queues changed in this turn.
-    pub(super) dirty: Vec<(Slot, PublicKey)>,
+    pub(super) dirty: Vec<(NamespaceIdx, PublicKey)>,
     /// Pipe ends that wait for their peer, by connection id.
     pub(super) rendezvous: HashMap<[u8; 32], ConnId>,
     /// The sum of its members' `backed_up_bytes`.
@@ -54,12 +54,12 @@ pub(super) struct Common {
 /// One group commit of queue changes.
 #[derive(Default)]
 pub(super) struct Batch {
-    pub(super) parts: BTreeMap<Slot, Part>,
+    pub(super) parts: BTreeMap<NamespaceIdx, Part>,
     /// When it is to be submitted.
     pub(super) due_ms: Option<u64>,
     /// Ciphertext accepted for it.
     pub(super) bytes: usize,
-    pub(super) recipients: Vec<(Slot, PublicKey)>,
+    pub(super) recipients: Vec<(NamespaceIdx, PublicKey)>,
     /// Connections whose replies or reading wait for it.
     pub(super) waiters: Vec<ConnId>,
 }
@@ -67,9 +67,9 @@ pub(super) struct Batch {
 /// What a store request or a call is for.
 pub(super) enum Pending {
     Load(Box<Loading>),
-    Commit(Slot, Vec<Change>, Outcome),
-    Append(Vec<Slot>),
-    Read(Slot, PublicKey, QueueKey, Vec<u64>),
+    Commit(NamespaceIdx, Vec<Change>, Outcome),
+    Append(Vec<NamespaceIdx>),
+    Read(NamespaceIdx, PublicKey, QueueKey, Vec<u64>),
     List,
     RemoteSweep,
     /// Not repeated if it fails: the next push to that token fails again.
@@ -79,7 +79,7 @@ pub(super) enum Pending {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Session(ConnId),
-    Unload(Slot),
+    Unload(NamespaceIdx),
 }
 
 /// Everything that handling an event needs besides the namespace.

@@ -94,7 +94,7 @@ impl Namespace {
                 ..ControlBatch::default()
             };
             let request = Request::Commit(Partition::main(self.realm.clone()), self.generation, batch);
-            cx.ask(Pending::Commit(self.slot, changes, outcome), request);
+            cx.ask(Pending::Commit(self.index, changes, outcome), request);
         }
     }
 

@@ -84,7 +84,7 @@ impl Namespace {
     pub(super) fn mark_dirty(&mut self, at: usize, cx: &mut Context) {
         let member = &mut self.members[at];
         if !std::mem::replace(&mut member.dirty, true) {
-            cx.shard.dirty.push((self.slot, member.key));
+            cx.shard.dirty.push((self.index, member.key));
         }
     }
 
@@ -140,7 +140,7 @@ impl Namespace {
         if !seqs.is_empty() {
             member.reading = true;
             self.reads += 1;
-            let purpose = Pending::Read(self.slot, member.key, member.record.queue, seqs.clone());
+            let purpose = Pending::Read(self.index, member.key, member.record.queue, seqs.clone());
             cx.ask(
                 purpose,
                 Request::ReadSeqs {
@@ -171,7 +171,7 @@ impl Namespace {
         }
         if !appends.is_empty() {
             self.part(cx).appends.append(&mut appends);
-            cx.shard.commits.open.recipients.push((self.slot, key));
+            cx.shard.commits.open.recipients.push((self.index, key));
         }
     }
 
@@ -206,7 +206,7 @@ impl Namespace {
 
     fn part<'a>(&mut self, cx: &'a mut Context) -> &'a mut Part {
         self.batch = cx.shard.commits.open_number();
-        let part = cx.shard.commits.open.parts.entry(self.slot);
+        let part = cx.shard.commits.open.parts.entry(self.index);
         part.or_insert_with(|| Part::new(self.realm.clone(), self.generation))
     }
 

@@ -278,8 +278,8 @@ impl Rules for Skald {
     }
 
     fn hold(&mut self, now: Now, realm: RealmId, reply: Held, fx: &mut dyn Effects) {
-        if let Some(slot) = self.namespaces.find(&realm) {
-            self.router(now, fx).stop(slot);
+        if let Some(index) = self.namespaces.find(&realm) {
+            self.router(now, fx).stop(index);
         }
         let is_absent = self.namespaces.find(&realm).is_none();
         if !self.shard.held.contains(&realm) {

@@ -1,6 +1,6 @@
 //! A namespace in memory: its members, their connections, and presence.
 
-use super::context::{Context, Slot, Timer};
+use super::context::{Context, NamespaceIdx, Timer};
 use super::control::Job;
 use super::queue::Queue;
 use super::records::{Header, MemberKind, Membership, QueueKey};
@@ -22,7 +22,7 @@ const LAST_WRITE_MS: u64 = 5000;
 pub(super) struct Namespace {
     pub(super) id: NamespaceId,
     pub(super) realm: RealmId,
-    pub(super) slot: Slot,
+    pub(super) index: NamespaceIdx,
     /// Not computed on the embedded store, where it is the first.
     pub(super) cluster_slot: cluster::Slot,
     /// Under which it was loaded.
@@ -102,7 +102,7 @@ impl Namespace {
     pub(super) fn new(
         id: NamespaceId,
         realm: RealmId,
-        slot: Slot,
+        index: NamespaceIdx,
         generation: Generation,
         placement: &Placement,
     ) -> Self {
@@ -113,7 +113,7 @@ impl Namespace {
                 false => cluster::Slot::FIRST,
             },
             realm,
-            slot,
+            index,
             generation,
             header: None,
             members: Vec::new(),
@@ -191,7 +191,7 @@ impl Namespace {
 
         let (config, is_agent) = (cx.shard.config.clone(), member.is(MemberKind::Agent));
         let link = Link {
-            slot: self.slot,
+            index: self.index,
             key: member.key,
             is_agent,
             has_authorized: false,
@@ -329,7 +329,7 @@ impl Namespace {
         }
         self.members.clear();
         // Later messages must not be stored behind a gap.
-        if cx.shard.commits.open.parts.remove(&self.slot).is_some() {
+        if cx.shard.commits.open.parts.remove(&self.index).is_some() {
             self.batch -= 1;
         }
     }
@@ -354,7 +354,7 @@ impl Namespace {
         };
         cx.shard
             .timers
-            .arm(&mut self.armed_ms, at_ms, Timer::Unload(self.slot));
+            .arm(&mut self.armed_ms, at_ms, Timer::Unload(self.index));
         false
     }
 }

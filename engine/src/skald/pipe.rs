@@ -3,7 +3,7 @@
 //! As with media frames, a message is forwarded as a reference to the buffer it was read into. A pipe carries a byte
 //! stream and must not shed, so a full outbox pauses the sender instead.
 
-use super::context::{Context, Slot};
+use super::context::{Context, NamespaceIdx};
 use super::namespace::Namespace;
 use super::session::{End, Stage};
 use super::{PROTOCOL, Posted};
@@ -22,7 +22,7 @@ const BURST_MS: u64 = 1000;
 const REFUSED: End = End::Error(Code::Unauthorized);
 
 pub(super) struct PipeEnd {
-    pub(super) slot: Slot,
+    pub(super) index: NamespaceIdx,
     pub(super) hello: Hello,
     /// The other end, once it has arrived.
     pub(super) peer: Option<ConnId>,
@@ -59,7 +59,7 @@ impl Namespace {
             return;
         }
         let end = PipeEnd {
-            slot: self.slot,
+            index: self.index,
             hello,
             peer,
             held: None,

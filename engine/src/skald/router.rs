@@ -1,6 +1,6 @@
 //! Takes each event of a shard to the namespace it concerns, loading and unloading namespaces as needed.
 
-use super::context::{Context, Pending, Slot, Timer};
+use super::context::{Context, NamespaceIdx, Pending, Timer};
 use super::control::{Command, Job};
 use super::handshake::Admission;
 use super::load::Loading;
@@ -42,8 +42,12 @@ impl Router<'_> {
     ///
     /// On a lapsed node its memory may be stale, so any use ends it as a store failure would. Idle namespaces outlast the
     /// lapse.
-    fn with<T>(&mut self, slot: Slot, act: impl FnOnce(&mut Namespace, &mut Context) -> T) -> Option<T> {
-        let (namespace, cx) = (self.namespaces.get_mut(slot)?, &mut self.cx);
+    fn with<T>(
+        &mut self,
+        index: NamespaceIdx,
+        act: impl FnOnce(&mut Namespace, &mut Context) -> T,
+    ) -> Option<T> {
+        let (namespace, cx) = (self.namespaces.get_mut(index)?, &mut self.cx);
         if cx.shard.placement.is_lapsed() && !namespace.failed && namespace.is_served(&cx.shard.placement) {
             namespace.abandon(cx);
         }
@@ -57,7 +61,7 @@ impl Router<'_> {
         }
         if namespace.can_unload(cx) {
             cx.shard.stopping -= usize::from(namespace.stopped);
-            self.namespaces.release(slot);
+            self.namespaces.release(index);
         }
         Some(result)
     }
@@ -69,14 +73,14 @@ impl Router<'_> {
             .namespaces
             .iter()
             .filter(|(_, namespace)| !namespace.is_served(placement));
-        for slot in Vec::from_iter(moved.map(|(slot, _)| slot)) {
-            self.stop(slot);
+        for index in Vec::from_iter(moved.map(|(index, _)| index)) {
+            self.stop(index);
         }
     }
 
     /// Closes the connections of a loaded namespace, which leaves memory once the store has answered it.
-    pub(super) fn stop(&mut self, slot: Slot) {
-        self.with(slot, Namespace::stop);
+    pub(super) fn stop(&mut self, index: NamespaceIdx) {
+        self.with(index, Namespace::stop);
     }
 
     /// Held replies and pipe messages leave without a use of their namespace, which a lapsed node must prevent.
@@ -96,16 +100,16 @@ impl Router<'_> {
         conn: ConnId,
         act: impl FnOnce(&mut Namespace, &mut Context) -> T,
     ) -> Option<T> {
-        self.with(self.cx.shard.sessions.get(conn)?.slot()?, act)
+        self.with(self.cx.shard.sessions.get(conn)?.index()?, act)
     }
 
     fn with_members(
         &mut self,
-        members: Vec<(Slot, PublicKey)>,
+        members: Vec<(NamespaceIdx, PublicKey)>,
         act: fn(&mut Namespace, usize, &mut Context),
     ) {
-        for (slot, key) in members {
-            self.with(slot, |namespace, cx| {
+        for (index, key) in members {
+            self.with(index, |namespace, cx| {
                 namespace.search(&key).map(|at| act(namespace, at, cx))
             });
         }
@@ -126,19 +130,19 @@ impl Router<'_> {
             }
             _ => return job.refuse(End::Moved, &mut self.cx),
         };
-        let slot = self.namespaces.slot(&realm);
-        if self.namespaces.begin_load(slot) {
+        let index = self.namespaces.find_or_add(&realm);
+        if self.namespaces.begin_load(index) {
             Loading::start(
-                Namespace::new(id, realm, slot, generation, placement),
+                Namespace::new(id, realm, index, generation, placement),
                 &mut self.cx,
             );
         }
-        let job = self.namespaces.wait(slot, job);
-        self.run(slot, job);
+        let job = self.namespaces.wait(index, job);
+        self.run(index, job);
     }
 
-    fn run(&mut self, slot: Slot, jobs: impl IntoIterator<Item = Job>) {
-        self.with(slot, |namespace, cx| {
+    fn run(&mut self, index: NamespaceIdx, jobs: impl IntoIterator<Item = Job>) {
+        self.with(index, |namespace, cx| {
             for job in jobs {
                 match namespace.failed {
                     true => job.refuse(namespace.refusal(), cx),
@@ -171,9 +175,9 @@ impl Router<'_> {
         };
         match &session.stage {
             Stage::Member(link) => {
-                let slot = link.slot;
+                let index = link.index;
                 session.deadline_ms = self.cx.now.mono_ms + self.cx.shard.config.idle_timeout_ms;
-                let accepted = self.with(slot, |namespace, cx| {
+                let accepted = self.with(index, |namespace, cx| {
                     namespace.receive(conn, message.payload(), cx)
                 });
                 if accepted == Some(false) && self.cx.flow(conn) == Flow::Continue {
@@ -267,31 +271,31 @@ impl Router<'_> {
         match (pending, answer) {
             (Pending::Load(loading), answer) => {
                 if let Some(namespace) = loading.answered(answer, &mut self.cx) {
-                    let slot = namespace.slot;
-                    let jobs = self.namespaces.end_load(slot, Some(namespace));
-                    self.run(slot, jobs);
+                    let index = namespace.index;
+                    let jobs = self.namespaces.end_load(index, Some(namespace));
+                    self.run(index, jobs);
                 }
             }
-            (Pending::Commit(slot, changes, outcome), Answer::Commit(result)) => {
-                self.with(slot, |namespace, cx| {
+            (Pending::Commit(index, changes, outcome), Answer::Commit(result)) => {
+                self.with(index, |namespace, cx| {
                     namespace.committed(changes, outcome, result == Ok(Outcome::Applied), cx)
                 });
             }
-            (Pending::Read(slot, key, queue, requested), Answer::Read(result)) => {
-                self.with(slot, |namespace, cx| {
+            (Pending::Read(index, key, queue, requested), Answer::Read(result)) => {
+                self.with(index, |namespace, cx| {
                     namespace.read(&key, queue, &requested, result, cx)
                 });
             }
-            (Pending::Append(slots), Answer::Append(results)) => self.appended(&slots, &results),
+            (Pending::Append(indexes), Answer::Append(results)) => self.appended(&indexes, &results),
             (Pending::List, Answer::Partitions(page)) => sweep::listed(page, &mut self.cx),
             _ => unreachable!("an answer has the shape of its request"),
         }
     }
 
-    fn appended(&mut self, slots: &[Slot], results: &[Result<(), StoreError>]) {
+    fn appended(&mut self, indexes: &[NamespaceIdx], results: &[Result<(), StoreError>]) {
         // First, so that nothing that waited for a failed part is released.
-        for (&slot, _) in slots.iter().zip(results).filter(|(_, result)| result.is_err()) {
-            self.with(slot, Namespace::fail);
+        for (&index, _) in indexes.iter().zip(results).filter(|(_, result)| result.is_err()) {
+            self.with(index, Namespace::fail);
         }
         let Some(batch) = self.cx.shard.commits.finish() else {
             return;
@@ -300,8 +304,8 @@ impl Router<'_> {
         for conn in batch.waiters {
             self.with_conn(conn, |namespace, cx| namespace.release(conn, cx));
         }
-        for &slot in slots {
-            self.with(slot, |namespace, cx| {
+        for &index in indexes {
+            self.with(index, |namespace, cx| {
                 if !namespace.purges.is_empty() {
                     namespace.run_jobs(cx);
                 }
@@ -338,7 +342,9 @@ impl Router<'_> {
         while let Some((at_ms, timer)) = self.cx.shard.timers.pop_due(self.cx.now.mono_ms) {
             let disarm = |armed_ms: &mut Option<u64>| armed_ms.take_if(|armed_ms| *armed_ms == at_ms);
             match timer {
-                Timer::Unload(slot) => drop(self.with(slot, |namespace, _| disarm(&mut namespace.armed_ms))),
+                Timer::Unload(index) => {
+                    drop(self.with(index, |namespace, _| disarm(&mut namespace.armed_ms)))
+                }
                 Timer::Session(conn) => {
                     if self
                         .cx
@@ -377,7 +383,7 @@ impl Router<'_> {
         let link = session.link().filter(|link| link.ping_ms <= now_ms)?;
         link.ping_ms = now_ms + config.ping_interval_ms;
         self.cx.fx.ping(conn);
-        let (_, since_ms) = self.namespaces.get(link.slot)?.member(&link.key)?.writing?;
+        let (_, since_ms) = self.namespaces.get(link.index)?.member(&link.key)?.writing?;
         (since_ms + config.idle_timeout_ms <= now_ms).then_some(End::SlowReader)
     }
 
@@ -392,10 +398,10 @@ impl Router<'_> {
             .is_some_and(|due_ms| due_ms <= self.cx.now.mono_ms)
             && let Some(batch) = commits.submit()
         {
-            let (slots, parts): (Vec<_>, _) = std::mem::take(&mut batch.parts).into_iter().unzip();
-            match slots.is_empty() {
+            let (indexes, parts): (Vec<_>, _) = std::mem::take(&mut batch.parts).into_iter().unzip();
+            match indexes.is_empty() {
                 true => self.appended(&[], &[]),
-                false => self.cx.ask(Pending::Append(slots), Request::Append(parts)),
+                false => self.cx.ask(Pending::Append(indexes), Request::Append(parts)),
             }
         }
     }

@@ -1,6 +1,6 @@
 //! A connection's state, the order of what it is sent, and the ways it ends.
 
-use super::context::{Context, Slot, Timer};
+use super::context::{Context, NamespaceIdx, Timer};
 use super::pipe::PipeEnd;
 use crate::core::outbox::{self, Outbound};
 use crate::core::{CloseHow, CloseReason, ConnId, Flow, Replies};
@@ -34,7 +34,7 @@ pub(super) enum Stage {
 
 /// A member's connection.
 pub(super) struct Link {
-    pub(super) slot: Slot,
+    pub(super) index: NamespaceIdx,
     pub(super) key: PublicKey,
     pub(super) is_agent: bool,
     /// It has sent a valid `Authorize`.
@@ -100,10 +100,10 @@ impl Session {
         }
     }
 
-    pub(super) fn slot(&self) -> Option<Slot> {
+    pub(super) fn index(&self) -> Option<NamespaceIdx> {
         match &self.stage {
-            Stage::Member(link) => Some(link.slot),
-            Stage::Pipe(end) => Some(end.slot),
+            Stage::Member(link) => Some(link.index),
+            Stage::Pipe(end) => Some(end.index),
             _ => None,
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// An expired blob counts for at most this much longer.
-const SLOT_MS: u64 = 2_000;
+const PERIOD_MS: u64 = 2_000;
 /// What the embedded store writes beside an envelope, rounded up, if the blob is alone in its inbox and its commit.
 pub(super) const BLOB_OVERHEAD_BYTES: u64 = 300;
 /// Overhead that even the smallest limit allows, so that it does not refuse every blob.
@@ -30,7 +30,7 @@ struct Usage {
 #[derive(Debug, Default)]
 struct Used {
     total: Usage,
-    by_slot: BTreeMap<u64, Usage>,
+    by_period: BTreeMap<u64, Usage>,
 }
 
 impl Usage {
@@ -44,7 +44,7 @@ impl Used {
     fn add(&mut self, blob: Blob) {
         for usage in [
             &mut self.total,
-            self.by_slot.entry(blob.expires_ms / SLOT_MS).or_default(),
+            self.by_period.entry(blob.expires_ms / PERIOD_MS).or_default(),
         ] {
             usage.blobs += 1;
             usage.bytes += u64::from(blob.bytes);
@@ -86,9 +86,9 @@ impl StoreLimit {
     pub(super) fn reserve(&self, wall_ms: u64, blob: Blob) -> bool {
         let used = &mut *self.used();
         while let Some(expired) = used
-            .by_slot
+            .by_period
             .first_entry()
-            .filter(|slot| *slot.key() < wall_ms / SLOT_MS)
+            .filter(|period| *period.key() < wall_ms / PERIOD_MS)
         {
             used.total.subtract(expired.remove());
         }
@@ -103,12 +103,12 @@ impl StoreLimit {
     /// Stops counting a blob before it expires.
     pub(super) fn release(&self, blob: Blob) {
         let used = &mut *self.used();
-        if let Some(slot) = used.by_slot.get_mut(&(blob.expires_ms / SLOT_MS)) {
+        if let Some(period) = used.by_period.get_mut(&(blob.expires_ms / PERIOD_MS)) {
             let freed = Usage {
-                blobs: slot.blobs.min(1),
-                bytes: slot.bytes.min(blob.bytes.into()),
+                blobs: period.blobs.min(1),
+                bytes: period.bytes.min(blob.bytes.into()),
             };
-            slot.subtract(freed);
+            period.subtract(freed);
             used.total.subtract(freed);
         }
     }

@@ -74,7 +74,7 @@ fn auth_signs_the_bare_challenge() {
     }
 }
 
-/// AUTH_ACK reports what the relay enforces, and releases the source's slot for unauthenticated connections.
+/// AUTH_ACK reports what the relay enforces, and releases the source's place among the unauthenticated connections.
 #[test]
 fn auth_ack_reports_the_settings() {
     let mut w = World::with(config(|c| c.min_enc_mls = true));

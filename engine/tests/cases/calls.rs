@@ -210,7 +210,7 @@ fn a_call_has_at_most_five_participants() {
     assert_eq!(w.got(c[0]).last(), Some(&heard(2)));
 }
 
-/// A full call table refuses new calls while running ones continue, and an ended call frees a slot. A connection may open
+/// A full call table refuses new calls while running ones continue, and an ended call makes room. A connection may open
 /// two of eight calls and answer any number; `calls_share_refused` counts its refusals.
 #[test]
 fn the_table_has_a_ceiling_and_a_connection_its_share() {

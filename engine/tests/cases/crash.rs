@@ -703,7 +703,7 @@ fn key_packages() {
     });
 }
 
-/// A wrap writes the tag's claim and the slot. A slot is never partly written, and its epoch only advances.
+/// A wrap writes the tag's claim and its entry. An entry is never partly written, and its epoch only advances.
 #[test]
 fn wraps() {
     run(&Flow {

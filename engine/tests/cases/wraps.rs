@@ -1,4 +1,4 @@
-//! WRAP: one slot per tag, which also keeps the previous value (docs/protocol/keys.md).
+//! WRAP: one entry per tag, which also keeps the previous value (docs/protocol/keys.md).
 
 use crate::world::*;
 use drover_engine::core::effects::CloseReason;
@@ -13,17 +13,17 @@ fn founded() -> (World, Workspace, C) {
     (w, ws, c)
 }
 
-/// A slot as the store holds it.
+/// An entry as the store holds it.
 #[derive(Debug, PartialEq, Eq)]
-struct Slot {
+struct Entry {
     epoch: u64,
     ct: Vec<u8>,
     /// Epoch, ciphertext and expiry.
     prior: Option<(u64, Vec<u8>, u64)>,
 }
 
-/// The slots of a workspace, by tag.
-fn slots(w: &World, ws: &Workspace) -> Vec<(u8, Slot)> {
+/// The entries of a workspace, by tag.
+fn entries(w: &World, ws: &Workspace) -> Vec<(u8, Entry)> {
     w.beside(ws, "wraps")
         .into_iter()
         .map(|(key, value)| {
@@ -35,13 +35,13 @@ fn slots(w: &World, ws: &Workspace) -> Vec<(u8, Slot)> {
                 assert_eq!(d.array().unwrap(), Some(3));
                 (d.u64().unwrap(), d.bytes().unwrap().to_vec(), d.u64().unwrap())
             });
-            (key[key.len() - 1], Slot { epoch, ct, prior })
+            (key[key.len() - 1], Entry { epoch, ct, prior })
         })
         .collect()
 }
 
-fn slot(epoch: u64, ct: &[u8], prior: Option<(u64, &[u8], u64)>) -> Slot {
-    Slot {
+fn entry(epoch: u64, ct: &[u8], prior: Option<(u64, &[u8], u64)>) -> Entry {
+    Entry {
         epoch,
         ct: ct.to_vec(),
         prior: prior.map(|(epoch, ct, end)| (epoch, ct.to_vec(), end)),
@@ -53,7 +53,7 @@ fn not_newer(stored: u64) -> Got {
 }
 
 /// The first is stored and answered with its tag; a greater epoch replaces it; an equal and a lower one are refused with
-/// the stored epoch, identical bytes too, and leave the slot as it was. The whole range of epochs counts.
+/// the stored epoch, identical bytes too, and leave the entry as it was. The whole range of epochs counts.
 #[test]
 fn an_epoch_only_advances() {
     let (mut w, ws, c) = founded();
@@ -61,14 +61,14 @@ fn an_epoch_only_advances() {
     for (epoch, ct) in [(4, &b"four"[..]), (4, b"other"), (3, b"three"), (0, b"zero")] {
         assert_eq!(w.ask1(c, wrap(group(1), epoch, 1, ct)), not_newer(4));
     }
-    assert_eq!(slots(&w, &ws), [(1, slot(4, b"four", None))]);
+    assert_eq!(entries(&w, &ws), [(1, entry(4, b"four", None))]);
     w.set_wall(EPOCH_MS + 5);
     assert_eq!(w.ask1(c, wrap(group(1), 9, 1, b"nine")), wrapped(1));
     let end = EPOCH_MS + 5 + 30 * DAY_MS;
-    let after = || [(1, slot(9, b"nine", Some((4, b"four", end))))];
-    assert_eq!(slots(&w, &ws), after());
+    let after = || [(1, entry(9, b"nine", Some((4, b"four", end))))];
+    assert_eq!(entries(&w, &ws), after());
     assert_eq!(w.ask1(c, wrap(group(1), 9, 1, b"nine")), not_newer(9));
-    assert_eq!(slots(&w, &ws), after());
+    assert_eq!(entries(&w, &ws), after());
     w.restart();
     let c = w.login(&ws.founder, &[group(1)]);
     assert_eq!(w.ask1(c, wrap(group(1), 8, 1, b"eight")), not_newer(9));
@@ -77,7 +77,7 @@ fn an_epoch_only_advances() {
         w.ask1(c, wrap(group(1), u64::MAX, 1, b"last")),
         not_newer(u64::MAX)
     );
-    // A tag of its own is a slot of its own.
+    // A tag of its own is an entry of its own.
     assert_eq!(w.ask1(c, wrap(group(1), 1, 2, b"one")), wrapped(2));
 }
 
@@ -90,7 +90,7 @@ fn the_prior_value_is_one_deep() {
         assert_eq!(w.ask1(c, wrap(group(1), epoch, 1, &[epoch as u8])), wrapped(1));
     }
     let end = EPOCH_MS + 3 + 30 * DAY_MS;
-    assert_eq!(slots(&w, &ws), [(1, slot(3, &[3], Some((2, &[2], end))))]);
+    assert_eq!(entries(&w, &ws), [(1, entry(3, &[3], Some((2, &[2], end))))]);
 }
 
 /// A tag that another group holds is malformed, in this workspace or another, whatever the epoch; a different tag is
@@ -109,8 +109,8 @@ fn a_tag_belongs_to_one_group() {
     assert_eq!(w.ask1(c, wrap(group(2), 4, 2, b"x")), wrapped(2));
     assert_eq!(w.ask1(other, wrap(group(7), 4, 3, b"x")), wrapped(3));
     assert_eq!(
-        slots(&w, &ws),
-        [(1, slot(4, b"mine", None)), (2, slot(4, b"x", None))]
+        entries(&w, &ws),
+        [(1, entry(4, b"mine", None)), (2, entry(4, b"x", None))]
     );
     // Two groups race for a new tag, in two workspaces: one gets it.
     w.push(c, wrap(group(1), 1, 9, b"x"));
@@ -171,7 +171,7 @@ fn wrap_shape() {
         refused(Code::MalformedHeader)
     );
     assert!(!w.is_open(c));
-    assert_eq!(slots(&w, &ws).len(), 2);
+    assert_eq!(entries(&w, &ws).len(), 2);
 }
 
 /// An unknown group, another workspace's, and a session without a workspace; the group is checked before the tag and the
@@ -203,12 +203,18 @@ fn racing_advances_have_one_winner() {
     w.push(b, wrap(group(1), 2, 1, b"b"));
     assert_eq!([only(w.got(a)), only(w.got(b))], [wrapped(1), not_newer(2)]);
     let end = EPOCH_MS + 30 * DAY_MS;
-    assert_eq!(slots(&w, &ws), [(1, slot(2, b"a", Some((1, b"original", end))))]);
-    // In an empty slot, the later epoch is checked against the winner's.
+    assert_eq!(
+        entries(&w, &ws),
+        [(1, entry(2, b"a", Some((1, b"original", end))))]
+    );
+    // In an empty entry, the later epoch is checked against the winner's.
     w.push(a, wrap(group(1), 5, 2, b"five"));
     w.push(b, wrap(group(1), 6, 2, b"six"));
     assert_eq!([only(w.got(a)), only(w.got(b))], [wrapped(2), wrapped(2)]);
-    assert_eq!(slots(&w, &ws)[1], (2, slot(6, b"six", Some((5, b"five", end)))));
+    assert_eq!(
+        entries(&w, &ws)[1],
+        (2, entry(6, b"six", Some((5, b"five", end))))
+    );
 }
 
 /// A store that fails at the read, the claim or the write: `retry/backpressure`, nothing changed, and the same bytes
@@ -219,13 +225,13 @@ fn a_failed_wrap_changes_nothing() {
     for kind in [Kind::Get, Kind::Claim, Kind::Commit] {
         w.store.fail_next(kind, Fault::NotCommitted);
         assert_retry(&w.ask1(c, wrap(group(1), 1, 1, b"one")), Code::Backpressure);
-        assert_eq!(slots(&w, &ws), []);
+        assert_eq!(entries(&w, &ws), []);
     }
     assert_eq!(w.ask1(c, wrap(group(1), 1, 1, b"one")), wrapped(1));
     for kind in [Kind::Get, Kind::Commit] {
         w.store.fail_next(kind, Fault::NotCommitted);
         assert_retry(&w.ask1(c, wrap(group(1), 2, 1, b"two")), Code::Backpressure);
-        assert_eq!(slots(&w, &ws), [(1, slot(1, b"one", None))]);
+        assert_eq!(entries(&w, &ws), [(1, entry(1, b"one", None))]);
     }
     assert_eq!(w.ask1(c, wrap(group(1), 2, 1, b"two")), wrapped(1));
     // The realm continues with the requests queued behind a failure.
@@ -275,5 +281,5 @@ fn a_lapsed_device_wraps_nothing() {
     w.set_wall(EPOCH_MS + 600_000);
     assert_eq!(w.ask(j, wrap(group(1), 2, 1, b"late")), []);
     assert_eq!(w.closed(j).unwrap().1, CloseReason::Evicted);
-    assert_eq!(slots(&w, &ws), [(1, slot(1, b"x", None))]);
+    assert_eq!(entries(&w, &ws), [(1, entry(1, b"x", None))]);
 }

@@ -95,7 +95,7 @@ pub(crate) struct Net {
     pub(crate) conns: Vec<Conn>,
     by_id: BTreeMap<(usize, ConnId), Line>,
     free: Vec<Vec<ConnId>>,
-    slots: Vec<u32>,
+    opened: Vec<u32>,
     /// Connections to report to the engine as closed.
     pub(crate) closed: VecDeque<Line>,
     /// They are to be sent to another shard.
@@ -117,7 +117,7 @@ impl Net {
             conns: Vec::new(),
             by_id: BTreeMap::new(),
             free: vec![Vec::new(); shards],
-            slots: vec![0; shards],
+            opened: vec![0; shards],
             closed: VecDeque::new(),
             migrating: VecDeque::new(),
             resumed: VecDeque::new(),
@@ -130,7 +130,7 @@ impl Net {
 
     /// The process restarts, without any connection.
     pub(crate) fn restart(&mut self) {
-        let shards = self.slots.len();
+        let shards = self.opened.len();
         let conns = std::mem::take(&mut self.conns);
         *self = Self::new(shards, self.socket_max);
         self.conns = conns;
@@ -179,9 +179,9 @@ impl Net {
 
     fn next_id(&mut self, shard: usize) -> ConnId {
         self.free[shard].pop().unwrap_or_else(|| {
-            self.slots[shard] += 1;
+            self.opened[shard] += 1;
             ConnId {
-                slot: self.slots[shard] - 1,
+                slot: self.opened[shard] - 1,
                 generation: 0,
             }
         })

@@ -199,7 +199,7 @@ impl Ringer {
                 for wake in queue.take_due(self.now_ms(), free) {
                     under_way.spawn(self.clone().post(wake));
                 }
-                // With all request slots in use, wait for a request to finish instead of for a timer.
+                // With the most requests in flight, wait for a request to finish instead of for a timer.
                 let next_ms = queue.next_due_ms().filter(|_| under_way.len() < UNDER_WAY_MAX);
                 next_ms.and_then(|at_ms| self.began.checked_add(Duration::from_millis(at_ms)))
             };

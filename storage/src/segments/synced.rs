@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const NAME: &str = "SYNCED";
-/// Number of slots in the file, and so the most writers.
+/// Number of entries in the file, and so the most writers.
 pub(super) const WRITERS_MAX: usize = 64;
-const SLOT: usize = 16;
-const BYTES: usize = WRITERS_MAX * SLOT;
+const ENTRY_BYTES: usize = 16;
+const BYTES: usize = WRITERS_MAX * ENTRY_BYTES;
 
 /// The open file.
 pub(super) struct Synced {
@@ -25,8 +25,8 @@ pub(super) struct Synced {
     is_empty: bool,
 }
 
-fn encode(lsn: u64, writer: usize, store: &[u8; 16]) -> [u8; SLOT] {
-    let mut bytes = [0; SLOT];
+fn encode(lsn: u64, writer: usize, store: &[u8; 16]) -> [u8; ENTRY_BYTES] {
+    let mut bytes = [0; ENTRY_BYTES];
     bytes[..8].copy_from_slice(&lsn.to_le_bytes());
     bytes[8..12].copy_from_slice(&(writer as u32).to_le_bytes());
     let crc = crc32c::crc32c_append(crc32c::crc32c(store), &bytes[..12]);
@@ -42,10 +42,10 @@ impl Synced {
     /// Creates the file for a new log.
     pub(super) fn create(disk: &dyn Disk, folder: &Path, store: &[u8; 16]) -> io::Result<()> {
         let file = disk.create(&Self::path(folder))?;
-        let slots: Vec<u8> = (0..WRITERS_MAX)
+        let entries: Vec<u8> = (0..WRITERS_MAX)
             .flat_map(|writer| encode(0, writer, store))
             .collect();
-        file.write_at(&slots, 0)?;
+        file.write_at(&entries, 0)?;
         file.sync()
     }
 
@@ -89,9 +89,9 @@ impl Synced {
         }
         synced.file.read_at(&mut bytes, 0).map_err(io)?;
         let mut numbers = Vec::with_capacity(WRITERS_MAX);
-        for (writer, slot) in bytes.chunks_exact(SLOT).enumerate() {
-            let lsn = u64::from_le_bytes(slot[..8].try_into().unwrap_or_default());
-            if slot != encode(lsn, writer, store) {
+        for (writer, entry) in bytes.chunks_exact(ENTRY_BYTES).enumerate() {
+            let lsn = u64::from_le_bytes(entry[..8].try_into().unwrap_or_default());
+            if entry != encode(lsn, writer, store) {
                 return Err(unusable("this file is damaged"));
             }
             numbers.push(lsn);
@@ -99,7 +99,7 @@ impl Synced {
         Ok((synced, numbers))
     }
 
-    /// Initialises the slots if the file is empty. Call before the first commit.
+    /// Initialises the entries if the file is empty. Call before the first commit.
     pub(super) fn begin(&self) -> Result<(), OpenError> {
         if self.is_empty {
             tracing::warn!("the log's SYNCED is empty: this start does not check for lost commits");
@@ -115,7 +115,7 @@ impl Synced {
     /// Records that a commit is durable.
     pub(super) fn advance(&self, writer: usize, lsn: u64) -> io::Result<()> {
         self.file
-            .write_at(&encode(lsn, writer, &self.store), (writer * SLOT) as u64)
+            .write_at(&encode(lsn, writer, &self.store), (writer * ENTRY_BYTES) as u64)
     }
 
     /// Syncs the file at a clean close.

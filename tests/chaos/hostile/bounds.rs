@@ -13,7 +13,7 @@ pub(crate) const ONE_SOURCE: Bound = bound("a source beyond its share", 1);
 /// 128 messages of 5 KiB in buffers that double, and what is received and waits, each with a WebSocket reader of its own.
 pub(crate) const FRAGMENTS: Bound = bound("one-byte fragments", 12);
 /// For each of 128 connections 256 pongs of 127 bytes with their bookkeeping, and 64 KiB that wait for their turn; beyond
-/// that 4 MiB for each of two shards, and the slots of a receive for each connection. What waits lies in buffers that double.
+/// that 4 MiB for each of two shards, and the buffers of a receive for each connection. What waits lies in buffers that double.
 pub(crate) const PINGS: Bound = bound("ping floods", 8 + 2 * (8 + 2 * 4 + 4));
 /// 1024 refusals of under 100 bytes with their bookkeeping for each of 128 connections.
 pub(crate) const MALFORMED: Bound = bound("malformed frames", 32);

@@ -2,7 +2,7 @@
 //!
 //! A wait collects readiness events. `next` then takes them one by one, and reads each readable socket into the shared
 //! [`Chunk`] until it is drained or paused. No second event comes for bytes left unread, so each socket remembers that it
-//! is readable, and is read again when it is resumed. A socket's *key* is its index in this driver; its *slot* is the
+//! is readable, and is read again when it is resumed. A socket's *key* is its index in this driver; its `conn_index` is the
 //! loop's number for the connection.
 
 use crate::driver::chunk::Chunk;
@@ -28,7 +28,7 @@ const EVENTS_MAX: usize = 1024;
 
 struct Entry {
     stream: TcpStream,
-    slot: u32,
+    conn_index: u32,
     /// There may be bytes to read.
     readable: bool,
     /// The peer has shut down its write side or reset the connection; unread bytes may precede that.
@@ -105,7 +105,7 @@ impl Epoll {
     fn insert(&mut self, stream: TcpStream) -> u32 {
         let entry = Some(Entry {
             stream,
-            slot: u32::MAX,
+            conn_index: u32::MAX,
             readable: false,
             ended: false,
             paused: false,
@@ -140,7 +140,7 @@ impl Epoll {
             self.reading = None;
             return None;
         };
-        let slot = entry.slot;
+        let conn_index = entry.conn_index;
         let mut space = self.chunk.space();
         if !entry.authenticated {
             space = &mut space[..PREAUTH_READ_BYTES];
@@ -150,19 +150,19 @@ impl Epoll {
             match entry.stream.read(space) {
                 Ok(0) => {
                     entry.readable = false;
-                    return Some(Ready::Ended { slot });
+                    return Some(Ready::Ended { conn_index });
                 }
                 Ok(bytes) => {
                     // A short read has drained the socket, unless an EOF remains to be read.
                     entry.readable = bytes == room || entry.ended;
                     let data = self.chunk.take(bytes);
-                    return Some(Ready::Received { slot, data });
+                    return Some(Ready::Received { conn_index, data });
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     entry.readable = false;
                     self.reading = None;
-                    return (error.kind() != io::ErrorKind::WouldBlock).then_some(Ready::Lost { slot });
+                    return (error.kind() != io::ErrorKind::WouldBlock).then_some(Ready::Lost { conn_index });
                 }
             }
         }
@@ -185,10 +185,10 @@ impl Epoll {
         let entry = self.entry(key)?;
         entry.readable |= readable;
         entry.ended |= ended;
-        let slot = entry.slot;
+        let conn_index = entry.conn_index;
         let unblocked = writable && mem::take(&mut entry.blocked);
         self.reading = Some(key);
-        unblocked.then_some(Ready::Writable { slot })
+        unblocked.then_some(Ready::Writable { conn_index })
     }
 }
 
@@ -280,9 +280,9 @@ impl Driver for Epoll {
         Ok(())
     }
 
-    fn watch(&mut self, key: u32, slot: u32) -> io::Result<()> {
+    fn watch(&mut self, key: u32, conn_index: u32) -> io::Result<()> {
         let entry = self.entries[key as usize].as_mut().ok_or_else(no_such_socket)?;
-        entry.slot = slot;
+        entry.conn_index = conn_index;
         let token = Token(key as usize + FIRST_SOCKET);
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut entry.stream, token, interest)

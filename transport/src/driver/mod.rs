@@ -4,7 +4,7 @@
 //! | Driver | Receiving | Sending |
 //! | --- | --- | --- |
 //! | [`Epoll`](crate::driver::epoll::Epoll) | read into a chunk that all sockets share | one call for each socket |
-//! | `uring` | receives, multishot once authenticated, fill slots of one pool, which are passed on without a copy | one submission for a batch of sockets |
+//! | `uring` | receives, multishot once authenticated, fill buffers of one pool, which are passed on without a copy | one submission for a batch of sockets |
 //! | `tokio-uring` | a task for each socket, with a buffer of its own | as in `epoll` while the socket may migrate, then one task each |
 //!
 //! A stream socket is held as a `TcpStream` whatever its family. Options that only TCP has are ignored for the others.
@@ -12,8 +12,8 @@
 //! `uring` also receives and sends UDP packets. The others report readiness, and the socket's owner makes the calls.
 //!
 //! Until [`Driver::mark_authenticated`], a socket is read in small amounts and may migrate to another shard. A connection
-//! migrates during its authentication, and is marked on the shard where it stays. A socket's events carry its `slot`, the
-//! connection's index in the shard's table; the slots of the receive pool are unrelated.
+//! migrates during its authentication, and is marked on the shard where it stays. A socket's events carry its `conn_index`, the
+//! connection's index in the shard's table.
 //!
 //! [`choice`] selects the driver, [`chunk`] is the shared read buffer, `locked` retries ring creation at the locked-memory
 //! limit, [`tcp_state`] queries the kernel about a TCP peer, and [`steer`] spreads a UDP port's packets over the shards.
@@ -58,26 +58,26 @@ pub(crate) enum Ready {
     },
     /// Bytes were received.
     Received {
-        /// The slot given to [`Driver::watch`].
-        slot: u32,
+        /// The index given to [`Driver::watch`].
+        conn_index: u32,
         /// At least one byte.
         data: BytesMut,
     },
     /// EOF. All bytes before it have been reported.
     Ended {
-        /// The socket's slot.
-        slot: u32,
+        /// The socket's `conn_index`.
+        conn_index: u32,
     },
     /// The connection was reset or has failed. All bytes before that have been reported, so a paused socket may report it
     /// only once it is resumed.
     Lost {
-        /// The socket's slot.
-        slot: u32,
+        /// The socket's `conn_index`.
+        conn_index: u32,
     },
     /// The socket is writable again after a short write.
     Writable {
-        /// The socket's slot.
-        slot: u32,
+        /// The socket's `conn_index`.
+        conn_index: u32,
     },
 }
 
@@ -144,8 +144,8 @@ pub(crate) trait Driver: Sized {
         None
     }
 
-    /// Starts reporting the socket's events under `slot`, including bytes that have already arrived.
-    fn watch(&mut self, socket: Self::Socket, slot: u32) -> io::Result<()>;
+    /// Starts reporting the socket's events under `conn_index`, including bytes that have already arrived.
+    fn watch(&mut self, socket: Self::Socket, conn_index: u32) -> io::Result<()>;
 
     /// Deregisters the socket, and returns it with the bytes not yet reported.
     fn release(&mut self, socket: Self::Socket) -> io::Result<(TcpStream, BytesMut)>;
@@ -204,9 +204,9 @@ pub(crate) trait Driver: Sized {
 /// A driver's receive buffers, for the metrics. All zero where there is no pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Buffers {
-    /// Slots in the pool.
-    pub(crate) slots: u64,
-    /// Times that a slot got a new buffer because received bytes still referenced the old one.
+    /// Buffers in the pool.
+    pub(crate) count: u64,
+    /// Times that a buffer got new memory because received bytes still referenced the old.
     pub(crate) renewed: u64,
     /// Receives that were restarted because the pool was empty.
     pub(crate) starved: u64,

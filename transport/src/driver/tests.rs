@@ -55,22 +55,25 @@ impl<D: Driver> World<D> {
         accepted.unwrap().0
     }
 
-    /// Opens a connection and watches it under `slot`.
-    fn open(&mut self, slot: u32) -> (TcpStream, D::Socket) {
+    /// Opens a connection and watches it under `conn_index`.
+    fn open(&mut self, conn_index: u32) -> (TcpStream, D::Socket) {
         let client = TcpStream::connect(self.address).unwrap();
         client.set_read_timeout(Some(TIMEOUT)).unwrap();
         let socket = self.accept();
-        self.driver.watch(socket, slot).unwrap();
+        self.driver.watch(socket, conn_index).unwrap();
         (client, socket)
     }
 
     /// Receives bytes `from..to` and checks them against [`pattern`].
-    fn read_pattern(&mut self, slot: u32, from: usize, to: usize) {
+    fn read_pattern(&mut self, conn_index: u32, from: usize, to: usize) {
         let mut at = from;
         self.until(|_, ready| {
             match ready {
-                Ready::Received { slot: whose, data } => {
-                    assert_eq!(whose, slot);
+                Ready::Received {
+                    conn_index: whose,
+                    data,
+                } => {
+                    assert_eq!(whose, conn_index);
                     assert_eq!(data, pattern(at, data.len()), "bytes from {at} on");
                     at += data.len();
                 }
@@ -90,12 +93,14 @@ fn pattern(from: usize, len: usize) -> Vec<u8> {
         .collect()
 }
 
-/// More sockets receive in one turn than the pool has slots; each still gets all its bytes in order.
+/// More sockets receive in one turn than the pool has buffers; each still gets all its bytes in order.
 fn receives_resume_after_the_buffer_pool_ran_out<D: Driver>(mut world: World<D>) {
     const SOCKETS: usize = 300;
     const BYTES: usize = 40_000;
     for is_settled in [false, true] {
-        let mut open: Vec<_> = (0..SOCKETS).map(|slot| world.open(slot as u32)).collect();
+        let mut open: Vec<_> = (0..SOCKETS)
+            .map(|conn_index| world.open(conn_index as u32))
+            .collect();
         for (client, socket) in &mut open {
             if is_settled {
                 world.driver.mark_authenticated(*socket);
@@ -104,8 +109,8 @@ fn receives_resume_after_the_buffer_pool_ran_out<D: Driver>(mut world: World<D>)
         }
         let (mut got, mut left) = (vec![0; SOCKETS], SOCKETS);
         world.until(|_, ready| {
-            if let Ready::Received { slot, data } = ready {
-                let at = &mut got[slot as usize];
+            if let Ready::Received { conn_index, data } = ready {
+                let at = &mut got[conn_index as usize];
                 assert_eq!(data, pattern(*at, data.len()));
                 *at += data.len();
                 left -= usize::from(*at == BYTES);
@@ -113,7 +118,7 @@ fn receives_resume_after_the_buffer_pool_ran_out<D: Driver>(mut world: World<D>)
             left == 0
         });
         let buffers = world.driver.buffers();
-        assert!(buffers.slots == 0 || buffers.starved > 0, "{buffers:?}");
+        assert!(buffers.count == 0 || buffers.starved > 0, "{buffers:?}");
         open.into_iter()
             .for_each(|(_, socket)| world.driver.close(socket));
     }
@@ -159,7 +164,7 @@ fn a_short_write_resumes_where_it_stopped<D: Driver>(mut world: World<D>) {
         full.send(()).unwrap();
         if !is_all_taken {
             world.until(|driver, ready| {
-                assert!(matches!(ready, Ready::Writable { slot: 3 }), "{ready:?}");
+                assert!(matches!(ready, Ready::Writable { conn_index: 3 }), "{ready:?}");
                 write(driver)
             });
         }
@@ -209,8 +214,8 @@ fn a_socket_migrates_while_receiving<D: Driver>(mut world: World<D>) {
     }
 }
 
-/// Slots are reused at once. Pending events of a closed or released socket are not reported for the slot's next socket.
-fn a_reused_slot_gets_no_events_of_its_previous_socket<D: Driver>(mut world: World<D>) {
+/// Indexes are reused at once. Pending events of a closed or released socket are not reported for the index's next socket.
+fn a_reused_conn_index_gets_no_events_of_its_previous_socket<D: Driver>(mut world: World<D>) {
     for round in 0..200 {
         let (mut old, socket) = world.open(5);
         if round % 4 >= 2 {
@@ -229,7 +234,7 @@ fn a_reused_slot_gets_no_events_of_its_previous_socket<D: Driver>(mut world: Wor
         new.write_all(b"new").unwrap();
         let mut all = Vec::new();
         world.until(|_, ready| {
-            if let Ready::Received { slot: 5, data } = ready {
+            if let Ready::Received { conn_index: 5, data } = ready {
                 all.extend_from_slice(&data);
             }
             all.len() >= 3
@@ -255,12 +260,12 @@ fn a_paused_socket_is_not_read<D: Driver>(mut world: World<D>) {
     for _ in 0..200 {
         other.write_all(b"p").unwrap();
         world.until(|_, ready| match ready {
-            Ready::Received { slot: 1, data } => {
+            Ready::Received { conn_index: 1, data } => {
                 assert_eq!(data, pattern(at, data.len()));
                 at += data.len();
                 false
             }
-            Ready::Received { slot: 2, .. } => true,
+            Ready::Received { conn_index: 2, .. } => true,
             _ => false,
         });
     }
@@ -287,7 +292,7 @@ fn eof_is_reported_after_the_data<D: Driver>(mut world: World<D>) {
                 at += data.len();
                 false
             }
-            Ready::Ended { slot } => slot == 1,
+            Ready::Ended { conn_index } => conn_index == 1,
             Ready::Writable { .. } => false,
             other => panic!("{other:?}"),
         });
@@ -357,12 +362,12 @@ fn a_reset_is_reported_after_the_data<D: Driver>(mut world: World<D>) {
 fn dropping_a_driver_closes_its_sockets<D: Driver>(mut world: World<D>) {
     let much = vec![0; 4 << 20];
     let mut clients = Vec::new();
-    for slot in 0..60 {
-        let (mut client, socket) = world.open(slot);
-        if slot % 2 == 0 {
+    for conn_index in 0..60 {
+        let (mut client, socket) = world.open(conn_index);
+        if conn_index % 2 == 0 {
             world.driver.mark_authenticated(socket);
         }
-        match slot % 3 {
+        match conn_index % 3 {
             0 => client.write_all(&pattern(0, 50_000)).unwrap(),
             1 => drop(world.driver.write(socket, &[IoSlice::new(&much)]).unwrap()),
             _ => world.driver.pause(socket),
@@ -411,7 +416,7 @@ each_owes! {
     receives_resume_after_the_buffer_pool_ran_out
     a_short_write_resumes_where_it_stopped
     a_socket_migrates_while_receiving
-    a_reused_slot_gets_no_events_of_its_previous_socket
+    a_reused_conn_index_gets_no_events_of_its_previous_socket
     a_paused_socket_is_not_read
     eof_is_reported_after_the_data
     a_reset_is_reported

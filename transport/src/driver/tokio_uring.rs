@@ -99,7 +99,7 @@ impl TokioUring {
         stream.set_nonblocking(true)?;
         let socket = Some(Rc::new(Socket {
             stage: RefCell::new(Stage::Polled(Rc::new(stream))),
-            slot: Cell::new(u32::MAX),
+            conn_index: Cell::new(u32::MAX),
             paused: Cell::new(false),
             switch_to_ring: Cell::new(!self.may_move),
             closed: Cell::new(false),
@@ -128,23 +128,23 @@ impl TokioUring {
         self.free.push(key);
         socket.closed.set(true);
         socket.changed.notify_one();
-        // Drops the socket's pending events, since its slot may be reused.
-        let slot = socket.slot.get();
+        // Drops the socket's pending events, since its index may be reused.
+        let conn_index = socket.conn_index.get();
         self.events
             .queue
             .borrow_mut()
-            .retain(|ready| slot_of(ready) != Some(slot));
+            .retain(|ready| conn_index_of(ready) != Some(conn_index));
         Some(socket)
     }
 }
 
-fn slot_of(ready: &Ready) -> Option<u32> {
+fn conn_index_of(ready: &Ready) -> Option<u32> {
     match ready {
         Ready::Accept | Ready::Packets { .. } | Ready::Readable { .. } => None,
-        Ready::Received { slot, .. }
-        | Ready::Ended { slot }
-        | Ready::Lost { slot }
-        | Ready::Writable { slot } => Some(*slot),
+        Ready::Received { conn_index, .. }
+        | Ready::Ended { conn_index }
+        | Ready::Lost { conn_index }
+        | Ready::Writable { conn_index } => Some(*conn_index),
     }
 }
 
@@ -227,9 +227,9 @@ impl Driver for TokioUring {
         Ok(())
     }
 
-    fn watch(&mut self, key: u32, slot: u32) -> io::Result<()> {
+    fn watch(&mut self, key: u32, conn_index: u32) -> io::Result<()> {
         if let Some(socket) = self.socket(key).cloned() {
-            socket.slot.set(slot);
+            socket.conn_index.set(conn_index);
             self.tasks.push(Box::pin(receive(socket, self.events.clone())));
         }
         Ok(())
@@ -238,10 +238,13 @@ impl Driver for TokioUring {
     fn release(&mut self, key: u32) -> io::Result<(TcpStream, BytesMut)> {
         let mut rest = BytesMut::new();
         if let Some(socket) = self.socket(key) {
-            let slot = socket.slot.get();
+            let conn_index = socket.conn_index.get();
             for ready in &mut *self.events.queue.borrow_mut() {
-                if let Ready::Received { slot: whose, data } = ready
-                    && *whose == slot
+                if let Ready::Received {
+                    conn_index: whose,
+                    data,
+                } = ready
+                    && *whose == conn_index
                 {
                     rest.unsplit(data.split());
                 }

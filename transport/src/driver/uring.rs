@@ -1,10 +1,10 @@
-//! The io_uring driver: multishot accept and receive, one pool of receive buffers (*slots*), registered files instead
+//! The io_uring driver: multishot accept and receive, one pool of receive buffers, registered files instead
 //! of process descriptors, and one submission for a whole batch of writes. [`ring`] wraps the kernel interface;
 //! [`probe`] tests whether it works here; [`packets`] adds UDP.
 //!
 //! An authenticated socket has a multishot receive. Any other receives one buffer at a time, as all do while paused
 //! sockets hold too much. Pausing a socket cancels its receive only once too much has arrived during the pause. Every
-//! operation carries a *tag*: its kind, and the socket's *key*, which is its index in this driver. The `slot` of an
+//! operation carries a *tag*: its kind, and the socket's *key*, which is its index in this driver. The `conn_index` of an
 //! entry or an event is not a buffer, but the loop's number for the connection.
 
 mod packets;
@@ -34,7 +34,7 @@ const PACKETS: u32 = 6;
 /// restarting costs more than buffering this much.
 const EXCESS_BYTES_MAX: usize = 64 << 10;
 /// Bytes received on all paused sockets at which every socket switches to single-shot receives, until the total has
-/// halved. A multishot receive can fill every slot before it is cancelled, so a few hundred sockets could otherwise
+/// halved. A multishot receive can fill every buffer before it is cancelled, so a few hundred sockets could otherwise
 /// exhaust memory.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
@@ -57,7 +57,7 @@ enum Receiving {
 
 struct Entry {
     file: File,
-    slot: u32,
+    conn_index: u32,
     receiving: Receiving,
     /// A poll for writability is in flight.
     polled: bool,
@@ -152,7 +152,7 @@ impl Uring {
     fn insert(&mut self, file: File) -> u32 {
         let entry = Entry {
             file,
-            slot: u32::MAX,
+            conn_index: u32::MAX,
             receiving: Receiving::No,
             polled: false,
             paused: false,
@@ -178,7 +178,7 @@ impl Uring {
         let entry = &mut self.entries[key as usize];
         if entry.receiving == Receiving::No && !entry.paused && !entry.ended && !entry.closed {
             entry.receiving = Receiving::Yes;
-            // An unauthenticated peer gets one slot at a time, which bounds what is buffered for it.
+            // An unauthenticated peer gets one buffer at a time, which bounds what is buffered for it.
             match entry.authenticated && !self.single_shot {
                 true => self.ring.receive(entry.file, tag(RECEIVE, key)),
                 false => self.ring.receive_once(entry.file, tag(RECEIVE, key)),
@@ -196,7 +196,7 @@ impl Uring {
     }
 
     fn received(&mut self, key: u32, done: Done) -> Option<Ready> {
-        // Always taken, so that the slot returns to the pool.
+        // Always taken, so that the buffer returns to the pool.
         let data = self.ring.received(&done).filter(|data| !data.is_empty());
         let result = done.result();
         let entry = &mut self.entries[key as usize];
@@ -207,7 +207,7 @@ impl Uring {
             self.free_if_idle(key);
             return None;
         }
-        let slot = entry.slot;
+        let conn_index = entry.conn_index;
         match (result, data) {
             (Ok(_), Some(data)) => {
                 if entry.paused {
@@ -221,11 +221,11 @@ impl Uring {
                     }
                 }
                 self.receive(key);
-                Some(Ready::Received { slot, data })
+                Some(Ready::Received { conn_index, data })
             }
             (Ok(_), None) => {
                 entry.ended = true;
-                Some(Ready::Ended { slot })
+                Some(Ready::Ended { conn_index })
             }
             (Err(error), _) => match error.raw_os_error() {
                 Some(libc::ENOBUFS) => {
@@ -241,7 +241,7 @@ impl Uring {
                 }
                 _ => {
                     entry.ended = true;
-                    Some(Ready::Lost { slot })
+                    Some(Ready::Lost { conn_index })
                 }
             },
         }
@@ -269,11 +269,13 @@ impl Uring {
             self.free_if_idle(key);
             return None;
         }
-        Some(Ready::Writable { slot: entry.slot })
+        Some(Ready::Writable {
+            conn_index: entry.conn_index,
+        })
     }
 
-    /// Restarts the receives that found the pool empty; the last turn's slots have been returned by now. Unless
-    /// multishot receives are off, the pool also doubles, up to two slots per authenticated socket. It does not grow
+    /// Restarts the receives that found the pool empty; the last turn's buffers have been returned by now. Unless
+    /// multishot receives are off, the pool also doubles, up to two buffers per authenticated socket. It does not grow
     /// for unauthenticated peers, which take turns.
     fn restart_starved(&mut self) {
         if self.starved.is_empty() {
@@ -432,8 +434,8 @@ impl Driver for Uring {
         Some(self)
     }
 
-    fn watch(&mut self, key: u32, slot: u32) -> io::Result<()> {
-        self.entries[key as usize].slot = slot;
+    fn watch(&mut self, key: u32, conn_index: u32) -> io::Result<()> {
+        self.entries[key as usize].conn_index = conn_index;
         self.receive(key);
         Ok(())
     }
@@ -540,9 +542,9 @@ impl Driver for Uring {
     }
 
     fn buffers(&self) -> Buffers {
-        let (slots, renewed) = self.ring.slots();
+        let (buffers, renewed) = self.ring.buffers();
         Buffers {
-            slots: slots as u64,
+            count: buffers as u64,
             renewed,
             starved: self.starved_total,
         }

@@ -193,7 +193,7 @@ impl Meter {
     }
 }
 
-/// A shard's meters, by the connection's slot. A slot in which no connection has opened yet is ignored.
+/// A shard's meters, by the connection's index. An index at which no connection has opened yet is ignored.
 #[derive(Default)]
 pub(crate) struct Meters(pub(crate) Vec<Meter>);
 

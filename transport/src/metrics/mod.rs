@@ -86,7 +86,7 @@ impl Metrics {
 
     /// Copies the statistics of the driver's receive pool.
     pub(crate) fn count_buffers(&self, buffers: Buffers) {
-        self.receive_slots.set(buffers.slots);
+        self.receive_slots.set(buffers.count);
         self.receive_slots_renewed.set(buffers.renewed);
         self.receive_starved.set(buffers.starved);
     }
@@ -177,9 +177,9 @@ pub struct Snapshot {
     pub oversize: u64,
     /// Turns of the shard loops.
     pub turns: u64,
-    /// Gauge: slots of the pools that bytes are received into (io_uring).
+    /// Gauge: buffers of the pools that bytes are received into (io_uring).
     pub receive_slots: u64,
-    /// Times that a slot got a new buffer because a message still referenced the old one.
+    /// Times that a buffer got new memory because a message still referenced the old.
     pub receive_slots_renewed: u64,
     /// Receives that were restarted because the pool was empty.
     pub receive_starved: u64,

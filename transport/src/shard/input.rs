@@ -26,8 +26,8 @@ const PREVIEWED_MAX: usize = drover_wire::weald::envelope_hashes::LANES;
 
 impl<D: Driver> Turn<D> {
     /// Handles bytes received on a connection.
-    pub(crate) fn received(&mut self, slot: u32, data: BytesMut) {
-        let Some(id) = self.io.conns.id_at(slot) else {
+    pub(crate) fn received(&mut self, conn_index: u32, data: BytesMut) {
+        let Some(id) = self.io.conns.id_at(conn_index) else {
             return;
         };
         self.io.metrics.bytes_in.add(data.len() as u64);
@@ -96,15 +96,15 @@ impl<D: Driver> Turn<D> {
     }
 
     /// Handles EOF from the peer.
-    pub(crate) fn ended(&mut self, slot: u32) {
-        if let Some(id) = self.io.conns.id_at(slot) {
+    pub(crate) fn ended(&mut self, conn_index: u32) {
+        if let Some(id) = self.io.conns.id_at(conn_index) {
             self.peer_ended(id);
         }
     }
 
     /// Handles a reset or socket error, which follows the last input.
-    pub(crate) fn lost(&mut self, slot: u32) {
-        if let Some(id) = self.io.conns.id_at(slot) {
+    pub(crate) fn lost(&mut self, conn_index: u32) {
+        if let Some(id) = self.io.conns.id_at(conn_index) {
             self.io.lose(id);
             self.peer_ended(id);
         }

@@ -24,9 +24,9 @@ pub(crate) enum Inspection {
 pub(crate) struct Rank {
     query: ConnectionQuery,
     reply: Box<dyn FnOnce(ConnectionPage) + Send>,
-    next_slot: usize,
+    next_index: usize,
     total: u64,
-    /// The best figures so far with their slots, the lowest on top.
+    /// The best figures so far with their indexes, the lowest on top.
     best: BinaryHeap<Reverse<(u64, u32)>>,
 }
 
@@ -35,20 +35,20 @@ impl Rank {
         Self {
             query,
             reply,
-            next_slot: 0,
+            next_index: 0,
             total: 0,
             best: BinaryHeap::new(),
         }
     }
 
     #[inline]
-    fn offer(&mut self, slot: u32, figure: u64) {
+    fn offer(&mut self, index: u32, figure: u64) {
         self.total += 1;
         if self.best.len() < self.query.limit {
-            self.best.push(Reverse((figure, slot)));
+            self.best.push(Reverse((figure, index)));
         } else if self.best.peek().is_some_and(|lowest| lowest.0.0 < figure) {
             self.best.pop();
-            self.best.push(Reverse((figure, slot)));
+            self.best.push(Reverse((figure, index)));
         }
     }
 }
@@ -67,21 +67,24 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// The meter of the connection in this slot, if that is served here and speaks one of `protocols`.
+    /// The meter of the connection at this index, if that is served here and speaks one of `protocols`.
     #[inline]
-    fn meter(&self, slot: u32, protocols: &[Protocol]) -> Option<&Meter> {
-        let meter = self.io.meters.0.get(slot as usize)?;
-        // The shard finds the protocol by the slot alone.
-        let protocol = self.shard.speaks(ConnId { slot, generation: 0 });
+    fn meter(&self, index: u32, protocols: &[Protocol]) -> Option<&Meter> {
+        let meter = self.io.meters.0.get(index as usize)?;
+        // The shard finds the protocol by the index alone.
+        let protocol = self.shard.speaks(ConnId {
+            slot: index,
+            generation: 0,
+        });
         (meter.carrier.is_some() && protocols.contains(&protocol)).then_some(meter)
     }
 
     #[inline]
-    fn offer_all(&self, rank: &mut Rank, slots: impl Iterator<Item = u32>) {
-        for slot in slots {
-            if let Some(meter) = self.meter(slot, &rank.query.protocols) {
+    fn offer_all(&self, rank: &mut Rank, indexes: impl Iterator<Item = u32>) {
+        for index in indexes {
+            if let Some(meter) = self.meter(index, &rank.query.protocols) {
                 rank.offer(
-                    slot,
+                    index,
                     meter.traffic(self.io.now.mono_ms).figure(rank.query.ranking),
                 );
             }
@@ -94,18 +97,18 @@ impl<D: Driver> Turn<D> {
             let ids = self.shard.connections_of(realm);
             self.offer_all(&mut rank, ids.into_iter().map(|id| id.slot));
         } else {
-            let (from, slots) = (rank.next_slot, self.io.meters.0.len());
-            let to = slots.min(from + SLICE_METERS);
+            let (from, count) = (rank.next_index, self.io.meters.0.len());
+            let to = count.min(from + SLICE_METERS);
             self.offer_all(&mut rank, from as u32..to as u32);
-            if to < slots {
-                rank.next_slot = to;
+            if to < count {
+                rank.next_index = to;
                 return self
                     .mailbox
                     .post(ShardEvent::Inspect(Box::new(Inspection::Rank(rank))));
             }
         }
         let best = rank.best.iter();
-        let reports = best.filter_map(|Reverse((_, slot))| self.report(*slot, &rank.query.protocols));
+        let reports = best.filter_map(|Reverse((_, index))| self.report(*index, &rank.query.protocols));
         let page = ConnectionPage {
             shard: self.io.me,
             total: rank.total,
@@ -114,8 +117,8 @@ impl<D: Driver> Turn<D> {
         (rank.reply)(page);
     }
 
-    fn report(&self, slot: u32, protocols: &[Protocol]) -> Option<ConnectionReport> {
-        let (id, meter) = (self.io.conns.id_at(slot)?, self.meter(slot, protocols)?);
+    fn report(&self, index: u32, protocols: &[Protocol]) -> Option<ConnectionReport> {
+        let (id, meter) = (self.io.conns.id_at(index)?, self.meter(index, protocols)?);
         Some(ConnectionReport {
             id,
             protocol: self.shard.speaks(id),

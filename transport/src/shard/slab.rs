@@ -1,10 +1,10 @@
-//! A shard's connection table: a slab whose IDs carry a generation, so that a stale ID does not match a reused slot.
+//! A shard's connection table: a slab whose IDs carry a generation, so that a stale ID does not match a reused index.
 
 use drover_engine::ConnId;
 
 struct Entry<T> {
     generation: u32,
-    // Boxed, so that the table never moves connections when it grows and a free slot is small.
+    // Boxed, so that the table never moves connections when it grows and a free entry is small.
     value: Option<Box<T>>,
 }
 
@@ -25,9 +25,9 @@ impl<T> Slab<T> {
     /// The id the next insertion will give.
     pub(crate) fn next_id(&self) -> ConnId {
         match self.free.last() {
-            Some(slot) => ConnId {
-                slot: *slot,
-                generation: self.entries[*slot as usize].generation,
+            Some(index) => ConnId {
+                slot: *index,
+                generation: self.entries[*index as usize].generation,
             },
             None => ConnId {
                 slot: self.entries.len() as u32,
@@ -40,7 +40,7 @@ impl<T> Slab<T> {
         let id = self.next_id();
         let value = Some(Box::new(value));
         match self.free.pop() {
-            Some(slot) => self.entries[slot as usize].value = value,
+            Some(index) => self.entries[index as usize].value = value,
             None => self.entries.push(Entry { generation: 0, value }),
         }
         id
@@ -62,11 +62,11 @@ impl<T> Slab<T> {
         }
     }
 
-    /// The ID of the slot's current occupant.
-    pub(crate) fn id_at(&self, slot: u32) -> Option<ConnId> {
-        let entry = self.entries.get(slot as usize)?;
+    /// The ID of the connection at this index.
+    pub(crate) fn id_at(&self, index: u32) -> Option<ConnId> {
+        let entry = self.entries.get(index as usize)?;
         entry.value.is_some().then_some(ConnId {
-            slot,
+            slot: index,
             generation: entry.generation,
         })
     }
@@ -85,7 +85,7 @@ impl<T> Slab<T> {
     /// All ids in use.
     pub(crate) fn ids(&self) -> Vec<ConnId> {
         (0..self.entries.len() as u32)
-            .filter_map(|slot| self.id_at(slot))
+            .filter_map(|index| self.id_at(index))
             .collect()
     }
 }

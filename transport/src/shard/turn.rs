@@ -245,10 +245,10 @@ impl<D: Driver> Turn<D> {
                     let (block, index) = (token / TOKENS_PER_BLOCK, token % TOKENS_PER_BLOCK);
                     self.io.sockets.multiplexers[block as usize - 1].received(index as usize, burst);
                 }
-                Ready::Received { slot, data } => self.received(slot, data),
-                Ready::Ended { slot } => self.ended(slot),
-                Ready::Lost { slot } => self.lost(slot),
-                Ready::Writable { slot } => self.writable(slot),
+                Ready::Received { conn_index, data } => self.received(conn_index, data),
+                Ready::Ended { conn_index } => self.ended(conn_index),
+                Ready::Lost { conn_index } => self.lost(conn_index),
+                Ready::Writable { conn_index } => self.writable(conn_index),
             }
             self.run_deferred();
             self.flush_if_due(&mut flush_at);
@@ -343,8 +343,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    fn writable(&mut self, slot: u32) {
-        let Some(id) = self.io.conns.id_at(slot) else {
+    fn writable(&mut self, conn_index: u32) {
+        let Some(id) = self.io.conns.id_at(conn_index) else {
             return;
         };
         if let Some(conn) = self.io.conns.get_mut(id)

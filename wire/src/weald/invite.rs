@@ -149,8 +149,8 @@ pub fn canonical_code(text: &str) -> Option<[u8; CODE_SYMBOLS]> {
             _ => None,
         });
     let mut code = [0; CODE_SYMBOLS];
-    for slot in &mut code {
-        *slot = symbols.next()??;
+    for symbol in &mut code {
+        *symbol = symbols.next()??;
     }
     symbols.next().is_none().then_some(code)
 }

@@ -113,7 +113,7 @@ impl Drain {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
                 Err(error) => return Err(error).doing("accept"),
             };
-            // With no free slot, the socket is dropped and so closed.
+            // With no free place, the socket is dropped and so closed.
             if let Some(at) = self.free.pop() {
                 self.poll
                     .registry()

@@ -28,7 +28,7 @@ impl<W> RealmTable<W> {
     }
 
     pub(crate) fn add(&mut self, id: &RealmId) -> RealmIdx {
-        RealmIdx::from_core(self.realms.slot(id))
+        RealmIdx::from_core(self.realms.find_or_add(id))
     }
 
     #[inline]

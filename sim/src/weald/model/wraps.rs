@@ -1,6 +1,6 @@
-//! The model of recovery wraps (docs/protocol/keys.md). The relay keeps one wrap under each tag, in what this file
-//! calls a *slot*. A slot's epoch only rises, an acknowledged wrap is never lost, and a tag belongs to one group. A
-//! refusal as not newer must name an epoch that was sent for the slot and is no lower than the refused or the
+//! The model of recovery wraps (docs/protocol/keys.md). The relay keeps one wrap under each tag.
+//! A tag's epoch only rises, an acknowledged wrap is never lost, and a tag belongs to one group. A
+//! refusal as not newer must name an epoch that was sent for the tag and is no lower than the refused or the
 //! acknowledged one.
 
 use super::Violation;
@@ -9,7 +9,7 @@ use drover_wire::id::{GroupId, WrapTag};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
-struct Slot {
+struct Entry {
     /// The epochs that the relay has received.
     handed: BTreeSet<u64>,
     /// The highest acknowledged epoch, and its group.
@@ -21,36 +21,36 @@ struct Asked {
     tag: WrapTag,
     group: GroupId,
     epoch: u64,
-    /// The slot's acknowledged epoch and group when the WRAP arrived.
+    /// The entry's acknowledged epoch and group when the WRAP arrived.
     before: Option<(u64, GroupId)>,
 }
 
 /// The acknowledged wraps.
 #[derive(Default)]
 pub struct Wraps {
-    slots: BTreeMap<WrapTag, Slot>,
+    entries: BTreeMap<WrapTag, Entry>,
     asked: BTreeMap<Line, Asked>,
 }
 
 impl Wraps {
     /// The highest epoch that a client tried to store.
     pub fn newest(&self, tag: &WrapTag) -> u64 {
-        self.slots
+        self.entries
             .get(tag)
-            .and_then(|slot| slot.handed.last().copied())
+            .and_then(|entry| entry.handed.last().copied())
             .unwrap_or(0)
     }
 
     /// The highest acknowledged epoch, with its group.
     pub fn acknowledged(&self, tag: &WrapTag) -> Option<(u64, GroupId)> {
-        self.slots.get(tag)?.acknowledged
+        self.entries.get(tag)?.acknowledged
     }
 
     /// The relay receives a WRAP.
     pub fn stores(&mut self, line: Line, tag: WrapTag, group: GroupId, epoch: u64) {
-        let slot = self.slots.entry(tag).or_default();
-        slot.handed.insert(epoch);
-        let before = slot.acknowledged;
+        let entry = self.entries.entry(tag).or_default();
+        entry.handed.insert(epoch);
+        let before = entry.acknowledged;
         self.asked.insert(
             line,
             Asked {
@@ -76,24 +76,24 @@ impl Wraps {
             let what = format!("epoch {} was taken after {epoch}", asked.epoch);
             return broken("a recovery wrap never goes back", what);
         }
-        let slot = self.slots.entry(asked.tag).or_default();
-        slot.acknowledged = slot.acknowledged.max(Some((asked.epoch, asked.group)));
+        let entry = self.entries.entry(asked.tag).or_default();
+        entry.acknowledged = entry.acknowledged.max(Some((asked.epoch, asked.group)));
         Ok(())
     }
 
-    /// Checks a refusal of this connection's WRAP. `detail` is the epoch that the slot holds.
+    /// Checks a refusal of this connection's WRAP. `detail` is the epoch that the entry holds.
     pub fn refused(&mut self, line: Line, detail: &[u8]) -> Result<(), Violation> {
         let Some(asked) = self.asked.remove(&line) else {
             return Ok(());
         };
         let held = detail.try_into().map(u64::from_be_bytes);
-        let slot = self.slots.entry(asked.tag).or_default();
+        let entry = self.entries.entry(asked.tag).or_default();
         let least = asked.before.map_or(0, |(epoch, _)| epoch).max(asked.epoch);
         match held {
-            Ok(held) if held >= least && slot.handed.contains(&held) => Ok(()),
+            Ok(held) if held >= least && entry.handed.contains(&held) => Ok(()),
             _ => {
                 let what = format!(
-                    "epoch {} is refused, the slot is said to hold {held:?}",
+                    "epoch {} is refused, the entry is said to hold {held:?}",
                     asked.epoch
                 );
                 broken("an acknowledged recovery wrap survives", what)

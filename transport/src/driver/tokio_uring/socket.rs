@@ -68,7 +68,7 @@ pub(super) enum Stage {
 
 pub(super) struct Socket {
     pub(super) stage: RefCell<Stage>,
-    pub(super) slot: Cell<u32>,
+    pub(super) conn_index: Cell<u32>,
     pub(super) paused: Cell<bool>,
     pub(super) switch_to_ring: Cell<bool>,
     pub(super) closed: Cell<bool>,
@@ -142,13 +142,13 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
     }
     let stage = mem::replace(&mut *socket.stage.borrow_mut(), Stage::Gone);
     let Stage::Polled(stream) = stage else { return };
-    let slot = socket.slot.get();
+    let conn_index = socket.conn_index.get();
     // This is the last reference.
     let stream = Rc::try_unwrap(stream)
         .ok()
         .filter(|stream| stream.set_nonblocking(false).is_ok());
     let Some(stream) = stream else {
-        events.report(Ready::Lost { slot });
+        events.report(Ready::Lost { conn_index });
         return;
     };
     // Set on every socket, since options cannot be set once the runtime owns it.
@@ -157,7 +157,7 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
     *socket.stage.borrow_mut() = Stage::OnRing(stream.clone());
     tokio_uring::spawn(send(socket.clone(), events.clone()));
     if socket.blocked.replace(false) {
-        events.report(Ready::Writable { slot });
+        events.report(Ready::Writable { conn_index });
     }
 
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
@@ -176,16 +176,16 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
             return;
         }
         match read {
-            Ok(0) => return events.report(Ready::Ended { slot }),
+            Ok(0) => return events.report(Ready::Ended { conn_index }),
             Ok(_) => {
                 let data = buffer.split();
-                events.report(Ready::Received { slot, data });
+                events.report(Ready::Received { conn_index, data });
                 if buffer.capacity() < SPACE_BYTES_MIN && !buffer.try_reclaim(READ_BYTES) {
                     buffer = BytesMut::with_capacity(READ_BYTES);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(_) => return events.report(Ready::Lost { slot }),
+            Err(_) => return events.report(Ready::Lost { conn_index }),
         }
     }
 }
@@ -199,12 +199,12 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
     let interest = Interest::READABLE | Interest::WRITABLE;
     let Ok(stream) = register(stream, interest) else {
         return events.report(Ready::Lost {
-            slot: socket.slot.get(),
+            conn_index: socket.conn_index.get(),
         });
     };
     let mut is_over = false;
     while !socket.closed.get() && (is_over || !socket.switch_to_ring.get()) {
-        let slot = socket.slot.get();
+        let conn_index = socket.conn_index.get();
         let (wants_read, wants_write) = (!socket.paused.get() && !is_over, socket.blocked.get());
         tokio::select! {
             guard = stream.writable(), if wants_write => {
@@ -214,21 +214,21 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
                 }
                 guard.clear_ready();
                 socket.blocked.set(false);
-                events.report(Ready::Writable { slot });
+                events.report(Ready::Writable { conn_index });
             }
             guard = stream.readable(), if wants_read => {
                 let Ok(mut guard) = guard else { return };
                 if socket.closed.get() {
-                    // Its slot may have been reused, and its unread bytes may belong to another shard now.
+                    // Its index may have been reused, and its unread bytes may belong to another shard now.
                     return;
                 }
                 match read_piece(guard.get_inner()) {
                     Ok(data) if data.is_empty() => {
                         is_over = true;
-                        events.report(Ready::Ended { slot });
+                        events.report(Ready::Ended { conn_index });
                     }
                     Ok(data) => {
-                        events.report(Ready::Received { slot, data });
+                        events.report(Ready::Received { conn_index, data });
                         // One read per turn bounds what is buffered for an unauthenticated peer.
                         events.next_turn().await;
                     }
@@ -236,7 +236,7 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(_) => {
                         is_over = true;
-                        events.report(Ready::Lost { slot });
+                        events.report(Ready::Lost { conn_index });
                     }
                 }
             }
@@ -259,7 +259,7 @@ async fn send(socket: Rc<Socket>, events: Rc<Events>) {
         let bytes = mem::take(&mut *socket.outgoing.borrow_mut());
         if !socket.closed.get() && socket.blocked.replace(false) {
             events.report(Ready::Writable {
-                slot: socket.slot.get(),
+                conn_index: socket.conn_index.get(),
             });
         }
         if bytes.is_empty() {
@@ -281,7 +281,7 @@ async fn send(socket: Rc<Socket>, events: Rc<Events>) {
             // The receive task reports the loss, after the bytes that are still unread.
             if !socket.closed.get() && socket.blocked.replace(false) {
                 events.report(Ready::Writable {
-                    slot: socket.slot.get(),
+                    conn_index: socket.conn_index.get(),
                 });
             }
             return;

@@ -1,4 +1,4 @@
-//! The driver's UDP sockets. Each has a multishot receive, which ends when its few slots are used up. It is then started
+//! The driver's UDP sockets. Each has a multishot receive, which ends when its few buffers are used up. It is then started
 //! again within the turn, until the socket has had its share. What is left waits in the socket's buffer.
 
 use super::ring::{Done, PacketPool};
@@ -198,7 +198,7 @@ mod tests {
         }
     }
 
-    /// The sends exceed the submission queue, and the packets each socket's slots and the completion queue.
+    /// The sends exceed the submission queue, and the packets each socket's buffers and the completion queue.
     #[test]
     fn batches_arrive_in_order_and_a_failed_send_affects_no_other() {
         const PACKETS: u8 = 100;

@@ -113,14 +113,14 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     }
 }
 
-/// Sends three bytes, one at a time, and expects each on `slot`. The first may complete a receive that was started
+/// Sends three bytes, one at a time, and expects each on `conn_index`. The first may complete a receive that was started
 /// earlier; the others show that a new one starts and goes on.
-fn receive(driver: &mut Uring, client: &mut TcpStream, slot: u32) -> io::Result<()> {
+fn receive(driver: &mut Uring, client: &mut TcpStream, conn_index: u32) -> io::Result<()> {
     for byte in 0..3 {
         client.write_all(&[byte])?;
         until(driver, |_, ready| {
             Ok(
-                matches!(ready, Some(Ready::Received { slot: its, data }) if its == slot && data[..] == [byte]),
+                matches!(ready, Some(Ready::Received { conn_index: its, data }) if its == conn_index && data[..] == [byte]),
             )
         })?;
     }

@@ -1,4 +1,4 @@
-//! A safe wrapper around one io_uring and its pools of receive slots. This module with its children,
+//! A safe wrapper around one io_uring and its pools of receive buffers. This module with its children,
 //! [`crate::driver::tcp_state`] and [`crate::driver::steer`] hold all unsafe code of the crate. Safety rests on these
 //! invariants:
 //!
@@ -7,7 +7,7 @@
 //!   [`Ring::send_packets`], [`Ring::register_file`]). Entries that were not submitted because the ring has failed are never submitted later: a
 //!   failed ring is not entered again, and dropping a ring submits nothing. Nor can a panic leave such a call: it
 //!   aborts the process ([`AbortOnUnwind`]).
-//! - *Memory the kernel writes at any time* (the slots) belongs to a pool, is touched by nobody between its being
+//! - *Memory the kernel writes at any time* (the buffers) belongs to a pool, is touched by nobody between its being
 //!   provided and the completion that names it, and outlives the pool's registration.
 //! - All other operations reference no memory, or only a static.
 
@@ -23,7 +23,7 @@ use crate::driver::locked;
 use bytes::BytesMut;
 use io_uring::types::{CancelBuilder, Fd, Fixed, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
-use pool::{Pool, SLOTS_MIN};
+use pool::{BUFFERS_MIN, Pool};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::mem;
@@ -33,11 +33,11 @@ use std::time::Duration;
 
 /// The buffer group ID of the stream sockets' pool.
 const POOL: u16 = 0;
-/// Size of its slots, and the smallest rest of one that is provided again.
-const SLOT_BYTES: usize = 16_384;
+/// Size of its buffers, and the smallest rest of one that is provided again.
+const BUFFER_BYTES: usize = 16_384;
 const SPACE_BYTES_MIN: usize = 4_096;
-/// It can grow to one slot per so many files: that many sockets would have to receive in one turn to exhaust it.
-const FILES_PER_SLOT: usize = 8;
+/// It can grow to one buffer per so many files: that many sockets would have to receive in one turn to exhaust it.
+const FILES_PER_BUFFER: usize = 8;
 /// A send completes at once, or fails.
 const SEND_FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
@@ -154,11 +154,11 @@ impl Ring {
             sizes,
         };
         ring.add_pool(Pool::new(
-            files as usize / FILES_PER_SLOT,
-            SLOT_BYTES,
+            files as usize / FILES_PER_BUFFER,
+            BUFFER_BYTES,
             SPACE_BYTES_MIN,
         )?)?;
-        ring.pools[usize::from(POOL)].grow(SLOTS_MIN);
+        ring.pools[usize::from(POOL)].grow(BUFFERS_MIN);
         Ok(ring)
     }
 
@@ -294,28 +294,28 @@ impl Ring {
         self.push(opcode::RecvMulti::new(Fixed(file.0), POOL).build().user_data(tag));
     }
 
-    /// Receives once into a slot of the pool.
+    /// Receives once into a buffer of the pool.
     pub(super) fn receive_once(&mut self, file: File, tag: Tag) {
-        // Length 0 means the size of the slot.
+        // Length 0 means the size of the buffer.
         let receive = opcode::Recv::new(Fixed(file.0), std::ptr::null_mut(), 0).buf_group(POOL);
         self.push(receive.build().flags(squeue::Flags::BUFFER_SELECT).user_data(tag));
     }
 
     /// The bytes of a receive's completion.
     pub(super) fn received(&mut self, done: &Done) -> Option<BytesMut> {
-        let slot = cqueue::buffer_select(done.flags)?;
-        Some(self.pools[usize::from(POOL)].take(slot, done.result.max(0) as usize))
+        let buffer = cqueue::buffer_select(done.flags)?;
+        Some(self.pools[usize::from(POOL)].take(buffer, done.result.max(0) as usize))
     }
 
-    /// The number of slots, and how often one got a new buffer.
-    pub(super) fn slots(&self) -> (usize, u64) {
+    /// The number of buffers, and how often one got new memory.
+    pub(super) fn buffers(&self) -> (usize, u64) {
         self.pools[usize::from(POOL)].counts()
     }
 
-    /// Doubles the pool, up to `most` slots.
+    /// Doubles the pool, up to `most` buffers.
     pub(super) fn grow_pool(&mut self, most: usize) {
-        let (slots, _) = self.slots();
-        self.pools[usize::from(POOL)].grow((slots * 2).min(most.max(slots)));
+        let (buffers, _) = self.buffers();
+        self.pools[usize::from(POOL)].grow((buffers * 2).min(most.max(buffers)));
     }
 
     /// Starts a one-shot poll for writability.

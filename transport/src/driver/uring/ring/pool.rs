@@ -1,9 +1,9 @@
-//! Receive slots shared with the kernel. Received bytes are split off without a copy, and the rest of the slot is
-//! provided again. A nearly full slot reuses its buffer if no slice of it is alive, and otherwise gets a new one.
+//! Receive buffers shared with the kernel. Received bytes are split off without a copy, and the rest of the buffer is
+//! provided again. A nearly full buffer reuses its memory if no slice of it is alive, and otherwise gets new memory.
 //!
-//! A slot is always in one of three states: provided (the kernel may write to its free space, which we do not touch),
+//! A buffer is always in one of three states: provided (the kernel may write to its free space, which we do not touch),
 //! inside [`Pool::take`], or spent. The kernel consumes entries from the head of the buffer ring, which we never read,
-//! and returns each slot with the completion that names it.
+//! and returns each buffer with the completion that names it.
 
 use bytes::BytesMut;
 use io_uring::types::BufRingEntry;
@@ -12,31 +12,31 @@ use std::io;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Initial number of slots.
-pub(super) const SLOTS_MIN: usize = 64;
+/// Initial number of buffers.
+pub(super) const BUFFERS_MIN: usize = 64;
 /// The kernel's limit on the entries of a buffer ring.
-const SLOTS_MAX: usize = 32_768;
+const BUFFERS_MAX: usize = 32_768;
 
-/// A provided buffer ring and its slots.
+/// A provided buffer ring and its buffers.
 pub(super) struct Pool {
     entries: NonNull<BufRingEntry>,
     layout: Layout,
     /// The number of entries written so far, wrapping. [`Pool::publish`] shares it with the kernel.
     tail: u16,
-    slots: Vec<BytesMut>,
-    /// Slots whose rest is too small.
+    buffers: Vec<BytesMut>,
+    /// Buffers whose rest is too small.
     spent: Vec<u16>,
     renewed: u64,
-    /// Size of a slot's new buffer.
-    slot_bytes: usize,
-    /// The unused rest of a slot is provided again until it is smaller than this.
+    /// Size of a buffer when it gets new memory.
+    buffer_bytes: usize,
+    /// The unused rest of a buffer is provided again until it is smaller than this.
     space_bytes_min: usize,
 }
 
 impl Pool {
-    /// Creates a pool without slots, which can grow to at least `slots`.
-    pub(super) fn new(slots: usize, slot_bytes: usize, space_bytes_min: usize) -> io::Result<Self> {
-        let entries = slots.clamp(SLOTS_MIN, SLOTS_MAX).next_power_of_two();
+    /// Creates a pool without buffers, which can grow to at least `buffers`.
+    pub(super) fn new(buffers: usize, buffer_bytes: usize, space_bytes_min: usize) -> io::Result<Self> {
+        let entries = buffers.clamp(BUFFERS_MIN, BUFFERS_MAX).next_power_of_two();
         let layout = Layout::array::<BufRingEntry>(entries)
             .and_then(|layout| layout.align_to(rustix::param::page_size()));
         let layout = layout.map_err(io::Error::other)?;
@@ -47,10 +47,10 @@ impl Pool {
             entries,
             layout,
             tail: 0,
-            slots: Vec::new(),
+            buffers: Vec::new(),
             spent: Vec::new(),
             renewed: 0,
-            slot_bytes,
+            buffer_bytes,
             space_bytes_min,
         })
     }
@@ -60,9 +60,9 @@ impl Pool {
         self.entries.as_ptr() as u64
     }
 
-    /// The number of slots, and how often one got a new buffer.
+    /// The number of buffers, and how often one got new memory.
     pub(super) fn counts(&self) -> (usize, u64) {
-        (self.slots.len(), self.renewed)
+        (self.buffers.len(), self.renewed)
     }
 
     /// Entries of the ring.
@@ -70,26 +70,26 @@ impl Pool {
         self.layout.size() / size_of::<BufRingEntry>()
     }
 
-    /// Grows to `slots` slots, or to the number of entries if that is smaller.
-    pub(super) fn grow(&mut self, slots: usize) {
-        while self.slots.len() < slots.min(self.len()) {
-            self.slots.push(BytesMut::with_capacity(self.slot_bytes));
-            self.provide(self.slots.len() as u16 - 1);
+    /// Grows to `buffers` buffers, or to the number of entries if that is smaller.
+    pub(super) fn grow(&mut self, buffers: usize) {
+        while self.buffers.len() < buffers.min(self.len()) {
+            self.buffers.push(BytesMut::with_capacity(self.buffer_bytes));
+            self.provide(self.buffers.len() as u16 - 1);
         }
         self.publish();
     }
 
-    /// Writes the entry for a slot, which belongs to the kernel from then on.
-    fn provide(&mut self, slot: u16) {
+    /// Writes the entry for a buffer, which belongs to the kernel from then on.
+    fn provide(&mut self, buffer: u16) {
         let place = self.tail as usize & (self.len() - 1);
-        let free = self.slots[slot as usize].spare_capacity_mut();
-        // SAFETY: the place is within the entries. There are at most as many slots as entries and each is provided once,
+        let free = self.buffers[buffer as usize].spare_capacity_mut();
+        // SAFETY: the place is within the entries. There are at most as many buffers as entries and each is provided once,
         // so the kernel has used the entry that is overwritten. Only its three fields are written; the tail shares
         // memory with a fourth one of the first entry.
         let entry = unsafe { &mut *self.entries.as_ptr().add(place) };
         entry.set_addr(free.as_mut_ptr() as u64);
         entry.set_len(free.len() as u32);
-        entry.set_bid(slot);
+        entry.set_bid(buffer);
         self.tail = self.tail.wrapping_add(1);
     }
 
@@ -101,18 +101,18 @@ impl Pool {
         tail.store(self.tail, Ordering::Release);
     }
 
-    /// Splits off the first `bytes` of a slot, which the kernel has filled.
+    /// Splits off the first `bytes` of a buffer, which the kernel has filled.
     pub(super) fn take(&mut self, number: u16, bytes: usize) -> BytesMut {
-        let Some(slot) = self.slots.get_mut(number as usize) else {
+        let Some(buffer) = self.buffers.get_mut(number as usize) else {
             return BytesMut::new();
         };
-        debug_assert!(slot.is_empty() && bytes <= slot.capacity());
-        let bytes = bytes.min(slot.capacity());
+        debug_assert!(buffer.is_empty() && bytes <= buffer.capacity());
+        let bytes = bytes.min(buffer.capacity());
         // SAFETY: the completion says that the kernel has written `bytes` bytes to the provided space, which starts at
-        // the slot's start. The kernel will not touch them again.
-        unsafe { slot.set_len(bytes) };
-        let data = slot.split();
-        if slot.capacity() < self.space_bytes_min {
+        // the buffer's start. The kernel will not touch them again.
+        unsafe { buffer.set_len(bytes) };
+        let data = buffer.split();
+        if buffer.capacity() < self.space_bytes_min {
             self.spent.push(number);
         } else {
             self.provide(number);
@@ -121,15 +121,15 @@ impl Pool {
         data
     }
 
-    /// Provides the slots that were spent.
+    /// Provides the buffers that were spent.
     pub(super) fn provide_spent(&mut self) {
         if self.spent.is_empty() {
             return;
         }
         while let Some(number) = self.spent.pop() {
-            let slot = &mut self.slots[number as usize];
-            if !slot.try_reclaim(self.slot_bytes) {
-                *slot = BytesMut::with_capacity(self.slot_bytes);
+            let buffer = &mut self.buffers[number as usize];
+            if !buffer.try_reclaim(self.buffer_bytes) {
+                *buffer = BytesMut::with_capacity(self.buffer_bytes);
                 self.renewed += 1;
             }
             self.provide(number);

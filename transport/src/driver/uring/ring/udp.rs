@@ -19,17 +19,17 @@ use std::os::fd::{AsRawFd, OwnedFd};
 const NAME_BYTES: usize = 32;
 /// Room for a packet's control messages: its segment size, local address and ECN mark.
 const CONTROL_BYTES: usize = 96;
-/// What precedes the payload in a slot: the kernel's header of four lengths, the address and the control messages.
+/// What precedes the payload in a buffer: the kernel's header of four lengths, the address and the control messages.
 const HEAD_BYTES: usize = 16 + NAME_BYTES + CONTROL_BYTES;
-/// A slot holds the most that GRO joins. A small packet touches only its first page.
-const SLOT_BYTES: usize = HEAD_BYTES + (64 << 10);
-/// Slots per socket.
-const SLOTS: usize = 32;
+/// A buffer holds the most that GRO joins. A small packet touches only its first page.
+const BUFFER_BYTES: usize = HEAD_BYTES + (64 << 10);
+/// Buffers per socket.
+const BUFFERS: usize = 32;
 /// A control message has its length, level and type, then its data, and is padded to a word.
 const WORD: usize = size_of::<usize>();
 const CONTROL_HEAD_BYTES: usize = WORD + 2 * size_of::<c_int>();
 
-/// Tells a receive how to divide a slot.
+/// Tells a receive how to divide a buffer.
 struct Layout(libc::msghdr);
 
 // SAFETY: its pointers are null, and it is never written to.
@@ -117,9 +117,9 @@ fn address(name: &[u8]) -> Option<SocketAddr> {
     }
 }
 
-/// Reads the head of a filled slot.
-fn meta(slot: &[u8]) -> Option<RecvMeta> {
-    let message = RecvMsgOut::parse(slot, &LAYOUT.0).ok()?;
+/// Reads the head of a filled buffer.
+fn meta(buffer: &[u8]) -> Option<RecvMeta> {
+    let message = RecvMsgOut::parse(buffer, &LAYOUT.0).ok()?;
     let len = message.payload_data().len();
     let mut meta = RecvMeta {
         addr: address(message.name_data())?,
@@ -150,19 +150,19 @@ fn meta(slot: &[u8]) -> Option<RecvMeta> {
 impl Ring {
     /// Creates the pool of one UDP socket. With a pool of its own, a flooded socket starves no other.
     pub(in crate::driver::uring) fn add_packet_pool(&mut self) -> io::Result<PacketPool> {
-        let group = self.add_pool(Pool::new(SLOTS, SLOT_BYTES, SLOT_BYTES)?)?;
-        self.pools[usize::from(group)].grow(SLOTS);
+        let group = self.add_pool(Pool::new(BUFFERS, BUFFER_BYTES, BUFFER_BYTES)?)?;
+        self.pools[usize::from(group)].grow(BUFFERS);
         Ok(PacketPool(group))
     }
 
-    /// Starts a multishot receive, with one completion per burst ([`Ring::burst`]). Each uses up a slot until the next wait
+    /// Starts a multishot receive, with one completion per burst ([`Ring::burst`]). Each uses up a buffer until the next wait
     /// or [`Ring::receive_more`].
     pub(in crate::driver::uring) fn receive_packets(&mut self, socket: &OwnedFd, pool: PacketPool, tag: Tag) {
         let receive = opcode::RecvMsgMulti::new(Fd(socket.as_raw_fd()), &raw const LAYOUT.0, pool.0);
         self.push(receive.build().user_data(tag));
     }
 
-    /// Gives a pool its slots back, submits the queued entries and collects completions, without waiting.
+    /// Gives a pool its buffers back, submits the queued entries and collects completions, without waiting.
     pub(in crate::driver::uring) fn receive_more(&mut self, pool: PacketPool) {
         self.pools[usize::from(pool.0)].provide_spent();
         // The next wait reports a failure.
@@ -171,8 +171,8 @@ impl Ring {
 
     /// The packets of a receive's completion.
     pub(in crate::driver::uring) fn burst(&mut self, pool: PacketPool, done: &Done) -> Option<Burst> {
-        let slot = cqueue::buffer_select(done.flags)?;
-        let mut data = self.pools[usize::from(pool.0)].take(slot, done.result.max(0) as usize);
+        let buffer = cqueue::buffer_select(done.flags)?;
+        let mut data = self.pools[usize::from(pool.0)].take(buffer, done.result.max(0) as usize);
         let meta = meta(&data)?;
         data.advance(HEAD_BYTES);
         Some(Burst { meta, data })
