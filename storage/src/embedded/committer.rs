@@ -9,7 +9,7 @@
 //! Several writes to one key within a group are merged into one item, because a batch's items share a sequence number.
 //! The overlay that merges them also lets each request's checks see the writes of earlier requests.
 
-use super::fjall_control::{Health, Slot};
+use super::fjall_control::{Handle, Health};
 use super::marker::Marker;
 use super::synced::Synced;
 use super::tables::{self, GroupMark, KEY_BYTES_MAX, Tables};
@@ -110,7 +110,7 @@ const REFUSE_EVERY: Duration = Duration::from_millis(20);
 
 /// The state of the committer thread.
 pub(super) struct Committer<'a> {
-    pub(super) database: &'a Slot,
+    pub(super) database: &'a Handle,
     pub(super) health: &'a Health,
     pub(super) marker: &'a OnceLock<Arc<Marker>>,
     /// The number of the last group that was written or attempted.

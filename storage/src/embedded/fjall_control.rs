@@ -36,7 +36,7 @@ pub(super) struct FjallControl {
 
 /// State shared by the committer and the readers.
 struct Shared {
-    database: Slot,
+    database: Handle,
     requests: WakeQueue<Request, Parked>,
     requests_closed: AtomicBool,
     jobs: WakeQueue<Job, Parked>,
@@ -47,9 +47,9 @@ struct Shared {
 }
 
 /// The open database. It is closed and reopened after a failed write, and is `None` while reopening fails.
-pub(super) struct Slot(pub(super) RwLock<Option<Tables>>);
+pub(super) struct Handle(pub(super) RwLock<Option<Tables>>);
 
-impl Slot {
+impl Handle {
     /// Calls `f` with the database, under a read lock.
     pub(super) fn with<R>(&self, f: impl FnOnce(Option<&Tables>) -> R) -> R {
         f(self.0.read().unwrap_or_else(PoisonError::into_inner).as_ref())
@@ -148,7 +148,7 @@ impl FjallControl {
         let folder_file = Anchor::new(folder).map_err(|e| format::io(folder, e))?;
 
         let shared = Arc::new(Shared {
-            database: Slot(RwLock::new(Some(tables))),
+            database: Handle(RwLock::new(Some(tables))),
             requests: WakeQueue::new(committer::REQUESTS_MAX, [Parked::default()]),
             requests_closed: AtomicBool::new(false),
             jobs: WakeQueue::new(

@@ -3,7 +3,7 @@
 //!
 //! Ranges are read from a snapshot: without one, fjall shows a batch item by item while it is being applied.
 
-use super::fjall_control::{Health, Slot};
+use super::fjall_control::{Handle, Health};
 use super::tables::{self, Tables, read_failed};
 use crate::answer::guarded;
 use crate::control::{DirectoryEntry, DirectoryKey, DirectoryKind};
@@ -46,7 +46,7 @@ pub(super) fn job<T: 'static>(
 pub(super) fn run(
     jobs: &WakeQueue<Job, Parked>,
     reader: usize,
-    database: &Slot,
+    database: &Handle,
     health: &Health,
     closed: impl Fn() -> bool,
 ) {

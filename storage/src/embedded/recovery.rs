@@ -85,17 +85,17 @@ impl Committer<'_> {
     /// Closes and reopens the database as a restart would. Returns the outcome of the last group.
     fn reopen(&mut self) -> Result<(), StoreError> {
         let database = self.database;
-        let mut slot = database.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = database.0.write().unwrap_or_else(PoisonError::into_inner);
         // Close before truncating: on close, fjall may still write data that failed earlier.
-        drop(slot.take());
-        self.open_into(&mut slot)
+        drop(opened.take());
+        self.open_into(&mut opened)
     }
 
-    /// Opens the closed database into `slot`. Returns the outcome of the last group.
-    pub(super) fn open_into(&mut self, slot: &mut Option<Tables>) -> Result<(), StoreError> {
+    /// Opens the closed database into `opened`. Returns the outcome of the last group.
+    pub(super) fn open_into(&mut self, opened: &mut Option<Tables>) -> Result<(), StoreError> {
         match open_checked(&self.folder, &self.store, self.synced.group()) {
             Ok((tables, group)) => {
-                *slot = Some(tables);
+                *opened = Some(tables);
                 match group >= self.group {
                     // Closing wrote the group after all, and opening synced it.
                     true => self.synced.advance(group),

@@ -152,13 +152,13 @@ impl Committer<'_> {
         drop(copy);
         format::sync_folder(&self.folder).map_err(io::Error::other)?;
         let database = self.database;
-        let mut slot = database.0.write().unwrap_or_else(PoisonError::into_inner);
-        slot.as_ref().map_or(Ok(()), refuse_during_snapshot)?;
-        drop(slot.take());
+        let mut opened = database.0.write().unwrap_or_else(PoisonError::into_inner);
+        opened.as_ref().map_or(Ok(()), refuse_during_snapshot)?;
+        drop(opened.take());
         let renamed = fs::rename(self.folder.join(DB), self.folder.join(OLD));
         // No group waits for an answer.
-        let _ = self.open_into(&mut slot);
-        if slot.is_none() {
+        let _ = self.open_into(&mut opened);
+        if opened.is_none() {
             if matches!(self.state, State::Accepting) {
                 self.retry_soon();
             }
