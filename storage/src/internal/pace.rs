@@ -99,10 +99,10 @@ mod tests {
 
     #[test]
     fn a_write_ends_with_its_step_even_if_the_steps_become_smaller() {
-        let mut file = PacedFile::new(tempfile::tempfile().unwrap());
+        let mut file = PacedFile::new(tempfile::tempfile().expect("a file"));
         let mut write = |bytes, step_bytes| {
             file.write(&[0; 9][..bytes], step_bytes, Pace::FULL_SPEED)
-                .unwrap()
+                .expect("a file")
         };
         assert_eq!([write(5, 8), write(5, 8), write(5, 8), write(9, 2)], [5, 3, 5, 2]);
     }
