@@ -8,6 +8,7 @@ mod add;
 pub(crate) mod database;
 mod encryption;
 mod export;
+mod fetch;
 mod foreign;
 mod import;
 mod keys;
@@ -24,6 +25,7 @@ mod staging;
 mod stored;
 mod tail;
 mod tenants;
+mod watch;
 mod writer;
 
 use crate::base::failure::Failure;

@@ -9,10 +9,11 @@
 //! | `delivery`, `queue` | store-and-forward and live messages |
 //! | `pipe` | spliced connections |
 //! | `records`, `load`, `sweep` | the stored form, reading it, and freeing what has expired |
-//! | [`import`] | the stored form of what another relay held |
+//! | [`import`], `adding` | the stored form of what another relay held; adding a namespace to a store that is in use |
 //! | `remote` | what is sent to other nodes |
 //! | `config`, `context` | settings and counters; what a shard's namespaces share |
 
+pub(crate) mod adding;
 mod config;
 mod context;
 mod control;
@@ -24,7 +25,7 @@ mod load;
 mod namespace;
 mod pipe;
 mod queue;
-mod records;
+pub(crate) mod records;
 mod remote;
 mod router;
 mod session;
@@ -277,8 +278,8 @@ impl Rules for Skald {
     }
 
     fn hold(&mut self, now: Now, realm: RealmId, reply: Held, fx: &mut dyn Effects) {
-        if let Some(slot) = self.namespaces.find(&realm) {
-            self.router(now, fx).stop(slot);
+        if let Some(index) = self.namespaces.find(&realm) {
+            self.router(now, fx).stop(index);
         }
         let is_absent = self.namespaces.find(&realm).is_none();
         if !self.shard.held.contains(&realm) {

@@ -1,15 +1,13 @@
 //! Simulated sockets. The relay's output is a byte stream with a bounded buffer and latency, and can end at any byte. A
 //! client's messages arrive whole or not at all.
 
+pub use super::agenda::Line;
 use super::agenda::{EventQueue, Scheduled};
 use bytes::{Buf, Bytes, BytesMut};
 use drover_engine::ConnId;
 use drover_engine::core::Migration;
 use drover_engine::core::outbox::{Outbound, Outbox};
 use std::collections::{BTreeMap, VecDeque};
-
-/// A connection's number, in the order of opening.
-pub type Line = usize;
 
 /// How far a message has been written to the socket.
 pub enum Progress<'a> {
@@ -97,7 +95,7 @@ pub(crate) struct Net {
     pub(crate) conns: Vec<Conn>,
     by_id: BTreeMap<(usize, ConnId), Line>,
     free: Vec<Vec<ConnId>>,
-    slots: Vec<u32>,
+    opened: Vec<u32>,
     /// Connections to report to the engine as closed.
     pub(crate) closed: VecDeque<Line>,
     /// They are to be sent to another shard.
@@ -119,7 +117,7 @@ impl Net {
             conns: Vec::new(),
             by_id: BTreeMap::new(),
             free: vec![Vec::new(); shards],
-            slots: vec![0; shards],
+            opened: vec![0; shards],
             closed: VecDeque::new(),
             migrating: VecDeque::new(),
             resumed: VecDeque::new(),
@@ -132,7 +130,7 @@ impl Net {
 
     /// The process restarts, without any connection.
     pub(crate) fn restart(&mut self) {
-        let shards = self.slots.len();
+        let shards = self.opened.len();
         let conns = std::mem::take(&mut self.conns);
         *self = Self::new(shards, self.socket_max);
         self.conns = conns;
@@ -181,9 +179,9 @@ impl Net {
 
     fn next_id(&mut self, shard: usize) -> ConnId {
         self.free[shard].pop().unwrap_or_else(|| {
-            self.slots[shard] += 1;
+            self.opened[shard] += 1;
             ConnId {
-                slot: self.slots[shard] - 1,
+                slot: self.opened[shard] - 1,
                 generation: 0,
             }
         })

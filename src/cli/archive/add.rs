@@ -4,24 +4,25 @@
 //! are stored, and the tenants are sent one after the other. While that lasts, a file in the data folder names the source.
 //! A repeated command skips the tenants that the relay shows to have come from that source, and no others.
 
-pub(super) mod pace;
 mod sender;
 
-use self::pace::Pace;
 use self::sender::Sender;
 use super::reader::Member;
 use super::source::Source;
 use super::tenants::{Items, Sorter};
+use super::watch::Watch;
 use super::{Location, foreign};
 use crate::base::config::{Config, Key};
 use crate::base::database::{self, Opened};
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::remote::refuse_a_stray_default_store;
 use crate::protocols::weald::{blob, workspace};
-use crate::server::transfer::steps::Receiver;
-use crate::server::transfer::{Problem, Tenant, describe, runs};
+use crate::server::transfer::receiver::Receiver;
+use crate::server::transfer::{Tenant, describe};
+use drover_engine::internal::adding::Problem;
+use drover_engine::internal::adding::inbox::runs;
 use drover_storage::RealmId;
 use drover_storage::blob::ObjectName;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -34,11 +35,7 @@ const NAMED_MAX: usize = 100;
 const TAKEN: &str = "Each was created on this relay meanwhile, and does not have this file's data";
 
 fn scratch_failure(error: io::Error) -> Failure {
-    Failure::unavailable(format!("no scratch space for the import: {error}"))
-}
-
-fn refused(message: String) -> Failure {
-    Failure { code: 65, message }
+    Failure::unavailable(format!("no scratch space for the import: {error}")).writing(&error)
 }
 
 pub(super) fn run(
@@ -52,13 +49,13 @@ pub(super) fn run(
     if drover_storage::internal::priority::may_set_priority() {
         let _ = rustix::process::setpriority_process(None, 10);
     }
-    let pace = Pace::new(config);
-    let source = &Source::open(config, files, pace.is_gentle())?;
+    let watch = Watch::new(config);
+    let source = &Source::open(config, files, watch.is_busy())?;
     let wanted: Result<BTreeSet<_>, _> = replaced.iter().map(|name| workspace::realm(name)).collect();
     let (wanted, from) = (wanted.map_err(Failure::usage)?, source.last());
     let folder = foreign::scratch(config);
     let scratch = tempfile::tempfile_in(&folder).map_err(scratch_failure)?;
-    let mut sorter = Sorter::new(pace.file(scratch, folder), wanted.clone());
+    let mut sorter = Sorter::new(watch.file(scratch, folder), wanted.clone());
     let (mut object_bytes, mut unwritten) = (HashMap::<String, u64>::new(), None);
     source.verify(true, |member| {
         match member {
@@ -72,7 +69,10 @@ pub(super) fn run(
         .map_or_else(|| sorter.finish(), Err)
         .map_err(scratch_failure)?;
     if let Some(missing) = wanted.iter().find(|realm| !sorter.has(realm)) {
-        return Err(refused(format!("{from} does not hold {}", describe(missing))));
+        return Err(Failure::bad_input(format!(
+            "{from} does not hold {}",
+            describe(missing)
+        )));
     }
     for realm in sorter.partial() {
         complain(format_args!(
@@ -98,7 +98,7 @@ pub(super) fn run(
     let begun = config.data_dir().join(format!("import-{name}.begun"));
     let mut sender = Sender {
         config,
-        pace: &pace,
+        watch: &watch,
         stopped: store
             .as_deref()
             .map(|store| Receiver::stopped(store, &config.data_dir())),
@@ -165,7 +165,7 @@ pub(super) fn run(
         Ok(objects)
     });
     let objects = added.map_err(|mut failure| {
-        if failure.code == 69 {
+        if failure.kind == Kind::Unavailable {
             failure.message += ". Run the same command again to finish";
         }
         failure
@@ -213,7 +213,7 @@ fn count(tenants: impl Iterator<Item = Items>) -> [u64; 3] {
     [workspaces, namespaces, inboxes]
 }
 
-/// Fails if there is a problem: with 65 if it is a refusal, which `consequence` follows.
+/// Fails if there is a problem: as bad input if it is a refusal, which `consequence` follows.
 fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for (realm, problem) in problems {
@@ -233,7 +233,7 @@ fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Fail
     }
     match lines.is_empty() {
         true => Ok(()),
-        false => Err(refused(format!("{}\n{consequence}", lines.join("\n")))),
+        false => Err(Failure::bad_input(format!("{}\n{consequence}", lines.join("\n")))),
     }
 }
 

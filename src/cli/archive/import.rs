@@ -6,16 +6,17 @@
 //! added are deleted. A successful import marks the store as restored, which for some listing passes keeps the
 //! collector from deleting objects that the archive does not know.
 
+use super::fetch::unusable;
 use super::objects::Added;
 use super::reader::Member;
 use super::replace::{Consent, replace};
 use super::repository::Repository;
 use super::repository::points::{parse_time, show_time};
-use super::source::{Source, unusable};
+use super::source::Source;
 use super::stored::Access;
 use super::{Location, add, keys, room};
 use crate::base::config::Config;
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::remote::refuse_a_stray_default_store;
@@ -74,8 +75,8 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
     let imported = repository
         .files(point)
         .and_then(|files| import(config, &args, files, out));
-    imported.map_err(|failure| match failure.code {
-        65 => repository.name_last_good(point, failure),
+    imported.map_err(|failure| match failure.kind {
+        Kind::BadInput => repository.name_last_good(point, failure),
         _ => failure,
     })
 }

@@ -1,39 +1,24 @@
-//! The steps in which a tenant arrives.
+//! The steps in which a tenant arrives, and their encoding between the command, the relay and other nodes.
 //!
-//! Nothing is written to the store before all of a tenant is here, so a command that is killed leaves only a file, which
-//! is removed later. A workspace's file is durable before the first write, and stays until the last, so that the next
-//! start can finish what a crash interrupted.
+//! A body is a CBOR sequence (RFC 8742) with one array for each step: `[realm, action, id, offset, data, replace]`. Release
+//! 588bd21a knows only JSON with the data in Base64, and answers anything else with 400. That form is still accepted, and is
+//! sent after such an answer.
 
-use super::export::check_room;
-use super::frames::{self, Frames};
-use super::target::Target;
-use super::workspace::{self, Outline};
-use super::{IDLE, INBOX_FLOOR, Problem, Tenant, inbox, invalid, namespace, runs};
-use crate::server::running::Running;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use drover_engine::weald::removal::is_placeholder;
-use drover_import::Scratch;
-use drover_storage::archive::Item;
-use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind};
-use drover_storage::folder::sync_if_supported;
-use drover_storage::{RealmId, Store};
+use bytes::Bytes;
+use drover_engine::internal::adding::Problem;
+use drover_engine::internal::adding::inbox::runs;
+use drover_storage::RealmId;
+use drover_wire::cbor::{self, Reader, Writer};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// The most data in one step, and in all steps of a request.
 pub(crate) const STEP_BYTES: usize = 256 << 10;
-/// In the data folder: tenants that are arriving (`.part`), and workspaces that are being written (`.whole`).
-const FOLDER: &str = "import.tmp";
-/// A file that has not grown for this long belongs to a command that was killed.
-const ABANDONED: Duration = Duration::from_secs(600);
+/// The first byte of a step, an array of six. No JSON text begins with it.
+const STEP_HEAD: u8 = 0x86;
 
 /// What a step does.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Action {
     /// Only checks that the tenant could be added. The data has some of its names and, if the command is repeated, what
@@ -52,18 +37,39 @@ pub(crate) enum Action {
     Abandon,
 }
 
-/// One step, as JSON in a request.
-#[derive(Clone, Serialize, Deserialize)]
+impl Action {
+    /// Its name in a body and in the audit log.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Check => "check",
+            Self::Receive => "receive",
+            Self::Add => "add",
+            Self::Wait => "wait",
+            Self::Reclaim => "reclaim",
+            Self::Abandon => "abandon",
+        }
+    }
+
+    /// The action of this name, if a body may ask for it.
+    fn named(name: &str) -> Option<Self> {
+        let sent = [Self::Check, Self::Receive, Self::Add, Self::Wait, Self::Reclaim];
+        sent.into_iter().find(|action| action.name() == name)
+    }
+}
+
+/// One step.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Step {
     pub(crate) realm: String,
     pub(crate) action: Action,
     /// Random, and the same in all steps of one tenant.
     pub(crate) id: u64,
-    /// The bytes that earlier steps have brought, or that the command has appended to the [`part_file`] itself.
+    /// The bytes that earlier steps have brought, or that the command has appended to the tenant's file itself.
     pub(crate) offset: u64,
-    /// Base64 of a part of the tenant's [`Frames`].
-    pub(crate) data: String,
+    /// A part of the tenant's [frames](drover_storage::internal::frames).
+    #[serde(with = "in_base64")]
+    pub(crate) data: Bytes,
     /// Whether a workspace of this name may be replaced.
     pub(crate) replace: bool,
 }
@@ -72,13 +78,13 @@ pub(crate) struct Step {
 pub(crate) type Ended = Option<Result<(), Problem>>;
 
 impl Step {
-    pub(crate) fn new(realm: &RealmId, action: Action, data: &[u8]) -> Self {
+    pub(crate) fn new(realm: &RealmId, action: Action, data: impl Into<Bytes>) -> Self {
         Self {
             realm: realm.0.to_string(),
             action,
             id: 0,
             offset: 0,
-            data: STANDARD.encode(data),
+            data: data.into(),
             replace: false,
         }
     }
@@ -99,246 +105,125 @@ impl Step {
     }
 }
 
-/// The file in which the tenant with this id arrives.
-pub(crate) fn part_file(data_dir: &Path, id: u64) -> PathBuf {
-    data_dir.join(FOLDER).join(part_name(id))
+/// The body for these steps.
+pub(crate) fn encode(steps: &[Step]) -> Vec<u8> {
+    let mut body = Vec::new();
+    let mut writer = Writer::new(&mut body);
+    for step in steps {
+        writer.array(6).text(&step.realm).text(step.action.name());
+        writer
+            .uint(step.id)
+            .uint(step.offset)
+            .bytes(&step.data)
+            .bool(step.replace);
+    }
+    body
 }
 
-fn part_name(id: u64) -> String {
-    format!("{id:016x}.part")
+/// The steps in a command's body, of either form.
+pub(crate) fn decode(body: &Bytes) -> Result<Vec<Step>, String> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Steps {
+        steps: Vec<Step>,
+    }
+    decode_or(body, |Steps { steps }| steps)
 }
 
-/// Where steps are run. Its methods block.
-pub(crate) struct Receiver<'a> {
-    store: &'a dyn Store,
-    running: Option<&'a Running>,
-    folder: PathBuf,
-    /// Runs a step on the owner of its realm. `None` if that is always this process.
-    to_owner: Option<&'a dyn Fn(Step) -> Result<(), Problem>>,
+/// The step in another node's body, of either form.
+pub(crate) fn decode_one(body: &Bytes) -> Result<Step, String> {
+    let steps: Result<[Step; 1], _> = decode_or(body, |step| vec![step])?.try_into();
+    steps
+        .map(|[step]| step)
+        .map_err(|_| "there is more than one".into())
 }
 
-impl<'a> Receiver<'a> {
-    /// For a store that no relay has open.
-    pub(crate) fn stopped(store: &'a dyn Store, data_dir: &Path) -> Self {
-        Self {
-            store,
-            running: None,
-            folder: data_dir.join(FOLDER),
-            to_owner: None,
-        }
+fn decode_or<J: DeserializeOwned>(body: &Bytes, from_json: fn(J) -> Vec<Step>) -> Result<Vec<Step>, String> {
+    if body.first() != Some(&STEP_HEAD) {
+        return serde_json::from_slice(body)
+            .map(from_json)
+            .map_err(|error| error.to_string());
+    }
+    let (mut reader, mut steps) = (Reader::new(body), Vec::new());
+    while !reader.rest().is_empty() {
+        steps.push(read(&mut reader, body).map_err(|error| error.to_string())?);
+    }
+    Ok(steps)
+}
+
+fn read(reader: &mut Reader<'_>, body: &Bytes) -> Result<Step, cbor::Error> {
+    reader.array_of(6)?;
+    Ok(Step {
+        realm: reader.text()?.into(),
+        action: Action::named(reader.text()?).ok_or(cbor::Error::WrongType)?,
+        id: reader.uint()?,
+        offset: reader.uint()?,
+        data: body.slice_ref(reader.bytes()?),
+        replace: reader.bool()?,
+    })
+}
+
+/// A step's data in the JSON form.
+mod in_base64 {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use bytes::Bytes;
+    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
+
+    pub(super) fn serialize<S: Serializer>(data: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&STANDARD.encode(data))
     }
 
-    pub(in crate::server) fn running(
-        running: &'a Running,
-        to_owner: &'a dyn Fn(Step) -> Result<(), Problem>,
-    ) -> Self {
-        Self {
-            running: Some(running),
-            to_owner: Some(to_owner),
-            ..Self::stopped(&*running.store, &running.config.data_dir())
-        }
-    }
-
-    /// Runs the steps of a request, one by one.
-    pub(crate) fn run_all(&self, steps: &[Step]) -> Vec<Ended> {
-        let mut ended = Vec::new();
-        for step in steps {
-            let withheld = step.withheld_after(&ended);
-            ended.push(withheld.unwrap_or_else(|| Some(self.run(step))));
-        }
-        ended
-    }
-
-    /// Runs a step. The caller must not run two `Add` or `Abandon` steps of one realm at once.
-    pub(crate) fn run(&self, step: &Step) -> Result<(), Problem> {
-        if self.running.is_some_and(|running| !running.writes()) {
-            return Err(Problem::Refused("the relay is read-only".into()));
-        }
-        let data = STANDARD
-            .decode(&step.data)
-            .map_err(|_| invalid("it is not Base64"))?;
-        let target = Target::new(self.store, self.running, step.realm())?;
-        match (step.action, Tenant::of(&target.realm)) {
-            (Action::Check, Some(Tenant::Workspace)) => {
-                let outline = Outline::of(&target.realm, &Frames::Memory(data))?;
-                workspace::check(&target, &outline, step.replace).map(drop)
-            }
-            (Action::Check, Some(Tenant::Namespace)) => namespace::check(&target, &Frames::Memory(data)),
-            (Action::Check, Some(Tenant::Inbox(key))) => inbox::check(&target, key, &Frames::Memory(data)),
-            (Action::Check, None) if step.realm == IDLE => match self.running.is_none_or(Running::is_idle) {
-                true => Ok(()),
-                false => Err(Problem::Refused("the relay has clients".into())),
-            },
-            (Action::Receive, Some(_)) => Ok(self.receive(step, &data).map(drop)?),
-            (Action::Add, Some(Tenant::Workspace)) => {
-                let whole = self
-                    .folder
-                    .join(format!("{}.whole", blake3::hash(step.realm.as_bytes())));
-                fs::rename(self.receive(step, &data)?, &whole)?;
-                sync_if_supported(&self.folder)?;
-                self.add_workspace(target, &whole, step.replace)
-            }
-            (Action::Abandon, Some(Tenant::Workspace)) => workspace::abandon(target),
-            (Action::Add, Some(Tenant::Namespace)) => namespace::add(target, &self.frames(step, data)?),
-            (Action::Add, Some(Tenant::Inbox(key))) => inbox::add(target, key, &self.frames(step, data)?),
-            (Action::Add, None) if step.realm == INBOX_FLOOR => {
-                inbox::raise_floor(target, &Frames::Memory(data))
-            }
-            (Action::Add, None) if step.is_note() => runs::note(&target, &data),
-            (Action::Reclaim, None) if is_placeholder(&target.realm) => {
-                give_up(&target, &Frames::Memory(data))
-            }
-            _ => Err(Problem::Refused("there is no such step for it".into())),
-        }
-    }
-
-    /// Appends to the tenant's file, durably, and returns its path.
-    fn receive(&self, step: &Step, data: &[u8]) -> io::Result<PathBuf> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.folder)?;
-        check_room(&self.folder, data.len())?;
-        let path = self.folder.join(part_name(step.id));
-        let mut file = File::options()
-            .append(true)
-            .create(true)
-            .mode(0o600)
-            .open(&path)?;
-        let appended = match file.metadata()?.len() == step.offset {
-            true => file.write_all(data).and_then(|()| file.sync_data()),
-            false => Err(io::Error::other("its earlier parts are not on this node")),
-        };
-        appended
-            .inspect_err(|_| drop(fs::remove_file(&path)))
-            .map(|()| path)
-    }
-
-    /// All data of a tenant whose last part is `data`.
-    fn frames(&self, step: &Step, data: Vec<u8>) -> io::Result<Frames> {
-        if step.offset == 0 {
-            return Ok(Frames::Memory(data));
-        }
-        let path = self.receive(step, &data)?;
-        let file = File::open(&path)?;
-        fs::remove_file(path).map(|()| Frames::File(file))
-    }
-
-    /// Adds the workspace in a file, and removes that unless it is needed to finish the workspace.
-    fn add_workspace(&self, target: Target<'_>, path: &Path, replaces: bool) -> Result<(), Problem> {
-        let reclaim = |placeholder: &RealmId, groups: &[DirectoryEntry]| {
-            let (mut chunk, mut data) = (Vec::new(), Vec::new());
-            for DirectoryEntry { key, .. } in groups {
-                Item::Name {
-                    kind: key.kind,
-                    name: &key.name,
-                    owner: "",
-                    value: &[],
-                }
-                .write(&mut chunk);
-            }
-            frames::write(&mut data, &chunk)?;
-            let step = Step::new(placeholder, Action::Reclaim, &data);
-            match self.to_owner {
-                Some(to_owner) => to_owner(step),
-                None => self.run(&step),
-            }
-        };
-        let mut unheld = Target::new(self.store, self.running, target.realm.clone())?;
-        unheld.pauses = target.pauses;
-        let added = workspace::add(target, &Frames::File(File::open(path)?), replaces, &reclaim);
-        if added.is_ok() || workspace::mark(&unheld) == Ok(None) {
-            remove(path, unheld.is_gentle())?;
-        }
-        added
-    }
-
-    /// At a start: finishes the workspaces that were being written, if this node serves them, and removes all other files.
-    pub(in crate::server) fn resume(&self) {
-        for path in files(&self.folder) {
-            let finished = match path.extension().is_some_and(|end| end == "whole") {
-                true => self.finish(&path),
-                false => Ok(()),
-            };
-            match finished {
-                Ok(()) => drop(fs::remove_file(path)),
-                Err(problem) => {
-                    tracing::warn!(?problem, "an interrupted import was not finished: run it again")
-                }
-            }
-        }
-    }
-
-    fn finish(&self, path: &Path) -> Result<(), Problem> {
-        let mut realm = None;
-        Frames::File(File::open(path)?).items(|item, _| {
-            if let Item::Name {
-                kind: DirectoryKind::Realm,
-                owner,
-                ..
-            } = item
-            {
-                realm = Some(RealmId(owner.into()));
-            }
-            Ok::<_, io::Error>(())
-        })?;
-        let Some(realm) = realm else { return Ok(()) };
-        let Ok(mut target) = Target::new(self.store, self.running, realm) else {
-            tracing::warn!(
-                "another node serves a workspace whose import was interrupted: run the import again"
-            );
-            return Ok(());
-        };
-        target.pauses = 0;
-        match workspace::mark(&target)? {
-            Some(_) => self.add_workspace(target, path, true),
-            None => Ok(()),
-        }
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Bytes, D::Error> {
+        let data = STANDARD.decode(String::deserialize(from)?);
+        data.map(Bytes::from)
+            .map_err(|_| D::Error::custom("the data is not Base64"))
     }
 }
 
-/// Removes the files that killed commands have left. Blocks.
-pub(in crate::server) fn remove_abandoned(data_dir: &Path) {
-    for path in files(&data_dir.join(FOLDER)) {
-        let idle = fs::metadata(&path)
-            .and_then(|meta| meta.modified())
-            .map(|at| at.elapsed());
-        if path.extension().is_some_and(|end| end == "part")
-            && matches!(idle, Ok(Ok(idle)) if idle > ABANDONED)
-        {
-            let _ = remove(&path, true);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JSON: &str = r#"{"realm":"ws:a","action":"add","id":7,"offset":24,"data":"AP8=","replace":true}"#;
+    const CBOR: &[u8] = b"\x86\x64ws:a\x63add\x07\x18\x18\x42\x00\xff\xf5";
+
+    fn step(action: Action) -> Step {
+        Step {
+            id: 7,
+            offset: 24,
+            replace: true,
+            ..Step::new(&RealmId("ws:a".into()), action, vec![0, 255])
         }
     }
-}
 
-/// Removes a file. Its blocks are freed afterwards, so a crash cannot leave a part of it.
-fn remove(path: &Path, is_gentle: bool) -> io::Result<()> {
-    let file = File::options().write(true).open(path)?;
-    fs::remove_file(path)?;
-    sync_if_supported(&path.with_file_name("."))?;
-    drop(Scratch::of(file, is_gentle));
-    Ok(())
-}
-
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).collect()
-}
-
-/// Releases a placeholder's groups.
-fn give_up(target: &Target<'_>, names: &Frames) -> Result<(), Problem> {
-    let mut batch = ControlBatch::default();
-    names.items(|item, _| {
-        if let Item::Name { kind, name, .. } = item {
-            batch.directory.push((
-                DirectoryKey {
-                    kind,
-                    name: name.into(),
-                },
-                None,
-            ));
+    #[test]
+    fn both_forms_stay_as_other_releases_read_and_write_them() {
+        let two = [step(Action::Add), step(Action::Add)];
+        assert_eq!(encode(&two), CBOR.repeat(2));
+        assert_eq!(serde_json::to_string(&two[0]).unwrap(), JSON);
+        for body in [
+            CBOR.repeat(2).into(),
+            format!(r#"{{"steps":[{JSON},{JSON}]}}"#).into(),
+        ] {
+            assert_eq!(decode(&body).unwrap(), two);
+            assert!(decode_one(&body).is_err());
         }
-        Ok::<_, io::Error>(())
-    })?;
-    target.commit(target.main(), batch)
+        for body in [CBOR.into(), JSON.into()] {
+            assert_eq!(decode_one(&body).unwrap(), two[0]);
+        }
+    }
+
+    #[test]
+    fn a_body_that_is_cut_or_extended_or_asks_to_abandon_is_refused() {
+        let cut = (0..CBOR.len()).map(|end| CBOR[..end].to_vec());
+        let others = [
+            [CBOR, &[0]].concat(),
+            encode(&[step(Action::Abandon)]),
+            JSON.replace("add", "abandon").into(),
+        ];
+        for body in cut.chain(others) {
+            assert!(decode_one(&body.clone().into()).is_err(), "{body:?}");
+        }
+    }
 }

@@ -12,12 +12,14 @@
 //! | `census` | counts the control records in the store |
 //! | `meter` | saves the usage that was counted in memory |
 //! | `rows` | what a list shows and sorts by, without loading a workspace |
-//! | `removal`, `transfer`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
+//! | `removal`, `transfer`, `adding`, `incarnations`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
+pub(crate) mod adding;
 pub(crate) mod census;
 mod first_invite;
 pub(crate) mod handoffs;
 pub(crate) mod import;
+pub(crate) mod incarnations;
 pub(crate) mod meter;
 pub(crate) mod operator;
 pub(crate) mod orders;

@@ -1,31 +1,32 @@
 //! Sends the steps of the tenants to the running relay, several in a request, or runs them here.
 
-use super::pace::Pace;
 use super::scratch_failure;
 use crate::base::config::Config;
 use crate::base::failure::Failure;
-use crate::cli::archive::tenants::{Items, Sorter, frame};
+use crate::cli::archive::tenants::{Items, Sorter};
+use crate::cli::archive::watch::Watch;
 use crate::cli::progress::Progress;
-use crate::cli::remote::{ask_patiently_as_operator, unexpected};
-use crate::server::transfer::runs::{self, Note};
-use crate::server::transfer::steps::{self, Action, Ended, Receiver, STEP_BYTES, Step};
-use crate::server::transfer::{Problem, Tenant};
+use crate::server::transfer::Tenant;
+use crate::server::transfer::receiver::{Receiver, part_file};
+use crate::server::transfer::steps::{Action, Ended, STEP_BYTES, Step};
+use bytes::Bytes;
+use drover_engine::internal::adding::Problem;
+use drover_engine::internal::adding::inbox::runs::{self, Note};
 use drover_import::Scratch;
 use drover_storage::RealmId;
+use drover_storage::internal::frames;
+use drover_storage::internal::pace::Pace;
 use rustix::fs::OFlags;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::time::{Duration, Instant};
 
 /// Steps in one request, besides a note.
 const REQUEST_STEPS: usize = 128;
-/// How long the relay may take to answer one.
-const PATIENCE: Duration = Duration::from_secs(3600);
 
 pub(super) struct Sender<'a> {
     pub(super) config: &'a Config,
-    pub(super) pace: &'a Pace<'a>,
+    pub(super) watch: &'a Watch<'a>,
     pub(super) stopped: Option<Receiver<'a>>,
     pub(super) sorter: &'a Sorter<'a>,
     pub(super) replace: bool,
@@ -42,20 +43,19 @@ impl Sender<'_> {
     pub(super) fn check(&mut self) -> Result<Vec<(RealmId, Problem)>, Failure> {
         for items in self.sorter.tenants() {
             let origin = match (self.is_repeated, Tenant::of(&items.realm)) {
-                (false, _) => Ok(Vec::new()),
-                (true, Some(Tenant::Inbox(_))) => frame([runs::item(&self.run)]),
-                (true, _) => self.sorter.origin(&items.realm),
+                (false, _) => Vec::new(),
+                (true, Some(Tenant::Inbox(_))) => frames::of([runs::item(&self.run)]),
+                (true, _) => self.sorter.origin(&items.realm).map_err(scratch_failure)?,
             };
-            let origin = origin.map_err(scratch_failure)?;
             let mut data = origin.clone();
             for extent in &items.names {
                 if data.len() >= STEP_BYTES / 4 {
-                    self.queue(Step::new(&items.realm, Action::Check, &data))?;
+                    self.queue(Step::new(&items.realm, Action::Check, data.clone()))?;
                     data.truncate(origin.len());
                 }
                 self.sorter.read(*extent, &mut data).map_err(scratch_failure)?;
             }
-            self.queue(Step::new(&items.realm, Action::Check, &data))?;
+            self.queue(Step::new(&items.realm, Action::Check, data))?;
         }
         self.send()?;
         self.problems.dedup();
@@ -68,13 +68,13 @@ impl Sender<'_> {
         tenants: impl Iterator<Item = Items>,
         total_bytes: u64,
     ) -> Result<(), Failure> {
-        if let Some((realm, data)) = self.sorter.floor().map_err(scratch_failure)? {
+        if let Some((realm, data)) = self.sorter.floor() {
             if !self.is_repeated {
                 self.note(Note::End)?;
             }
             self.note(Note::Begin)?;
             if self.problems.is_empty() {
-                self.queue(Step::new(&realm, Action::Add, &data))?;
+                self.queue(Step::new(&realm, Action::Add, data))?;
                 self.send()?;
             }
         }
@@ -100,7 +100,7 @@ impl Sender<'_> {
 
     /// Has the store forget the run, which is complete. A note that stays does no harm.
     pub(super) fn finish(&mut self) {
-        if matches!(self.sorter.floor(), Ok(Some(_))) {
+        if self.sorter.floor().is_some() {
             let _ = self.note(Note::End);
         }
     }
@@ -109,20 +109,20 @@ impl Sender<'_> {
     fn tenant(&mut self, items: &Items, id: u64, show: &mut dyn FnMut(u32)) -> Result<(), Failure> {
         // Each step is parsed and synced at once, and a running relay's clients would wait for a large one.
         const PART_BYTES: usize = Scratch::SYNCED_BYTES;
-        let step = |action, offset, data: &[u8]| Step {
+        let step = |action, offset, data: Vec<u8>| Step {
             id,
             offset,
             ..Step::new(&items.realm, action, data)
         };
-        let (mut data, mut offset) = (self.sorter.preamble().map_err(scratch_failure)?, 0);
+        let (mut data, mut offset) = (self.sorter.preamble(), 0);
         if let Some(Tenant::Inbox(_)) = Tenant::of(&items.realm) {
-            data.extend(frame([runs::item(&self.run)]).map_err(scratch_failure)?);
+            data.extend(frames::of([runs::item(&self.run)]));
         }
         // An empty step has the owner create the tenant's file. If that appears here, the data need not travel in requests.
-        let (path, mut file) = (steps::part_file(&self.config.data_dir(), id), None);
+        let (path, mut file) = (part_file(&self.config.data_dir(), id), None);
         if items.bytes() > PART_BYTES as u64 {
             self.send()?;
-            self.queue(step(Action::Receive, 0, &[]))?;
+            self.queue(step(Action::Receive, 0, Vec::new()))?;
             self.send()?;
             let opened = File::options()
                 .append(true)
@@ -130,7 +130,7 @@ impl Sender<'_> {
                 .open(&path);
             file = opened
                 .ok()
-                .map(|file| self.pace.file(file, path.with_file_name("")));
+                .map(|file| self.watch.file(file, path.with_file_name("")));
         }
         for extent in &items.all {
             self.sorter.read(*extent, &mut data).map_err(scratch_failure)?;
@@ -143,32 +143,27 @@ impl Sender<'_> {
                 data.clear();
             }
             while data.len() > PART_BYTES && self.problems.is_empty() {
-                self.queue(step(Action::Receive, offset, &data[..PART_BYTES]))?;
-                data.drain(..PART_BYTES);
+                self.queue(step(Action::Receive, offset, data.drain(..PART_BYTES).collect()))?;
                 offset += PART_BYTES as u64;
                 // The pause leaves the disk to the relay's own commits half of the time.
-                let began = Instant::now();
-                self.send()?;
-                if self.stopped.is_none() {
-                    std::thread::sleep(began.elapsed());
-                }
+                Pace::pausing(self.stopped.is_none().into()).step(|| self.send())?;
             }
             if !self.problems.is_empty() {
                 return Ok(());
             }
             show(extent.bytes);
         }
-        self.queue(step(Action::Add, offset, &data))
+        self.queue(step(Action::Add, offset, data))
     }
 
     fn note(&mut self, note: Note) -> Result<(), Failure> {
-        self.queue(Step::new(&self.run, Action::Add, &note.encode()))?;
+        self.queue(Step::new(&self.run, Action::Add, note.encode()))?;
         self.send()
     }
 
     fn queue(&mut self, step: Step) -> Result<(), Failure> {
-        let encoded_bytes: usize = self.steps.iter().map(|step| step.data.len()).sum();
-        if self.steps.len() == REQUEST_STEPS || encoded_bytes + step.data.len() > STEP_BYTES / 3 * 4 {
+        let queued_bytes: usize = self.steps.iter().map(|step| step.data.len()).sum();
+        if self.steps.len() == REQUEST_STEPS || queued_bytes + step.data.len() > STEP_BYTES {
             self.send()?;
         }
         self.steps.push(Step {
@@ -191,10 +186,10 @@ impl Sender<'_> {
             let mut steps = std::mem::take(&mut self.steps);
             // In the same request, so that it is stored even if this command is interrupted.
             let note = last_inbox.filter(|_| self.problems.is_empty()).map(Note::Added);
-            steps.extend(note.map(|note| Step::new(&self.run, Action::Add, &note.encode())));
+            steps.extend(note.map(|note| Step::new(&self.run, Action::Add, note.encode())));
             let ended = match &self.stopped {
                 Some(receiver) => receiver.run_all(&steps),
-                None => request(self.config, &steps)?,
+                None => self.watch.request(&steps)?,
             };
             for (step, ended) in steps.into_iter().zip(ended) {
                 self.take(step, ended);
@@ -216,21 +211,11 @@ impl Sender<'_> {
             None => {
                 return self.steps.push(Step {
                     action: Action::Wait,
-                    data: String::new(),
+                    data: Bytes::new(),
                     ..step
                 });
             }
         };
         self.problems.push((step.realm(), problem));
-    }
-}
-
-/// Has the running relay run these steps.
-pub(super) fn request(config: &Config, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
-    let body = serde_json::json!({ "steps": steps }).to_string();
-    let answer = ask_patiently_as_operator(config, "POST", "/import", &body, PATIENCE)?;
-    match (answer.status, serde_json::from_str::<Vec<Ended>>(&answer.body)) {
-        (200, Ok(ended)) if ended.len() == steps.len() => Ok(ended),
-        _ => Err(unexpected(&answer)),
     }
 }

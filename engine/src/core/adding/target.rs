@@ -1,0 +1,163 @@
+//! The realm that a tenant is written to. It is *held* meanwhile, so that its shard neither loads nor changes it. While the
+//! host asks for pauses, the writes are also small.
+
+use super::{Host, Problem};
+use bytes::Bytes;
+use drover_storage::archive::Item;
+use drover_storage::control::{ControlBatch, Outcome};
+use drover_storage::stream::{Append, Delete, Part, Stream};
+use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError, wait};
+use std::ops::RangeInclusive;
+
+/// Limits of one write, in bytes and in control records or names.
+pub(crate) const WRITE_BYTES: usize = 64 << 10;
+pub(crate) const COMMIT_ITEMS: usize = 128;
+/// The size of a write to a stream while nobody else waits for the store.
+const IDLE_WRITE_BYTES: usize = 2 << 20;
+
+/// One realm of the store.
+pub struct Target<'a> {
+    pub(crate) store: &'a dyn Store,
+    pub(crate) host: &'a dyn Host,
+    pub(crate) realm: RealmId,
+    generation: Generation,
+    is_held: bool,
+    /// Stream records that are not written yet, and their size.
+    part: Part,
+    part_bytes: usize,
+    /// The size at which they are written, unless the relay is idle.
+    part_bytes_max: usize,
+}
+
+impl<'a> Target<'a> {
+    /// `generation` is the one under which the host serves the realm.
+    pub fn new(store: &'a dyn Store, host: &'a dyn Host, realm: RealmId, generation: Generation) -> Self {
+        Self {
+            store,
+            host,
+            part: Part::new(realm.clone(), generation),
+            realm,
+            generation,
+            is_held: false,
+            part_bytes: 0,
+            part_bytes_max: WRITE_BYTES,
+        }
+    }
+
+    /// Holds the realm until this is dropped.
+    pub(crate) fn hold(&mut self) -> Result<(), Problem> {
+        self.is_held = true;
+        self.host.hold(&self.realm)
+    }
+
+    pub(crate) fn main(&self) -> Partition {
+        Partition::main(self.realm.clone())
+    }
+
+    pub(crate) fn failed(&self, error: StoreError) -> Problem {
+        Problem::Failed(error.explain(self.store))
+    }
+
+    pub(crate) fn read<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&dyn Store, Done<T>),
+    ) -> Result<T, Problem> {
+        wait(|done| request(self.store, done)).map_err(|error| self.failed(error))
+    }
+
+    fn write<T>(&self, write: impl FnOnce() -> Result<T, StoreError>) -> Result<T, Problem> {
+        if self.host.is_stopping() {
+            return Err(Problem::Failed("the relay is stopping".into()));
+        }
+        self.host.pace().step(write).map_err(|error| self.failed(error))
+    }
+
+    pub(crate) fn commit(&self, partition: Partition, batch: ControlBatch) -> Result<(), Problem> {
+        if batch.writes.is_empty() && batch.directory.is_empty() {
+            return Ok(());
+        }
+        match self.write(|| wait(|done| self.store.commit(partition, self.generation, batch, done)))? {
+            Outcome::Applied => Ok(()),
+            Outcome::Refused => Err(Problem::Refused("one of its names was taken meanwhile".into())),
+        }
+    }
+
+    /// A stream's head, after which no earlier owner's write lands.
+    pub(crate) fn take(&self, stream: Stream) -> Result<Option<u64>, Problem> {
+        self.read(|store, done| store.take(self.realm.clone(), stream, self.generation, done))
+    }
+
+    /// Makes a stream's numbers free again. Returns the head that it had.
+    pub(crate) fn reset(&self, stream: Stream) -> Result<Option<u64>, Problem> {
+        let head = self.take(stream)?;
+        if head.is_some() {
+            self.write(|| self.store.reset(&self.realm, stream, self.generation))?;
+        }
+        Ok(head)
+    }
+
+    /// Takes a stream's record or head, which lies in `chunk`, and ignores other items. [`Self::flush`] must follow.
+    pub(crate) fn push(&mut self, item: Item<'_>, chunk: &Bytes) -> Result<(), Problem> {
+        if let Item::Record { bytes, .. } = item {
+            if self.part_bytes >= self.part_bytes_max {
+                if self.part_bytes >= IDLE_WRITE_BYTES || self.host.pace().pauses() {
+                    self.flush(None)?;
+                } else {
+                    self.part_bytes_max = self.part_bytes + WRITE_BYTES;
+                }
+            }
+            self.part_bytes += size_of::<Append>() + bytes.len();
+        }
+        item.add_to(&mut self.part, chunk);
+        Ok(())
+    }
+
+    /// Deletes records. [`Self::flush`] must follow.
+    pub(crate) fn delete(&mut self, stream: Stream, seqs: RangeInclusive<u64>) {
+        self.part.deletes.push(Delete::Range(stream, seqs));
+    }
+
+    pub(crate) fn flush(&mut self, usage: Option<u64>) -> Result<(), Problem> {
+        let mut part = std::mem::replace(&mut self.part, Part::new(self.realm.clone(), self.generation));
+        (part.usage, self.part_bytes, self.part_bytes_max) = (usage, 0, WRITE_BYTES);
+        if part.is_empty() {
+            return Ok(());
+        }
+        let append = |done: Done<()>| {
+            let done = Box::new(|outcomes: Vec<_>| done(outcomes.into_iter().collect()));
+            self.store.append(vec![part], done);
+        };
+        self.write(|| wait(append))
+    }
+
+    /// Forgets what was pushed and not written.
+    pub(crate) fn discard(&mut self) {
+        self.part = Part::new(self.realm.clone(), self.generation);
+    }
+}
+
+impl Drop for Target<'_> {
+    fn drop(&mut self) {
+        if self.is_held {
+            self.host.release(&self.realm);
+        }
+    }
+}
+
+/// Checks that the numbers of each stream rise, which the embedded store relies on.
+#[derive(Default)]
+pub(crate) struct Heads(pub(crate) std::collections::HashMap<Stream, u64>);
+
+impl Heads {
+    /// Notes a record or a head, and ignores other items.
+    pub(crate) fn note(&mut self, item: Item<'_>) -> std::io::Result<()> {
+        match item {
+            Item::Record { stream, seq, .. } | Item::Head(stream, seq)
+                if self.0.insert(stream, seq) >= Some(seq) =>
+            {
+                Err(super::invalid("the numbers of a stream do not rise"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

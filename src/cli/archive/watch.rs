@@ -1,0 +1,157 @@
+//! The relay beside `import --add`. The command sends it steps and watches whether it has clients. While it does, the command
+//! writes its own files slowly, so that they do not hold up the relay's syncs.
+
+use crate::base::config::Config;
+use crate::base::failure::Failure;
+use crate::cli::remote::{ask_patiently_as_operator, refuse_beside_a_relay, unexpected};
+use crate::server::transfer::IDLE;
+use crate::server::transfer::export::check_room;
+use crate::server::transfer::steps::{self, Action, Ended, Step};
+use drover_import::Scratch;
+use drover_storage::RealmId;
+use drover_storage::internal::pace::{Pace, PacedFile};
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// How long the relay may take to answer a request.
+const PATIENCE: Duration = Duration::from_secs(3600);
+/// How long the relay's answer holds if it is idle, and if it is not.
+const IDLE_FOR: Duration = Duration::from_millis(100);
+const BUSY_FOR: Duration = Duration::from_secs(1);
+/// What a file writes with one sync beside an idle relay. The first client that returns may have to wait for it.
+const IDLE_SYNCED_BYTES: usize = 8 << 20;
+/// Beside a busy relay, a file has the disk for a third of the time at most.
+const BUSY_PACE: Pace = Pace::pausing(2);
+
+/// What the command knows of the relay on this machine.
+#[derive(Clone, Copy, PartialEq)]
+enum Relay {
+    Absent,
+    Idle,
+    Busy,
+    /// It does not say, so it counts as busy.
+    Unknown,
+}
+
+/// The command's view of the relay.
+pub(super) struct Watch<'a> {
+    config: &'a Config,
+    last: Cell<(Relay, Instant)>,
+    /// Whether it is of a release that takes steps only in that form.
+    takes_only_json: Cell<bool>,
+}
+
+impl<'a> Watch<'a> {
+    pub(super) fn new(config: &'a Config) -> Self {
+        let watch = Self {
+            config,
+            last: Cell::new((Relay::Absent, Instant::now())),
+            takes_only_json: Cell::new(false),
+        };
+        let mut relay = refuse_beside_a_relay(config).map_or_else(|_| watch.ask(), |()| Relay::Absent);
+        // Clients that connect for a moment show only between two questions.
+        if relay == Relay::Idle {
+            std::thread::sleep(IDLE_FOR);
+            relay = watch.ask();
+        }
+        watch.last.set((relay, Instant::now()));
+        watch
+    }
+
+    /// Has the running relay run these steps.
+    pub(super) fn request(&self, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
+        let answer = match self.takes_only_json.get() {
+            false => {
+                ask_patiently_as_operator(self.config, "POST", "/import", &steps::encode(steps), PATIENCE)?
+            }
+            true => {
+                let body = serde_json::json!({ "steps": steps }).to_string();
+                ask_patiently_as_operator(self.config, "POST", "/import", &body, PATIENCE)?
+            }
+        };
+        if answer.status == 400 && !self.takes_only_json.replace(true) {
+            return self.request(steps);
+        }
+        match (answer.status, serde_json::from_str::<Vec<Ended>>(&answer.body)) {
+            (200, Ok(ended)) if ended.len() == steps.len() => Ok(ended),
+            _ => Err(unexpected(&answer)),
+        }
+    }
+
+    fn ask(&self) -> Relay {
+        let question = Step::new(&RealmId(IDLE.into()), Action::Check, Vec::new());
+        match self.request(&[question]).as_deref() {
+            Ok([Some(Ok(()))]) => Relay::Idle,
+            Ok(_) => Relay::Busy,
+            Err(_) => Relay::Unknown,
+        }
+    }
+
+    fn relay(&self) -> Relay {
+        let (relay, at) = self.last.get();
+        match (relay, at.elapsed()) {
+            (Relay::Idle, age) if age > IDLE_FOR => {}
+            (Relay::Busy, age) if age > BUSY_FOR => {}
+            _ => return relay,
+        }
+        let relay = self.ask();
+        self.last.set((relay, Instant::now()));
+        relay
+    }
+
+    /// Whether a relay has clients now.
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self.relay(), Relay::Busy | Relay::Unknown)
+    }
+
+    /// Takes a file that is open for writing, and lies in this folder.
+    pub(super) fn file(&'a self, file: File, folder: PathBuf) -> Paced<'a> {
+        Paced {
+            watch: self,
+            file: PacedFile::new(file),
+            shares_disk: folder.starts_with(self.config.data_dir()).then_some(folder),
+        }
+    }
+}
+
+/// A file that is written at the pace that the [`Watch`] calls for.
+pub(super) struct Paced<'a> {
+    watch: &'a Watch<'a>,
+    file: PacedFile,
+    /// Its folder, if it must leave the store's reserve alone.
+    shares_disk: Option<PathBuf>,
+}
+
+impl Paced<'_> {
+    pub(super) fn file(&self) -> &File {
+        &self.file.file
+    }
+
+    /// Frees the file's blocks, if doing that at once would delay the relay.
+    pub(super) fn discard(&self) {
+        if let Ok(file) = self.file().try_clone() {
+            drop(Scratch::of(file, self.watch.is_busy()));
+        }
+    }
+}
+
+impl Write for Paced<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (step_bytes, pace) = match self.watch.relay() {
+            Relay::Absent => (usize::MAX, Pace::FULL_SPEED),
+            Relay::Idle => (IDLE_SYNCED_BYTES, Pace::FULL_SPEED),
+            Relay::Busy | Relay::Unknown => (Scratch::SYNCED_BYTES, BUSY_PACE),
+        };
+        if let Some(folder) = &self.shares_disk {
+            check_room(folder, bytes.len().min(step_bytes))?;
+        }
+        self.file.write(bytes, step_bytes, pace)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
