@@ -6,10 +6,12 @@
 
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
+use crate::base::logging::complain;
 use crate::base::private_client;
 use crate::server::operator_key;
 use crate::server::preflight::check_owners;
 use drover_storage::embedded::{Embedded, OpenError};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The data folder of `drover.service`.
@@ -50,31 +52,53 @@ pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
     })
 }
 
-/// As [`refuse_a_stray_store`], for a command that may prepare a second store if the settings name it.
+/// As [`refuse_a_stray_store`], for a command that may prepare a second store if the settings name it. Also fails within
+/// the data folder of a stopped relay, and warns if it may have been meant for a store nearby.
 pub(crate) fn refuse_a_stray_default_store(config: &Config) -> Result<(), Failure> {
-    match config.names_store() {
-        true => Ok(()),
-        false => refuse_a_stray_store(config).and_then(|()| refuse_beside_a_stopped_relay(config)),
+    if config.names_store() {
+        return Ok(());
+    }
+    refuse_a_stray_store(config)?;
+    let here = std::env::current_dir().ok();
+    if let Some(folder) = here.filter(|folder| operator_key::read(folder).is_ok()) {
+        return Err(Failure::config(other_folder(config, &folder)));
+    }
+    if let Some(folder) = store_nearby(config) {
+        complain(format_args!("warning: {}", other_folder(config, &folder)));
+    }
+    Ok(())
+}
+
+/// For an import that replaces data. Fails if the default store does not exist, but one nearby does.
+pub(crate) fn refuse_to_replace_nothing(config: &Config) -> Result<(), Failure> {
+    match store_nearby(config) {
+        Some(folder) => {
+            refuse_a_stray_store(config)?;
+            Err(Failure::config(other_folder(config, &folder)))
+        }
+        None => Ok(()),
     }
 }
 
-/// Fails if the command runs within a relay's data folder, or would create a first store on a machine whose service has
-/// one. Called when the settings name no store.
-fn refuse_beside_a_stopped_relay(config: &Config) -> Result<(), Failure> {
-    let service = (!Embedded::is_in(&config.store_dir())).then(|| SERVICE_DATA_DIR.into());
-    let mut folders = std::env::current_dir().into_iter().chain(service);
-    match folders
-        .find(|folder| Embedded::is_complete(&folder.join("store")) || operator_key::read(folder).is_ok())
-    {
-        None => Ok(()),
-        Some(folder) => Err(Failure::config(format!(
-            "{} is not set, so this would use {}, but a relay's data is in {}. Nothing was changed: set it to the \
-             folder that you mean, or for the systemd service run the command with drover-admin",
-            Key::DataDir.name(),
-            config.data_dir().display(),
-            folder.display(),
-        ))),
+/// The working directory or the service's data folder, if that has a store while the settings neither name nor find one.
+fn store_nearby(config: &Config) -> Option<PathBuf> {
+    if config.names_store() || Embedded::is_in(&config.store_dir()) {
+        return None;
     }
+    let mut folders = std::env::current_dir()
+        .into_iter()
+        .chain([SERVICE_DATA_DIR.into()]);
+    folders.find(|folder| Embedded::is_complete(&folder.join("store")) || operator_key::read(folder).is_ok())
+}
+
+fn other_folder(config: &Config, folder: &Path) -> String {
+    format!(
+        "{} is not set, which means {}, but a relay's data is in {}. Set it to the folder that you mean, or for the \
+         systemd service run the command with drover-admin",
+        Key::DataDir.name(),
+        config.data_dir().display(),
+        folder.display(),
+    )
 }
 
 /// Sends a request to the running relay, authorised by the operator key in its data folder.

@@ -106,3 +106,27 @@ fn an_import_within_a_stopped_relay_s_data_folder_makes_no_second_store() {
         assert!(!relay.data.path().join("drover-data/store").exists());
     }
 }
+
+#[test]
+fn a_store_nearby_stops_only_an_import_that_has_nothing_to_replace() {
+    let (relay, folder) = (Relay::start(&[]), tempfile::tempdir().unwrap());
+    let path = |name| folder.path().join(name).display().to_string();
+    relay.command(&["export", &path("backup.tar")]);
+    relay.command(&["snapshot", &path("store")]);
+    fs::write(path("relay.toml"), "").unwrap();
+    let run = |arguments| drover(folder.path(), folder.path(), arguments);
+    assert_ends(
+        &mut run("import --replace backup.tar"),
+        78,
+        "DROVER_DATA_DIR is not set",
+    );
+    assert!(!folder.path().join("drover-data/store").exists());
+    assert_ends(
+        &mut run("import backup.tar"),
+        0,
+        "warning: DROVER_DATA_DIR is not set",
+    );
+    for arguments in ["import --replace backup.tar", "migrate", "repair rescued"] {
+        assert_ends(&mut run(arguments), 0, "");
+    }
+}

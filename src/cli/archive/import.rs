@@ -81,6 +81,9 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
 }
 
 fn import(config: &Config, args: &Args, files: Vec<Location>, out: &mut Output<'_>) -> Result<(), Failure> {
+    if !args.check && (args.replace || !args.replace_workspace.is_empty()) {
+        crate::cli::remote::refuse_to_replace_nothing(config)?;
+    }
     if args.add || !args.replace_workspace.is_empty() {
         return add::run(config, files, &args.replace_workspace, args.check, out);
     }
