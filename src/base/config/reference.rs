@@ -18,12 +18,14 @@ data_dir = \"/var/lib/drover\"    # or DROVER_DATA_DIR
 max_connections = 2000
 ```
 
-The environment overrides `relay.toml`, which is read from the working directory or from `--config PATH`. In a table, a
-name is in lower case, without its prefix and the table's name: `DROVER_SKALD_LISTEN` is `listen` under `[skald]`, and
-`DROVER_SKALD` is `enabled`. Full names work above the first table. Where a row lists a second name, that is the
-variable of the protocol's original server. It is read only while the protocol is on. If two names of one setting have different
-values in the environment, the first in its row counts, with a warning. In `relay.toml`, that is refused.
-A setting belongs under `[relay]` unless its section names another table.
+Set each value in `relay.toml` or in the environment, which overrides the file. The file is read from the working directory, or from
+`--config PATH`.
+
+In the file, a setting belongs under `[relay]` unless its section below names another table. Write its name in lower case, without the prefix
+and the table's name: `DROVER_SKALD_LISTEN` is `listen` under `[skald]`, and `DROVER_SKALD` is `enabled`. Full names work above the first table.
+
+Some rows list a second name, which the protocol's original server uses. It is read only while that protocol is on. If two names of one
+setting have different values, the file is refused. In the environment, the first name in the row counts, with a warning.
 
 `drover --check-config` checks the settings and the certificate, and prints each value and its source, without secrets.
 It checks what `drover serve` would start: for a hub or TrueSeal that runs alone, set its switch to `on` for the check.
@@ -40,7 +42,7 @@ An unknown name or a bad value exits with 78 and a line that names the setting. 
 - Surrounding quotes, blanks and carriage returns are removed, and so is a trailing `#` or `;` comment. After an unquoted path
   or token a comment is ambiguous, and is refused. So is a comment in place of a value.
 - `~` and `$HOME` are not expanded, and are refused in paths.
-- If data already exists under the uncleaned name, that name stays in use, with a warning.
+- If data already exists under a path that includes such quotes or a comment, that path stays in use, with a warning.
 ";
 
 /// The settings of `[relay]`, by subject. Every other table is a subject of its own.
