@@ -5,6 +5,7 @@ mod backup;
 mod blob;
 pub(crate) mod cluster;
 mod database;
+mod downlink;
 mod drop;
 mod fanout;
 mod federation;

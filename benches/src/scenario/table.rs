@@ -397,6 +397,15 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         .with_calls()
     },
     Scenario::new(
+        "call-downlink",
+        "The age of a call's frames when only the way to the listener crosses the link",
+        super::downlink::run,
+    )
+    .over(
+        Transport::ALL,
+        &[Transport::Wss, Transport::QuicStreams, Transport::QuicDatagrams],
+    ),
+    Scenario::new(
         "call-beside-stall",
         "A call whose listeners stop reading another group",
         super::stall::run,

@@ -1,0 +1,111 @@
+//! A call of two whose speaker is on the relay's side of the link. An operation is one frame at the listener.
+//!
+//! In `media`, an outage also makes frames wait at their senders. Here all waiting is the relay's or the path's.
+
+use super::{Bench, media, row, stamped};
+use crate::error::Error;
+use crate::inflight::{Latencies, latencies, record};
+use crate::keys::random;
+use crate::link::Target;
+use crate::measure::{Row, Run, Window};
+use crate::net::{Load, Net};
+use crate::network;
+use crate::options::Options;
+use crate::peer::{self, Peer};
+use crate::wsframe::encoded;
+use drover_wire::id::CallId;
+use drover_wire::weald::frame::{Frame, Wake};
+
+const FRAME_NS: u64 = 20_000_000;
+const FRAME_BYTES: usize = 160;
+/// A frame above this age is of no use in a conversation.
+const OLD_NS: u64 = 500_000_000;
+
+/// Runs the scenario.
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let bench = Bench::enter(args, 2)?;
+    let runs = (0..args.runs)
+        .map(|_| call(args, &bench))
+        .collect::<Result<_, _>>()?;
+    let what = "MEDIA to one listener, from a speaker beside the relay".into();
+    Ok(vec![row("call-downlink", what, runs)])
+}
+
+/// The frames that arrive while the speaker talks. Those still under way at the end count neither as old nor as lost.
+fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
+    let (root, call_id) = (bench.workspace.root(), CallId(random()));
+    let join = |target: &Target, number| {
+        let mut peer = Peer::authenticated(target, bench.workspace.device(number), &[root])?;
+        peer.send(&media::join(root, call_id))?;
+        // A join is not acknowledged, but frames are handled in order.
+        peer.send(&encoded(&Frame::Wake(Wake::Query)))?;
+        peer.answer(|frame| matches!(frame, Frame::Wake(_)).then_some(()))?;
+        Ok(peer)
+    };
+    let mut net = Net::new()?;
+    let speaker = net.add(network::at_relay(|| join(&bench.target.websocket(), 0))?)?;
+    net.add(join(&bench.target, 1)?)?;
+    let mut load = Listener {
+        unsettled: Vec::new(),
+        latencies: latencies(),
+        old: 0,
+        due: 0,
+    };
+    let window = Window::open(bench.server.as_ref())?;
+    let began_ns = net.now_ns();
+    for seq in 0..(args.seconds * 1e9 / FRAME_NS as f64).ceil() as u64 {
+        let due_ns = began_ns + seq * FRAME_NS;
+        let (stream, ct) = ([0; 4], &stamped::ciphertext(FRAME_BYTES, due_ns));
+        net.send(
+            speaker,
+            &encoded(&Frame::Media {
+                call_id,
+                stream,
+                seq,
+                ct,
+            }),
+        )?;
+        while net.now_ns() < due_ns + FRAME_NS {
+            net.turn_until(due_ns + FRAME_NS, &mut load)?;
+        }
+    }
+    let arrived = load.latencies.len();
+    let mut run = window.close(arrived, load.latencies)?;
+    let lost_percent = 100.0 * load.due.saturating_sub(arrived) as f64 / load.due.max(1) as f64;
+    run.extra.extend([
+        ("lost_percent", lost_percent),
+        ("older_than_500_ms", load.old as f64),
+    ]);
+    Ok(run)
+}
+
+struct Listener {
+    /// When the frames of the current read were due to be sent.
+    unsettled: Vec<u64>,
+    latencies: Latencies,
+    old: u64,
+    /// The frames up to the latest that has arrived.
+    due: u64,
+}
+
+impl Load for Listener {
+    fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
+        match peer::decode(message)? {
+            Frame::Media { ct, seq, .. } => {
+                self.unsettled.push(stamped::sent_ns(ct));
+                self.due = self.due.max(seq + 1);
+                Ok(())
+            }
+            frame => Err(peer::unexpected(&frame)),
+        }
+    }
+
+    fn settle(&mut self, _: usize, now_ns: u64, _: &mut Vec<u8>) -> Result<(), Error> {
+        for due_ns in self.unsettled.drain(..) {
+            let age_ns = now_ns.saturating_sub(due_ns);
+            record(&mut self.latencies, age_ns, 1);
+            self.old += u64::from(age_ns > OLD_NS);
+        }
+        Ok(())
+    }
+}
