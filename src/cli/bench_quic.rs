@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 /// For settings that are not stated: quinn's defaults, where the relay's differ. Stating one setting then changes no other.
-const UNSTATED: [(&str, &str); 6] = [
+const UNSTATED: [(&str, &str); 8] = [
     ("DROVER_QUIC_MIN_WINDOW", "0"),
+    ("DROVER_QUIC_PACKET_THRESHOLD", "3"),
+    ("DROVER_QUIC_TIME_THRESHOLD", "1125"),
     ("DROVER_QUIC_ACK_FREQUENCY", "0"),
     ("DROVER_QUIC_DATAGRAM_SEND_BUFFER", "1048576"),
     ("DROVER_QUIC_DATAGRAM_RECEIVE_BUFFER", "1250000"),

@@ -6,12 +6,11 @@
 //! loop's number for the connection.
 
 use crate::driver::chunk::Chunk;
-use crate::driver::{Driver, PREAUTH_READ_BYTES, Ready, UNSENT_BYTES, Waker};
+use crate::driver::{Driver, PREAUTH_READ_BYTES, Ready, Waker, tcp_state};
 use bytes::BytesMut;
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
-use socket2::SockRef;
 use std::io::{self, IoSlice, Read, Write};
 use std::mem;
 use std::net::{Shutdown, SocketAddr};
@@ -37,6 +36,8 @@ struct Entry {
     authenticated: bool,
     /// The last write was short.
     blocked: bool,
+    /// See [`Driver::keep_unsent_short`].
+    writes_apart: bool,
 }
 
 /// The readiness-based driver.
@@ -111,6 +112,7 @@ impl Epoll {
             paused: false,
             authenticated: false,
             blocked: false,
+            writes_apart: false,
         });
         match self.free.pop() {
             Some(key) => {
@@ -319,6 +321,7 @@ impl Driver for Epoll {
         let entry = self.entry(key).ok_or_else(no_such_socket)?;
         loop {
             let written = match slices {
+                _ if entry.writes_apart => tcp_state::write_apart(entry.stream.as_raw_fd(), slices),
                 [one] => entry.stream.write(one),
                 many => entry.stream.write_vectored(many),
             };
@@ -335,8 +338,8 @@ impl Driver for Epoll {
 
     fn keep_unsent_short(&mut self, key: u32) {
         if let Some(entry) = self.entry(key) {
-            // If the option is unsupported, media only waits longer behind a replay.
-            let _ = SockRef::from(&entry.stream).set_tcp_notsent_lowat(UNSENT_BYTES);
+            entry.writes_apart = true;
+            tcp_state::limit_unsent(entry.stream.as_raw_fd(), tcp_state::NOTHING_UNSENT);
         }
     }
 

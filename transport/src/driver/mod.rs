@@ -176,8 +176,8 @@ pub(crate) trait Driver: Sized {
         }
     }
 
-    /// Limits the kernel's unsent bytes for this socket (`TCP_NOTSENT_LOWAT`), so that MEDIA does not wait behind
-    /// megabytes of a replay.
+    /// From now on, the socket takes a write only when it has sent the previous one. That needs `TCP_NOTSENT_LOWAT`, and
+    /// `MSG_EOR` on each write: the kernel appends up to 64 KiB to an unsent segment without looking at that limit.
     fn keep_unsent_short(&mut self, socket: Self::Socket);
 
     /// Sends a delayed acknowledgement now (`TCP_QUICKACK`).
@@ -215,9 +215,6 @@ pub(crate) struct Buffers {
 /// Bytes that a driver may report for an unauthenticated socket before [`Driver::pause`] takes effect. This much may
 /// have to be buffered for it.
 pub(crate) const PREAUTH_READ_BYTES: usize = 16 << 10;
-/// Bytes the system may hold unsent for a socket that carries MEDIA: enough to keep a fast peer busy until the next
-/// turn.
-pub(crate) const UNSENT_BYTES: u32 = 131_072;
 
 /// Whether accepting failed because there is no descriptor left, in the process or in the system.
 pub(crate) fn is_descriptor_limit(error: &io::Error) -> bool {

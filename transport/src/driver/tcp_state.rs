@@ -1,12 +1,17 @@
-//! Reads the kernel's TCP state of a socket, and sets its timeouts and acknowledgements.
+//! Reads the kernel's TCP state of a socket, and sets its timeouts, acknowledgements and limit on unsent bytes.
 
 #![allow(unsafe_code)]
 
 use libc::{IPPROTO_TCP, c_int, socklen_t};
-use std::os::fd::RawFd;
+use socket2::SockRef;
+use std::io::{self, IoSlice};
+use std::os::fd::{BorrowedFd, RawFd};
 
 /// Since Linux 6.15.
 const TCP_RTO_MAX_MS: c_int = 44;
+/// Limits on unsent bytes: one that refuses a write while any are left, and one that keeps a fast peer busy until the next turn.
+pub(crate) const NOTHING_UNSENT: u32 = 1;
+pub(crate) const AMPLE_UNSENT: u32 = 128 << 10;
 
 /// A connected socket as the kernel sees it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,6 +22,8 @@ pub(crate) struct TcpState {
     pub(crate) is_unacknowledged: bool,
     /// Time since the peer's last data or acknowledgement.
     pub(crate) silent_ms: u64,
+    /// The shortest round-trip time.
+    pub(crate) rtt_ms: u64,
 }
 
 /// Queries the socket. `None` if that fails, as it does for a socket that is not TCP.
@@ -39,6 +46,7 @@ pub(crate) fn of(socket: RawFd) -> Option<TcpState> {
         unsent: usize::try_from(unsent).ok()?,
         is_unacknowledged: info.tcpi_unacked > 0 || info.tcpi_probes > 1,
         silent_ms: info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into(),
+        rtt_ms: (info.tcpi_min_rtt / 1000).into(),
     })
 }
 
@@ -51,6 +59,22 @@ pub(crate) fn allow_slow_reader(socket: RawFd, probe_ms: u64) {
 /// Sends a delayed acknowledgement now.
 pub(crate) fn acknowledge(socket: RawFd) {
     set(socket, libc::TCP_QUICKACK, 1);
+}
+
+/// Sets `TCP_NOTSENT_LOWAT`.
+pub(crate) fn limit_unsent(socket: RawFd, bytes: u32) {
+    set(socket, libc::TCP_NOTSENT_LOWAT, bytes as c_int);
+}
+
+/// Writes without blocking, and keeps the kernel from appending the next write to this one.
+pub(crate) fn write_apart(socket: RawFd, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    const FLAGS: c_int = libc::MSG_EOR | libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+    // SAFETY: the driver that owns the descriptor keeps it open during the call.
+    let socket = unsafe { BorrowedFd::borrow_raw(socket) };
+    match slices {
+        [one] => SockRef::from(&socket).send_with_flags(one, FLAGS),
+        many => SockRef::from(&socket).send_vectored_with_flags(many, FLAGS),
+    }
 }
 
 /// Sets a TCP option, if the socket has it.

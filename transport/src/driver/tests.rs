@@ -119,6 +119,25 @@ fn receives_resume_after_the_buffer_pool_ran_out<D: Driver>(mut world: World<D>)
     }
 }
 
+/// Small writes must not pile up behind a segment that cannot leave, as they do with `TCP_NOTSENT_LOWAT` alone.
+fn a_socket_in_a_call_holds_one_unsent_write<D: Driver>(mut world: World<D>) {
+    const FRAME: [u8; 200] = [7; 200];
+    let (mut client, socket) = world.open(3);
+    world.driver.mark_authenticated(socket);
+    world.driver.wait(Duration::ZERO, Some(Duration::ZERO)).unwrap();
+    world.driver.keep_unsent_short(socket);
+    let write = |driver: &mut D| driver.write(socket, &[IoSlice::new(&FRAME)]).unwrap();
+    let mut bytes = 0;
+    while let taken @ 1.. = write(&mut world.driver) {
+        bytes += taken;
+    }
+    let state = world.driver.with_descriptor(socket, super::tcp_state::of);
+    assert!(state.flatten().unwrap().unsent <= FRAME.len(), "{state:?}");
+    client.read_exact(&mut vec![0; bytes]).unwrap();
+    world.until(|driver, ready| matches!(ready, Ready::Writable { slot: 3 }) && write(driver) > 0);
+    world.driver.close(socket);
+}
+
 /// After a short write, writing continues at the right byte.
 fn a_short_write_resumes_where_it_stopped<D: Driver>(mut world: World<D>) {
     const BYTES: usize = 16 << 20;
@@ -410,6 +429,7 @@ macro_rules! each_owes {
 each_owes! {
     receives_resume_after_the_buffer_pool_ran_out
     a_short_write_resumes_where_it_stopped
+    a_socket_in_a_call_holds_one_unsent_write
     a_socket_migrates_while_receiving
     a_reused_slot_gets_no_events_of_its_previous_socket
     a_paused_socket_is_not_read

@@ -3,12 +3,13 @@
 //!
 //! - every socket has a task that reads into a buffer of the socket's own, and a second one that writes copied output;
 //! - a socket that may still move to another shard is read and written as under epoll, through the runtime's poller,
-//!   since a read in flight could not be cancelled.
+//!   since a read in flight could not be cancelled;
+//! - a socket that carries MEDIA is written directly too, since the runtime's writes take no flags and cannot be refused.
 
 mod socket;
 
 use crate::driver::locked;
-use crate::driver::{Driver, Ready, UNSENT_BYTES, Waker};
+use crate::driver::{Driver, Ready, Waker, tcp_state};
 use bytes::BytesMut;
 use socket::{Events, Socket, Stage, finish, receive, report_readable};
 use std::cell::{Cell, RefCell};
@@ -107,6 +108,8 @@ impl TokioUring {
             writing: Cell::new(false),
             failed: Cell::new(false),
             blocked: Cell::new(false),
+            writes_apart: Cell::new(false),
+            is_full: Cell::new(false),
             ending: Cell::new(false),
             changed: Notify::new(),
             written: Notify::new(),
@@ -263,9 +266,10 @@ impl Driver for TokioUring {
 
     fn keep_unsent_short(&mut self, key: u32) {
         let Some(socket) = self.socket(key) else { return };
-        if let Some(stream) = socket.polled() {
-            let _ = socket2::SockRef::from(&*stream).set_tcp_notsent_lowat(UNSENT_BYTES);
-        }
+        socket.writes_apart.set(true);
+        self.with_descriptor(key, |socket| {
+            tcp_state::limit_unsent(socket, tcp_state::NOTHING_UNSENT)
+        });
     }
 
     fn pause(&mut self, key: u32) {
@@ -287,8 +291,16 @@ impl Driver for TokioUring {
             return Err(io::ErrorKind::NotConnected.into());
         };
         let offered: usize = slices.iter().map(|slice| slice.len()).sum();
-        if let Some(stream) = socket.polled() {
-            let taken = match (&*stream).write_vectored(slices) {
+        let written = match (&*socket.stage.borrow(), socket.writes_apart.get()) {
+            (Stage::Polled(stream), false) => Some((&**stream).write_vectored(slices)),
+            (Stage::Polled(stream), true) => Some(tcp_state::write_apart(stream.as_raw_fd(), slices)),
+            // Copied output goes first.
+            (Stage::OnRing(_), true) if socket.writing.get() => Some(Ok(0)),
+            (Stage::OnRing(stream), true) => Some(tcp_state::write_apart(stream.as_raw_fd(), slices)),
+            _ => None,
+        };
+        if let Some(written) = written {
+            let taken = match written {
                 Ok(taken) => taken,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => 0,
@@ -296,7 +308,12 @@ impl Driver for TokioUring {
             };
             if taken < offered {
                 socket.blocked.set(true);
-                socket.changed.notify_one();
+                if socket.polled().is_some() {
+                    socket.changed.notify_one();
+                } else {
+                    socket.is_full.set(true);
+                    socket.written.notify_one();
+                }
             }
             return Ok(taken);
         }

@@ -11,7 +11,7 @@ mod packets;
 pub(crate) mod probe;
 mod ring;
 
-use crate::driver::{Buffers, Driver, PacketSender, Ready, Write};
+use crate::driver::{Buffers, Driver, PacketSender, Ready, Write, tcp_state};
 use bytes::BytesMut;
 use ring::{Done, File, Ring, Send, Sizes};
 use rustix::event::epoll;
@@ -65,6 +65,8 @@ struct Entry {
     /// Bytes reported while paused.
     excess_bytes: usize,
     authenticated: bool,
+    /// See [`Driver::keep_unsent_short`].
+    writes_apart: bool,
     /// EOF or an error was reported.
     ended: bool,
     /// Closed. Its key is reused once the operations in flight have completed.
@@ -158,6 +160,7 @@ impl Uring {
             paused: false,
             excess_bytes: 0,
             authenticated: false,
+            writes_apart: false,
             ended: false,
             closed: false,
         };
@@ -462,7 +465,10 @@ impl Driver for Uring {
     }
 
     fn keep_unsent_short(&mut self, key: u32) {
-        self.ring.keep_unsent_short(self.entries[key as usize].file);
+        let entry = &mut self.entries[key as usize];
+        entry.writes_apart = true;
+        self.ring
+            .set_tcp_option(entry.file, libc::TCP_NOTSENT_LOWAT, &tcp_state::NOTHING_UNSENT);
     }
 
     fn acknowledge(&mut self, key: u32) {
@@ -506,6 +512,7 @@ impl Driver for Uring {
             file: self.entries[write.socket as usize].file,
             from: write.from,
             to: write.to,
+            is_apart: self.entries[write.socket as usize].writes_apart,
         }));
         let first = outcomes.len();
         self.ring.send_each(&self.sends, slices, outcomes);

@@ -136,7 +136,7 @@ pub(crate) trait Multiplexer: Any + Send {
     fn set_paused(&mut self, channel: ChannelId, paused: bool);
 
     /// The channel's stream carries media from now on, so little may be buffered ahead of it.
-    fn keep_unsent_short(&mut self, channel: ChannelId);
+    fn keep_unsent_short(&mut self, channel: ChannelId, now_ms: u64);
 
     /// Takes a channel off this shard and routes its input to `shard`. Returns its state for [`Self::adopt`].
     fn release(&mut self, channel: ChannelId, shard: usize) -> Option<Box<dyn Any + Send>>;
@@ -189,8 +189,8 @@ pub(crate) trait Multiplexer: Any + Send {
         outbox: &mut Outbox,
     ) -> bool;
 
-    /// Sends a message as a datagram. Returns whether older ones were dropped for it, or `None` if it cannot be one.
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes) -> Option<bool>;
+    /// Sends a message as a datagram. Returns how many were dropped since the last, or `None` if it cannot be one.
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
 
     /// Queues media on a stream of its own. Returns how many frames were shed, or `None` if there is no such stream.
     fn queue_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
@@ -198,7 +198,7 @@ pub(crate) trait Multiplexer: Any + Send {
     // The rest is for channels whose client's socket is on another node.
 
     /// Passes media to that node. Returns whether it was dropped, or `None` if the client is connected here.
-    fn relay_media(&mut self, _channel: ChannelId, _message: &Bytes) -> Option<bool> {
+    fn relay_media(&mut self, _channel: ChannelId, _message: &Bytes, _now_ms: u64) -> Option<bool> {
         None
     }
 

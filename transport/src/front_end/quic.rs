@@ -5,11 +5,12 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | `listener`, `tuning`, `window_floor` | what the binary configures |
+//! | `listener`, `tuning`, `window_floor`, `bbr` | what the binary configures |
 //! | `udp`, `port` | one shard's socket and endpoint of a listener; admission of handshakes |
 //! | `ids` | connection ids, which steer packets to the connection's shard |
 //! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
+//! | `gate` | holds back the output of a link in a call until it can leave |
 //! | `ecn`, `reset_key` | the fallback for paths that drop ECN-marked packets; the key of stateless resets |
 //! | `mapping` | Weald's hello, framing and close codes |
 //! | `padding` | keeps padding away from the frame parser |
@@ -17,7 +18,9 @@
 //! | `stats`, `qlog`, `qvis` | what can be observed |
 //! | `simulation` | a link on a simulated network, for tests and fuzzing |
 
+mod bbr;
 mod ecn;
+mod gate;
 mod ids;
 mod link;
 mod links;

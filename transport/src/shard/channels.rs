@@ -94,8 +94,16 @@ impl<D: Driver> ShardIo<D> {
     }
 
     /// See [`Multiplexer::datagram`].
-    pub(crate) fn channel_datagram(&mut self, channel: Channel, id: ConnId, message: &Bytes) -> Option<bool> {
-        let dropped = self.sockets.of(channel).datagram(channel.id, message)?;
+    pub(crate) fn channel_datagram(
+        &mut self,
+        channel: Channel,
+        id: ConnId,
+        message: &Bytes,
+    ) -> Option<usize> {
+        let dropped = self
+            .sockets
+            .of(channel)
+            .datagram(channel.id, message, self.now.mono_ms)?;
         self.meters.sent(id, message.len(), self.now.mono_ms);
         self.metrics.messages_out.add(1);
         Some(dropped)
@@ -104,13 +112,17 @@ impl<D: Driver> ShardIo<D> {
     /// Sends media as a datagram or on a stream of its own. Returns how many frames were shed, or `None` if it has to go
     /// through the connection's outbox.
     pub(crate) fn channel_media(&mut self, channel: Channel, id: ConnId, message: &Bytes) -> Option<usize> {
-        if let Some(dropped) = self.sockets.of(channel).relay_media(channel.id, message) {
+        if let Some(dropped) = self
+            .sockets
+            .of(channel)
+            .relay_media(channel.id, message, self.now.mono_ms)
+        {
             self.meters.sent(id, message.len(), self.now.mono_ms);
             self.metrics.messages_out.add(1);
             return Some(dropped.into());
         }
         if let Some(dropped) = self.channel_datagram(channel, id, message) {
-            return Some(dropped.into());
+            return Some(dropped);
         }
         let shed = self
             .sockets

@@ -7,6 +7,7 @@ use crate::front_end::tls::TlsSession;
 use crate::limits::connections::Permit;
 use crate::limits::half_open::HalfOpenPermit;
 use crate::limits::outbound::OutboundUsage;
+use crate::limits::unsent::UnsentLimit;
 use crate::shard::liveness::Liveness;
 use crate::shard::schedule::Account;
 use crate::shard::sockets::Socket;
@@ -74,6 +75,8 @@ pub(crate) struct Conn<S> {
     pub(crate) account: Account,
     pub(crate) liveness: Liveness,
     pub(crate) usage: OutboundUsage,
+    /// Set once a stream socket carries MEDIA.
+    pub(crate) unsent_limit: Option<Box<UnsentLimit>>,
     /// The reply to the peer's close frame, sent when the connection closes.
     pub(crate) close_reply: Option<Box<Bytes>>,
     /// Bytes read and discarded since closing began.
@@ -109,6 +112,7 @@ impl<S> Conn<S> {
             account: Account::default(),
             liveness: Liveness::default(),
             usage: OutboundUsage::default(),
+            unsent_limit: None,
             close_reply: None,
             dropped_bytes: 0,
             watched: false,
@@ -157,6 +161,13 @@ impl<S> Conn<S> {
     /// The cost of the queued output, roughly its size in bytes.
     pub(crate) fn queued(&self) -> usize {
         drover_engine::core::outbox::COST_MAX - self.outbox.room().cost
+    }
+
+    /// The most bytes of one write.
+    pub(crate) fn portion_bytes(&self) -> usize {
+        self.unsent_limit
+            .as_ref()
+            .map_or(usize::MAX, |limit| limit.portion_bytes())
     }
 
     /// Whether part of a message or TLS record has arrived.

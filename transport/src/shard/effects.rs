@@ -227,7 +227,10 @@ impl<D: Driver> ShardIo<D> {
             self.meters.queued(id, queued, self.now.mono_ms);
             return None;
         }
-        let shed = conn.outbox.expire_media(self.now.mono_ms);
+        let shed = match &mut conn.unsent_limit {
+            Some(limit) => limit.before_write(&mut conn.outbox, self.now.mono_ms),
+            None => conn.outbox.expire_media(self.now.mono_ms),
+        };
         self.metrics.media_shed.add(shed as u64);
         Some(Flush::of(id))
     }
@@ -261,6 +264,13 @@ impl<D: Driver> ShardIo<D> {
             return true;
         };
         conn.liveness.wrote(bytes);
+        if let Some(limit) = &mut conn.unsent_limit {
+            limit.sent(bytes, conn.blocked, self.now.mono_ms);
+            limit.after_write(&conn.outbox, self.now.mono_ms);
+            if conn.blocked && limit.rtt_ms.is_none() {
+                limit.rtt_ms = Some(self.sockets.rtt_ms(conn.socket).unwrap_or(0));
+            }
+        }
         self.meters.sent(flush.id, bytes, self.now.mono_ms);
         if !conn.blocked && conn.can_write() {
             return false;
@@ -416,6 +426,11 @@ impl<D: Driver> ShardIo<D> {
         self.preauth_bytes -= mem::take(&mut conn.preauth_bytes);
         conn.watched = false;
         conn.account.backlogged = false;
+        if conn.unsent_limit.take().is_some() {
+            // The last frames and the end of TLS must not be refused for a few unsent bytes.
+            self.sockets.allow_unsent(conn.socket);
+            conn.blocked = false;
+        }
         if let Some(last) = last {
             conn.force(last, 1);
         }

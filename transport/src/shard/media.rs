@@ -2,7 +2,9 @@
 //! [`MediaHold`](super::hold::MediaHold). Whatever else is sent to the recipient takes the held frames along, ahead of it.
 
 use super::effects::ShardIo;
+use super::sockets::Socket;
 use crate::driver::Driver;
+use crate::limits::unsent::UnsentLimit;
 use bytes::Bytes;
 use drover_engine::ConnId;
 
@@ -50,7 +52,10 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         if !conn.outbox.carries_media() {
-            self.sockets.keep_unsent_short(conn.socket);
+            self.sockets.keep_unsent_short(conn.socket, self.now.mono_ms);
+            if let Socket::Stream(_) = conn.socket {
+                conn.unsent_limit = Some(Box::new(UnsentLimit::new(self.now.mono_ms)));
+            }
         }
         if conn.blocked {
             // It may stay queued for long, so copy it instead of keeping the whole read buffer alive.

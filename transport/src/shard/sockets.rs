@@ -1,6 +1,6 @@
 //! What carries a connection's bytes: a stream socket of the driver, or a channel of a multiplexer.
 
-use crate::driver::Driver;
+use crate::driver::{Driver, tcp_state};
 use crate::front_end::framing::Framer;
 use crate::front_end::multiplexer::{ChannelId, Multiplexer};
 use bytes::BytesMut;
@@ -71,11 +71,27 @@ impl<D: Driver> Sockets<D> {
         }
     }
 
-    pub(crate) fn keep_unsent_short(&mut self, socket: Socket<D::Socket>) {
+    pub(crate) fn keep_unsent_short(&mut self, socket: Socket<D::Socket>, now_ms: u64) {
         match socket {
             Socket::Stream(socket) => self.driver.keep_unsent_short(socket),
-            Socket::Channel(channel) => self.of(channel).keep_unsent_short(channel.id),
+            Socket::Channel(channel) => self.of(channel).keep_unsent_short(channel.id, now_ms),
         }
+    }
+
+    /// Lets a stream socket take writes again while it has unsent bytes.
+    pub(crate) fn allow_unsent(&mut self, socket: Socket<D::Socket>) {
+        if let Socket::Stream(socket) = socket {
+            let allow = |socket| tcp_state::limit_unsent(socket, tcp_state::AMPLE_UNSENT);
+            self.driver.with_descriptor(socket, allow);
+        }
+    }
+
+    /// The shortest round-trip time of a TCP socket. It costs system calls.
+    pub(crate) fn rtt_ms(&mut self, socket: Socket<D::Socket>) -> Option<u64> {
+        let Socket::Stream(socket) = socket else {
+            return None;
+        };
+        Some(self.driver.with_descriptor(socket, tcp_state::of)??.rtt_ms)
     }
 
     /// Called when the framing needs more bytes. A peer that writes a record's length and body separately, with Nagle's

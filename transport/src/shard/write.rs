@@ -4,10 +4,11 @@
 //! Plain connections are written straight from the outbox; only adjacent small messages are copied into one buffer. TLS
 //! encrypts from the outbox into a buffer that the batch shares. With TLS or another framing, messages leave the outbox as
 //! they are converted, and the connection keeps what the socket did not take. A short write marks it *blocked* until it is
-//! writable again.
+//! writable again. A connection that carries MEDIA writes one [portion](crate::limits::unsent) per round.
 
 use crate::driver::{Driver, Write};
 use crate::front_end::tls::{RECORD_BYTES, RECORD_OVERHEAD};
+use crate::limits::unsent::portion;
 use crate::shard::connection::Conn;
 use crate::shard::slab::Slab;
 use crate::shard::sockets::Socket;
@@ -102,7 +103,8 @@ pub(crate) fn write<D: Driver>(
         };
         let from = slices.len();
         if conn.tls.is_none() && conn.framer.is_verbatim() {
-            slices.extend(conn.outbox.pieces().take(SLICES_MAX).map(IoSlice::new));
+            let pieces = portion(conn.outbox.pieces(), conn.portion_bytes());
+            slices.extend(pieces.take(SLICES_MAX).map(IoSlice::new));
             copied += coalesce_small(&mut slices, from, copy_below, buffer);
         } else if let converted @ [_, ..] = converted(&scratch.cipher, &scratch.parts[place], buffer) {
             slices.push(IoSlice::new(converted));
@@ -155,7 +157,11 @@ fn convert<S>(
     cipher: &mut Vec<u8>,
     sealed: &mut usize,
 ) -> Result<usize, Lost> {
-    if let Some(bytes) = conn.framer.convert(&mut conn.outbox, buffer, SEAL_BYTES_MAX) {
+    let bytes_max = conn.portion_bytes();
+    if let Some(bytes) = conn
+        .framer
+        .convert(&mut conn.outbox, buffer, bytes_max.min(SEAL_BYTES_MAX))
+    {
         return Ok(bytes);
     }
     match &mut conn.tls {
@@ -163,7 +169,9 @@ fn convert<S>(
         Some(tls) if tls.is_established() && !conn.outbox.is_empty() => {
             cipher.resize(BATCH_SEALED_BYTES + SEAL_BYTES_MAX, 0);
             let wire = &mut cipher[*sealed..][..SEAL_BYTES_MAX];
-            let done = tls.seal(conn.outbox.pieces(), wire).map_err(|_| Lost)?;
+            let done = tls
+                .seal(portion(conn.outbox.pieces(), bytes_max), wire)
+                .map_err(|_| Lost)?;
             conn.outbox.advance(done.plain);
             *sealed += done.wire;
             return Ok(done.copied);

@@ -48,6 +48,19 @@ fn an_evicted_connection_gets_none_of_its_held_frames() {
 }
 
 #[test]
+fn a_connection_in_a_call_gets_a_whole_download_and_then_its_close_frame() {
+    let served = served(0);
+    let mut client = served.client();
+    say(&mut client, "media a");
+    assert_eq!(receive(&mut client), "a");
+    say(&mut client, "flood 1000");
+    (0..1000).for_each(|_| assert_eq!(receive(&mut client), [7; 10_000][..]));
+    say(&mut client, "close");
+    assert_eq!(receive(&mut client), "bye");
+    closed(&mut client);
+}
+
+#[test]
 fn the_loop_wakes_for_frames_that_are_due() {
     let served = served(200);
     let mut client = waiting(&served);

@@ -1,9 +1,8 @@
 //! A socket of the tokio-uring driver and its tasks: one reads, one writes copied output, and one ends pending operations
 //! after a close. The tasks queue events for the loop; the loop sets the socket's flags and notifies the tasks.
 
-use crate::driver::{Ready, UNSENT_BYTES};
+use crate::driver::{Ready, tcp_state};
 use bytes::BytesMut;
-use socket2::SockRef;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -79,6 +78,10 @@ pub(super) struct Socket {
     pub(super) failed: Cell<bool>,
     /// The loop waits to write more.
     pub(super) blocked: Cell<bool>,
+    /// The loop writes directly, even on the ring. See [`Driver::keep_unsent_short`](crate::driver::Driver::keep_unsent_short).
+    pub(super) writes_apart: Cell<bool>,
+    /// Such a write was short, and the send task is to wait for room.
+    pub(super) is_full: Cell<bool>,
     /// Shut down the write side once the pending output is written.
     pub(super) ending: Cell<bool>,
     /// Wakes the receive task when a flag has changed.
@@ -151,8 +154,10 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
         events.report(Ready::Lost { slot });
         return;
     };
-    // Set on every socket, since options cannot be set once the runtime owns it.
-    let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
+    if !socket.writes_apart.get() {
+        // The driver buffers output itself, so the kernel need not hold much.
+        tcp_state::limit_unsent(stream.as_raw_fd(), tcp_state::AMPLE_UNSENT);
+    }
     let stream = Rc::new(tokio_uring::net::TcpStream::from_std(stream));
     *socket.stage.borrow_mut() = Stage::OnRing(stream.clone());
     tokio_uring::spawn(send(socket.clone(), events.clone()));
@@ -256,6 +261,13 @@ fn read_piece(mut stream: &TcpStream) -> io::Result<BytesMut> {
 async fn send(socket: Rc<Socket>, events: Rc<Events>) {
     let Some(stream) = socket.on_ring() else { return };
     loop {
+        if !socket.writing.get() && socket.is_full.take() {
+            match register(stream.clone(), Interest::WRITABLE) {
+                Ok(stream) => drop(stream.writable().await),
+                // The loop tries again by itself after a while.
+                Err(_) => socket.blocked.set(false),
+            }
+        }
         let bytes = mem::take(&mut *socket.outgoing.borrow_mut());
         if !socket.closed.get() && socket.blocked.replace(false) {
             events.report(Ready::Writable {

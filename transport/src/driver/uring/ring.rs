@@ -18,7 +18,6 @@ mod udp;
 
 pub(super) use udp::PacketPool;
 
-use crate::driver::UNSENT_BYTES;
 use crate::driver::locked;
 use bytes::BytesMut;
 use io_uring::types::{CancelBuilder, Fd, Fixed, SubmitArgs, Timespec};
@@ -78,6 +77,8 @@ pub(super) struct Send {
     pub(super) file: File,
     pub(super) from: usize,
     pub(super) to: usize,
+    /// The kernel must not append the next send to this one.
+    pub(super) is_apart: bool,
 }
 
 /// An io_uring instance and its receive pools.
@@ -357,12 +358,6 @@ impl Ring {
         }
     }
 
-    /// Sets `TCP_NOTSENT_LOWAT` to limit the kernel's unsent bytes for this socket.
-    pub(super) fn keep_unsent_short(&mut self, file: File) {
-        // If the option is unsupported, media only waits longer behind a replay.
-        self.set_tcp_option(file, libc::TCP_NOTSENT_LOWAT, &UNSENT_BYTES);
-    }
-
     /// Sets a TCP option with the next submission. A failure is ignored.
     pub(super) fn set_tcp_option(&mut self, file: File, option: i32, value: &'static u32) {
         let set = opcode::SetSockOpt::new(
@@ -452,9 +447,10 @@ impl Ring {
         let mut left = 0;
         for (number, send) in batch.iter().enumerate() {
             let file = Fixed(send.file.0);
+            let flags = SEND_FLAGS | if send.is_apart { libc::MSG_EOR } else { 0 };
             let entry = match &slices[send.from..send.to] {
                 [one] => opcode::Send::new(file, one.as_ptr(), one.len() as u32)
-                    .flags(SEND_FLAGS)
+                    .flags(flags)
                     .build(),
                 many => {
                     // SAFETY: all zeros is a valid `msghdr`, with null pointers and zero lengths.
@@ -464,9 +460,7 @@ impl Ring {
                     header.msg_iovlen = many.len();
                     self.headers.push(header);
                     let header = self.headers.last().map_or(std::ptr::null(), std::ptr::from_ref);
-                    opcode::SendMsg::new(file, header)
-                        .flags(SEND_FLAGS as u32)
-                        .build()
+                    opcode::SendMsg::new(file, header).flags(flags as u32).build()
                 }
             };
             let entry = entry.user_data(AWAITED | number as Tag);

@@ -110,6 +110,7 @@ fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quin
         .congestion_controller_factory(Arc::new(Floor {
             inner: Arc::new(CubicConfig::default()),
             bytes: CONGESTION_WINDOW_BYTES_MIN,
+            delay_max: Duration::MAX,
         }))
         .mtu_discovery_config(Some(discovery))
         .send_window(SEND_WINDOW_BYTES)

@@ -128,6 +128,7 @@ pub(super) fn spawn(
 impl Network {
     async fn run(self: Arc<Self>, mut commands: UnboundedReceiver<Vec<Command>>) {
         'running: while let Some(batch) = commands.recv().await {
+            let now_ms = crate::clock::mono_ms(std::time::Instant::now());
             for command in batch {
                 match command {
                     Command::Forward(forwarding, window, inbox, written) => {
@@ -138,7 +139,7 @@ impl Network {
                         if let Some(route) = inbox.route.get() {
                             datagram[..INDEX_BYTES].copy_from_slice(&route.index.to_be_bytes());
                             count(&self.state.counters.bytes_out, datagram.len());
-                            route.datagrams.send(datagram.into());
+                            route.datagrams.send(datagram.into(), now_ms);
                         }
                     }
                     Command::Call(shard, ticket, to, request) => {

@@ -106,7 +106,6 @@ pub(super) struct Owning {
     /// Guests that may have records to send.
     dirty: Vec<u64>,
     commands: Vec<Command>,
-    now_ms: u64,
     /// Batches that have arrived. The loop counts the messages in them.
     work: u64,
 }
@@ -120,7 +119,6 @@ impl Owning {
             ready: VecDeque::new(),
             dirty: Vec::new(),
             commands: Vec::new(),
-            now_ms: 0,
             work: 0,
         }
     }
@@ -140,8 +138,14 @@ impl Owning {
     }
 
     /// Sends a record that may be lost. Returns whether it was dropped.
-    fn put_unreliable(&mut self, channel: ChannelId, record: Record<'_>, body_bytes: usize) -> Option<bool> {
-        let (mut commands, now_ms) = (mem::take(&mut self.commands), self.now_ms);
+    fn put_unreliable(
+        &mut self,
+        channel: ChannelId,
+        record: Record<'_>,
+        body_bytes: usize,
+        now_ms: u64,
+    ) -> Option<bool> {
+        let mut commands = mem::take(&mut self.commands);
         let is_sent = self.with(channel, |guest| {
             guest
                 .pipe
@@ -199,8 +203,7 @@ impl Multiplexer for Owning {
 
     fn begin_turn(&mut self) {}
 
-    fn next_event(&mut self, context: &Context<'_>) -> Option<Event> {
-        self.now_ms = context.now_ms;
+    fn next_event(&mut self, _: &Context<'_>) -> Option<Event> {
         // One at a time, since each may pause the connection or move it to another shard.
         while let Some(&key) = self.ready.front() {
             match self.with(key, |guest| Some(Event::Input(guest.conn?, guest.input.next()?))) {
@@ -264,7 +267,7 @@ impl Multiplexer for Owning {
         }
     }
 
-    fn keep_unsent_short(&mut self, _: ChannelId) {}
+    fn keep_unsent_short(&mut self, _: ChannelId, _: u64) {}
 
     fn release(&mut self, channel: ChannelId, shard: usize) -> Option<Box<dyn Any + Send>> {
         let mut guest = self.guests.remove(&u64::from(channel))?;
@@ -369,21 +372,22 @@ impl Multiplexer for Owning {
         }) == Some(true)
     }
 
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes) -> Option<bool> {
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
         let features = self.guests.get(&u64::from(channel))?.client.features;
         let frames = features
             .is_datagram(payload(message))
             .then_some(Frames(message))?;
-        self.put_unreliable(channel, Record::SendDatagram { frames }, message.len())
+        self.put_unreliable(channel, Record::SendDatagram { frames }, message.len(), now_ms)
+            .map(usize::from)
     }
 
     fn queue_media(&mut self, _: ChannelId, _: &Bytes, _: u64) -> Option<usize> {
         None
     }
 
-    fn relay_media(&mut self, channel: ChannelId, message: &Bytes) -> Option<bool> {
+    fn relay_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<bool> {
         let frames = Frames(message);
-        self.put_unreliable(channel, Record::Media { frames }, message.len())
+        self.put_unreliable(channel, Record::Media { frames }, message.len(), now_ms)
     }
 
     fn set_message_limit(&mut self, channel: ChannelId, bytes_max: usize) {

@@ -1,14 +1,18 @@
 //! The way of one forwarded connection between its shard and the link's thread.
 //!
 //! Both nodes always read the stream, so that a close or a window is never stuck behind data. Windows of the connection's
-//! own bound what is sent.
+//! own bound what is sent. Records that may be lost are dropped while the link is [behind](BEHIND_MS), so that they do not
+//! grow old in the library's buffers.
 
 use super::record::{HEAD_BYTES, Record};
 use super::state::{Command, Writer, lock};
+use crate::clock;
 use bytes::{Bytes, BytesMut};
+use std::collections::VecDeque;
 use std::mem;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 /// The index of the stream, at the start of a datagram.
@@ -17,17 +21,31 @@ pub(super) const INDEX_BYTES: usize = 8;
 const BACKLOG_BYTES_MAX: usize = 2 << 20;
 /// After a record that was too large for a datagram, the next ones follow it on the stream for this long, to keep their order.
 const STREAM_FOR_MS: u64 = 1_000;
+/// A link is behind when something has waited this long for it: half of a MEDIA frame's greatest age.
+const BEHIND_MS: u64 = 100;
+/// How long the other node may delay an acknowledgement.
+const ACK_DELAY_MS: u64 = 25;
+/// The least time between two writes of a stream whose acknowledgement is awaited.
+const TRACK_PAUSE_MS: u64 = 10;
 
 /// Sends the datagrams of one link.
 pub(super) struct Datagrams {
     connection: quinn::Connection,
     /// What fitted when it was last measured. The shards read it without taking the connection's lock.
     bytes_max: AtomicUsize,
+    /// The room of the library's buffer when it is empty, and when it last was.
+    buffer_bytes: usize,
+    empty_at_ms: AtomicU64,
+    /// It has not been empty for [`BEHIND_MS`], and gets nothing until it is.
+    is_behind: AtomicBool,
 }
 
 impl Datagrams {
     pub(super) fn new(connection: quinn::Connection) -> Self {
         Self {
+            buffer_bytes: connection.datagram_send_buffer_space(),
+            empty_at_ms: AtomicU64::new(0),
+            is_behind: AtomicBool::new(false),
             connection,
             bytes_max: AtomicUsize::new(0),
         }
@@ -40,10 +58,28 @@ impl Datagrams {
     }
 
     /// One that no longer fits is lost, and the next of its size take the stream.
-    pub(super) fn send(&self, datagram: Bytes) {
+    pub(super) fn send(&self, datagram: Bytes, now_ms: u64) {
+        if !self.is_empty(now_ms) && now_ms > self.empty_at_ms.load(Relaxed) + BEHIND_MS {
+            self.is_behind.store(true, Relaxed);
+        }
         if self.connection.send_datagram(datagram).is_err() {
             self.measure();
         }
+    }
+
+    /// Whether the library has sent every datagram. If so, the link is no longer behind.
+    fn is_empty(&self, now_ms: u64) -> bool {
+        let is_empty = self.connection.datagram_send_buffer_space() == self.buffer_bytes;
+        if is_empty {
+            self.empty_at_ms.store(now_ms, Relaxed);
+            self.is_behind.store(false, Relaxed);
+        }
+        is_empty
+    }
+
+    /// It takes the connection's lock only while the link is behind.
+    fn has_room(&self, now_ms: u64) -> bool {
+        !self.is_behind.load(Relaxed) || self.is_empty(now_ms)
     }
 }
 
@@ -101,6 +137,18 @@ impl Inbox {
     }
 }
 
+/// A write that the library keeps, and with it a clone of the token, until the other node has acknowledged it.
+struct Tracked {
+    records: Vec<u8>,
+    _token: Arc<()>,
+}
+
+impl AsRef<[u8]> for Tracked {
+    fn as_ref(&self) -> &[u8] {
+        &self.records
+    }
+}
+
 /// The shard's end. Dropping it ends the stream.
 pub(super) struct Pipe {
     pub(super) inbox: Arc<Inbox>,
@@ -109,6 +157,10 @@ pub(super) struct Pipe {
     out: Vec<u8>,
     /// Until then, records that may be lost use the stream too.
     stream_until_ms: u64,
+    /// Writes are tracked until then, because such records have taken the stream.
+    track_until_ms: u64,
+    /// The time and token of each, oldest first.
+    tracked: VecDeque<(u64, Arc<()>)>,
 }
 
 impl Pipe {
@@ -129,6 +181,8 @@ impl Pipe {
             writer,
             out: Vec::new(),
             stream_until_ms: 0,
+            track_until_ms: 0,
+            tracked: VecDeque::new(),
         };
         (pipe, receiver)
     }
@@ -173,26 +227,78 @@ impl Pipe {
             self.use_stream_until(now_ms + STREAM_FOR_MS);
         }
         if now_ms >= self.stream_until_ms {
+            if self
+                .inbox
+                .route
+                .get()
+                .is_some_and(|route| !route.datagrams.has_room(now_ms))
+            {
+                return false;
+            }
             let mut datagram = Vec::with_capacity(bytes);
             datagram.resize(INDEX_BYTES, 0);
             record.put(&mut datagram);
             commands.push(Command::Datagram(self.inbox.clone(), datagram));
-        } else if self.inbox.unsent.load(Relaxed) + self.out.len() < BACKLOG_BYTES_MAX {
-            self.put(record);
-        } else {
-            return false;
+            return true;
         }
-        true
+        self.track_until_ms = now_ms + STREAM_FOR_MS;
+        let has_room =
+            self.inbox.unsent.load(Relaxed) + self.out.len() < BACKLOG_BYTES_MAX && !self.is_behind(now_ms);
+        if has_room {
+            self.put(record);
+        }
+        has_room
+    }
+
+    /// Whether a write of the stream is still unacknowledged, [`BEHIND_MS`] after that was to be expected.
+    fn is_behind(&mut self, now_ms: u64) -> bool {
+        while self
+            .tracked
+            .pop_front_if(|(_, token)| Arc::strong_count(token) == 1)
+            .is_some()
+        {}
+        let late_ms = self
+            .tracked
+            .front()
+            .and_then(|(at_ms, _)| now_ms.checked_sub(at_ms + ACK_DELAY_MS + BEHIND_MS));
+        let rtt = || {
+            self.inbox
+                .route
+                .get()
+                .map(|route| route.datagrams.connection.rtt())
+        };
+        late_ms.is_some_and(|late_ms| u128::from(late_ms) > rtt().unwrap_or_default().as_millis())
+    }
+
+    /// Takes this turn's records, and tracks them if that is due.
+    fn take_out(&mut self, now_ms: u64) -> Bytes {
+        let records = mem::take(&mut self.out);
+        if now_ms >= self.track_until_ms {
+            (self.track_until_ms, self.tracked) = (0, VecDeque::new());
+        } else if self
+            .tracked
+            .back()
+            .is_none_or(|(at_ms, _)| now_ms >= at_ms + TRACK_PAUSE_MS)
+        {
+            let token = Arc::new(());
+            self.tracked.push_back((now_ms, token.clone()));
+            return Bytes::from_owner(Tracked {
+                records,
+                _token: token,
+            });
+        }
+        records.into()
     }
 
     /// Turns the queued records into a command.
     pub(super) fn transmit(&mut self, commands: &mut Vec<Command>) {
         if !self.out.is_empty() {
             self.inbox.unsent.fetch_add(self.out.len(), Relaxed);
-            commands.push(Command::Write(
-                self.writer.clone(),
-                mem::take(&mut self.out).into(),
-            ));
+            let records = match self.track_until_ms {
+                0 => mem::take(&mut self.out).into(),
+                _ => self.take_out(clock::mono_ms(Instant::now())),
+            };
+            commands.push(Command::Write(self.writer.clone(), records));
         }
     }
 

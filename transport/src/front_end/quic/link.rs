@@ -188,12 +188,16 @@ impl Link {
 
     /// Takes a packet or another event of the endpoint. [`Self::poll`] must follow.
     pub(super) fn handle(&mut self, event: ConnectionEvent) {
-        match &self.trace {
+        let handle = || match &self.trace {
             Some(trace) => trace.handle_event(&mut self.quic, event),
             None => self.quic.handle_event(event),
+        };
+        match &mut self.output.gate {
+            Some(gate) => gate.receive(handle),
+            None => handle(),
         }
         self.has_received = true;
-        self.due.writable = self.output.has_backlog();
+        self.due.writable |= self.output.has_backlog();
     }
 
     /// Builds the next packets to send in `buffer`, at most `segments` of them.
@@ -203,9 +207,20 @@ impl Link {
         segments: usize,
         buffer: &mut Vec<u8>,
     ) -> Option<Transmit> {
-        let mut transmit = self.quic.poll_transmit(now, segments, buffer)?;
+        let mut transmit = match &mut self.output.gate {
+            Some(gate) => gate.transmit(&mut self.quic, now, segments, buffer),
+            None => self.quic.poll_transmit(now, segments, buffer),
+        }?;
         transmit.ecn = transmit.ecn.filter(|_| self.ecn.may_mark(&self.quic, now));
         Some(transmit)
+    }
+
+    /// Called after sending. Returns whether that has made room for streams that wait; [`Self::poll`] must then follow.
+    pub(super) fn has_made_room(&mut self) -> bool {
+        let gate = self.output.gate.as_mut();
+        let is_renewed = gate.is_some_and(|gate| mem::take(&mut gate.is_renewed));
+        self.due.writable |= is_renewed;
+        is_renewed
     }
 
     /// Sends a PING. The answer is reported as [`Input::Activity`].

@@ -477,7 +477,12 @@ impl Links {
                 None => port.send(&transmit, &mut self.send_buffer),
             }
         }
-        entry.is_in_call = mem::take(&mut link.output.has_datagram) && (1..LARGE_BYTES).contains(&bytes);
+        if link.has_made_room() {
+            self.ready.push_back(id);
+        }
+        let is_shut = link.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
+        entry.is_in_call =
+            mem::take(&mut link.output.has_datagram) && (1..LARGE_BYTES).contains(&bytes) && !is_shut;
         (entry.is_queued, link.output.new_bytes) = (false, 0);
         entry.dirty = sends == SENDS_MAX;
         if entry.dirty {

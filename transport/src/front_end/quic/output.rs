@@ -1,11 +1,14 @@
 //! What a link sends: the control stream, one stream per group, datagrams, and a stream for media too large for those.
 //!
-//! Messages wait in our queues and are handed to the library in small chunks, so that they can still be dropped.
+//! Messages wait in our queues and are handed to the library in small chunks, so that they can still be dropped. In a
+//! call, the [`Gate`] says how much.
 
+use super::gate::{Class, Gate};
 use super::udp::{LARGE_BYTES, SEND_BYTES};
 use super::webtransport;
 use crate::front_end::framing::{Framed, payload};
-use bytes::Bytes;
+use crate::limits::unsent::WHOLE_BYTES_MAX;
+use bytes::{Buf as _, Bytes};
 use drover_engine::core::outbox::{Outbound, Outbox, Room, cost};
 use drover_engine::core::streams::{Lane, StreamNumber, StreamQueue};
 use drover_wire::id::GroupId;
@@ -57,22 +60,45 @@ impl Sender {
         }
     }
 
-    /// Writes chunks until the stream is blocked or `next` returns an empty one. Returns the bytes written.
-    fn write(&mut self, quic: &mut Connection, mut next: impl FnMut() -> Bytes) -> usize {
+    /// Writes chunks until the stream is blocked, the gate allows no more, or `next` returns an empty one. That is told the
+    /// allowance. Returns the bytes written.
+    fn write(
+        &mut self,
+        quic: &mut Connection,
+        gate: &mut Option<Box<Gate>>,
+        class: Class,
+        mut next: impl FnMut(usize) -> Bytes,
+    ) -> usize {
         let Some(id) = self.id else { return 0 };
         let mut bytes = 0;
         loop {
+            let allowance = gate.as_ref().map_or(usize::MAX, |gate| gate.allowance(class));
             if self.unsent.is_empty() {
-                self.unsent = next();
+                self.unsent = next(allowance);
             }
-            if self.unsent.is_empty() {
+            if self.unsent.is_empty() || allowance == 0 {
                 return bytes;
             }
-            match quic
-                .send_stream(id)
-                .write_chunks(std::slice::from_mut(&mut self.unsent))
-            {
-                Ok(written) => bytes += written.bytes,
+            // The last frame of a chunk may exceed the allowance.
+            let excess_max = if let Class::Groups = class {
+                0
+            } else {
+                WHOLE_BYTES_MAX
+            };
+            let mut stream = quic.send_stream(id);
+            let written = match self.unsent.len() <= allowance.saturating_add(excess_max) {
+                true => stream.write_chunks(std::slice::from_mut(&mut self.unsent)),
+                false => stream
+                    .write_chunks(&mut [self.unsent.slice(..allowance)])
+                    .inspect(|written| self.unsent.advance(written.bytes)),
+            };
+            match written {
+                Ok(written) => {
+                    bytes += written.bytes;
+                    if let Some(gate) = gate {
+                        gate.spend(class, written.bytes);
+                    }
+                }
                 Err(WriteError::Blocked) => return bytes,
                 // The stream was stopped or reset, and the connection is closing.
                 Err(_) => self.unsent.clear(),
@@ -144,11 +170,11 @@ struct Group {
 }
 
 impl Group {
-    fn write(&mut self, quic: &mut Connection, shared: &mut usize) -> usize {
+    fn write(&mut self, quic: &mut Connection, gate: &mut Option<Box<Gate>>, shared: &mut usize) -> usize {
         if Arc::strong_count(&self.fence) > 1 {
             return 0;
         }
-        self.sender.write(quic, || {
+        self.sender.write(quic, gate, Class::Groups, |_| {
             let (mut chunk, mut is_essential) = (Vec::new(), false);
             while chunk.len() < CHUNK_BYTES
                 && !is_essential
@@ -194,8 +220,8 @@ pub(crate) struct Output {
     /// The WebTransport session that streams and datagrams belong to.
     pub(super) session: Option<StreamId>,
     pub(super) control: Sender,
-    /// Media travels on a stream, so the library may buffer little more than it can send.
-    pub(crate) carries_media: bool,
+    /// Set by the first datagram or MEDIA frame.
+    pub(super) gate: Option<Box<Gate>>,
     /// A datagram was queued since the link last sent.
     pub(super) has_datagram: bool,
     /// Stream data that the library was handed since then.
@@ -242,6 +268,7 @@ impl Output {
     pub(super) fn has_backlog(&self) -> bool {
         !self.control.unsent.is_empty()
             || !self.active.is_empty()
+            || self.gate.as_ref().is_some_and(|gate| gate.is_spent())
             || self
                 .media
                 .as_ref()
@@ -252,7 +279,18 @@ impl Output {
     /// never wait. Nor does a full send or a backlog, so a writer cannot outrun a fan-out that only lacks its turn.
     pub(super) fn may_wait(&self) -> bool {
         (LARGE_BYTES..SEND_BYTES).contains(&self.new_bytes)
-            && !(self.has_datagram || self.carries_media || self.has_backlog())
+            && !(self.has_datagram || self.has_backlog())
+            && !self.gate.as_ref().is_some_and(|gate| gate.limits_streams())
+    }
+
+    /// Media travels on a stream from now on, so the library may buffer little more than it can send.
+    pub(super) fn carry_media(&mut self, quic: &mut Connection, now_ms: u64) {
+        let downloads = match self.features.contains(Features::GROUP_STREAMS) {
+            true => Class::Groups,
+            false => Class::Control,
+        };
+        let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
+        gate.limit_streams(downloads);
     }
 
     /// See [`drover_engine::Effects::open_stream`].
@@ -322,7 +360,7 @@ impl Output {
             return true;
         }
         if lane == Lane::Essential && !group.queue.room(self.shared).is_half() {
-            group.write(quic, &mut self.shared);
+            group.write(quic, &mut self.gate, &mut self.shared);
         }
         group.queue.push(out, lane, &mut self.shared)
     }
@@ -363,34 +401,57 @@ impl Output {
         true
     }
 
-    /// Sends a message as a datagram if that was granted and it fits. Returns whether older ones were dropped for it.
-    pub(super) fn datagram(&mut self, quic: &mut Connection, message: &Bytes) -> Option<bool> {
+    /// Sends a message as a datagram if that was granted and it fits. Returns how many were dropped since the last.
+    pub(super) fn datagram(&mut self, quic: &mut Connection, message: &Bytes, now_ms: u64) -> Option<usize> {
         let frame = Some(payload(message)).filter(|frame| self.features.is_datagram(frame))?;
         let datagram = match self.session {
             Some(session) => webtransport::datagram(session, frame),
             // A copy: it may wait for long, and must not pin the buffer that it was read into.
             None => Bytes::copy_from_slice(frame),
         };
+        if datagram.len() > quic.datagrams().max_size()? {
+            return None;
+        }
         self.has_datagram = true;
-        let drops = quic.datagrams().send_buffer_space() < datagram.len();
-        quic.datagrams().send(datagram, true).ok().map(|()| drops)
+        let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
+        gate.push(quic, datagram, now_ms);
+        Some(gate.take_shed())
     }
 
     /// The queue of the media stream. `None` if media uses the control stream.
-    pub(super) fn media_queue(&mut self, quic: &mut Connection) -> Option<&mut Outbox> {
+    pub(super) fn media_queue(&mut self, quic: &mut Connection, now_ms: u64) -> Option<&mut Outbox> {
         if self.media.is_none() && self.features.contains(Features::MEDIA_DATAGRAMS) {
             let sender = Sender::open(quic, self.session, StreamHeader::Media, None);
             let _ = quic.send_stream(sender.id?).set_priority(MEDIA_PRIORITY);
-            (self.media, self.carries_media) = (Some(Box::new((sender, Outbox::default()))), true);
+            self.media = Some(Box::new((sender, Outbox::default())));
+            self.carry_media(quic, now_ms);
         }
         self.media.as_mut().map(|media| &mut media.1)
     }
 
-    /// Drops media that is too old to send. Returns how many frames.
-    pub(super) fn expire_media(&mut self, now_ms: u64) -> usize {
-        self.media
-            .as_mut()
-            .map_or(0, |media| media.1.expire_media(now_ms))
+    /// Drops media that is too old to send, and [writes](Self::write). Returns the bytes written and the frames dropped.
+    pub(super) fn flush(
+        &mut self,
+        quic: &mut Connection,
+        outbox: &mut Outbox,
+        framed: &mut Framed,
+        now_ms: u64,
+        is_memory_short: bool,
+    ) -> (usize, usize) {
+        let mut shed = 0;
+        if let Some(gate) = &mut self.gate {
+            shed += gate.limit.before_write(outbox, now_ms);
+            let queue = self.media.as_mut().map(|media| &mut media.1);
+            shed += queue.map_or(0, |queue| queue.expire_media(gate.limit.departure_ms(now_ms)));
+            if gate.is_spent() {
+                gate.probe_if_silent(quic);
+            }
+        }
+        let bytes = self.write(quic, outbox, framed, is_memory_short);
+        if let Some(gate) = &mut self.gate {
+            gate.limit.after_write(outbox, now_ms);
+        }
+        (bytes, shed)
     }
 
     /// Hands the library what it takes. Returns the bytes written.
@@ -403,30 +464,29 @@ impl Output {
     ) -> usize {
         // Like a TCP send buffer, it grows with the path: a peer that acknowledges nothing holds little.
         let in_flight = quic.congestion_state().window().min(self.send_window);
-        let window = match self.carries_media {
-            true => in_flight + u64::from(crate::driver::UNSENT_BYTES),
-            false => 2 * in_flight + BURST_BYTES[usize::from(is_memory_short)],
-        };
+        let window = 2 * in_flight + BURST_BYTES[usize::from(is_memory_short)];
         quic.set_send_window(window.min(self.send_window));
         let mut bytes = 0;
         if let Some((sender, queue)) = self.media.as_deref_mut() {
-            bytes += sender.write(quic, || {
+            bytes += sender.write(quic, &mut self.gate, Class::Media, |allowance| {
                 let mut frame = Vec::new();
-                framed.write(queue, &mut frame, 1);
+                framed.write(queue, &mut frame, allowance.min(1));
                 frame.into()
             });
         }
-        bytes += self.control.write(quic, || {
-            let mut bytes = mem::take(&mut framed.unsent);
-            framed.write(outbox, &mut bytes, CHUNK_BYTES);
-            match self.fences.is_empty() || bytes.is_empty() {
-                true => bytes.into(),
-                false => Bytes::from_owner(FencedChunk {
-                    bytes,
-                    _fences: self.fences.clone(),
-                }),
-            }
-        });
+        bytes += self
+            .control
+            .write(quic, &mut self.gate, Class::Control, |allowance| {
+                let mut bytes = mem::take(&mut framed.unsent);
+                framed.write(outbox, &mut bytes, allowance.min(CHUNK_BYTES));
+                match self.fences.is_empty() || bytes.is_empty() {
+                    true => bytes.into(),
+                    false => Bytes::from_owner(FencedChunk {
+                        bytes,
+                        _fences: self.fences.clone(),
+                    }),
+                }
+            });
         if outbox.is_empty() {
             self.fences.clear();
         }
@@ -439,7 +499,7 @@ impl Output {
         let mut bytes = 0;
         self.active.retain(|stream| {
             self.groups.get_mut(stream).is_some_and(|group| {
-                bytes += group.write(quic, &mut self.shared);
+                bytes += group.write(quic, &mut self.gate, &mut self.shared);
                 group.active = !group.sender.unsent.is_empty();
                 group.active
             })
@@ -454,7 +514,11 @@ impl Output {
         if let Some(mut media) = self.media.take() {
             media.0.reset(quic, self.session, 0);
         }
-        self.control.write(quic, Bytes::new);
+        if let Some(gate) = &mut self.gate {
+            gate.release_streams();
+        }
+        self.control
+            .write(quic, &mut None, Class::Control, |_| Bytes::new());
         self.write_groups(quic);
         let is_written = !self.has_backlog();
         for id in self

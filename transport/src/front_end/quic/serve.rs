@@ -317,8 +317,8 @@ impl Multiplexer for Quic {
         }
     }
 
-    fn keep_unsent_short(&mut self, channel: ChannelId) {
-        self.with(channel, |link| link.output.carries_media = true);
+    fn keep_unsent_short(&mut self, channel: ChannelId, now_ms: u64) {
+        self.with(channel, |link| link.output.carry_media(&mut link.quic, now_ms));
     }
 
     fn release(&mut self, channel: ChannelId, shard: usize) -> Option<Box<dyn Any + Send>> {
@@ -346,8 +346,9 @@ impl Multiplexer for Quic {
             return None;
         };
         self.with(channel, |link| {
-            let media_shed = outbox.expire_media(now_ms) + link.output.expire_media(now_ms);
-            let bytes = link.output.write(&mut link.quic, outbox, framed, is_memory_short);
+            let (bytes, media_shed) =
+                link.output
+                    .flush(&mut link.quic, outbox, framed, now_ms, is_memory_short);
             (!link.quic.is_closed()).then(|| Flushed {
                 bytes,
                 media_shed,
@@ -420,18 +421,20 @@ impl Multiplexer for Quic {
         }) == Some(true)
     }
 
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes) -> Option<bool> {
-        let dropped = self.with(channel, |link| link.output.datagram(&mut link.quic, message))??;
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
+        let dropped = self.with(channel, |link| {
+            link.output.datagram(&mut link.quic, message, now_ms)
+        })??;
         let stats = self.stats(channel.into());
         stats[Count::DatagramsSent].add(1);
-        stats[Count::DatagramsShed].add(dropped.into());
+        stats[Count::DatagramsShed].add(dropped as u64);
         self.work += DATAGRAM_WEIGHT;
         Some(dropped)
     }
 
     fn queue_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
         self.with(channel, |link| {
-            let queue = link.output.media_queue(&mut link.quic)?;
+            let queue = link.output.media_queue(&mut link.quic, now_ms)?;
             Some(queue.push_media(now_ms, Bytes::copy_from_slice(message)))
         })?
     }

@@ -1,6 +1,8 @@
 //! A real [`Link`] and a quinn client on a simulated network, in virtual time. A script of bytes decides everything that
 //! happens, so seeded tests and the fuzzer run the same scenarios.
 
+#[cfg(test)]
+mod bottleneck;
 mod delivery;
 mod hostile;
 #[cfg(test)]
@@ -10,7 +12,7 @@ pub use delivery::{Coverage, delivery};
 pub use hostile::hostile;
 
 use super::link::{Input, Link};
-use super::{Application, QuicListener, port};
+use super::{Application, QuicListener, Tuning, port};
 use crate::config::TlsSource;
 use bytes::BytesMut;
 use drover_engine::ConnId;
@@ -94,9 +96,18 @@ impl Pair {
     }
 
     /// The server has accepted the client's first packet.
-    fn start(alpn: &[u8], mut transport: TransportConfig, server_tls: &rustls::ServerConfig) -> Self {
+    fn start(alpn: &[u8], transport: TransportConfig, server_tls: &rustls::ServerConfig) -> Self {
+        Self::start_tuned(alpn, transport, server_tls, Tuning::default())
+    }
+
+    fn start_tuned(
+        alpn: &[u8],
+        mut transport: TransportConfig,
+        server_tls: &rustls::ServerConfig,
+        tuning: Tuning,
+    ) -> Self {
         let mut listener = QuicListener::new("", TlsSource::Off, Application::weald());
-        listener.webtransport = Some("/v1");
+        (listener.webtransport, listener.tuning) = (Some("/v1"), tuning);
         let mut server = ServerConfig::with_crypto(port::crypto(&listener, server_tls));
         server.transport_config(Arc::new(listener.transport()));
         let mut tls = TLS.1.clone();
@@ -139,6 +150,10 @@ impl Pair {
 
     /// Sends, lets time pass and receives. The script drops, duplicates and delays packets.
     fn step(&mut self, script: &mut Script<'_>) {
+        self.step_by(STEP, script);
+    }
+
+    fn step_by(&mut self, step: Duration, script: &mut Script<'_>) {
         let buffer = &mut Vec::new();
         self.link.advance(self.now);
         self.link.quic.handle_timeout(self.now);
@@ -158,12 +173,19 @@ impl Pair {
                 self.packets.extend(
                     delays
                         .iter()
-                        .map(|steps| (self.now + STEP * *steps, to, transmit.ecn, buffer[..].into())),
+                        .map(|steps| (self.now + step * *steps, to, transmit.ecn, buffer[..].into())),
                 );
                 buffer.clear();
             }
         }
-        self.now += STEP;
+        self.link.has_made_room();
+        self.now += step;
+        self.deliver();
+    }
+
+    /// Gives both ends the packets that have arrived.
+    fn deliver(&mut self) {
+        let buffer = &mut Vec::new();
         for (_, to, ecn, packet) in self.packets.extract_if(.., |(at, ..)| *at <= self.now) {
             match self.endpoints[to].handle(self.now, ADDRESS, None, ecn, packet, buffer) {
                 Some(DatagramEvent::ConnectionEvent(_, event)) if to == 0 => self.client.handle_event(event),

@@ -38,7 +38,7 @@ counters! {
     DatagramsMalformed "datagrams_malformed" "Malformed datagrams received.",
     DatagramsUnread "datagrams_unread" "Datagrams dropped from a receive buffer, counted when the connection ends.",
     DatagramsSent "datagrams_sent" "Datagrams queued for sending.",
-    DatagramsShed "datagrams_shed" "Datagrams that displaced older ones from a full send buffer.",
+    DatagramsShed "datagrams_shed" "Datagrams dropped because they were too old or the send buffer was full.",
     Violations "violations" "Protocol violations by peers: forbidden streams and repeated malformed datagrams.",
     Panics "panics" "Panics caught in the QUIC library.",
 }

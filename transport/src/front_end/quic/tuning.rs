@@ -1,13 +1,16 @@
 //! The transport settings of one profile.
 
+use super::bbr::BoundedBbr;
 use super::window_floor::Floor;
-use quinn_proto::congestion::{BbrConfig, Controller, ControllerFactory, CubicConfig, NewRenoConfig};
+use quinn_proto::congestion::{Controller, ControllerFactory, CubicConfig, NewRenoConfig};
 use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The smallest step of MTU discovery. By default, two probes then decide between 1200, 1326 and 1452 bytes.
 const MTU_STEP: u16 = 126;
+/// Queueing delay up to which the smallest congestion window holds in full. More is taken as a sign of a narrow path.
+const FLOOR_DELAY_MAX: Duration = Duration::from_millis(25);
 
 /// A congestion controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +20,7 @@ pub enum Congestion {
     Cubic,
     /// NewReno (RFC 9002).
     NewReno,
-    /// BBR version 1, which quinn marks as experimental.
+    /// BBR version 1, which quinn marks as experimental. Its window is bounded by what the path delivers.
     Bbr,
     // No variant has a field, so that callers can cast the enum to an integer.
     /// The first that [`Congestion::register`] added.
@@ -101,8 +104,14 @@ pub struct Tuning {
     pub congestion: Congestion,
     /// The initial congestion window.
     pub initial_window_bytes: u32,
-    /// The smallest congestion window, capped at the initial one. 0 leaves it to the controller.
+    /// The smallest congestion window, capped at the initial one. It sinks when packets queue on the path for more than
+    /// 25 ms. 0 leaves it to the controller.
     pub min_window_bytes: u32,
+    /// A packet is lost once one that was sent so many packets later is acknowledged. RFC 9002 recommends 3, and no less.
+    pub packet_threshold: u32,
+    /// It is also lost once any later one is acknowledged and it is this old, in thousandths of the round-trip time.
+    /// RFC 9002 recommends 1125.
+    pub time_threshold_permille: u32,
     /// Whether to probe for packets larger than 1200 bytes.
     pub mtu_discovery: bool,
     /// The largest packet that discovery tries, as UDP payload. It is capped at [`Tuning::MTU_LIMIT`].
@@ -129,6 +138,8 @@ impl Default for Tuning {
             congestion: Congestion::Cubic,
             initial_window_bytes: 12_000,
             min_window_bytes: 9600,
+            packet_threshold: 100,
+            time_threshold_permille: 1250,
             mtu_discovery: true,
             mtu_max: 1452,
             ack_frequency: 6,
@@ -160,7 +171,7 @@ impl Tuning {
         let controller: Arc<dyn ControllerFactory + Send + Sync> = match self.congestion {
             Congestion::Cubic => Arc::new(CubicConfig::default().initial_window(window).clone()),
             Congestion::NewReno => Arc::new(NewRenoConfig::default().initial_window(window).clone()),
-            Congestion::Bbr => Arc::new(BbrConfig::default().initial_window(window).clone()),
+            Congestion::Bbr => Arc::new(BoundedBbr(window)),
             custom @ (Congestion::Custom1
             | Congestion::Custom2
             | Congestion::Custom3
@@ -172,6 +183,8 @@ impl Tuning {
         let acks = |threshold: u32| {
             AckFrequencyConfig::default()
                 .ack_eliciting_threshold(threshold.into())
+                // A packet that was overtaken must be acknowledged at once, or it would seem lost.
+                .reordering_threshold(1_u8.into())
                 .clone()
         };
         let mut discovery = MtuDiscoveryConfig::default();
@@ -183,7 +196,10 @@ impl Tuning {
             .congestion_controller_factory(Arc::new(Floor {
                 inner: controller,
                 bytes: u64::from(self.min_window_bytes).min(window),
+                delay_max: FLOOR_DELAY_MAX,
             }))
+            .packet_threshold(self.packet_threshold)
+            .time_threshold(self.time_threshold_permille as f32 / 1000.0)
             .mtu_discovery_config(self.mtu_discovery.then_some(discovery))
             .ack_frequency_config(self.ack_frequency.checked_sub(1).map(acks))
             .datagram_send_buffer_size(self.datagram_send_bytes as usize)

@@ -1,7 +1,8 @@
-//! Lower bounds on the congestion window.
+//! Lower bounds on the congestion window, in a controller that wraps every other and so also [observes](observe) the library.
 //!
 //! A call sends many small packets, so a little random loss causes several congestion events a second. A loss-based
-//! controller then stays at its minimum of two full packets, and audio queues behind the window.
+//! controller then stays at its minimum of two full packets, and audio queues behind the window. On a narrow path
+//! the same floor would keep the bottleneck's queue overflowing, so it sinks as that queue lengthens the round-trip time.
 //!
 //! A handshake with a long certificate chain can deadlock. If the ServerHello is lost, the chain fills the window, the client
 //! cannot decrypt and so cannot acknowledge it, and quinn-proto holds the ServerHello back until the window has room. So
@@ -10,17 +11,61 @@
 use quinn_proto::congestion::{Controller, ControllerFactory, ControllerMetrics};
 use quinn_proto::{Connection, RttEstimator};
 use std::any::Any;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The window of a handshake that has lost a packet: more than the longest chain that clients accept, and its retransmissions.
 const HANDSHAKE_BYTES: u64 = 256 << 10;
+
+/// What the library has asked of a controller.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Observed {
+    /// While it builds packets, it asks exactly if it has something to send that the window or pacing may hold back.
+    pub(super) has_asked_window: bool,
+    /// A packet was newly acknowledged.
+    pub(super) has_acknowledged: bool,
+}
+
+thread_local! {
+    static HAS_ASKED_WINDOW: Cell<bool> = const { Cell::new(false) };
+    static WINDOW_BYTES_MAX: Cell<u64> = const { Cell::new(u64::MAX) };
+    static HAS_ACKNOWLEDGED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes a call into the library, which has no other way to tell whether it holds unsent data.
+pub(super) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
+    HAS_ASKED_WINDOW.set(false);
+    HAS_ACKNOWLEDGED.set(false);
+    let result = call();
+    let observed = Observed {
+        has_asked_window: HAS_ASKED_WINDOW.get(),
+        has_acknowledged: HAS_ACKNOWLEDGED.get(),
+    };
+    (result, observed)
+}
+
+/// Makes a call into the library with a window of at most `bytes_max`, whatever the controller says.
+pub(super) fn with_window_max<R>(bytes_max: u64, call: impl FnOnce() -> R) -> R {
+    /// Lifts the bound even if the library panics.
+    struct Lift;
+    impl Drop for Lift {
+        fn drop(&mut self) {
+            WINDOW_BYTES_MAX.set(u64::MAX);
+        }
+    }
+    let _lift = Lift;
+    WINDOW_BYTES_MAX.set(bytes_max);
+    call()
+}
 
 /// Makes controllers whose window is at least `bytes`.
 pub(crate) struct Floor {
     pub(crate) inner: Arc<dyn ControllerFactory + Send + Sync>,
     pub(crate) bytes: u64,
+    /// With more queueing delay than this, the floor sinks in inverse proportion.
+    pub(crate) delay_max: Duration,
 }
 
 impl ControllerFactory for Floor {
@@ -28,6 +73,8 @@ impl ControllerFactory for Floor {
         Box::new(Floored {
             inner: self.inner.clone().build(now, mtu),
             bytes: self.bytes,
+            delay_max: self.delay_max,
+            floor_bytes: self.bytes,
             has_lost: false,
             is_handshaking: Arc::default(),
         })
@@ -37,6 +84,9 @@ impl ControllerFactory for Floor {
 struct Floored {
     inner: Box<dyn Controller>,
     bytes: u64,
+    delay_max: Duration,
+    /// What is left of `bytes` at the present queueing delay.
+    floor_bytes: u64,
     has_lost: bool,
     /// Shared with clones, since a connection gives out only a clone of its controller.
     is_handshaking: Arc<AtomicBool>,
@@ -54,16 +104,27 @@ pub(super) fn set_handshaking(quic: &Connection, is_handshaking: bool) {
     }
 }
 
+impl Floored {
+    fn floored_window(&self) -> u64 {
+        let is_lifted = self.has_lost && self.is_handshaking.load(Relaxed);
+        let floor = if is_lifted {
+            HANDSHAKE_BYTES
+        } else {
+            self.floor_bytes
+        };
+        self.inner.window().max(floor)
+    }
+}
+
 impl Controller for Floored {
     fn window(&self) -> u64 {
-        let is_lifted = self.has_lost && self.is_handshaking.load(Relaxed);
-        let floor = if is_lifted { HANDSHAKE_BYTES } else { self.bytes };
-        self.inner.window().max(floor)
+        HAS_ASKED_WINDOW.set(true);
+        self.floored_window().min(WINDOW_BYTES_MAX.get())
     }
 
     fn metrics(&self) -> ControllerMetrics {
         let mut metrics = self.inner.metrics();
-        metrics.congestion_window = self.window();
+        metrics.congestion_window = self.floored_window();
         metrics
     }
 
@@ -73,9 +134,14 @@ impl Controller for Floored {
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
+        self.floor_bytes = match rtt.get().saturating_sub(rtt.min()) {
+            delay if delay <= self.delay_max => self.bytes,
+            delay => (self.bytes as f64 * self.delay_max.div_duration_f64(delay)) as u64,
+        };
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest: Option<u64>) {
+        HAS_ACKNOWLEDGED.set(true);
         self.inner.on_end_acks(now, in_flight, app_limited, largest);
     }
 
@@ -110,14 +176,18 @@ impl Controller for Floored {
 mod tests {
     use super::*;
     use quinn_proto::congestion::CubicConfig;
-    use std::time::Duration;
 
     #[test]
     fn loss_shrinks_the_window_down_to_the_floor() {
         for (bytes, expected) in [(0, 2400), (9600, 9600)] {
             let inner: Arc<dyn ControllerFactory + Send + Sync> = Arc::new(CubicConfig::default());
             let start = Instant::now();
-            let mut controller = Arc::new(Floor { inner, bytes }).build(start, 1200);
+            let mut controller = Arc::new(Floor {
+                inner,
+                bytes,
+                delay_max: Duration::MAX,
+            })
+            .build(start, 1200);
             for now in (1..20).map(|second| start + Duration::from_secs(second)) {
                 controller.on_congestion_event(now, now, false, 200);
             }

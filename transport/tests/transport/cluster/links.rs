@@ -84,6 +84,36 @@ fn a_silent_link_ends_its_connections_on_both_nodes_and_heals() {
     first.join();
 }
 
+/// The owner sheds frames for a link that carries nothing, in datagrams and on the stream, long before its buffers are full.
+#[test]
+fn media_does_not_wait_for_a_link_that_is_behind() {
+    for size in [1000, 7000] {
+        let (first, mut owner) = (Node::new(1), Node::new(2));
+        let (address, path) = proxy(owner.address.unwrap());
+        owner.address = Some(address);
+        form(&[&first, &owner]);
+        let mut client = first.join();
+        // The orders are short enough to pass.
+        path.lost_from_bytes.store(500, Relaxed);
+        let mut sent_bytes = 0;
+        while owner.relay.metrics().media_shed == 0 {
+            assert!(sent_bytes < 1_500_000, "frames of {size} bytes pile up");
+            client.send(format!("media 5 {size}"));
+            sent_bytes += 5 * size;
+            std::thread::sleep(Duration::from_millis(size as u64 / 200));
+        }
+        path.lost_from_bytes.store(usize::MAX, Relaxed);
+        // The call goes on.
+        loop {
+            client.send("media 1 123");
+            client.send("echo");
+            if client.bytes().len() == 123 {
+                break;
+            }
+        }
+    }
+}
+
 #[test]
 fn media_that_no_longer_fits_the_path_takes_the_stream() {
     let (first, mut owner) = (Node::new(1), Node::new(2));

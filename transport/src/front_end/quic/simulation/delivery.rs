@@ -255,7 +255,12 @@ mod tests {
             unreachable!()
         };
         let (Link { output, quic, .. }, outbox) = (&mut *pair.link, &mut Outbox::default());
-        (output.features, output.carries_media) = (Features::ALL, carries_media);
+        output.features = Features::ALL;
+        if carries_media {
+            output.carry_media(quic, 0);
+            pair.step(&mut Script(&[]));
+        }
+        let Link { output, quic, .. } = &mut *pair.link;
         output.open(quic, StreamNumber(0), [0; 32], message(NOTICE, 0, 0));
         for number in 1..=messages {
             let (out, last) = (message(DATA, 0, number), &mut Default::default());

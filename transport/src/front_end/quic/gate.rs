@@ -1,0 +1,313 @@
+//! Keeps the output of a link in a call out of the library until it can leave, because the library drops nothing for its age.
+//!
+//! Datagrams wait here, and are handed over about a packet at a time. If media travels on a stream, the streams get one
+//! [portion](crate::limits::unsent) whenever the library has sent everything. After a probe timeout nothing is handed over
+//! until the peer acknowledges a packet: it might wait for the next probe, and those come at ever longer intervals.
+
+use super::window_floor::{observe, with_window_max};
+use crate::clock;
+use crate::limits::unsent::UnsentLimit;
+use bytes::Bytes;
+use drover_media::limits::LANE_AGE_MS_MAX;
+use quinn_proto::{Connection, Transmit};
+use std::collections::VecDeque;
+use std::mem;
+use std::time::{Duration, Instant};
+
+/// The most bytes of datagrams in the library: more than a packet, and less than the two probes of one timeout.
+const HANDED_BYTES_MAX: usize = 2000;
+/// Streams of lower priority keep this fraction of a portion, so that media cannot starve them.
+const RESERVED_SHARE: usize = 8;
+
+/// Below this rate a path holds so few packets that a controller, which counts in full ones, keeps overflowing it. Media on
+/// a stream would then wait for one retransmission after another.
+const SLOW_BYTES_PER_S: u64 = 25_000;
+/// Such a path has overflowed if two losses come within this time, while packets queue for [`SLOW_QUEUE_MS`].
+const OVERFLOW_MS: u64 = 500;
+/// For this long after that, portions are small and so is what may be in flight before another packet: the path's rate for a
+/// round trip and [`SLOW_QUEUE_MS`], and at least [`SLOW_FLIGHT_BYTES_MIN`].
+const SLOW_FOR_MS: u64 = 5_000;
+const SLOW_QUEUE_MS: u64 = 40;
+const SLOW_FLIGHT_BYTES_MIN: u64 = 700;
+
+/// The streams that share an allowance, by priority.
+#[derive(Clone, Copy)]
+pub(super) enum Class {
+    Media,
+    Control,
+    Groups,
+}
+
+/// What a link keeps from its first datagram or MEDIA frame on.
+pub(super) struct Gate {
+    pub(super) limit: UnsentLimit,
+    /// With the time at which each was queued.
+    datagrams: VecDeque<(u64, Bytes)>,
+    datagram_bytes: usize,
+    /// The room of the library's buffer for datagrams when it is empty. It bounds `datagram_bytes` too.
+    buffer_bytes: usize,
+    /// Datagrams that were dropped and are not reported yet.
+    shed: usize,
+    /// By [`Class`], the bytes that may be handed over. `None` while the streams are not limited.
+    allowances: Option<[usize; 3]>,
+    /// The library may still hold a download from before the streams were limited. So many classes overtake that.
+    overtaking: Option<usize>,
+    /// Stream data was handed over, and no packet has left since.
+    awaits_packet: bool,
+    /// An allowance that was spent has been renewed.
+    pub(super) is_renewed: bool,
+    /// The congestion window or pacing holds something back.
+    is_blocked: bool,
+    /// A probe was sent, and nothing has been acknowledged since.
+    is_silent: bool,
+    counts: Counts,
+    /// When a packet was last lost while others queued.
+    lost_at_ms: Option<u64>,
+    /// Until then the path is [slow](SLOW_BYTES_PER_S).
+    slow_until_ms: u64,
+}
+
+/// Totals of a connection.
+struct Counts {
+    /// The frames sent that call for an acknowledgement, as far as a probe may consist of them.
+    eliciting_frames: u64,
+    mtu_probes: u64,
+    lost_packets: u64,
+}
+
+impl Counts {
+    fn of(quic: &Connection) -> Self {
+        let stats = quic.stats();
+        let sent = stats.frame_tx;
+        Self {
+            eliciting_frames: sent.stream + sent.datagram + sent.ping + sent.immediate_ack,
+            mtu_probes: stats.path.sent_plpmtud_probes,
+            lost_packets: stats.path.lost_packets,
+        }
+    }
+}
+
+fn cost(datagram: &Bytes) -> usize {
+    size_of::<(u64, Bytes)>() + datagram.len()
+}
+
+impl Gate {
+    pub(super) fn new(quic: &mut Connection, now_ms: u64) -> Box<Self> {
+        Box::new(Self {
+            limit: UnsentLimit::new(now_ms),
+            datagrams: VecDeque::new(),
+            datagram_bytes: 0,
+            buffer_bytes: quic.datagrams().send_buffer_space(),
+            shed: 0,
+            allowances: None,
+            overtaking: None,
+            awaits_packet: false,
+            is_renewed: false,
+            is_blocked: false,
+            is_silent: false,
+            counts: Counts::of(quic),
+            lost_at_ms: None,
+            slow_until_ms: 0,
+        })
+    }
+
+    /// Limits the streams from now on. The classes above `downloads` are sent before whatever the library holds already.
+    pub(super) fn limit_streams(&mut self, downloads: Class) {
+        if self.allowances.is_none() {
+            (self.allowances, self.overtaking) = (Some([0; 3]), Some(downloads as usize));
+        }
+    }
+
+    /// Lets the streams hand over everything.
+    pub(super) fn release_streams(&mut self) {
+        (self.allowances, self.overtaking) = (None, None);
+    }
+
+    pub(super) fn limits_streams(&self) -> bool {
+        self.allowances.is_some()
+    }
+
+    /// Whether streams may be waiting for an allowance.
+    pub(super) fn is_spent(&self) -> bool {
+        self.allowances.is_some_and(|allowances| allowances.contains(&0))
+    }
+
+    /// Whether output waits for an acknowledgement, which must then be handled at once.
+    pub(super) fn is_shut(&self) -> bool {
+        self.is_blocked || self.is_silent
+    }
+
+    /// The bytes that streams of this class may hand over now.
+    pub(super) fn allowance(&self, class: Class) -> usize {
+        self.allowances
+            .map_or(usize::MAX, |allowances| allowances[class as usize])
+    }
+
+    /// Notes bytes that were handed over. They count against the lower classes too.
+    pub(super) fn spend(&mut self, class: Class, bytes: usize) {
+        let reserved = self.limit.portion_bytes() / RESERVED_SHARE;
+        if let Some([own, lower @ ..]) = self.allowances.as_mut().map(|all| &mut all[class as usize..]) {
+            *own = own.saturating_sub(bytes);
+            for allowance in lower {
+                *allowance = allowance.saturating_sub(bytes).max(reserved.min(*allowance));
+            }
+            self.awaits_packet |= bytes > 0;
+        }
+    }
+
+    /// Queues a datagram. The oldest are dropped if too many wait.
+    pub(super) fn push(&mut self, quic: &mut Connection, datagram: Bytes, now_ms: u64) {
+        self.datagram_bytes += cost(&datagram);
+        self.datagrams.push_back((now_ms, datagram));
+        while self.datagram_bytes > self.buffer_bytes && self.pop().is_some() {
+            self.shed += 1;
+        }
+        self.expire(now_ms);
+        self.probe_if_silent(quic);
+    }
+
+    /// Sends a PING in place of new output, so that a path that has come back is found as early as with that output.
+    pub(super) fn probe_if_silent(&self, quic: &mut Connection) {
+        if self.is_silent {
+            quic.ping();
+        }
+    }
+
+    /// How many datagrams were dropped since the last call.
+    pub(super) fn take_shed(&mut self) -> usize {
+        mem::take(&mut self.shed)
+    }
+
+    fn pop(&mut self) -> Option<Bytes> {
+        let (_, datagram) = self.datagrams.pop_front()?;
+        self.datagram_bytes -= cost(&datagram);
+        Some(datagram)
+    }
+
+    fn expire(&mut self, now_ms: u64) {
+        let departure_ms = self.limit.departure_ms(now_ms);
+        while self
+            .datagrams
+            .front()
+            .is_some_and(|(at_ms, _)| at_ms + LANE_AGE_MS_MAX < departure_ms)
+        {
+            self.pop();
+            self.shed += 1;
+        }
+    }
+
+    /// Fills the library's next packet with datagrams. Returns whether it got any.
+    fn hand_over(&mut self, quic: &mut Connection, now_ms: u64) -> bool {
+        self.expire(now_ms);
+        let (bytes_max, count) = (
+            self.limit.portion_bytes().min(HANDED_BYTES_MAX),
+            self.datagrams.len(),
+        );
+        while let Some((_, next)) = self.datagrams.front() {
+            let held = self
+                .buffer_bytes
+                .saturating_sub(quic.datagrams().send_buffer_space());
+            if held > 0 && held + next.len() > bytes_max {
+                break;
+            }
+            // It fails if the path's MTU has shrunk meanwhile.
+            let sent = self.pop().map(|next| quic.datagrams().send(next, true));
+            self.shed += usize::from(sent != Some(Ok(())));
+        }
+        self.datagrams.len() < count
+    }
+
+    /// Runs `handle`, which gives the library a packet.
+    pub(super) fn receive(&mut self, handle: impl FnOnce()) {
+        self.is_silent &= !observe(handle).1.has_acknowledged;
+    }
+
+    /// [`Connection::poll_transmit`], with the datagrams that are due.
+    pub(super) fn transmit(
+        &mut self,
+        quic: &mut Connection,
+        now: Instant,
+        segments: usize,
+        buffer: &mut Vec<u8>,
+    ) -> Option<Transmit> {
+        let now_ms = clock::mono_ms(now);
+        // Streams that wait for the library to run empty would wait for ever behind a steady supply of datagrams.
+        if !self.is_silent && (!self.is_spent() || self.overtaking.is_some()) {
+            self.hand_over(quic, now_ms);
+        }
+        loop {
+            let window_max = self.window_max(quic, now_ms);
+            let (transmit, seen) =
+                observe(|| with_window_max(window_max, || quic.poll_transmit(now, segments, buffer)));
+            self.is_blocked = transmit.is_none() && seen.has_asked_window;
+            let bytes = transmit.as_ref().map_or(0, |transmit| transmit.size);
+            self.limit.sent(bytes, self.is_shut(), now_ms);
+            if transmit.is_some() {
+                self.note_packets(quic, bytes, seen.has_asked_window, now_ms);
+                return transmit;
+            } else if self.is_shut() || self.awaits_packet {
+                return None;
+            }
+            self.overtaking = None;
+            self.renew(usize::MAX, usize::MAX);
+            if !self.hand_over(quic, now_ms) {
+                return None;
+            }
+        }
+    }
+
+    /// The bound on the congestion window.
+    fn window_max(&self, quic: &Connection, now_ms: u64) -> u64 {
+        if now_ms >= self.slow_until_ms {
+            return u64::MAX;
+        }
+        let flight_ms = quic.min_rtt().as_millis() as u64 + SLOW_QUEUE_MS;
+        let flight = (self.limit.bytes_per_s() * flight_ms / 1000).max(SLOW_FLIGHT_BYTES_MIN);
+        // The library wants room for a full packet before it sends any.
+        flight + u64::from(quic.current_mtu())
+    }
+
+    fn note_losses(&mut self, quic: &Connection, packets: u64, now_ms: u64) {
+        if packets == 0 || quic.rtt() < quic.min_rtt() + Duration::from_millis(SLOW_QUEUE_MS) {
+            return;
+        }
+        let is_repeated = self
+            .lost_at_ms
+            .replace(now_ms)
+            .is_some_and(|at_ms| now_ms < at_ms + OVERFLOW_MS);
+        if (packets > 1 || is_repeated)
+            && self.limits_streams()
+            && self.limit.bytes_per_s() < SLOW_BYTES_PER_S
+        {
+            self.slow_until_ms = now_ms + SLOW_FOR_MS;
+            self.limit.shrink();
+        }
+    }
+
+    fn note_packets(&mut self, quic: &Connection, bytes: usize, has_asked_window: bool, now_ms: u64) {
+        let before = mem::replace(&mut self.counts, Counts::of(quic));
+        // Only probes call for an acknowledgement whatever the window says.
+        self.is_silent |= !has_asked_window
+            && self.counts.eliciting_frames > before.eliciting_frames
+            && self.counts.mtu_probes == before.mtu_probes;
+        self.note_losses(quic, self.counts.lost_packets - before.lost_packets, now_ms);
+        self.awaits_packet = false;
+        if self.is_silent
+            && let Some(allowances) = &mut self.allowances
+        {
+            *allowances = [0; 3];
+        }
+        if let Some(classes) = self.overtaking.filter(|_| !self.is_silent) {
+            // Half of what leaves, so that they build no queue of their own.
+            self.renew(classes, bytes / 2);
+        }
+    }
+
+    /// Adds to the allowances of the first classes, up to a portion.
+    fn renew(&mut self, classes: usize, bytes: usize) {
+        for allowance in self.allowances.iter_mut().flatten().take(classes) {
+            self.is_renewed |= *allowance == 0;
+            *allowance = allowance.saturating_add(bytes).min(self.limit.portion_bytes());
+        }
+    }
+}

@@ -1,0 +1,380 @@
+//! Calls and downloads through a bottleneck with a drop-tail queue. The path has 20 ms each way.
+
+use super::super::Congestion;
+use super::super::link::read;
+use super::*;
+use crate::front_end::framing::{Framed, Framer};
+use bytes::Bytes;
+use drover_engine::Inbound;
+use drover_engine::core::outbox::{Outbound, Outbox, cost};
+use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_wire::quic::{self, Features};
+use quinn_proto::{Dir, StreamId};
+use std::ops::Range;
+
+const DELAY: Duration = Duration::from_millis(20);
+const MS: Duration = Duration::from_millis(1);
+/// The headers of IP and UDP.
+const HEADER_BYTES: u64 = 28;
+const FRAME_BYTES: usize = 200;
+const ENVELOPE_BYTES: usize = 28_000;
+const STREAMS: Features = Features::GROUP_STREAMS;
+
+/// The way down, and what the relay sends over it. Times are ms since the start.
+#[derive(Default)]
+struct Setup {
+    tuning: Tuning,
+    features: Features,
+    kbit_per_s: u64,
+    queue_ms: u32,
+    /// Every other packet takes this much longer.
+    reorder_ms: u32,
+    outage_ms: Range<u64>,
+    /// The time between two frames, and the times in which there are none.
+    frame_gap_ms: Option<u64>,
+    pause_ms: Range<u64>,
+    /// The time between two envelopes of a group, as far as it has room.
+    envelope_gap_ms: Option<u64>,
+}
+
+#[derive(Default)]
+struct Outcome {
+    /// When each frame arrived, and its age.
+    frames_ms: Vec<(u64, u64)>,
+    envelopes: u64,
+    /// The bytes that the bottleneck passed and dropped.
+    passed: u64,
+    dropped: u64,
+    window: u64,
+}
+
+impl Outcome {
+    fn age_ms(&self, percentile: usize) -> u64 {
+        let mut ages_ms = Vec::from_iter(self.frames_ms.iter().map(|(_, age_ms)| *age_ms));
+        ages_ms.sort_unstable();
+        ages_ms[(ages_ms.len() - 1) * percentile / 100]
+    }
+
+    fn arrive(&mut self, message: &[u8], now_ms: u64) {
+        let stamp = u64::from_be_bytes(message[3..11].try_into().unwrap());
+        match message.len() {
+            FRAME_BYTES => self.frames_ms.push((now_ms, now_ms - stamp)),
+            ENVELOPE_BYTES => {
+                assert_eq!(stamp, self.envelopes, "an envelope is missing");
+                self.envelopes += 1;
+            }
+            _ => {}
+        }
+    }
+}
+
+fn framed(payload: &[u8]) -> Outbound {
+    let (bytes, _) = Inbound::from(Bytes::copy_from_slice(payload)).into_framed();
+    Outbound {
+        cost: cost(bytes.len()) as u32,
+        messages: 1,
+        bytes,
+    }
+}
+
+/// A message that begins like MEDIA.
+fn message(stamp: u64, bytes: usize) -> Vec<u8> {
+    let mut message = [&[0x82, 0x18, 24][..], &stamp.to_be_bytes()].concat();
+    message.resize(bytes, 0);
+    message
+}
+
+struct World {
+    setup: Setup,
+    pair: Pair,
+    outbox: Outbox,
+    framed: Box<Framed>,
+    /// The client's streams, with the bytes of their header that are still to come, and what is not parsed yet.
+    streams: Vec<(StreamId, usize, Vec<u8>)>,
+    /// When the bottleneck's queue will be empty.
+    free_at: Instant,
+    packets: u32,
+    envelopes: u64,
+    outcome: Outcome,
+}
+
+impl World {
+    /// What the loop does in a turn, and the turns that follow it at once.
+    fn send(&mut self, ms: u64) {
+        let (Link { output, quic, .. }, setup) = (&mut *self.pair.link, &self.setup);
+        let (now_ms, group) = (crate::clock::mono_ms(self.pair.now), StreamNumber(0));
+        let mut is_dirty = self.pair.inputs.drain(..).any(|input| input == Input::Writable);
+        if setup.frame_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) && !setup.pause_ms.contains(&ms)
+        {
+            let frame = framed(&message(ms, FRAME_BYTES)).bytes;
+            if output.datagram(quic, &frame, now_ms).is_none() {
+                output.carry_media(quic, now_ms);
+                self.outbox.push_media(now_ms, frame);
+                is_dirty = true;
+            }
+        }
+        if setup
+            .envelope_gap_ms
+            .is_some_and(|gap_ms| ms.is_multiple_of(gap_ms))
+            && output.room(quic, group).unwrap_or(self.outbox.room()).is_half()
+        {
+            let (envelope, last) = (
+                framed(&message(self.envelopes, ENVELOPE_BYTES)),
+                &mut Default::default(),
+            );
+            assert!(output.send(quic, group, Lane::Replay, envelope, &mut self.outbox, last));
+            (self.envelopes, is_dirty) = (self.envelopes + 1, true);
+        }
+        loop {
+            let Link { output, quic, .. } = &mut *self.pair.link;
+            if is_dirty {
+                output.flush(quic, &mut self.outbox, &mut self.framed, now_ms, false);
+            }
+            self.transmit(ms);
+            is_dirty = self.pair.link.has_made_room();
+            if !is_dirty {
+                return;
+            }
+        }
+    }
+
+    fn transmit(&mut self, ms: u64) {
+        let (pair, setup, buffer) = (&mut self.pair, &self.setup, &mut Vec::new());
+        while let Some(transmit) = pair.link.transmit(pair.now, 1, buffer) {
+            let (bytes, packet) = (transmit.size as u64 + HEADER_BYTES, BytesMut::from(&buffer[..]));
+            buffer.clear();
+            let leaves_at =
+                self.free_at.max(pair.now) + Duration::from_micros(bytes * 8000 / setup.kbit_per_s);
+            if setup.outage_ms.contains(&ms) || leaves_at > pair.now + MS * setup.queue_ms {
+                self.outcome.dropped += bytes;
+                continue;
+            }
+            (self.free_at, self.packets) = (leaves_at, self.packets + 1);
+            self.outcome.passed += bytes;
+            let delay = DELAY + MS * setup.reorder_ms * (self.packets % 2);
+            pair.packets.push((leaves_at + delay, 0, transmit.ecn, packet));
+        }
+        while let Some(transmit) = pair.client.poll_transmit(pair.now, 1, buffer) {
+            pair.packets
+                .push((pair.now + DELAY, 1, transmit.ecn, buffer[..].into()));
+            buffer.clear();
+        }
+    }
+
+    fn receive(&mut self, ms: u64) {
+        let client = &mut self.pair.client;
+        while let Some(datagram) = client.datagrams().recv() {
+            self.outcome.arrive(&datagram, ms);
+        }
+        while let Some(id) = client.streams().accept(Dir::Uni) {
+            self.streams.push((id, 33, Vec::new()));
+        }
+        for (id, header_bytes, buffer) in &mut self.streams {
+            read(client, *id, usize::MAX, |bytes| buffer.extend_from_slice(bytes));
+            *header_bytes -= buffer.drain(..buffer.len().min(*header_bytes)).len();
+            while let Some((len, at)) = quic::varint(buffer)
+                && let Some(message) = buffer.get(at..at + len as usize)
+            {
+                self.outcome.arrive(message, ms);
+                buffer.drain(..at + len as usize);
+            }
+        }
+    }
+}
+
+/// Runs a setup for so long.
+fn run(seconds: u64, setup: Setup) -> Outcome {
+    crate::clock::begin();
+    let mut pair = Pair::start_tuned(
+        quic::ALPN,
+        TransportConfig::default(),
+        &TLS.0,
+        setup.tuning.clone(),
+    );
+    let control = loop {
+        // The handshake's packets are delayed too, or the connection would take the path's delay for queueing.
+        pair.step_by(DELAY, &mut Script(&[]));
+        if let Some(control) = pair.link.output.control.id {
+            break control;
+        } else if !pair.client.is_handshaking() && pair.client.streams().send_streams() == 0 {
+            let control = pair.client.streams().open(Dir::Bi).unwrap();
+            pair.client.send_stream(control).write(&[1]).unwrap();
+        }
+    };
+    let Link { output, quic, .. } = &mut *pair.link;
+    output.features = setup.features;
+    output.open(quic, StreamNumber(0), [0; 32], framed(&message(0, 20)));
+    let Framer::Other(framed) = Framer::other((Application::weald().framing)()) else {
+        unreachable!()
+    };
+    let mut world = World {
+        setup,
+        free_at: pair.now,
+        pair,
+        outbox: Outbox::default(),
+        framed,
+        streams: vec![(control, 0, Vec::new())],
+        packets: 0,
+        envelopes: 0,
+        outcome: Outcome::default(),
+    };
+    for ms in 0..seconds * 1000 {
+        world.pair.link.quic.handle_timeout(world.pair.now);
+        world.pair.client.handle_timeout(world.pair.now);
+        world.send(ms);
+        world.pair.now += MS;
+        world.pair.deliver();
+        world.receive(ms + 1);
+    }
+    world.outcome.window = world.pair.link.quic.congestion_state().window();
+    world.outcome
+}
+
+fn call(features: Features, kbit_per_s: u64, frame_gap_ms: u64) -> Setup {
+    Setup {
+        features,
+        kbit_per_s,
+        queue_ms: 100,
+        frame_gap_ms: Some(frame_gap_ms),
+        ..Setup::default()
+    }
+}
+
+fn download(kbit_per_s: u64) -> Setup {
+    Setup {
+        features: STREAMS,
+        kbit_per_s,
+        queue_ms: 64,
+        envelope_gap_ms: Some(5),
+        ..Setup::default()
+    }
+}
+
+#[test]
+fn a_path_with_three_quarters_of_a_calls_rate_is_full_of_young_frames() {
+    for features in [STREAMS, Features::ALL] {
+        for (kbit_per_s, gap_ms) in [(150, 8), (240, 5), (1200, 1)] {
+            let outcome = run(10, call(features, kbit_per_s, gap_ms));
+            let used_percent = outcome.passed * 8 * 100 / (kbit_per_s * 10_000);
+            let found = (outcome.age_ms(50), outcome.age_ms(99), used_percent);
+            println!("{features:?}, {kbit_per_s} kbit/s: {found:?}");
+            assert!(found.0 <= 500 && found.1 <= 1500 && found.2 >= 80);
+        }
+    }
+}
+
+#[test]
+fn after_an_outage_only_what_a_stream_had_sent_is_old() {
+    // In the second case, the speaker resumes when the probes are far apart already.
+    for pause_ms in [0..0, 1100..3000] {
+        for (features, old_max) in [(STREAMS, 12_000 / FRAME_BYTES), (Features::ALL, 0)] {
+            let setup = Setup {
+                outage_ms: 1000..5000,
+                pause_ms: pause_ms.clone(),
+                ..call(features, 10_000, 20)
+            };
+            let frames_ms = run(12, setup).frames_ms;
+            let old = frames_ms.iter().filter(|(_, age_ms)| *age_ms > 500).count();
+            assert!(old <= old_max, "{features:?}: {old}");
+            assert!(
+                frames_ms
+                    .last()
+                    .is_some_and(|(at_ms, age_ms)| *at_ms > 11_900 && *age_ms < 50)
+            );
+        }
+    }
+}
+
+#[test]
+fn a_download_neither_delays_a_call_nor_is_starved_by_it() {
+    for features in [Features::NONE, STREAMS, Features::ALL] {
+        let setup = Setup {
+            envelope_gap_ms: Some(50),
+            ..call(features, 2000, 20)
+        };
+        let outcome = run(10, setup);
+        let found = (outcome.age_ms(99), outcome.frames_ms.len(), outcome.envelopes);
+        println!("{features:?}: {found:?}");
+        assert!(found.0 <= 500 && found.1 >= 400 && found.2 >= 65);
+    }
+    for features in [Features::NONE, STREAMS] {
+        let setup = Setup {
+            envelope_gap_ms: Some(500),
+            ..call(features, 1200, 1)
+        };
+        assert!(run(5, setup).envelopes > 0, "{features:?}");
+    }
+}
+
+#[test]
+fn a_call_overtakes_a_download_that_the_library_holds_already() {
+    let setup = Setup {
+        envelope_gap_ms: Some(5),
+        pause_ms: 0..2000,
+        ..call(STREAMS, 2000, 20)
+    };
+    let outcome = run(4, setup);
+    assert!(outcome.frames_ms.len() >= 80 && outcome.age_ms(100) <= 500);
+}
+
+#[test]
+fn reordering_is_not_taken_for_loss_unless_the_thresholds_say_so() {
+    let envelopes = |reorder_ms, tuning| {
+        run(
+            3,
+            Setup {
+                tuning,
+                reorder_ms,
+                ..download(20_000)
+            },
+        )
+        .envelopes
+    };
+    let strict = Tuning {
+        packet_threshold: 3,
+        time_threshold_permille: 1125,
+        ..Tuning::default()
+    };
+    let found = [
+        envelopes(0, Tuning::default()),
+        envelopes(4, Tuning::default()),
+        envelopes(4, strict),
+    ];
+    assert!(
+        found[1] * 10 >= found[0] * 8 && found[2] * 2 < found[0],
+        "{found:?}"
+    );
+}
+
+#[test]
+fn bbr_keeps_its_window_near_what_the_path_delivers() {
+    let tuning = Tuning {
+        congestion: Congestion::Bbr,
+        ..Tuning::default()
+    };
+    let light = run(
+        5,
+        Setup {
+            tuning: tuning.clone(),
+            ..call(STREAMS, 100_000, 2)
+        },
+    );
+    assert!(
+        light.passed > 500_000 && light.window < 30_000,
+        "{}",
+        light.window
+    );
+    let full = run(
+        5,
+        Setup {
+            tuning,
+            ..download(8000)
+        },
+    );
+    assert!(
+        full.passed > 4_400_000 && full.dropped * 50 < full.passed,
+        "{} {}",
+        full.passed,
+        full.dropped
+    );
+}

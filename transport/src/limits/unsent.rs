@@ -1,0 +1,271 @@
+//! How much a connection that carries MEDIA hands to the kernel or the QUIC library at a time. It has no I/O and no clock.
+//!
+//! What has been handed over can neither be dropped nor overtaken. So such a connection hands over one *portion*, and the
+//! next only when that has reached the network. The rate at which portions leave is then the rate of the path, and a
+//! portion is what the path carries in [`PORTION_MS`]. A frame's expected wait there counts towards its age.
+
+use drover_engine::core::outbox::{Outbox, Room};
+use drover_media::limits::LANE_AGE_MS_MAX;
+use std::mem;
+
+/// The time that a portion should take to leave.
+const PORTION_MS: u64 = 25;
+/// The smallest portion. With less, packet headers would take more than a tenth of a narrow path.
+const PORTION_BYTES_MIN: u64 = 600;
+/// The portion while the path keeps up, unless its rate allows more. It holds a turn's frames of any ordinary call.
+const PORTION_BYTES_USUAL: u64 = 16 << 10;
+const PORTION_BYTES_MAX: u64 = 256 << 10;
+/// What fits one TCP segment on most paths, with the overhead of TLS.
+const SEGMENT_BYTES: u64 = 1360;
+/// The largest piece that is never split: any MEDIA frame. Its second part would wait for another portion.
+pub(crate) const WHOLE_BYTES_MAX: usize = 1600;
+/// The interval over which the rate is measured.
+const SAMPLE_MS: u64 = 250;
+/// Durable messages that have not advanced for this long go before media, which would otherwise take all of a narrow path.
+const DURABLE_WAIT_MS: u64 = 500;
+
+/// The state of one connection. Times are monotonic milliseconds.
+pub(crate) struct UnsentLimit {
+    portion_bytes: u64,
+    /// How long what is handed over now will probably wait.
+    wait_ms: u64,
+    bytes_per_s: u64,
+    /// The shortest round-trip time, where the congestion window counts segments and not bytes.
+    pub(crate) rtt_ms: Option<u64>,
+    sample_began_ms: u64,
+    sample_bytes: u64,
+    sample_blocked_ms: u64,
+    blocked_since_ms: Option<u64>,
+    /// The outbox's room before the last write.
+    room: Room,
+    durable_waits_since_ms: Option<u64>,
+}
+
+impl UnsentLimit {
+    pub(crate) fn new(now_ms: u64) -> Self {
+        Self {
+            portion_bytes: PORTION_BYTES_USUAL,
+            wait_ms: 0,
+            bytes_per_s: 0,
+            rtt_ms: None,
+            sample_began_ms: now_ms,
+            sample_bytes: 0,
+            sample_blocked_ms: 0,
+            blocked_since_ms: None,
+            room: Room::ALL,
+            durable_waits_since_ms: None,
+        }
+    }
+
+    pub(crate) fn portion_bytes(&self) -> usize {
+        self.portion_bytes as usize
+    }
+
+    /// The rate at which bytes have left lately.
+    pub(crate) fn bytes_per_s(&self) -> u64 {
+        self.bytes_per_s
+    }
+
+    /// Takes the smallest portion, because the path is known to be slow before anything has had to wait.
+    pub(crate) fn shrink(&mut self) {
+        self.portion_bytes = PORTION_BYTES_MIN;
+    }
+
+    /// When a frame that is handed over now will probably reach the network.
+    pub(crate) fn departure_ms(&self, now_ms: u64) -> u64 {
+        now_ms + self.wait_ms
+    }
+
+    /// Notes bytes that have left, and whether more wait for the path.
+    pub(crate) fn sent(&mut self, bytes: usize, is_blocked: bool, now_ms: u64) {
+        if let Some(since_ms) = mem::replace(&mut self.blocked_since_ms, is_blocked.then_some(now_ms)) {
+            self.sample_blocked_ms += now_ms.saturating_sub(since_ms);
+        }
+        let elapsed_ms = now_ms.saturating_sub(self.sample_began_ms);
+        if elapsed_ms >= SAMPLE_MS {
+            self.end_sample(elapsed_ms);
+            self.sample_began_ms = now_ms;
+        }
+        self.sample_bytes += bytes as u64;
+        // A fast path need not wait for the end of the sample.
+        let proven_bytes = (self.sample_bytes * PORTION_MS / SAMPLE_MS).min(PORTION_BYTES_MAX);
+        self.portion_bytes = self.portion_bytes.max(proven_bytes);
+    }
+
+    fn end_sample(&mut self, elapsed_ms: u64) {
+        // One stall for a retransmission says little about the path.
+        self.bytes_per_s = (mem::take(&mut self.sample_bytes) * 1000 / elapsed_ms).max(self.bytes_per_s / 2);
+        let bytes_in = |ms: u64| self.bytes_per_s * ms / 1000;
+        let is_narrow = mem::take(&mut self.sample_blocked_ms) >= elapsed_ms / 2;
+        let least_bytes = match is_narrow {
+            // Short segments would waste the window of a long path, which would then seem narrower still.
+            true => bytes_in(self.rtt_ms.unwrap_or(0)).clamp(PORTION_BYTES_MIN, SEGMENT_BYTES),
+            false => (2 * self.portion_bytes).min(PORTION_BYTES_USUAL),
+        };
+        self.portion_bytes = bytes_in(PORTION_MS).clamp(least_bytes, PORTION_BYTES_MAX);
+        // One portion waits for the network, and the next may be encrypted already.
+        let wait_ms = (2 * 1000 * self.portion_bytes / self.bytes_per_s.max(1)).min(LANE_AGE_MS_MAX / 2);
+        self.wait_ms = if is_narrow { wait_ms } else { 0 };
+    }
+
+    /// Drops the media that would be too old when it reaches the network, or all of it if durable messages have waited
+    /// too long. Returns how many frames.
+    pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now_ms: u64) -> usize {
+        self.sent(0, self.blocked_since_ms.is_some(), now_ms);
+        self.room = outbox.room();
+        outbox.expire_media(match self.durable_waits_since_ms {
+            Some(since_ms) if now_ms >= since_ms + DURABLE_WAIT_MS => u64::MAX,
+            _ => self.departure_ms(now_ms),
+        })
+    }
+
+    /// Notes whether durable messages have advanced since [`Self::before_write`].
+    pub(crate) fn after_write(&mut self, outbox: &Outbox, now_ms: u64) {
+        let room = outbox.room();
+        if room == Room::ALL || room.messages > self.room.messages || room.cost > self.room.cost {
+            self.durable_waits_since_ms = None;
+        } else {
+            self.durable_waits_since_ms.get_or_insert(now_ms);
+        }
+    }
+}
+
+/// The first of `pieces`, up to `bytes_max` in all. A short piece is not split, and the first is taken even if it exceeds that.
+pub(crate) fn portion<'a>(
+    pieces: impl Iterator<Item = &'a [u8]>,
+    bytes_max: usize,
+) -> impl Iterator<Item = &'a [u8]> {
+    let mut left = bytes_max;
+    pieces.map_while(move |piece| {
+        let len = match piece.len() {
+            len if len <= left => len,
+            len if len > WHOLE_BYTES_MAX => left,
+            len if left == bytes_max => len,
+            _ => 0,
+        };
+        left = left.saturating_sub(piece.len());
+        (len > 0).then(|| &piece[..len])
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use drover_engine::Inbound;
+    use drover_engine::core::outbox::{Outbound, cost};
+    use std::collections::VecDeque;
+
+    fn framed(payload: &[u8]) -> Outbound {
+        let (bytes, _) = Inbound::from(Bytes::copy_from_slice(payload)).into_framed();
+        Outbound {
+            cost: cost(bytes.len()) as u32,
+            messages: 1,
+            bytes,
+        }
+    }
+
+    /// What has reached the network.
+    #[derive(Default)]
+    struct Sent {
+        /// Of each frame, after the first second.
+        ages_ms: Vec<u64>,
+        durable_bytes: usize,
+        bytes: usize,
+    }
+
+    /// Ten seconds of a call with 200 B every `gap_ms`, on a socket that takes a write only when it has sent the last.
+    fn call(bytes_per_ms: usize, gap_ms: u64, durable_bytes: Option<usize>) -> Sent {
+        let (mut limit, mut outbox, mut sent) = (UnsentLimit::new(0), Outbox::default(), Sent::default());
+        let (mut socket, mut wire) = (VecDeque::new(), Vec::new());
+        for now_ms in 0..10_000_u64 {
+            if now_ms % gap_ms == 0 {
+                outbox.push_media(now_ms, framed(&now_ms.to_be_bytes().repeat(25)).bytes);
+            }
+            while durable_bytes.is_some_and(|bytes| outbox.push(framed(&vec![0; bytes]))) {}
+            for _ in 0..bytes_per_ms {
+                if !socket.is_empty() && !outbox.is_empty() {
+                    limit.sent(0, true, now_ms);
+                }
+                if socket.is_empty() && !outbox.is_empty() {
+                    limit.before_write(&mut outbox, now_ms);
+                    socket.extend(portion(outbox.pieces(), limit.portion_bytes()).flatten().copied());
+                    outbox.advance(socket.len());
+                    limit.sent(socket.len(), false, now_ms);
+                    limit.after_write(&outbox, now_ms);
+                }
+                wire.extend(socket.pop_front());
+                if wire.len() > 4 && wire.len() == 4 + usize::from(u16::from_be_bytes([wire[2], wire[3]])) {
+                    sent.bytes += wire.len();
+                    match wire.len() {
+                        204 if now_ms < 1000 => {}
+                        204 => sent
+                            .ages_ms
+                            .push(now_ms - u64::from_be_bytes(wire[4..12].try_into().unwrap())),
+                        len => sent.durable_bytes += len,
+                    }
+                    wire.clear();
+                }
+            }
+        }
+        sent
+    }
+
+    #[test]
+    fn a_narrow_path_is_full_of_frames_that_are_young() {
+        for (bytes_per_ms, gap_ms) in [(7, 20), (30, 5), (150, 1)] {
+            let sent = call(bytes_per_ms, gap_ms, None);
+            let oldest_ms = sent.ages_ms.iter().max().unwrap();
+            assert!(*oldest_ms <= LANE_AGE_MS_MAX, "{bytes_per_ms}: {oldest_ms}");
+            assert!(
+                sent.bytes > bytes_per_ms * 9_500,
+                "{bytes_per_ms}: {}",
+                sent.bytes
+            );
+        }
+    }
+
+    #[test]
+    fn a_replay_takes_the_rest_of_the_path_and_costs_the_call_no_frame() {
+        let sent = call(250, 20, Some(28_000));
+        assert!(sent.ages_ms.len() >= 440, "{}", sent.ages_ms.len());
+        assert!(sent.ages_ms.iter().all(|age_ms| *age_ms <= LANE_AGE_MS_MAX));
+        assert!(sent.durable_bytes > 2_300_000, "{}", sent.durable_bytes);
+    }
+
+    #[test]
+    fn durable_messages_advance_beside_a_call_that_exceeds_the_path() {
+        let sent = call(30, 2, Some(300));
+        assert!(sent.durable_bytes >= 15 * 300, "{}", sent.durable_bytes);
+        assert!(sent.durable_bytes < sent.bytes / 4, "{}", sent.durable_bytes);
+    }
+
+    #[test]
+    fn the_portion_follows_the_path_down_and_up() {
+        let mut limit = UnsentLimit::new(0);
+        let mut run = |times_ms: std::ops::Range<u64>, bytes, is_blocked| {
+            times_ms.for_each(|now_ms| limit.sent(bytes, is_blocked, now_ms));
+            (limit.portion_bytes, limit.wait_ms)
+        };
+        assert_eq!(run(0..1000, 10, false), (PORTION_BYTES_USUAL, 0));
+        assert_eq!(run(1000..2000, 200, true), (5000, 50));
+        assert_eq!(run(2000..5000, 0, true), (PORTION_BYTES_MIN, 100));
+        assert_eq!(run(5000..7000, 10, false), (PORTION_BYTES_USUAL, 0));
+        assert_eq!(run(7000..7100, 100_000, true).0, PORTION_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_portion_splits_only_long_pieces_and_skips_none() {
+        let lens = |pieces: &[usize], bytes_max| {
+            let pieces = pieces.iter().map(|len| &[0_u8; 5000][..*len]);
+            let mut taken = portion(pieces, bytes_max).map(<[u8]>::len);
+            let lens = Vec::from_iter(&mut taken);
+            assert_eq!(taken.next(), None);
+            lens
+        };
+        assert_eq!(lens(&[200, 200, 300, 10], 600), [200, 200]);
+        assert_eq!(lens(&[1500, 10], 600), [1500]);
+        assert_eq!(lens(&[200, 5000, 10], 600), [200, 400]);
+        assert_eq!(lens(&[200, 5000, 10], usize::MAX), [200, 5000, 10]);
+    }
+}
