@@ -253,7 +253,7 @@ fn download(kbit_per_s: u64) -> Setup {
 #[test]
 fn a_path_with_three_quarters_of_a_calls_rate_is_full_of_young_frames() {
     for features in [STREAMS, Features::ALL] {
-        for (kbit_per_s, gap_ms) in [(150, 8), (240, 5), (1200, 1)] {
+        for (kbit_per_s, gap_ms) in [(120, 10), (240, 5), (1200, 1)] {
             let outcome = run(10, call(features, kbit_per_s, gap_ms));
             let used_percent = outcome.passed * 8 * 100 / (kbit_per_s * 10_000);
             let found = (outcome.age_ms(50), outcome.age_ms(99), used_percent);
