@@ -77,7 +77,7 @@ impl<'a> Window<'a> {
 
     /// Ends the measurement, during which `ops` operations finished.
     pub(crate) fn close(self, ops: u64, latencies: Latencies) -> Result<Run, Error> {
-        crate::network::window_closes();
+        crate::network::end_loss();
         let elapsed_ns = self.elapsed().as_nanos() as u64;
         let generator = process::this_thread()?;
         let mut run = Run {

@@ -62,6 +62,7 @@ pub(crate) struct Net {
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
     /// The connections to serve in this turn, and whether to read them.
     ready: Vec<(usize, bool)>,
+    messages: u64,
 }
 
 /// The token of [`Net::timer`].
@@ -83,6 +84,7 @@ impl Net {
             timer,
             deadlines: BinaryHeap::new(),
             ready: Vec::new(),
+            messages: 0,
             events: Events::with_capacity(EVENTS_MAX),
             conns: Vec::new(),
             buffer: vec![0; CARRY_BYTES_MAX + READ_BYTES],
@@ -105,6 +107,16 @@ impl Net {
         });
         self.flush(number)?;
         Ok(number)
+    }
+
+    /// The number of connections.
+    pub(crate) fn connections(&self) -> usize {
+        self.conns.len()
+    }
+
+    /// The number of messages received so far.
+    pub(crate) fn messages(&self) -> u64 {
+        self.messages
     }
 
     /// Nanoseconds since the loop was made.
@@ -195,7 +207,7 @@ impl Net {
         if conn.is_stalled {
             return conn.link.acknowledge();
         }
-        conn.receive(number, &mut self.buffer, load)?;
+        self.messages += conn.receive(number, &mut self.buffer, load)?;
         self.nudge(number, load)
     }
 
@@ -228,14 +240,16 @@ impl Net {
 }
 
 impl Conn {
-    fn receive(&mut self, number: usize, buffer: &mut [u8], load: &mut impl Load) -> Result<(), Error> {
+    /// Passes the messages that have arrived to `load`, and returns their number.
+    fn receive(&mut self, number: usize, buffer: &mut [u8], load: &mut impl Load) -> Result<u64, Error> {
+        let mut messages = 0;
         loop {
             let held = self.carry.len();
             buffer[..held].copy_from_slice(&self.carry);
             let read = match self.link.read(&mut buffer[held..held + READ_BYTES]) {
                 Ok(0) => return Err(Error::Unexpected("the relay ended a connection".into())),
                 Ok(read) => read,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(messages),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error).doing("receive"),
             };
@@ -243,7 +257,10 @@ impl Conn {
             let mut at = 0;
             while let Some((inbound, len)) = wsframe::first(&bytes[at..])? {
                 match inbound {
-                    Inbound::Message(message) => load.message(number, message)?,
+                    Inbound::Message(message) => {
+                        messages += 1;
+                        load.message(number, message)?;
+                    }
                     Inbound::Ping(payload) => wsframe::put_pong(payload, &mut self.out),
                     Inbound::Pong => (),
                     Inbound::Close => return Err(Error::Unexpected("the relay closed a connection".into())),
@@ -253,7 +270,7 @@ impl Conn {
             self.carry.clear();
             self.carry.extend_from_slice(&bytes[at..]);
             if read < READ_BYTES && self.link.short_read_is_last() {
-                return Ok(());
+                return Ok(messages);
             }
         }
     }

@@ -27,6 +27,7 @@ use shape::Shapes;
 use std::env;
 use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 /// The addresses of the two ends.
 pub(crate) const CLIENT: &str = "10.77.0.1";
@@ -46,6 +47,7 @@ struct Emulated {
     client: Namespace,
     relay: Namespace,
     carrier: Carrier,
+    shapes: Shapes,
 }
 
 impl Emulated {
@@ -59,7 +61,8 @@ impl Emulated {
         Ok(Self {
             client,
             relay,
-            carrier: Carrier::start(devices, shapes, seed).doing("start the link")?,
+            carrier: Carrier::start(devices, shapes.clone(), seed).doing("start the link")?,
+            shapes,
         })
     }
 }
@@ -130,10 +133,21 @@ pub(crate) fn window_opens() {
 
 /// Turns loss off while clients connect. A handshake doubles its timeout with each lost packet, so one burst can outlast
 /// the relay's deadline and fail the run.
-pub(crate) fn window_closes() {
+pub(crate) fn end_loss() {
     if let Some(link) = current() {
         link.carrier.set_lossy(false);
     }
+}
+
+/// Whether a variant is being measured over the emulated link.
+pub(crate) fn is_emulated() -> bool {
+    current().is_some()
+}
+
+/// The emulated link's delay in both directions together, without its queues. Zero if there is no such link.
+pub(crate) fn round_trip() -> Duration {
+    let ms = current().map_or(0.0, |link| link.shapes.up.delay_ms + link.shapes.down.delay_ms);
+    Duration::from_secs_f64(ms / 1e3)
 }
 
 /// Whether every packet that was sent before `time` has left the emulated link.

@@ -93,6 +93,7 @@ impl Client {
             }
             self.turn()?;
         }
+        run.latencies += &self.latencies;
         Ok(run)
     }
 

@@ -176,6 +176,7 @@ impl Client {
             }
             self.turn(&mut events)?;
         }
+        run.latencies += &self.latencies;
         Ok(run)
     }
 

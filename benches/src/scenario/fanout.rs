@@ -105,6 +105,8 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
         "PUSH at some subscriber",
         Fanout::all_arrived,
     )?;
+    // The PUSHes that were outstanding at the end may be the slowest.
+    run.latencies += &load.latencies;
     Ok(run)
 }
 

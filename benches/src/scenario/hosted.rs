@@ -302,7 +302,9 @@ impl Traffic {
                 message_ns += stamped::interval_ns(&mut self.rng, 2.0 * self.rate);
                 let number = self.rng.usize(..self.groups.len());
                 let group = self.groups[number];
-                let frame = match self.rng.bool() {
+                let is_send = self.rng.bool();
+                arrivals.unacknowledged += u64::from(is_send);
+                let frame = match is_send {
                     true => stamped::send(group, 256, due_ns),
                     false => encoded(&Frame::Live {
                         group,
@@ -331,6 +333,14 @@ impl Traffic {
             }
             self.net.turn_until(message_ns.min(media_ns), arrivals)?;
         }
+        // If the relay has stalled, the slowest frames are still to come. Its acknowledgements show that it runs again.
+        super::turn_until(
+            &mut self.net,
+            arrivals,
+            super::DRAIN_TIMEOUT,
+            "SEND_ACK",
+            |arrivals| arrivals.unacknowledged == 0,
+        )?;
         each_second(&arrivals.latencies);
         Ok(())
     }
@@ -345,6 +355,8 @@ struct Arrivals {
     unsettled: Vec<(usize, u64)>,
     /// Rate limit errors, which a generator provokes when it catches up after a stall.
     refused: u64,
+    /// SENDs in flight.
+    unacknowledged: u64,
 }
 
 impl Arrivals {
@@ -354,6 +366,7 @@ impl Arrivals {
             late: latencies(),
             unsettled: Vec::new(),
             refused: 0,
+            unacknowledged: 0,
         }
     }
 }
@@ -365,7 +378,8 @@ impl Load for Arrivals {
             Ok(Frame::Push { .. }) => self.unsettled.push((0, sent_ns)),
             Ok(Frame::Live { .. }) => self.unsettled.push((1, sent_ns)),
             Ok(Frame::Media { .. }) => self.unsettled.push((2, sent_ns)),
-            Ok(Frame::SendAck { .. } | Frame::SubAck { .. } | Frame::Call { .. }) => (),
+            Ok(Frame::SendAck { .. }) => self.unacknowledged = self.unacknowledged.saturating_sub(1),
+            Ok(Frame::SubAck { .. } | Frame::Call { .. }) => (),
             Err(Error::Refused {
                 code: Code::GroupIngressLimited,
                 ..

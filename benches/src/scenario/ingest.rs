@@ -87,11 +87,13 @@ pub(super) fn measure(
     while window.lasts(length, load.acknowledged, &load.latencies) {
         net.turn(Some(TICK), load)?;
     }
-    let run = window.close(
+    let mut run = window.close(
         load.acknowledged,
         std::mem::replace(&mut load.latencies, latencies()),
     )?;
     load.stop(net)?;
+    // The SENDs that were outstanding at the end may be the slowest.
+    run.latencies += &load.latencies;
     Ok(run)
 }
 

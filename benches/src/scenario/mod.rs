@@ -5,6 +5,7 @@ mod backup;
 mod blob;
 pub(crate) mod cluster;
 mod database;
+mod drain;
 mod drop;
 mod fanout;
 mod federation;
@@ -46,12 +47,12 @@ use std::time::{Duration, Instant};
 const RAMP: Duration = Duration::from_millis(300);
 /// Load before the first run, to warm the relay and to learn how many envelopes a run needs.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// How long answers may be outstanding after the last request.
+/// How long the relay may be silent while answers are outstanding.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The connections that fill a log before it is read, and the SENDs that each has in flight.
 const LOADERS: usize = 8;
 const LOADER_WINDOW: usize = 256;
-/// How long storing it may take.
+/// How long the relay may be silent while it stores them.
 const FILL_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest wait of the loop while it has a deadline.
 const TICK: Duration = Duration::from_millis(5);
@@ -177,7 +178,7 @@ pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Runs the event loop until `done`, or fails after `timeout`.
+/// Runs the event loop until `done`. Fails once nothing has arrived for `timeout`, so a slow link is no failure.
 fn turn_until<L: Load>(
     net: &mut Net,
     load: &mut L,
@@ -185,9 +186,11 @@ fn turn_until<L: Load>(
     waiting_for: &str,
     mut done: impl FnMut(&L) -> bool,
 ) -> Result<(), Error> {
-    let deadline = Instant::now() + timeout;
+    let (mut messages, mut heard) = (net.messages(), Instant::now());
     while !done(load) {
-        if Instant::now() > deadline {
+        if messages != net.messages() {
+            (messages, heard) = (net.messages(), Instant::now());
+        } else if heard.elapsed() > timeout {
             return Err(Error::Unexpected(format!("no {waiting_for} within {timeout:?}")));
         }
         net.turn(Some(TICK), load)?;

@@ -11,6 +11,7 @@ use crate::error::Error;
 use crate::inflight::{InFlight, Latencies, latencies};
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::network;
 use crate::options::Options;
 use crate::peer::{self, Peer};
 use crate::wsframe;
@@ -234,7 +235,15 @@ impl Ingest {
         load.kept = Some(Vec::with_capacity(envelopes));
         load.left = envelopes;
         for connection in 0..super::LOADERS {
-            let peer: Peer = bench.workspace.connect(&bench.target, connection, group)?;
+            // Filling is not measured, so it does not cross the emulated link.
+            let peer: Peer = match network::is_emulated() {
+                true => network::at_relay(|| {
+                    bench
+                        .workspace
+                        .connect(&bench.target.websocket(), connection, group)
+                })?,
+                false => bench.workspace.connect(&bench.target, connection, group)?,
+            };
             net.add(peer)?;
             load.add_writer(group, size_bytes);
         }

@@ -2,7 +2,8 @@
 //!
 //! The speaker also writes to that group. It is on the relay's side of the link, so a frame crosses the link once.
 
-use super::{Bench, TICK, media, row, stamped};
+use super::drain::drain;
+use super::{Bench, media, row, stamped};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
@@ -23,8 +24,6 @@ const FRAME_NS: u64 = 20_000_000;
 const STALL_FRAMES: u64 = 25;
 const FRAME_BYTES: usize = 160;
 const ENVELOPE_BYTES: usize = 256;
-/// How long frames may still be in transit after the last one was sent.
-const DRAIN_NS: u64 = 1_000_000_000;
 
 /// Runs the scenario.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
@@ -92,10 +91,9 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     (0..LISTENERS).try_for_each(|number| net.stall(number, None, &mut load))?;
     let expected = frames * LISTENERS as u64;
     let mut run = window.close(0, latencies())?;
-    let end_ns = net.now_ns() + DRAIN_NS;
-    while load.latencies.len() < expected && net.now_ns() < end_ns {
-        net.turn(Some(TICK), &mut load)?;
-    }
+    drain(&mut net, &mut load, true, |load| {
+        expected.saturating_sub(load.latencies.len())
+    })?;
     (run.ops, run.latencies) = (load.latencies.len(), load.latencies);
     run.extra.push((
         "lost_percent",

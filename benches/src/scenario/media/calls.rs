@@ -159,9 +159,14 @@ impl Calls {
         self.ends_ns = self.opens_ns.saturating_add(length_ns);
     }
 
-    /// Whether every frame of the window was sent and has arrived.
-    pub(super) fn is_drained(&self) -> bool {
-        self.next_due().is_none() && self.counts.missing == 0 && self.counts.unanswered == 0
+    /// Whether every frame of the window was sent.
+    pub(super) fn has_sent_all(&self) -> bool {
+        self.next_due().is_none()
+    }
+
+    /// The frames and echoes of the window that have not arrived.
+    pub(super) fn outstanding(&self) -> u64 {
+        self.counts.missing + self.counts.unanswered
     }
 
     /// Ends the run, and returns what each participant heard.
@@ -344,7 +349,7 @@ impl Load for Calls {
         if let Some(replay) = self
             .replay
             .as_mut()
-            .filter(|_| connection == 0 && self.opens_ns <= now_ns)
+            .filter(|_| connection == 0 && (self.opens_ns..self.ends_ns).contains(&now_ns))
         {
             replay.ask(out);
         }
@@ -418,7 +423,7 @@ mod tests {
             load.settle(1, now_ns + 1_000_000, &mut Vec::new())
                 .expect("counted");
         }
-        assert!(load.is_drained() && load.counts.delivered == 50);
+        assert!(load.has_sent_all() && load.outstanding() == 0 && load.counts.delivered == 50);
         let ms = |histogram: &Latencies| histogram.value_at_quantile(0.99) / 1_000_000;
         assert_eq!((ms(&load.latencies), ms(&load.late)), (501, 500));
         // Those due from 200 to 620 ms miss the buffer of 60 ms.

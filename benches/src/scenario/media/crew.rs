@@ -15,6 +15,7 @@ use crate::net::Net;
 use crate::options::{Latency, Options, Side};
 use crate::peer::Peer;
 use crate::process::{self, Process};
+use crate::scenario::drain::drain;
 use crate::scenario::{RAMP, TICK, joined};
 use drover_wire::id::GroupId;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,8 +23,8 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
-/// How long frames may still be in transit after the window ends.
-const DRAIN_NS: u64 = 500_000_000;
+/// How long a generator that is behind its schedule may go on sending after the window ends.
+const CATCH_UP_NS: u64 = 500_000_000;
 const TICK_NS: u64 = TICK.as_nanos() as u64;
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -61,6 +62,8 @@ pub(super) struct Crew {
     pub(super) plan: Plan,
     pub(super) workers: Vec<Worker>,
     pub(super) connections: usize,
+    /// False for a raw forwarder or coturn.
+    pub(super) is_relay: bool,
 }
 
 impl Crew {
@@ -85,6 +88,7 @@ impl Crew {
             plan,
             workers: workers.collect::<Result<_, Error>>()?,
             connections: 0,
+            is_relay: true,
         })
     }
 
@@ -110,12 +114,13 @@ impl Crew {
         server: Option<&Process>,
     ) -> Result<Run, Error> {
         let (length, signals) = (Duration::from_secs_f64(args.seconds), &Signals::default());
+        let is_relay = self.is_relay;
         let (run, outcomes) = thread::scope(|scope| {
             let started = self.workers.iter_mut().map(|worker| {
                 let (sender, seconds) = mpsc::channel();
                 let length_ns = length.as_nanos() as u64;
                 (
-                    scope.spawn(move || worker.run(calls, length_ns, signals, &sender)),
+                    scope.spawn(move || worker.run(calls, length_ns, is_relay, signals, &sender)),
                     seconds,
                 )
             });
@@ -222,6 +227,7 @@ impl Worker {
         &mut self,
         calls: usize,
         length_ns: u64,
+        is_relay: bool,
         signals: &Signals,
         reports: &Sender<Second>,
     ) -> Result<Outcome, Error> {
@@ -262,13 +268,13 @@ impl Worker {
                 load.turn(net, until_ns)?;
             }
         }
-        let mut waited_ns = 0;
-        while goes_on() && !load.is_drained() && waited_ns < DRAIN_NS {
-            let from_ns = net.now_ns();
-            load.turn(net, from_ns + TICK_NS)?;
-            // Time in which this thread stood still must not turn frames into lost ones.
-            waited_ns += (net.now_ns() - from_ns).min(2 * TICK_NS);
+        let given_up_ns = net.now_ns() + CATCH_UP_NS;
+        while goes_on() && !load.has_sent_all() && net.now_ns() < given_up_ns {
+            load.turn(net, net.now_ns() + TICK_NS)?;
         }
+        drain(net, load, is_relay, |load| {
+            if goes_on() { load.outstanding() } else { 0 }
+        })?;
         let after = process::this_thread()?;
         if !goes_on() {
             load.ends_ns = load.ends_ns.min(net.now_ns() + 1);

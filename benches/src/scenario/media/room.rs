@@ -124,6 +124,7 @@ pub(super) fn load_forwarder(
     process: &Process,
 ) -> Result<Vec<Run>, Error> {
     let mut crew = Crew::new(args, plan, is_masked)?;
+    crew.is_relay = false;
     crew.add(peers, GroupId([0; 32]), 0)?;
     (0..args.runs)
         .map(|_| crew.measure(args, plan.calls, Some(process)))

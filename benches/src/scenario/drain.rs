@@ -1,0 +1,105 @@
+//! Waits for the MEDIA frames that are still in transit when a run ends, so that a late frame is not counted as lost.
+//!
+//! Silence does not show that a frame is gone: the relay may be stopped, or TCP may be waiting to retransmit. So every
+//! connection sends a probe, which the relay answers after the frames that came before it. After one round of probes
+//! the relay has read all frames, and after a second one the listeners have read what it forwarded. Only a QUIC stream
+//! of its own can still be behind then, and it gets a further round trip.
+
+use super::TICK;
+use crate::error::Error;
+use crate::net::{Load, Net};
+use crate::network;
+use crate::wsframe::encoded;
+use drover_wire::weald::frame::{Frame, Wake};
+use std::time::{Duration, Instant};
+
+/// The silence, besides a round trip, before the probes and after them.
+const QUIET: Duration = Duration::from_millis(250);
+/// How long probes may stay unanswered while nothing else arrives. It allows for several doublings of TCP's timeout.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A request that changes nothing, and that the relay answers in order.
+pub(super) fn probe() -> Vec<u8> {
+    encoded(&Frame::Wake(Wake::Query))
+}
+
+/// Whether a message answers a [`probe`].
+pub(super) fn is_answer(message: &[u8]) -> bool {
+    matches!(Frame::decode(message), Ok(Frame::Wake(Wake::Capability { .. })))
+}
+
+/// Runs the loop until no frame is `missing`, or until the missing ones can no longer arrive. A server that is not a
+/// relay answers no probes.
+pub(super) fn drain<L: Load>(
+    net: &mut Net,
+    load: &mut L,
+    is_relay: bool,
+    missing: impl Fn(&L) -> u64,
+) -> Result<(), Error> {
+    await_silence(net, load, QUIET + network::round_trip(), &missing)?;
+    let mut round_trip = Duration::ZERO;
+    for _ in 0..2 {
+        if is_relay && missing(load) > 0 {
+            // Every frame has met the link's loss by now. More of it would only delay the probes.
+            network::end_loss();
+            round_trip = probe_all(net, load)?;
+        }
+    }
+    await_silence(net, load, QUIET + round_trip, &missing)
+}
+
+fn await_silence<L: Load>(
+    net: &mut Net,
+    load: &mut L,
+    quiet: Duration,
+    missing: impl Fn(&L) -> u64,
+) -> Result<(), Error> {
+    let mut silent = Duration::ZERO;
+    while let before @ 1.. = missing(load)
+        && silent < quiet
+    {
+        let began = Instant::now();
+        net.turn(Some(TICK), load)?;
+        silent = match missing(load) == before {
+            // Time in which this thread did not run must not turn frames into lost ones.
+            true => silent + began.elapsed().min(2 * TICK),
+            false => Duration::ZERO,
+        };
+    }
+    Ok(())
+}
+
+/// Probes every connection, and returns the time until the last answer.
+fn probe_all(net: &mut Net, load: &mut impl Load) -> Result<Duration, Error> {
+    let (began, unanswered) = (Instant::now(), net.connections());
+    (0..unanswered).try_for_each(|number| net.send(number, &probe()))?;
+    let mut probing = Probing { load, unanswered };
+    super::turn_until(
+        net,
+        &mut probing,
+        PROBE_TIMEOUT,
+        "answer from the relay",
+        |probing| probing.unanswered == 0,
+    )?;
+    Ok(began.elapsed())
+}
+
+/// Keeps the answers to probes from a load.
+struct Probing<'a, L> {
+    load: &'a mut L,
+    unanswered: usize,
+}
+
+impl<L: Load> Load for Probing<'_, L> {
+    fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
+        if self.unanswered > 0 && is_answer(message) {
+            self.unanswered -= 1;
+            return Ok(());
+        }
+        self.load.message(connection, message)
+    }
+
+    fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
+        self.load.settle(connection, now_ns, out)
+    }
+}
