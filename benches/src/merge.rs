@@ -9,11 +9,13 @@ use crate::measure::quantiles;
 use crate::options::tools::MergeArgs;
 use crate::report::document::{Document, Figures, RowDocument, buckets, curve};
 use crate::report::{publish, without_secrets};
+use crate::scenario::emodel;
 use crate::settings::Setting;
 use std::io::Write;
 
 /// Figures that add up.
-const SUMS: [&str; 10] = [
+const SUMS: [&str; 11] = [
+    "expected",
     "rate_per_s",
     "offered_per_s",
     "ops",
@@ -39,16 +41,16 @@ const LARGEST: [&str; 9] = [
     "shed",
 ];
 const SMALLEST: [&str; 2] = ["sent_share", "worst_mos"];
-/// Figures that are averaged, weighted by operations.
-const MEANS: [&str; 8] = [
-    "lost_percent",
-    "too_late_percent",
-    "jitter_ms",
-    "burst_mean",
-    "mouth_to_ear_ms",
-    "r_factor",
-    "mos",
-    "generator_cpu_ms_per_1000",
+/// The count that a ratio or a mean refers to.
+type Weight = fn(&RowDocument) -> Option<f64>;
+/// Ratios and means. Each is weighted by its own denominator, which gives the value over all frames.
+const MEANS: [(&str, Weight); 6] = [
+    ("lost_percent", expected),
+    ("too_late_percent", expected),
+    ("jitter_ms", |row| row.median("ops")),
+    ("burst_mean", |row| row.median("bursts")),
+    ("mouth_to_ear_ms", expected),
+    ("generator_cpu_ms_per_1000", |row| row.median("ops")),
 ];
 /// Generators that ended further apart than this share of their measuring time did not load the relay together.
 const APART_MAX: f64 = 0.2;
@@ -144,6 +146,12 @@ fn is_alike(row: &RowDocument, other: &RowDocument) -> bool {
     row.name == other.name && rest(row) == rest(other)
 }
 
+/// The frames that should have arrived. Earlier releases do not report that number.
+fn expected(row: &RowDocument) -> Option<f64> {
+    row.median("expected")
+        .or(Some(row.median("ops")? + row.median("lost").unwrap_or(0.0)))
+}
+
 /// One row with one run, from the medians and histograms of several.
 fn join(rows: &[&RowDocument]) -> RowDocument {
     let mut all = latencies();
@@ -160,13 +168,25 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
     fold(&SUMS, |a, b| a + b);
     fold(&LARGEST, f64::max);
     fold(&SMALLEST, f64::min);
-    for name in MEANS {
-        let weighted = || {
-            rows.iter()
-                .filter_map(|row| row.median(name).zip(row.median("ops")))
-        };
-        let sum: f64 = weighted().map(|(value, ops)| value * ops).sum();
-        figures.insert(name.to_owned(), sum / weighted().map(|(_, ops)| ops).sum::<f64>());
+    for (name, weight) in MEANS {
+        let weighted = rows.iter().filter_map(|row| row.median(name).zip(weight(row)));
+        let sums = weighted
+            .map(|(value, weight)| (value * weight, weight))
+            .reduce(|a, b| (a.0 + b.0, a.1 + b.1));
+        figures.extend(sums.map(|(sum, weight)| (name.to_owned(), sum / weight.max(f64::MIN_POSITIVE))));
+    }
+    // The E-model is not linear, so it is applied to the joined figures.
+    let inputs = [
+        "mouth_to_ear_ms",
+        "lost_percent",
+        "too_late_percent",
+        "burst_mean",
+    ];
+    if let [Some(delay_ms), Some(lost), Some(late), Some(burst)] =
+        inputs.map(|name| figures.get(name).copied())
+    {
+        let rating = emodel::rating(delay_ms, lost + late, burst);
+        figures.extend([("r_factor".into(), rating), ("mos".into(), emodel::mos(rating))]);
     }
     if let (Some(&cores), Some(&rate)) = (figures.get("server_cores"), figures.get("rate_per_s")) {
         figures.insert("cpu_ms_per_1000".into(), cores * 1e6 / rate);
@@ -234,6 +254,29 @@ mod tests {
         assert_eq!(figures, [2.0, 90.0, 160_000.0].map(Some));
         assert_eq!((row.setting("calls"), row.valid), (Some("20".into()), false));
         assert!(merged.conditions["Warning"].contains("apart"));
+    }
+
+    #[test]
+    fn shares_are_those_of_all_frames_and_the_score_follows_from_them() {
+        let generator = |lost: f64, bursts: f64| {
+            let mut report = report("ws", 1, 1);
+            let figures = [
+                ("ops", 1000.0 - lost),
+                ("lost", lost),
+                ("lost_percent", lost / 10.0),
+                ("too_late_percent", 0.0),
+                ("bursts", bursts),
+                ("burst_mean", lost / bursts),
+                ("mouth_to_ear_ms", 80.0),
+            ];
+            report.1.rows[0]
+                .median
+                .extend(figures.map(|(name, value)| (name.to_owned(), value)));
+            report
+        };
+        let merged = merge(&[generator(20.0, 20.0), generator(400.0, 50.0)]).expect("merged");
+        let figures = ["lost_percent", "burst_mean", "r_factor"].map(|name| merged.rows[0].median(name));
+        assert_eq!(figures, [21.0, 6.0, emodel::rating(80.0, 21.0, 6.0)].map(Some));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use super::ingest::read_uint;
 use super::writer::send_ack;
-use super::{Bench, DRAIN_TIMEOUT, RAMP, TICK, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, TICK, ramp, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::lane::Lane;
@@ -73,7 +73,7 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
     let mut pace = Pace::new(args.rate, net.now_ns());
     load.closed_loop = args.rate.is_none();
     let started = Instant::now();
-    while started.elapsed() < RAMP {
+    while started.elapsed() < ramp() {
         turn(net, load, &mut pace)?;
     }
     load.latencies.reset();

@@ -2,7 +2,7 @@
 //! SEND_ACK.
 
 use super::writer::Writer;
-use super::{Bench, DRAIN_TIMEOUT, RAMP, TICK, WARM_UP, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, TICK, WARM_UP, ramp, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies};
 use crate::measure::{Row, Run, Window};
@@ -45,7 +45,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     let warm_rate = warm_up(&mut net, &mut load)?;
     let mut runs = Vec::new();
     for _ in 0..args.runs {
-        load.prepare((warm_rate * (args.seconds + RAMP.as_secs_f64()) * SPARE) as usize);
+        load.prepare((warm_rate * (args.seconds + ramp().as_secs_f64()) * SPARE) as usize);
         runs.push(measure(args, bench.server.as_ref(), &mut net, &mut load)?);
     }
     let what = format!(
@@ -77,7 +77,7 @@ pub(super) fn measure(
 ) -> Result<Run, Error> {
     load.start(net)?;
     let started = Instant::now();
-    while started.elapsed() < RAMP {
+    while started.elapsed() < ramp() {
         net.turn(Some(TICK), load)?;
     }
     load.latencies.reset();

@@ -29,7 +29,7 @@ pub(crate) mod transports;
 mod trueseal;
 mod writer;
 
-pub(crate) use media::with_presets;
+pub(crate) use media::{emodel, with_presets};
 
 use crate::error::Error;
 use crate::link::Target;
@@ -169,6 +169,11 @@ impl Bench {
         let relay = self.relay.as_ref();
         relay.ok_or_else(|| Error::Usage("--spawn is needed".into()))
     }
+}
+
+/// The ramp of a closed loop. Over the emulated link, slow start needs several round trips more.
+fn ramp() -> Duration {
+    RAMP + 8 * crate::network::round_trip()
 }
 
 /// Waits for a thread and passes its panic on.

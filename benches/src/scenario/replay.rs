@@ -4,6 +4,7 @@
 //! The relay limits SUBs per connection. So every pass has its own connection, opened outside the measured
 //! windows, and a long pass continues on a further one.
 
+use super::drain::{is_answer, probe};
 use super::fanout::push_seq;
 use super::ingest::Ingest;
 use super::{Bench, row};
@@ -22,8 +23,11 @@ use std::time::{Duration, Instant};
 
 /// The default size of a ciphertext, in bytes.
 const SIZE_BYTES: usize = 1024;
-/// After this much silence, a backfill that was shorter than its limits allow counts as finished.
+/// After this much silence, probes find out whether a backfill has ended early or is still in transit.
 const STALL: Duration = Duration::from_millis(50);
+/// A backfill has ended once this many probes in a row were answered without a PUSH between them. One would do on a
+/// WebSocket, but on QUIC an answer can overtake the group's stream.
+const SILENT_PROBES: usize = 3;
 /// A pass that receives nothing for this long has failed.
 const PASS_TIMEOUT: Duration = Duration::from_secs(20);
 /// SUBs on one connection, within the relay's budget for a minute.
@@ -60,6 +64,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
             left = left.saturating_sub(started.elapsed());
         }
         let stalls = passes.iter().map(|pass| pass.stalls as f64).sum();
+        let duplicates = passes.iter().map(|pass| pass.duplicates as f64).sum();
         let count = passes.len() as f64;
         let mut run = Run::merged(passes.into_iter().map(|pass| pass.run))
             .ok_or_else(|| Error::Usage("--seconds has to be above 0".into()))?;
@@ -69,6 +74,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
             ("passes", count),
             ("backfill_envelopes", batch_max as f64),
             ("stalls", stalls),
+            ("duplicates", duplicates),
             // Only the first pass may have to read the disk.
             ("first_pass_per_s", warm.run.rate()),
         ];
@@ -88,6 +94,7 @@ struct Pass {
     stalls: usize,
     /// The most envelopes in such a backfill.
     stalled_at_max: usize,
+    duplicates: u64,
 }
 
 /// Fetches the whole log once.
@@ -107,6 +114,9 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
         in_batch: 0,
         due: true,
         subs: 0,
+        duplicates: 0,
+        is_probing: false,
+        silent_probes: 0,
         in_flight: InFlight::default(),
         latencies: latencies(),
     };
@@ -116,7 +126,7 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
     let mut progress = (0, Instant::now());
     while load.last_seq < load.head_seq {
         if load.due && load.subs == SUBS_MAX {
-            (net, load.subs) = (connect()?, 0);
+            (net, load.subs, load.is_probing) = (connect()?, 0, false);
             net.nudge(0, &mut load)?;
         }
         net.turn(Some(STALL), &mut load)?;
@@ -124,7 +134,12 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
             progress = (load.received, Instant::now());
         } else if progress.1.elapsed() > PASS_TIMEOUT {
             return Err(Error::Unexpected(format!("no PUSH within {PASS_TIMEOUT:?}")));
-        } else if progress.1.elapsed() > STALL && load.in_batch > 0 {
+        } else if progress.1.elapsed() > STALL && load.in_batch > 0 && !load.is_probing {
+            if load.silent_probes < SILENT_PROBES {
+                load.is_probing = true;
+                net.send(0, &probe())?;
+                continue;
+            }
             stalls += 1;
             // Two stalls at the same length reveal the relay's backfill limit.
             if load.in_batch == stalled_at_max {
@@ -148,6 +163,7 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
         run,
         stalls,
         stalled_at_max,
+        duplicates: load.duplicates,
     })
 }
 
@@ -168,6 +184,11 @@ struct Replay {
     due: bool,
     /// SUBs sent on this connection.
     subs: usize,
+    /// Envelopes that arrived a second time.
+    duplicates: u64,
+    /// Whether a probe is unanswered, and how many were answered since the last PUSH.
+    is_probing: bool,
+    silent_probes: usize,
     in_flight: InFlight,
     /// Latencies from a SUB to the last envelope of its backfill.
     latencies: Latencies,
@@ -187,10 +208,14 @@ impl Load for Replay {
                 frame => Err(peer::unexpected(&frame)),
             };
         }
+        if self.is_probing && is_answer(message) {
+            (self.is_probing, self.silent_probes) = (false, self.silent_probes + 1);
+            return Ok(());
+        }
         let seq = push_seq(message)?;
-        // Skip duplicates. They arrive if a pause of the machine was mistaken for the end of a backfill and a SUB was
-        // sent early.
+        self.silent_probes = 0;
         if seq <= self.last_seq {
+            self.duplicates += 1;
             return Ok(());
         }
         self.last_seq = seq;

@@ -304,11 +304,12 @@ impl Traffic {
         (self.finished, self.latencies) = (0, latencies());
         let window = Window::open(site.server.as_ref())?;
         self.drive(net, Duration::from_secs_f64(args.seconds))?;
-        let run = window.close(self.finished, self.latencies.clone())?;
+        let mut run = window.close(self.finished, latencies())?;
         self.window = 0;
         turn_until(net, self, DRAIN_TIMEOUT, "delivery", |load| {
             load.flows.iter().all(|flow| flow.in_flight.count() == 0)
         })?;
+        run.latencies = self.latencies.clone();
         Ok(run)
     }
 

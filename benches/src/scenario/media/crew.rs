@@ -152,6 +152,7 @@ impl Crew {
         };
         let offered = (run.ops as f64 + lost) / sent_share.max(1e-9);
         run.extra = vec![
+            ("expected", sum(|counts| counts.expected)),
             ("lost", lost),
             (
                 "lost_percent",

@@ -16,7 +16,7 @@ const ROBUSTNESS: f64 = 25.1;
 const BURST_RATIO_MAX: f64 = 8.0;
 
 /// The rating R, at most 93.2, for a delay from mouth to ear and losses with this mean number of frames in a row.
-pub(super) fn rating(delay_ms: f64, loss_percent: f64, burst_mean: f64) -> f64 {
+pub(crate) fn rating(delay_ms: f64, loss_percent: f64, burst_mean: f64) -> f64 {
     // Random losses have bursts of 1 / (1 - p).
     let burst_ratio = (burst_mean * (1.0 - loss_percent / 100.0)).clamp(1.0, BURST_RATIO_MAX);
     let loss = 95.0 * loss_percent / (loss_percent / burst_ratio + ROBUSTNESS);
@@ -39,7 +39,7 @@ fn delay_impairment(ms: f64) -> f64 {
 }
 
 /// The mean opinion score, from 1 to 4.5, of a rating.
-pub(super) fn mos(rating: f64) -> f64 {
+pub(crate) fn mos(rating: f64) -> f64 {
     let r = rating.clamp(0.0, 100.0);
     (1.0 + 0.035 * r + r * (r - 60.0) * (100.0 - r) * 7e-6).max(1.0)
 }

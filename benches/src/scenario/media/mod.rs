@@ -21,7 +21,7 @@
 
 mod calls;
 mod crew;
-mod emodel;
+pub(crate) mod emodel;
 mod far;
 mod frames;
 mod listener;
