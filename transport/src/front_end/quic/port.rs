@@ -258,6 +258,7 @@ impl Port {
         let trace = chosen.map(|qlog| {
             let mut transport = config.transport();
             let trace = qlog.trace(Side::Server, &config.name, serial, began, &mut transport);
+            trace.identify(incoming.orig_dst_cid());
             Arc::make_mut(&mut server).transport = Arc::new(transport);
             trace
         });

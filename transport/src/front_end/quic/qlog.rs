@@ -194,6 +194,11 @@ impl Trace {
         self.received(connection.stats().udp_rx.bytes - before);
     }
 
+    /// States the original destination connection id for the header. Call it before the first packet is reported.
+    pub(super) fn identify(&self, id: &quinn_proto::ConnectionId) {
+        lock(&lock(&self.0).corrector).original_id = Some(id.to_string());
+    }
+
     /// States the total size of the packets that were received since the last call.
     pub(super) fn received(&self, bytes: u64) {
         let mut events = lock(&self.0);

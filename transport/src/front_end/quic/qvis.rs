@@ -21,6 +21,8 @@ pub(super) struct Corrector {
     /// Unix time.
     began_ms: u64,
     latest_ms: f64,
+    /// The destination connection id of the client's first packet, in hexadecimal. It matches the traces of the two ends.
+    pub(super) original_id: Option<String>,
 }
 
 impl Corrector {
@@ -29,6 +31,7 @@ impl Corrector {
             side,
             began_ms,
             latest_ms: 0.0,
+            original_id: None,
         }
     }
 
@@ -72,6 +75,9 @@ impl Corrector {
             Side::Server => json!({ "name": "drover relay", "type": "server" }),
         };
         trace["common_fields"] = json!({ "time_format": "relative", "reference_time": self.began_ms });
+        if let Some(id) = &self.original_id {
+            trace["common_fields"]["ODCID"] = id.as_str().into();
+        }
     }
 
     fn event(&mut self, event: &mut Value) {
