@@ -1,4 +1,4 @@
-//! Tracks child processes, their folders and keyspaces, so that [`abandon`] can remove them when the bench is interrupted.
+//! Tracks child processes, their folders and keyspaces, so that they can be removed when the bench is interrupted.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -13,7 +13,7 @@ static CLEAN_UPS: Mutex<Vec<Action>> = Mutex::new(Vec::new());
 
 type Action = Arc<dyn Fn() + Send + Sync>;
 
-/// An action that runs when this value is dropped, or in [`abandon`] once the processes are killed. It may run in both.
+/// An action that runs when this value is dropped, or in [`remove_all`] once the processes are killed. It may run in both.
 pub(crate) struct CleanUp(Action);
 
 impl CleanUp {
@@ -46,7 +46,7 @@ pub(crate) fn forget(pid: u32) {
 }
 
 /// Kills all child processes and removes their folders and keyspaces. Call it only just before the program exits.
-pub fn abandon() {
+pub(crate) fn remove_all() {
     // The lock is never released, so other threads block instead of starting more processes.
     let children = CHILDREN.lock().unwrap_or_else(PoisonError::into_inner);
     for (pid, _) in children.iter() {

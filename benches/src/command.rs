@@ -5,7 +5,7 @@ use crate::options::{Options, Selected};
 use crate::scenario::table::Scenario;
 use clap::Args;
 
-/// `drover bench`: a measurement, or what is done with the files of earlier ones.
+/// `drover bench`: a measurement, or a subcommand for saved reports.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct BenchCommand {

@@ -25,6 +25,7 @@
 //! | `spawn` | a relay of this binary on a temporary directory |
 //! | `keyspace` | a temporary keyspace for relays on a database |
 //! | `children` | cleanup of child processes, their folders and keyspaces |
+//! | `interruption` | ending a measurement early on a signal |
 //! | `machine` | the hardware and build that a report describes |
 //! | `measure` | the results of one run, and medians over runs |
 //! | `settings` | the settings that distinguish a report's rows |
@@ -34,6 +35,8 @@
 //! | `baseline` | the same work without a relay: echo, fan-out, append, stream, forwarding |
 //! | `peers` | equivalent workloads on Redis and coturn |
 //! | `network` | the emulated link between generator and relay |
+//! | `competitor` | bulk transfers that compete for the link |
+//! | `qlog` | the names of qlog traces |
 //! | `report` | results as text, Markdown, JSON and HTML; performance targets |
 //! | `compare` | finds regressions between two JSON reports |
 //! | `merge` | joins the reports of several generators |
@@ -61,8 +64,10 @@ mod columns;
 mod command;
 mod compare;
 mod compat;
+mod competitor;
 mod error;
 mod inflight;
+mod interruption;
 mod keys;
 mod keyspace;
 mod lane;
@@ -76,6 +81,7 @@ mod options;
 mod peer;
 mod peers;
 mod process;
+mod qlog;
 mod report;
 mod runner;
 mod scenario;
@@ -88,7 +94,7 @@ mod workspace;
 mod wsframe;
 
 pub use args::BenchCommand;
-pub use children::abandon;
 pub use error::Error;
+pub use interruption::abandon;
 pub use options::quic_client::{HandleEvent, NewQuicClient, QuicClient};
 pub use runner::{run, run_with};

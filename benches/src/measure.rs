@@ -2,6 +2,8 @@
 
 use crate::error::Error;
 use crate::inflight::Latencies;
+use crate::network::recording::{Recorder, Recording};
+use crate::options::Options;
 use crate::process::{self, CpuMark, CpuTime, Process};
 use crate::series::{Sample, Series};
 use crate::settings::{Saturation, Settings};
@@ -27,12 +29,27 @@ pub(crate) struct Window<'a> {
     series: Series,
     /// When the last sample was taken, and the server's CPU time until then, ns.
     sampled: (Duration, u64),
+    link: Option<Recorder>,
 }
 
 impl<'a> Window<'a> {
     /// Starts the measurement. The CPU time of `server` counts from now on.
     pub(crate) fn open(server: Option<&'a Process>) -> Result<Self, Error> {
-        crate::network::window_opens();
+        Self::open_for(server, Duration::MAX)
+    }
+
+    /// As [`Self::open`], for a window that stays open after its load has ended. The link is recorded for `length`.
+    pub(crate) fn open_for(server: Option<&'a Process>, length: Duration) -> Result<Self, Error> {
+        Self::begin(server, true, length)
+    }
+
+    /// A window of a run that has several. After the first, the link's traces and outages continue.
+    pub(crate) fn open_part(server: Option<&'a Process>, is_first: bool) -> Result<Self, Error> {
+        Self::begin(server, is_first, Duration::MAX)
+    }
+
+    fn begin(server: Option<&'a Process>, restarts_link: bool, length: Duration) -> Result<Self, Error> {
+        crate::interruption::check()?;
         let server = match server {
             Some(process) => Some((process, process.mark()?, process.context_switches()?)),
             None => None,
@@ -43,6 +60,7 @@ impl<'a> Window<'a> {
             started: Instant::now(),
             series: Series::default(),
             sampled: (Duration::ZERO, 0),
+            link: crate::network::window_opens(restarts_link, length),
         })
     }
 
@@ -93,11 +111,34 @@ impl<'a> Window<'a> {
             extra: Vec::new(),
             series: self.series.finish(),
             bound_ms: 0.0,
+            cut_short: None,
+            link: None,
         };
         if let Some((process, mark, switches)) = self.server {
             run.server = Some(process.since(&mark)?);
             run.switches = Some(process.context_switches()?.saturating_sub(switches));
         }
+        run.link = self.link.map(Recorder::finish);
+        Ok(run)
+    }
+
+    /// As [`Self::close`], after a load that ended with `outcome`. After an error, the run is kept and marked.
+    pub(crate) fn close_after(
+        mut self,
+        args: &Options,
+        outcome: Result<(), Error>,
+        ops: u64,
+        latencies: Latencies,
+    ) -> Result<Run, Error> {
+        let Err(error) = outcome else {
+            return self.close(ops, latencies);
+        };
+        // A relay that has exited has lost its threads' CPU times.
+        let sampled_ns = self.sampled.1.max(1);
+        self.server
+            .take_if(|(process, mark, _)| !process.since(mark).is_ok_and(|used| used.ran_ns >= sampled_ns));
+        let mut run = self.close(ops, latencies)?;
+        run.fail(args, error);
         Ok(run)
     }
 }
@@ -146,12 +187,16 @@ pub(crate) struct Run {
     pub(crate) latencies: Latencies,
     /// Whether the latencies are round trips.
     pub(crate) is_round_trip: bool,
-    /// Figures only this scenario has.
+    /// The figures that are specific to the scenario.
     pub(crate) extra: Vec<(&'static str, f64)>,
     /// Empty unless the scenario takes samples.
     pub(crate) series: Vec<Sample>,
     /// The p99 that a search allows, or 0. Lateness that is small beside it does not make the run invalid.
     pub(crate) bound_ms: f64,
+    /// The error that ended the run early.
+    pub(crate) cut_short: Option<String>,
+    /// What the emulated link did, if there is one.
+    pub(crate) link: Option<Recording>,
 }
 
 impl Run {
@@ -161,9 +206,22 @@ impl Run {
         found.map(|(_, value)| *value)
     }
 
-    /// Why the run is invalid, if it is: the generator fell behind, so the figures do not describe the
-    /// server.
+    /// Marks the run as cut short by this error, which the command then reports.
+    pub(crate) fn fail(&mut self, args: &Options, error: Error) {
+        // Ctrl-C stops a spawned relay too, and its clients may notice that first.
+        let error = crate::interruption::check().err().unwrap_or(error);
+        self.cut_short = Some(error.to_string());
+        args.shared.failures().push(error);
+    }
+
+    /// Why the run is invalid, if it is: it was cut short, or the generator fell behind.
     pub(crate) fn invalid(&self) -> Option<String> {
+        if let Some(error) = &self.cut_short {
+            return Some(format!(
+                "the run was cut short after {:.1} s ({error})",
+                self.seconds()
+            ));
+        }
         let above = |name, most: f64| self.extra(name).filter(|value| *value > most);
         let how = if let Some(share) = self.extra("sent_share").filter(|share| *share < SENT_SHARE_MIN) {
             format!("it sent {:.0}% of the frames", 100.0 * share)
@@ -190,6 +248,9 @@ impl Run {
             sum.generator_ran_ns += window.generator_ran_ns;
             sum.generator_waited_ns += window.generator_waited_ns;
             sum.load_average = window.load_average;
+            if let (Some(sum), Some(link)) = (&mut sum.link, window.link) {
+                sum.append(link);
+            }
             sum.latencies
                 .add(&window.latencies)
                 .expect("all histograms have the same bounds");
@@ -253,6 +314,7 @@ impl Run {
         );
         put("load_average", self.load_average);
         figures.extend(self.extra.iter().copied());
+        figures.extend(self.link.iter().flat_map(Recording::figures));
         figures
     }
 }
@@ -269,7 +331,7 @@ pub(crate) struct Row {
     pub(crate) name: &'static str,
     /// The settings that distinguish it from other rows of that name, and that match it to its baseline.
     pub(crate) settings: Settings,
-    /// What an operation is, and the settings.
+    /// A description of one operation and of the settings.
     pub(crate) what: String,
     pub(crate) runs: Vec<Run>,
     /// The search that found this load, if there was one.
@@ -356,6 +418,8 @@ mod tests {
             extra: vec![("rounds", ops as f64)],
             series: Vec::new(),
             bound_ms: 0.0,
+            cut_short: None,
+            link: None,
         }
     }
 

@@ -65,12 +65,8 @@ pub(crate) fn run(args: &MergeArgs, out: &mut dyn Write) -> Result<(), Error> {
         .iter()
         .map(|path| Ok((path.display().to_string(), Document::load(path)?)));
     let merged = merge(&reports.collect::<Result<Vec<_>, Error>>()?).map_err(Error::Usage)?;
-    publish(
-        merged,
-        args.markdown,
-        [args.json.as_deref(), args.html.as_deref()],
-        out,
-    )
+    args.outputs.check()?;
+    publish(merged, &args.outputs, out)
 }
 
 /// Joins reports, which come with the names of their files.
@@ -132,6 +128,10 @@ fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
         multiples: Vec::new(),
         variants: Vec::new(),
         must_reach: Vec::new(),
+        failures: reports
+            .iter()
+            .flat_map(|(_, report)| report.failures.clone())
+            .collect(),
         conditions,
         ..reports[0].1.clone()
     })
@@ -221,6 +221,7 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
         latency_curve_ms: curve(&all),
         saturation: None,
         series: Vec::new(),
+        link_series: Vec::new(),
         histogram_ns: buckets(&all),
     }
 }

@@ -19,7 +19,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// Bytes asked for by one read: enough to drain a socket, little enough to stay in the cache.
+/// The size of one read. It is large enough to drain a socket, and fits the CPU cache.
 const READ_BYTES: usize = 256 << 10;
 /// The largest incomplete frame that the previous read can leave behind.
 const CARRY_BYTES_MAX: usize = drover_wire::weald::frame::FRAME_BYTES_MAX + 16;
@@ -56,7 +56,7 @@ pub(crate) struct Net {
     conns: Vec<Conn>,
     buffer: Vec<u8>,
     epoch: Instant,
-    /// Ends a wait.
+    /// Ends a wait with microsecond precision.
     timer: OwnedFd,
     /// QUIC timers, earliest first.
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
@@ -149,6 +149,7 @@ impl Net {
 
     /// Waits for at most this long, then serves every socket that is ready.
     pub(crate) fn turn(&mut self, timeout: Option<Duration>, load: &mut impl Load) -> Result<(), Error> {
+        crate::interruption::check()?;
         let next = self
             .deadlines
             .peek()

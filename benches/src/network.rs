@@ -10,23 +10,31 @@
 //! | [`model`] | whether and when a packet arrives, without I/O or a clock |
 //! | [`namespace`] | namespaces, TUN devices, and the privileges for them |
 //! | [`carrier`] | the thread |
+//! | [`senders`] | the congestion state of the connections |
+//! | [`recording`] | the figures and time series of a measured window |
 //! | [`capture`] | the packets as a file for Wireshark |
 
 pub(crate) mod capture;
 mod carrier;
 mod model;
 pub(crate) mod namespace;
+pub(crate) mod recording;
+mod senders;
 pub(crate) mod shape;
 
 use crate::error::{Doing, Error};
 use crate::options::Options;
 use crate::options::network::{CONGESTION, has_link, quic_settings};
 use carrier::Carrier;
+pub(crate) use model::COMPETITOR_PORTS;
 use namespace::Namespace;
+use recording::{Recorder, Recording};
+pub(crate) use senders::Sender;
+use senders::{Id, TcpSockets};
 use shape::Shapes;
 use std::env;
 use std::io::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 /// The addresses of the two ends.
@@ -36,18 +44,37 @@ const RELAY: &str = "10.77.0.2";
 /// The report warns if the 99th percentile of the link's own lateness exceeds this.
 const LATE_P99_MS_MAX: u64 = 2;
 
+/// The shortest interval of a link's time series. Longer runs get this many samples instead.
+const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const SAMPLES: f64 = 100.0;
+
 /// The link of the variant that is being measured.
 static CURRENT: Mutex<Option<Arc<Emulated>>> = Mutex::new(None);
 
 fn current() -> Option<Arc<Emulated>> {
-    CURRENT.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    lock(&CURRENT).clone()
 }
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Fetches the relay's page `/quic/connections`.
+type QuicPage = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 struct Emulated {
     client: Namespace,
     relay: Namespace,
     carrier: Carrier,
     shapes: Shapes,
+    /// Where in its traces the current run begins, from 0 to 1.
+    trace_share: Mutex<f64>,
+    sample_interval: Duration,
+    /// At the client's end and at the relay's. `None` if the kernel has no sock_diag.
+    tcp_sockets: [Mutex<Option<TcpSockets>>; 2],
+    /// Each QUIC client that was opened. The index identifies it.
+    quic_clients: Mutex<Vec<Weak<Mutex<Sender>>>>,
+    quic_page: Mutex<Option<QuicPage>>,
 }
 
 impl Emulated {
@@ -58,12 +85,65 @@ impl Emulated {
             client.device(CLIENT, RELAY, &tcp)?,
             relay.device(RELAY, CLIENT, &tcp)?,
         ];
+        let sockets = |end: &Namespace| end.within(|| Ok(Mutex::new(TcpSockets::open().ok())));
         Ok(Self {
+            tcp_sockets: [sockets(&client)?, sockets(&relay)?],
+            trace_share: Mutex::new(trace_share(args)),
+            sample_interval: Duration::from_secs_f64(args.seconds / SAMPLES).max(SAMPLE_INTERVAL_MIN),
+            quic_clients: Mutex::default(),
+            quic_page: Mutex::default(),
             client,
             relay,
             carrier: Carrier::start(devices, shapes.clone(), seed).doing("start the link")?,
             shapes,
         })
+    }
+
+    /// The senders at the client's end (0) or at the relay's (1).
+    fn senders(&self, end: usize) -> Vec<(Id, Sender)> {
+        let tcp = lock(&self.tcp_sockets[end])
+            .as_ref()
+            .and_then(|sockets| sockets.senders().ok());
+        let mut all = tcp.unwrap_or_default();
+        if end == 0 {
+            for (id, client) in (0..).zip(lock(&self.quic_clients).iter()) {
+                all.extend(client.upgrade().map(|client| (Id::Quic(id), *lock(&client))));
+            }
+        } else {
+            let fetch = lock(&self.quic_page).clone();
+            all.extend(senders::of_page(
+                &fetch.and_then(|fetch| fetch()).unwrap_or_default(),
+            ));
+        }
+        all
+    }
+}
+
+/// Where in a trace a run begins, from 0 to 1. The runs are evenly spaced, and `--seed` shifts them all.
+fn trace_share(args: &Options) -> f64 {
+    // Multiples of the golden ratio stay apart from each other. The default seed gives 0.
+    let shift = args.seed.wrapping_sub(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) as f64 / u64::MAX as f64;
+    (shift + args.round.index as f64 / args.round.count.max(1) as f64).fract()
+}
+
+/// Selects the stretch of the traces for this run's windows.
+pub(crate) fn begin_run(args: &Options) {
+    if let Some(link) = current() {
+        *lock(&link.trace_share) = trace_share(args);
+    }
+}
+
+/// Where a new QUIC client reports its congestion state, if it is on the emulated link.
+pub(crate) fn watch_quic_client() -> Option<Arc<Mutex<Sender>>> {
+    let (link, state) = (current()?, Arc::default());
+    lock(&link.quic_clients).push(Arc::downgrade(&state));
+    Some(state)
+}
+
+/// Sets how to fetch the page `/quic/connections` of the relay on the emulated link.
+pub(crate) fn watch_quic_relay(fetch: impl Fn() -> Option<String> + Send + Sync + 'static) {
+    if let Some(link) = current() {
+        *lock(&link.quic_page) = Some(Arc::new(fetch));
     }
 }
 
@@ -82,7 +162,6 @@ pub(crate) fn tcp_congestion(args: &Options, shapes: &Shapes) -> String {
 /// Runs `work` at the client's end of a new link, if the options ask for one.
 pub(crate) fn through<T: Send>(
     args: &Options,
-    seed: u64,
     work: impl FnOnce() -> Result<T, Error> + Send,
 ) -> Result<T, Error> {
     if !has_link(args) {
@@ -92,9 +171,9 @@ pub(crate) fn through<T: Send>(
         Namespace::new()?,
         Namespace::new()?,
         args,
-        seed,
+        args.run_seed(),
     )?);
-    let set = |link| *CURRENT.lock().unwrap_or_else(PoisonError::into_inner) = link;
+    let set = |link| *lock(&CURRENT) = link;
     set(Some(link.clone()));
     let result = link.client.within(work);
     set(None);
@@ -123,12 +202,26 @@ pub(crate) fn join(args: &Options, client: &str, relay: &str, out: &mut dyn Writ
     }
 }
 
-/// Starts the link's trace and outages again, so that every measured window meets the same ones, and turns loss on.
-pub(crate) fn window_opens() {
-    if let Some(link) = current() {
-        link.carrier.restart();
-        link.carrier.set_lossy(true);
+/// Turns loss on, and records the link for at most `length`. With `restarts`, the traces return to the run's stretch
+/// and the outages begin again, so that all variants meet the same ones.
+pub(crate) fn window_opens(restarts: bool, length: Duration) -> Option<Recorder> {
+    let link = current()?;
+    let (share, shapes) = (*lock(&link.trace_share), [&link.shapes.up, &link.shapes.down]);
+    if restarts {
+        link.carrier.restart(share);
     }
+    link.carrier.set_lossy(true);
+    let recording = Recording::new(
+        shapes.map(|shape| [shape.has_bottleneck(), shape.competitor.is_some()]),
+        shapes.map(|shape| shape.trace_ms(share)),
+    );
+    let (counted, times) = (link.clone(), [link.sample_interval, length]);
+    Some(Recorder::start(
+        recording,
+        times,
+        move || counted.carrier.take_counts(),
+        move |end| link.senders(end),
+    ))
 }
 
 /// Turns loss off while clients connect. A handshake doubles its timeout with each lost packet, so one burst can outlast

@@ -4,6 +4,7 @@ mod attack;
 pub(crate) mod calls;
 pub(crate) mod env;
 pub(crate) mod network;
+pub(crate) mod outputs;
 pub(crate) mod part;
 pub(crate) mod quic_client;
 mod shared;
@@ -78,17 +79,17 @@ impl Transport {
     }
 }
 
-/// How a latency of media is taken.
+/// How the latency of MEDIA frames is measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Latency {
-    /// From the send to the receipt, by the one clock of this process.
+    /// From sending to receiving, by this process's clock.
     #[default]
     OneWay,
     /// The last participant of a call answers each frame of the first at once; the first sees the round trip.
     RoundTrip,
 }
 
-/// Which participants are of this process.
+/// The participants that this process runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Side {
     /// All of them.
@@ -96,16 +97,24 @@ pub enum Side {
     Both,
     /// All but the last of each call, which a process with `--side far` runs. Measures round trips only.
     Near,
-    /// The last of each call, which answers. Ends when nothing has come for a while.
+    /// The last of each call, which answers. Exits when no frame has arrived for 5 s.
     Far,
 }
 
-/// What the options need to know of the scenario that the command names.
+/// The properties of the selected scenario that the options depend on.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Selected {
     pub(crate) name: &'static str,
     /// Whether it takes the options that describe calls.
     pub(crate) has_calls: bool,
+}
+
+/// Which of a variant's runs is being measured.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Round {
+    /// From 0.
+    pub(crate) index: usize,
+    pub(crate) count: usize,
 }
 
 /// Options of a measurement.
@@ -217,12 +226,12 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) against: Option<PathBuf>,
 
-    /// Raise the number of calls, from --calls on, until the p99 passes this many ms, and report the most that held
+    /// Raise the number of calls, from --calls on, until the p99 passes this many ms, and report the highest that passed
     /// (media)
     #[arg(long, value_name = "MS", conflicts_with = "replay_mb")]
     pub(crate) until_p99: Option<f64>,
 
-    /// How latencies are taken (media)
+    /// How latencies are measured (media)
     #[arg(long, value_enum, default_value_t)]
     pub(crate) latency: Latency,
 
@@ -254,7 +263,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(2..=60))]
     pub(crate) lease: Option<u64>,
 
-    /// Seed of the emulated link, and of the workload (media, hosted, compare-transports)
+    /// Seed of the emulated link, and of the workload (media, hosted, compare-transports). Each run adds one
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
 
@@ -262,17 +271,8 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 10)]
     pub(crate) missing: usize,
 
-    /// Write everything measured to this file as well, for `compare` and other programs
-    #[arg(long, value_name = "FILE")]
-    pub(crate) json: Option<PathBuf>,
-
-    /// Write a report with plots to this file as well, one page that needs nothing else
-    #[arg(long, value_name = "FILE")]
-    pub(crate) html: Option<PathBuf>,
-
-    /// Print the tables in Markdown, with the machine's description
-    #[arg(long)]
-    pub(crate) markdown: bool,
+    #[command(flatten)]
+    pub(crate) outputs: outputs::Outputs,
 
     /// Where a spawned relay keeps its data, and baselines their log [default: the system's temporary directory]
     #[arg(long)]
@@ -282,13 +282,16 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
 
-    /// Spawn this program instead of the one that runs
+    /// Spawn this program instead of the running one
     #[arg(long, hide = true)]
     pub(crate) spawn_command: Option<PathBuf>,
 
     /// Leave out the raw baselines, with which the figures are compared
     #[arg(long)]
     pub(crate) no_baselines: bool,
+
+    #[arg(skip)]
+    pub(crate) round: Round,
 
     /// State shared by all runs of the command.
     #[arg(skip)]
@@ -333,6 +336,18 @@ impl Options {
         let untouched = untouched && lists == [0; 4] && self.workspaces.is_empty() && self.lease.is_none();
         let untouched = untouched && self.call.traffic.is_none() && self.call.senders.is_none();
         untouched && self.missing == 10 && self.window == 64 && self.rate.is_none_or(|rate| rate == 100.0)
+    }
+
+    /// The seed of this run. It is the same for all variants of a round.
+    pub(crate) fn run_seed(&self) -> u64 {
+        self.seed.wrapping_add(self.round.index as u64)
+    }
+
+    /// The options of the run that comes `later` runs after this one.
+    pub(crate) fn later(&self, later: usize) -> Self {
+        let mut args = self.clone();
+        args.round.index += later;
+        args
     }
 
     /// The requested size.
@@ -427,10 +442,13 @@ impl Options {
     /// # Errors
     /// [`Error::Output`].
     pub(crate) fn check_outputs(&self) -> Result<(), Error> {
-        let outputs = [(&self.json, 0o666), (&self.html, 0o666), (&self.save_keys, 0o600)];
-        for (path, mode) in outputs {
-            let Some(path) = path else { continue };
-            let opened = OpenOptions::new().append(true).create(true).mode(mode).open(path);
+        self.outputs.check()?;
+        if let Some(path) = &self.save_keys {
+            let opened = OpenOptions::new()
+                .append(true)
+                .create(true)
+                .mode(0o600)
+                .open(path);
             opened.map_err(|source| Error::Output {
                 path: path.clone(),
                 source,

@@ -112,7 +112,7 @@ impl Process {
         Ok(dirs)
     }
 
-    /// What every thread has used so far. schedstat counts ns; a thread that runs while it is read is behind by up to
+    /// Reads every thread's CPU time. schedstat counts ns; a thread that runs while it is read is behind by up to
     /// a scheduler tick, and one that ended in between is not counted.
     pub(crate) fn mark(&self) -> Result<CpuMark, Error> {
         let mut threads = HashMap::new();

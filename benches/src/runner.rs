@@ -6,14 +6,14 @@
 use crate::command::BenchCommand;
 use crate::error::Error;
 use crate::measure::{Row, merge};
-use crate::options::Options;
 use crate::options::quic_client::NewQuicClient;
 use crate::options::tools::Tool;
+use crate::options::{Options, Round};
 use crate::report::Report;
 use crate::scenario::table::{Measure, Scenario};
 use crate::settings::Settings;
 use crate::spawn::DRIVER;
-use crate::{baseline, compare, network, sweep};
+use crate::{baseline, compare, competitor, interruption, network, qlog, sweep};
 use std::io::Write;
 
 /// Runs the command: measures, prints the tables to `out` and writes the report files, or compares two files.
@@ -66,6 +66,10 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
         .as_deref()
         .map(network::capture::begin)
         .transpose()?;
+    interruption::reporting(|| measure_and_report(args, is_linked, out))
+}
+
+fn measure_and_report(args: &Options, is_linked: bool, out: &mut dyn Write) -> Result<(), Error> {
     let mut report = Report::new(
         args.is_reference() && !is_linked,
         crate::scenario::table::compared(),
@@ -138,14 +142,29 @@ fn rounds(
     });
     let mut rows = Vec::new();
     let mut attempt = |variant: &Variant, measure: Measure, round: usize| {
-        let Err(error) = variant.measure(measure, round, runs, &mut rows) else {
-            return true;
-        };
-        match (variant.settings.get("driver"), about_driver(&error)) {
-            (Some(driver), Some(why)) => report.skip(format!("driver {driver}"), why.to_owned()),
-            _ => errors.push(error.in_scenario(scenario.name)),
+        if interruption::check().is_err() && !errors.is_empty() {
+            return false;
         }
-        false
+        let round = Round {
+            index: round,
+            count: args.runs,
+        };
+        let ended = variant.measure(measure, round, runs, &mut rows).err();
+        let ended = ended.map(|error| interruption::check().err().unwrap_or(error));
+        let mut failures = std::mem::take(&mut *args.shared.failures());
+        failures.extend(ended);
+        failures.dedup_by_key(|error| error.to_string());
+        let has_succeeded = failures.is_empty();
+        for error in failures {
+            match (variant.settings.get("driver"), about_driver(&error)) {
+                (Some(driver), Some(why)) => report.skip(format!("driver {driver}"), why.to_owned()),
+                _ => {
+                    report.fail(format!("{} {}", scenario.name, variant.label()).trim(), &error);
+                    errors.push(error.in_scenario(scenario.name));
+                }
+            }
+        }
+        has_succeeded
     };
     for round in 0..rounds {
         variants.retain(|variant| attempt(variant, scenario.run, round));
@@ -163,13 +182,35 @@ struct Variant {
 }
 
 impl Variant {
+    /// Its settings in one line.
+    fn label(&self) -> String {
+        Vec::from_iter(self.settings.values().map(ToString::to_string)).join(" ")
+    }
+
     /// Adds `runs` runs to this variant's rows. In one round, the links of all variants have the same seed.
-    fn measure(&self, measure: Measure, round: usize, runs: usize, rows: &mut Vec<Row>) -> Result<(), Error> {
-        let args = &Options {
+    fn measure(&self, measure: Measure, round: Round, runs: usize, rows: &mut Vec<Row>) -> Result<(), Error> {
+        interruption::check()?;
+        let args = Options {
             runs,
+            round,
             ..self.args.clone()
         };
-        let mut measured = network::through(args, args.seed.wrapping_add(round as u64), || measure(args))?;
+        let traces = self
+            .args
+            .network
+            .qlog
+            .as_deref()
+            .map(|dir| (dir, qlog::list(dir)));
+        let measured = interruption::unless_stuck(move || {
+            network::through(&args, || competitor::beside(&args, || measure(&args)))
+        });
+        if let Some((dir, earlier)) = traces {
+            let name = format!("{} {}", self.args.scenario.name, self.label());
+            let name = format!("{} run{}", name.trim(), round.index + 1);
+            let renamed = qlog::rename(dir, &earlier, &name, self.args.is_spawned());
+            self.args.shared.failures().extend(renamed.err());
+        }
+        let mut measured = measured?;
         for row in measured.iter_mut().filter(|row| !row.is_baseline()) {
             row.settings.extend(self.settings.clone());
         }

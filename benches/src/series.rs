@@ -80,6 +80,21 @@ impl Series {
 }
 
 impl Sample {
+    /// Its values by name.
+    pub(crate) fn figures(&self) -> std::collections::BTreeMap<String, f64> {
+        let all = [
+            ("at_s", Some(self.at_s)),
+            ("rate_per_s", Some(self.rate_per_s)),
+            ("p50_ms", self.p50_ms),
+            ("p99_ms", self.p99_ms),
+            ("max_ms", self.max_ms),
+            ("server_cores", self.server_cores),
+        ];
+        all.into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+            .collect()
+    }
+
     fn line(&self, length: Duration) -> String {
         let parts = [
             self.p50_ms.map(|ms| format!(", p50 {ms:.3} ms")),

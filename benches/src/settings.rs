@@ -59,6 +59,9 @@ pub(crate) struct Saturation {
 }
 
 impl Saturation {
+    /// The value of `stopped_by` after an error or a signal.
+    pub(crate) const CUT_SHORT: &str = "an error or a signal";
+
     /// The last failure of the lowest load above `calls` that failed.
     pub(crate) fn limit(&self, calls: usize) -> Option<&Step> {
         let held_later = |at: usize, calls| {

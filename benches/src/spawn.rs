@@ -357,8 +357,12 @@ fn takes_lab(program: &std::ffi::OsStr, settings: &[String]) -> bool {
     checked.is_ok_and(|done| done.status.success() || !String::from_utf8_lossy(&done.stderr).contains(LAB))
 }
 
-/// Adds the relay's QUIC settings to the report, if the transport is QUIC.
+/// Adds the relay's QUIC settings, and on the emulated link its congestion state, to the report of a QUIC transport.
 pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&str>) {
+    if args.transport().quic().is_some() {
+        let (private, bearer) = (private.to_owned(), bearer.map(str::to_owned));
+        network::watch_quic_relay(move || private_page(&private, "/quic/connections", bearer.as_deref()));
+    }
     let page = args
         .transport()
         .quic()

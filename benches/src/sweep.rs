@@ -85,7 +85,7 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     privileges?;
     if is_linked {
         for (_, variant) in &controllers {
-            network::through(variant, 0, || Ok(()))?;
+            network::through(variant, || Ok(()))?;
         }
         let mut parts: Vec<String> = args
             .network

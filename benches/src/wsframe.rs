@@ -73,20 +73,20 @@ pub(crate) fn split_sent(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.get(MASK.len()..)?.split_at_checked(len)
 }
 
-/// What a server sent.
+/// A frame from the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Inbound<'a> {
     /// A binary message.
     Message(&'a [u8]),
-    /// To be answered.
+    /// A ping, which needs a pong.
     Ping(&'a [u8]),
-    /// Nothing to do.
+    /// A pong, which is ignored.
     Pong,
     /// The server ends the connection.
     Close,
 }
 
-/// The first whole frame of `bytes`, and how many bytes it takes; `None` when it is not whole yet.
+/// The first frame of `bytes` and its length; `None` while it is incomplete.
 #[inline]
 pub(crate) fn first(bytes: &[u8]) -> Result<Option<(Inbound<'_>, usize)>, Error> {
     let &[opcode, short, ref rest @ ..] = bytes else {

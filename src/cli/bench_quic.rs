@@ -7,7 +7,6 @@ use drover_transport::quic::quinn_proto::{Side, TransportConfig};
 use drover_transport::quic::{QlogFilter, Tuning};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 /// For settings that are not stated: quinn's defaults, where the relay's differ. Stating one setting then changes no other.
@@ -41,15 +40,17 @@ pub(super) fn client(stated: &[(&str, &str)]) -> Result<Arc<dyn QuicClient>, Str
 
 impl QuicClient for Client {
     fn connection(&self, now: Instant) -> (TransportConfig, Option<HandleEvent>) {
-        static SERIAL: AtomicU64 = AtomicU64::new(0);
+        self.internal_connection(now, 0)
+    }
+
+    fn internal_connection(&self, now: Instant, id: u64) -> (TransportConfig, Option<HandleEvent>) {
         let mut transport = self.tuning.transport();
         let chosen = self
             .qlog
             .as_ref()
             .filter(|qlog| qlog.chooses(Ipv4Addr::UNSPECIFIED.into()));
         let handle = chosen.map(|qlog| -> HandleEvent {
-            let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
-            let trace = qlog.trace(Side::Client, "client", serial, now, &mut transport);
+            let trace = qlog.trace(Side::Client, "client", id, now, &mut transport);
             Box::new(move |connection, event| trace.handle_event(connection, event))
         });
         (transport, handle)

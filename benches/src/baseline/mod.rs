@@ -4,8 +4,8 @@
 //!
 //! | Row | Work |
 //! | --- | --- |
-//! | `raw-echo`, `raw-echo-single` | what arrived goes back: in one write per socket and turn, or one per message |
-//! | `raw-durable` | what arrived in a turn is appended and synced once, then every message is acknowledged |
+//! | `raw-echo`, `raw-echo-single` | received bytes are echoed, with one write per socket and turn, or one per message |
+//! | `raw-durable` | the messages of a turn are appended and synced once, then every message is acknowledged |
 //! | `raw-append-N` | N records appended, one fdatasync; no network |
 //! | `raw-fanout`, `raw-fanout-single` | one writer's messages to every subscriber: one write per turn, or per message |
 //! | `raw-fanout-paced` | `raw-fanout` at 100 messages per second |

@@ -54,7 +54,7 @@ pub(super) fn run(stack: Stack, out: &mut dyn Write) -> Result<(), Error> {
 }
 
 /// The load generator does not parse the certificate, so it is filler of a typical size.
-fn config() -> Result<ServerConfig, Box<dyn std::error::Error + Send + Sync>> {
+pub(crate) fn config() -> Result<ServerConfig, Box<dyn std::error::Error + Send + Sync>> {
     const ED25519_PKCS8: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let key = PrivateKeyDer::Pkcs8([ED25519_PKCS8, &random::<32>()].concat().into());

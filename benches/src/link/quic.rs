@@ -5,6 +5,7 @@
 
 use super::udp::Udp;
 use super::{SETUP_TIMEOUT, Target};
+use crate::network::{self, Sender};
 use crate::options::quic_client::HandleEvent;
 use crate::wsframe;
 use crate::wsframe::encoded;
@@ -14,13 +15,13 @@ use drover_wire::quic::{self as mapping, CloseCode, Features, StreamHeader};
 use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
 use quinn_proto::crypto::rustls::QuicClientConfig;
 use quinn_proto::{
-    ClientConfig, Connection, ConnectionError, ConnectionHandle, DatagramEvent, Dir, Endpoint,
+    ClientConfig, Connection, ConnectionError, ConnectionHandle, ConnectionId, DatagramEvent, Dir, Endpoint,
     EndpointConfig, Event, ReadError, StreamId, TransportConfig,
 };
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 /// The largest packet that the relay may send: a jumbo frame, so that its own setting decides.
@@ -52,6 +53,8 @@ pub(crate) struct Quic {
     connection: Connection,
     /// Set if the connection is traced.
     handle_event: Option<HandleEvent>,
+    /// Set if the emulated link records its congestion state.
+    watched: Option<Arc<Mutex<Sender>>>,
     features: Features,
     /// The control stream, then the streams that the relay opened.
     streams: Vec<Stream>,
@@ -95,10 +98,17 @@ impl Quic {
             .map_err(io::Error::other)?;
         let mut endpoint = Endpoint::new(Arc::new(accepts), None, true, None);
         let now = Instant::now();
-        let (config, handle_event) = match target.quic_client.as_ref().map(|client| client.connection(now)) {
+        // The qlog traces of both ends have this id, which pairs them.
+        let id = crate::keys::random();
+        let tuned = target
+            .quic_client
+            .as_ref()
+            .map(|client| client.internal_connection(now, u64::from_be_bytes(id)));
+        let (mut config, handle_event) = match tuned {
             Some((transport, handle_event)) => (with_transport(target.quic.clone(), transport), handle_event),
             None => (target.quic.clone(), None),
         };
+        config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&id)));
         let connecting = endpoint.connect(now, config, address, target.host());
         let (handle, connection) = connecting.map_err(io::Error::other)?;
         let mut outbound = Vec::new();
@@ -110,6 +120,7 @@ impl Quic {
             handle,
             connection,
             handle_event,
+            watched: network::watch_quic_client(),
             features,
             streams: Vec::new(),
             stalled: None,
@@ -328,6 +339,15 @@ impl Write for Quic {
             self.outbound.drain(..count);
         }
         self.udp.transmit(&mut self.connection, Instant::now());
+        if let Some(watched) = &self.watched {
+            let path = self.connection.stats().path;
+            *watched.lock().unwrap_or_else(PoisonError::into_inner) = Sender {
+                sent: path.sent_packets,
+                retransmitted: path.lost_packets,
+                rtt_us: path.rtt.as_micros() as u64,
+                window_bytes: path.cwnd,
+            };
+        }
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! As much of a TURN client (RFC 8656) as a call needs.
+//! A minimal TURN client (RFC 8656) for calls.
 //!
 //! TURN has no fan-out, so a participant sends each frame once per recipient, on a channel bound to that recipient's own
 //! UDP socket. This is the cheapest use of TURN: one packet in and one out per delivery, without authentication or DTLS.

@@ -1,7 +1,7 @@
 //! The thread that carries packets between the two TUN devices, as the [`Model`] of each direction says.
 
 use super::capture;
-use super::model::Model;
+use super::model::{Counts, Model};
 use super::shape::Shapes;
 use crate::inflight::{Latencies, latencies, record};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -33,8 +33,10 @@ pub(super) struct Carrier {
 
 struct Shared {
     epoch: Instant,
-    /// The latest restart of the models' time.
-    origin_ns: AtomicU64,
+    /// Towards the relay, and from it.
+    models: Mutex<[Model; 2]>,
+    /// Whether a measurement has begun.
+    has_restarted: AtomicBool,
     /// The latest time at which no packet was in transit.
     empty_ns: AtomicU64,
     /// See [`Model::is_lossy`].
@@ -43,6 +45,10 @@ struct Shared {
 }
 
 impl Shared {
+    fn models(&self) -> MutexGuard<'_, [Model; 2]> {
+        self.models.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn now_ns(&self) -> u64 {
         self.epoch.elapsed().as_nanos() as u64
     }
@@ -55,7 +61,8 @@ impl Carrier {
         let models = [shapes.up, shapes.down].map(|shape| Model::new(shape, seeds.fork()));
         let shared = Arc::new(Shared {
             epoch: Instant::now(),
-            origin_ns: AtomicU64::new(0),
+            models: Mutex::new(models),
+            has_restarted: AtomicBool::new(false),
             empty_ns: AtomicU64::new(0),
             is_lossy: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
@@ -64,7 +71,7 @@ impl Carrier {
         let thread = thread::Builder::new().name("link".into());
         let thread = thread.spawn(move || {
             // After a failure, nobody should wait for packets.
-            carry(&devices, models, &theirs).inspect_err(|_| theirs.empty_ns.store(u64::MAX, Relaxed))
+            carry(&devices, &theirs).inspect_err(|_| theirs.empty_ns.store(u64::MAX, Relaxed))
         })?;
         Ok(Self {
             shared,
@@ -73,8 +80,19 @@ impl Carrier {
     }
 
     /// See [`Model::restart`].
-    pub(super) fn restart(&self) {
-        self.shared.origin_ns.store(self.shared.now_ns(), Relaxed);
+    pub(super) fn restart(&self, share: f64) {
+        for model in self.shared.models().iter_mut() {
+            model.restart(self.shared.now_ns(), share);
+        }
+        self.shared.has_restarted.store(true, Relaxed);
+    }
+
+    /// See [`Model::take_counts`].
+    pub(super) fn take_counts(&self) -> [Counts; 2] {
+        let mut models = self.shared.models();
+        models
+            .each_mut()
+            .map(|model| model.take_counts(self.shared.now_ns()))
     }
 
     /// See [`Model::is_lossy`]. Loss is off at first.
@@ -99,13 +117,13 @@ impl Carrier {
     }
 }
 
-fn carry(devices: &[File; 2], mut models: [Model; 2], shared: &Shared) -> io::Result<Latencies> {
+fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
     // Both calls only improve punctuality. On Linux they apply to this thread, and the priority needs root.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
     let _ = rustix::process::setpriority_process(None, -15);
     // By arrival time, then in the order of sending: the device to deliver to, and the packet.
     let mut held = BinaryHeap::<Reverse<(u64, u64, usize, Vec<u8>)>>::new();
-    let (mut held_bytes, mut count, mut origin_ns) = (0, 0, 0);
+    let (mut held_bytes, mut count) = (0, 0);
     let (mut buffer, mut late) = ([0; 2048], latencies());
     while !shared.is_stopped.load(Relaxed) {
         let now_ns = shared.now_ns();
@@ -121,10 +139,6 @@ fn carry(devices: &[File; 2], mut models: [Model; 2], shared: &Shared) -> io::Re
         if rustix::io::retry_on_intr(|| poll(&mut polled, Some(&wait)))? == 0 && held.is_empty() {
             shared.empty_ns.store(now_ns, Relaxed);
         }
-        let restarted_ns = shared.origin_ns.load(Relaxed);
-        if std::mem::replace(&mut origin_ns, restarted_ns) != restarted_ns {
-            models.iter_mut().for_each(|model| model.restart(origin_ns));
-        }
         for from in (0..2).filter(|from| !polled[*from].revents().is_empty()) {
             for _ in 0..BATCH {
                 let packet = match (&devices[from]).read(&mut buffer) {
@@ -134,6 +148,7 @@ fn carry(devices: &[File; 2], mut models: [Model; 2], shared: &Shared) -> io::Re
                 let Some(connection) = connection(packet, from) else {
                     continue;
                 };
+                let mut models = shared.models();
                 models[from].is_lossy = shared.is_lossy.load(Relaxed);
                 if from == CLIENT {
                     capture::packet(packet);
@@ -155,7 +170,7 @@ fn carry(devices: &[File; 2], mut models: [Model; 2], shared: &Shared) -> io::Re
                 break;
             }
             let Reverse((at_ns, _, to, packet)) = held.pop().expect("one is due");
-            if origin_ns > 0 {
+            if shared.has_restarted.load(Relaxed) {
                 record(&mut late, shared.now_ns() - at_ns, 1);
             }
             held_bytes -= packet.len();

@@ -6,11 +6,65 @@
 
 use super::shape::Shape;
 use fastrand::Rng;
+use hdrhistogram::Histogram;
 use std::collections::{HashMap, VecDeque};
 
 /// The bytes that one line of a Mahimahi trace lets through.
 const OPPORTUNITY_BYTES: u64 = 1500;
 const MS: u64 = 1_000_000;
+
+/// The client's ports of the competing flows: towards the relay, and from it. The kernel never picks them itself.
+pub(crate) const COMPETITOR_PORTS: [u16; 2] = [5201, 5202];
+
+/// What one direction did during an interval. Except for `competing_bytes`, competing flows are left out.
+#[derive(Clone, Debug)]
+pub(super) struct Counts {
+    /// What the bottleneck could have carried; 0 without one.
+    pub(super) capacity_bytes: f64,
+    /// Bytes of IP packets that left the bottleneck.
+    pub(super) carried_bytes: u64,
+    pub(super) competing_bytes: u64,
+    /// Packets that entered the link.
+    pub(super) packets: u64,
+    /// Those that found the queue full, and those that the link's loss or an outage took.
+    pub(super) dropped: u64,
+    pub(super) lost: u64,
+    /// The time that each packet waited in the queue.
+    pub(super) waits_ns: Histogram<u64>,
+}
+
+impl Default for Counts {
+    fn default() -> Self {
+        Self {
+            capacity_bytes: 0.0,
+            carried_bytes: 0,
+            competing_bytes: 0,
+            packets: 0,
+            dropped: 0,
+            lost: 0,
+            waits_ns: Histogram::new_with_bounds(1_000, 60_000 * MS, 2).expect("constant bounds are valid"),
+        }
+    }
+}
+
+impl Counts {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.capacity_bytes += other.capacity_bytes;
+        self.carried_bytes += other.carried_bytes;
+        self.competing_bytes += other.competing_bytes;
+        self.packets += other.packets;
+        self.dropped += other.dropped;
+        self.lost += other.lost;
+        self.waits_ns += &other.waits_ns;
+    }
+
+    fn carry(&mut self, bytes: u64, is_competing: bool) {
+        match is_competing {
+            true => self.competing_bytes += bytes,
+            false => self.carried_bytes += bytes,
+        }
+    }
+}
 
 /// One direction.
 pub(super) struct Model {
@@ -22,12 +76,17 @@ pub(super) struct Model {
     flows: HashMap<u32, Flow>,
     /// When the outages' first period and the trace began.
     origin_ns: u64,
-    /// The departure time and size of each packet in the bottleneck.
-    queue: VecDeque<(u64, u64)>,
+    /// The time of the trace at `origin_ns`.
+    trace_from_ms: u64,
+    /// The departure time and size of each packet in the bottleneck, and whether it is a competing flow's.
+    queue: VecDeque<(u64, u64, bool)>,
     queued_bytes: u64,
     /// The trace's current opportunity, counted through its repetitions, and the bytes that have used it.
     opportunity: u64,
     used_bytes: u64,
+    /// The counts since `counted_ns`.
+    counts: Counts,
+    counted_ns: u64,
 }
 
 struct Flow {
@@ -47,16 +106,51 @@ impl Model {
             queued_bytes: 0,
             opportunity: 0,
             used_bytes: 0,
+            trace_from_ms: 0,
+            counts: Counts::default(),
+            counted_ns: 0,
         }
     }
 
-    /// Begins the trace and the period of outages again. Queued packets keep their departure times.
-    pub(super) fn restart(&mut self, now_ns: u64) {
+    /// Begins the period of outages again, and moves to the point `share` of the trace, from 0 to 1. Queued packets keep
+    /// their departure times.
+    pub(super) fn restart(&mut self, now_ns: u64, share: f64) {
         (self.origin_ns, self.opportunity, self.used_bytes) = (now_ns, 0, 0);
+        self.trace_from_ms = self.shape.trace_ms(share).unwrap_or(0);
     }
 
-    /// When a packet of this connection arrives; `None` if it is lost. `now_ns` must not decrease.
+    /// The counts since the last call.
+    pub(super) fn take_counts(&mut self, now_ns: u64) -> Counts {
+        self.release(now_ns);
+        let from_ns = std::mem::replace(&mut self.counted_ns, now_ns);
+        self.counts.capacity_bytes = match self.shape.trace.as_deref() {
+            None => (now_ns - from_ns) as f64 * self.shape.rate_kbit / 8e6,
+            Some(times) => {
+                let [from, to] = [from_ns, now_ns].map(|ns| first_opportunity(times, self.trace_ms(ns + 1)));
+                ((to - from) * OPPORTUNITY_BYTES) as f64
+            }
+        };
+        std::mem::take(&mut self.counts)
+    }
+
+    /// The first time of the trace that is not before `at_ns`.
+    fn trace_ms(&self, at_ns: u64) -> u64 {
+        self.trace_from_ms + at_ns.saturating_sub(self.origin_ns).div_ceil(MS)
+    }
+
+    /// Removes the packets that have left the bottleneck.
+    fn release(&mut self, now_ns: u64) {
+        while let Some((_, bytes, is_competing)) = self.queue.pop_front_if(|(at_ns, ..)| *at_ns <= now_ns) {
+            self.queued_bytes -= bytes;
+            self.counts.carry(bytes, is_competing);
+        }
+    }
+
+    /// When a packet arrives; `None` if it is lost. The low 16 bits of `connection` are the client's port. `now_ns`
+    /// must not decrease.
     pub(super) fn send(&mut self, now_ns: u64, connection: u32, bytes: u64) -> Option<u64> {
+        let is_competing = COMPETITOR_PORTS.contains(&(connection as u16));
+        self.counts.packets += u64::from(!is_competing);
         let shape = &self.shape;
         let flow = self.flows.entry(connection).or_insert_with(|| {
             let mut rng = self.seeds.fork();
@@ -65,7 +159,7 @@ impl Model {
         });
         if !self.is_lossy {
             let delay_ns = (shape.delay_ms * 1e6).round() as u64;
-            return Some(self.depart(now_ns, bytes)? + delay_ns);
+            return Some(self.depart(now_ns, bytes, is_competing)? + delay_ns);
         }
         // Every packet draws all three, so that no parameter shifts the losses of later packets.
         let [transition, loss, reorder] = [(); 3].map(|()| flow.rng.f64());
@@ -81,29 +175,30 @@ impl Model {
         }
         let phase_ms = (now_ns.saturating_sub(self.origin_ns) as f64 / 1e6) % shape.period_ms;
         if loss * 100.0 < loss_percent || phase_ms >= shape.period_ms - shape.outage_ms {
+            self.counts.lost += u64::from(!is_competing);
             return None;
         }
         let delay_ms = (shape.delay_ms + (2.0 * reorder - 1.0) * shape.reorder_ms).max(0.0);
-        Some(self.depart(now_ns, bytes)? + (delay_ms * 1e6).round() as u64)
+        Some(self.depart(now_ns, bytes, is_competing)? + (delay_ms * 1e6).round() as u64)
     }
 
     /// When the packet's last byte leaves the bottleneck; `None` if its queue is full.
-    fn depart(&mut self, now_ns: u64, bytes: u64) -> Option<u64> {
-        if self.shape.rate_kbit == 0.0 && self.shape.trace.is_none() {
+    fn depart(&mut self, now_ns: u64, bytes: u64, is_competing: bool) -> Option<u64> {
+        if !self.shape.has_bottleneck() {
+            self.counts.carry(bytes, is_competing);
             return Some(now_ns);
         }
-        while let Some((_, bytes)) = self.queue.pop_front_if(|(at_ns, _)| *at_ns <= now_ns) {
-            self.queued_bytes -= bytes;
-        }
+        self.release(now_ns);
         if (self.queued_bytes + bytes) as f64 > self.shape.queue_kib * 1024.0 {
+            self.counts.dropped += u64::from(!is_competing);
             return None;
         }
-        let free_ns = self.queue.back().map_or(now_ns, |(at_ns, _)| *at_ns);
+        let free_ns = self.queue.back().map_or(now_ns, |(at_ns, ..)| *at_ns);
         let at_ns = match self.shape.trace.as_deref() {
             None => free_ns + (bytes as f64 * 8e6 / self.shape.rate_kbit).round() as u64,
             Some(times) => {
                 // Opportunities that passed while the queue was empty are gone.
-                let first = first_opportunity(times, free_ns.saturating_sub(self.origin_ns).div_ceil(MS));
+                let first = first_opportunity(times, self.trace_ms(free_ns));
                 if first > self.opportunity {
                     (self.opportunity, self.used_bytes) = (first, 0);
                 }
@@ -112,10 +207,21 @@ impl Model {
                     self.opportunity += 1;
                     self.used_bytes -= OPPORTUNITY_BYTES;
                 }
-                self.origin_ns + time_of(times, self.opportunity) * MS
+                self.origin_ns + (time_of(times, self.opportunity) - self.trace_from_ms) * MS
             }
         };
-        self.queue.push_back((at_ns, bytes));
+        if !is_competing {
+            // At a fixed rate, the packet's own transmission is not queueing.
+            let begins_ns = if self.shape.trace.is_some() {
+                at_ns
+            } else {
+                free_ns
+            };
+            self.counts
+                .waits_ns
+                .saturating_record(begins_ns.saturating_sub(now_ns));
+        }
+        self.queue.push_back((at_ns, bytes, is_competing));
         self.queued_bytes += bytes;
         Some(at_ns)
     }
@@ -210,7 +316,7 @@ mod tests {
         let lost = losses(model("outage=30,period=100", 1), 300);
         assert!((0..300).all(|at| lost[at] == (at % 100 >= 70)));
         let mut restarted = model("outage=30,period=100", 1);
-        restarted.restart(80 * MS);
+        restarted.restart(80 * MS, 0.0);
         assert!(restarted.send(149 * MS, 0, 1).is_some() && restarted.send(150 * MS, 0, 1).is_none());
     }
 
@@ -244,7 +350,28 @@ mod tests {
             [105, 105, 110, 110, 112]
         );
         assert_eq!(send(&mut model, 200, &[1500, 1500]), [200, 202]);
-        model.restart(1003 * MS);
+        model.restart(1003 * MS, 0.0);
         assert_eq!(send(&mut model, 1003, &[1500; 3]), [1005, 1005, 1008]);
+        model.restart(2000 * MS, 0.4);
+        model.take_counts(2000 * MS);
+        assert_eq!(send(&mut model, 2000, &[1500; 3]), [2001, 2006, 2008]);
+        let counts = model.take_counts(2008 * MS);
+        assert_eq!((counts.carried_bytes, counts.capacity_bytes), (4500, 6000.0));
+    }
+
+    #[test]
+    fn counts_show_the_queue_and_keep_a_competing_flow_apart() {
+        // A packet takes 1 ms, and ten fit the queue.
+        let mut model = model("rate=8192,queue=10", 1);
+        for connection in [u32::from(COMPETITOR_PORTS[0]); 2].into_iter().chain([7; 12]) {
+            model.send(0, connection, 1024);
+        }
+        let counts = model.take_counts(5 * MS);
+        assert_eq!((counts.competing_bytes, counts.carried_bytes), (2048, 3072));
+        assert_eq!(
+            (counts.capacity_bytes, counts.packets, counts.dropped),
+            (5120.0, 12, 4)
+        );
+        assert_eq!((counts.waits_ns.len(), counts.waits_ns.max() / MS), (8, 9));
     }
 }

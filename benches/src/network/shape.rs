@@ -46,6 +46,44 @@ pub(crate) struct Shape {
     /// The times in ms at which 1500 bytes may leave. They ascend, and the last is above 0.
     pub(super) trace: Option<Arc<[u64]>>,
     pub(super) queue_kib: f64,
+    /// A flow that shares the bottleneck.
+    pub(crate) competitor: Option<Competitor>,
+}
+
+/// A bulk transfer beside the measured connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Competitor {
+    pub(crate) is_quic: bool,
+    pub(crate) controller: Controller,
+}
+
+/// The congestion controllers that both the kernel and quinn have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Controller {
+    Cubic,
+    NewReno,
+    Bbr,
+}
+
+impl Competitor {
+    /// Parses `none`, or `tcp` or `quic` with an optional `:CONTROLLER`.
+    fn parse(value: &str) -> Result<Option<Self>, &'static str> {
+        let (protocol, controller) = value.split_once(':').unwrap_or((value, "cubic"));
+        let controller = match controller {
+            "cubic" => Controller::Cubic,
+            "new_reno" => Controller::NewReno,
+            "bbr" => Controller::Bbr,
+            _ => return Err("the controller has to be cubic, new_reno or bbr"),
+        };
+        match protocol {
+            "none" => Ok(None),
+            "tcp" | "quic" => Ok(Some(Self {
+                is_quic: protocol == "quic",
+                controller,
+            })),
+            _ => Err("none, tcp or quic expected, or one with its controller such as tcp:bbr"),
+        }
+    }
 }
 
 /// Both directions.
@@ -73,6 +111,7 @@ impl Shapes {
             rate_kbit: 0.0,
             trace: None,
             queue_kib: 64.0,
+            competitor: None,
         };
         let (mut up, mut down, mut tcp) = (clean.clone(), clean, None);
         for pair in pairs {
@@ -100,11 +139,20 @@ impl Shapes {
             for shape in shapes {
                 match name {
                     "trace" => shape.trace = Some(trace(value)?),
+                    "compete" => shape.competitor = Competitor::parse(value).map_err(refuse)?,
                     _ => shape.set(name, value).map_err(|why| refuse(&why))?,
                 }
             }
         }
-        let checked = up.check().and(down.check());
+        // Without a bottleneck, a bulk transfer would only use up the CPU.
+        let is_asked = up.competitor.or(down.competitor).is_some();
+        for shape in [&mut up, &mut down] {
+            shape.competitor = shape.competitor.filter(|_| shape.has_bottleneck());
+        }
+        let checked = match is_asked && up.competitor.or(down.competitor).is_none() {
+            true => Err("compete needs a rate or a trace in its direction"),
+            false => up.check().and(down.check()),
+        };
         checked.map_err(|why| Error::Usage(format!("link {}: {why}", pairs.join(","))))?;
         Ok(Self { up, down, tcp })
     }
@@ -114,7 +162,7 @@ impl Shape {
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let Some((_, unit, min, max, field)) = NUMBERS.iter().find(|number| number.0 == name) else {
             let names = NUMBERS.map(|number| number.0).join(", ");
-            return Err(format!("unknown; the link has {names}, trace and tcp"));
+            return Err(format!("unknown; the link has {names}, trace, compete and tcp"));
         };
         let number = value.strip_suffix(unit).unwrap_or(value).trim().parse().ok();
         *field(self) = number
@@ -142,6 +190,15 @@ impl Shape {
         }
     }
 
+    pub(super) fn has_bottleneck(&self) -> bool {
+        self.rate_kbit > 0.0 || self.trace.is_some()
+    }
+
+    /// The time of the trace, in ms, that lies this share of its length from its start.
+    pub(super) fn trace_ms(&self, share: f64) -> Option<u64> {
+        Some((*self.trace.as_ref()?.last()? as f64 * share) as u64)
+    }
+
     /// The share of packets that meet the bad state.
     pub(super) fn bad_share(&self) -> f64 {
         (self.loss_percent - self.good_percent) / (self.bad_percent - self.good_percent)
@@ -154,14 +211,19 @@ impl Shape {
     }
 }
 
+/// The unit of a link parameter, if it is a number.
+pub(crate) fn unit(name: &str) -> Option<&'static str> {
+    let found = NUMBERS
+        .iter()
+        .find(|number| name.rsplit('.').next() == Some(number.0));
+    found.map(|number| number.1)
+}
+
 /// A valid pair in words, such as `delay 20 ms`.
 pub(crate) fn describe(pair: &str) -> String {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-    match NUMBERS
-        .iter()
-        .find(|number| name.rsplit('.').next() == Some(number.0))
-    {
-        Some((_, unit, ..)) => format!("{name} {} {unit}", value.trim_end_matches(unit)),
+    match unit(name) {
+        Some(unit) => format!("{name} {} {unit}", value.trim_end_matches(unit)),
         None => format!("{name} {value}"),
     }
 }
@@ -241,6 +303,9 @@ pub(super) mod tests {
             ("loss=2,bad-loss=50", "need burst"),
             ("down.outage=2000", "period"),
             ("tcp=a b", "congestion controller"),
+            ("rate=100,compete=udp", "tcp or quic"),
+            ("rate=100,compete=tcp:vegas", "new_reno or bbr"),
+            ("down.rate=100,up.compete=tcp", "needs a rate"),
         ] {
             let error = parse(list).expect_err(list);
             assert!(error.contains(said), "{list}: {error}");

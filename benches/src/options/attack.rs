@@ -7,9 +7,9 @@ use clap::ValueEnum;
 pub enum Attack {
     /// Upgrade requests, a byte at a time.
     SlowUpgrades,
-    /// Request heads that go on for ever.
+    /// Request heads that never end.
     EndlessHeaders,
-    /// Sockets that are opened, and nothing else: 10 000 are kept trying.
+    /// 10 000 sockets that connect and send nothing.
     HalfOpen,
     /// One address that upgrades as often as it can.
     SourceShare,
@@ -23,7 +23,7 @@ pub enum Attack {
     DeafSubscribers,
     /// Reconciliations of maximum cost.
     Recon,
-    /// The same as lists of fingerprints, which the map form has.
+    /// The same with lists of fingerprints, in the map form.
     ReconLists,
     /// Guessed one-time codes.
     JoinGuesses,

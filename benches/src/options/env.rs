@@ -4,7 +4,7 @@ use super::Options;
 use super::network::CONGESTION;
 use crate::error::Error;
 
-/// The start of the setting that names a database.
+/// The prefix of the setting that names a database.
 pub(crate) const URL: &str = "WEALD_RELAY_DATABASE_URL=scylla://";
 
 /// The database's hosts, separated by commas.

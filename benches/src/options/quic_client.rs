@@ -12,8 +12,14 @@ pub type HandleEvent = Box<dyn Fn(&mut Connection, ConnectionEvent) + Send + Syn
 
 /// Configures the QUIC connections of the load generator.
 pub trait QuicClient: Send + Sync {
-    /// The configuration of a connection that begins now, and what its packets go through if it is traced.
+    /// The configuration of a connection that begins now, and the handler of its packets if it is traced.
     fn connection(&self, now: Instant) -> (TransportConfig, Option<HandleEvent>);
+
+    /// The same for a connection whose first destination connection id is `id`, which its trace is named after.
+    #[doc(hidden)]
+    fn internal_connection(&self, now: Instant, _id: u64) -> (TransportConfig, Option<HandleEvent>) {
+        self.connection(now)
+    }
 }
 
 /// Makes a [`QuicClient`] from the names and values of `DROVER_QUIC_*` settings, or says which is wrong.

@@ -1,6 +1,7 @@
-//! What the runs of one command share.
+//! The state that all runs of one command share.
 
 use super::quic_client::NewQuicClient;
+use crate::error::Error;
 use drover_wire::id::GroupId;
 use ed25519_dalek::SigningKey;
 use std::collections::BTreeMap;
@@ -16,9 +17,15 @@ pub(crate) struct Shared {
     pub(crate) workspace: OnceLock<Members>,
     pub(crate) quic_client: OnceLock<NewQuicClient>,
     conditions: Mutex<BTreeMap<String, String>>,
+    failures: Mutex<Vec<Error>>,
 }
 
 impl Shared {
+    /// The errors that ended a scenario after it had measured something. The runner reports them.
+    pub(crate) fn failures(&self) -> MutexGuard<'_, Vec<Error>> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Conditions of the measurement for the report to print, by name.
     pub(crate) fn conditions(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
         self.conditions.lock().unwrap_or_else(PoisonError::into_inner)

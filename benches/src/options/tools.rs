@@ -3,22 +3,22 @@
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
-/// What is done with the files of earlier measurements.
+/// The subcommands, which mostly work on saved reports.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Tool {
     /// Compare two --json reports. Exits 1 if the second is worse by more than the tolerance and the spread
     Compare(CompareOptions),
     /// Join the --json reports of generators that loaded one relay at the same time
     Merge(MergeArgs),
-    /// The raw forwarder that `media` compares a relay with, which starts it
+    /// The raw forwarder that `media` starts as its baseline
     #[command(hide = true)]
     RawForwarder(ForwarderArgs),
 }
 
-/// Options of the raw forwarder: what is forwarded, and how.
+/// Options of the raw forwarder.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct ForwarderArgs {
-    /// Connections it waits for
+    /// The number of connections to accept
     #[arg(long, default_value_t)]
     pub(crate) connections: usize,
 
@@ -30,11 +30,11 @@ pub struct ForwarderArgs {
     #[arg(long, default_value_t)]
     pub(crate) message_bytes: usize,
 
-    /// Bytes in front of it that are replaced by those of --head
+    /// The number of leading bytes that --head replaces
     #[arg(long, default_value_t)]
     pub(crate) cut_bytes: usize,
 
-    /// What a recipient is sent first, bytes separated by commas
+    /// The header of a forwarded message, as bytes separated by commas
     #[arg(long, value_delimiter = ',')]
     pub(crate) head: Vec<u8>,
 
@@ -67,7 +67,7 @@ pub(crate) struct CompareOptions {
     #[command(flatten)]
     pub(crate) args: CompareArgs,
 
-    /// Write the comparison to this file as well, as one page that needs nothing else
+    /// Write the comparison to this file as well, as a self-contained page
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
 }
@@ -79,17 +79,8 @@ pub(crate) struct MergeArgs {
     #[arg(required = true, num_args = 2..)]
     pub(crate) reports: Vec<PathBuf>,
 
-    /// Write the joined report to this file as well
-    #[arg(long, value_name = "FILE")]
-    pub(crate) json: Option<PathBuf>,
-
-    /// Write it as a page with plots as well
-    #[arg(long, value_name = "FILE")]
-    pub(crate) html: Option<PathBuf>,
-
-    /// Print the tables in Markdown
-    #[arg(long)]
-    pub(crate) markdown: bool,
+    #[command(flatten)]
+    pub(crate) outputs: super::outputs::Outputs,
 }
 
 /// Which forwarder to run.

@@ -1,4 +1,4 @@
-//! Redis: its server on a temporary directory, and a client that speaks as much of its protocol as is needed.
+//! Redis: its server on a temporary directory, and a minimal client.
 
 use super::server::Server;
 use crate::baseline::Socket;

@@ -1,24 +1,19 @@
 //! The result of a measurement in a sentence, and the figure that it is about. Invalid rows never give the answer.
 
 use super::document::{Document, RowDocument};
+use super::figures::{Direction, Figure, question};
 use super::labels::{self, Sweep};
 use super::text::number;
 use crate::settings::Saturation;
 
 /// All calls of a measurement are on one shard, which counts as saturated from this share of a core on.
 const BUSY_CORES: f64 = 0.85;
+/// From this share of packets on, the sentence mentions the drops at the bottleneck.
+const DROPS_PERCENT: f64 = 1.0;
+/// The most variants that a sentence lists.
+const LISTED_MAX: usize = 3;
 /// Below this MOS a call counts as degraded. One without loss or much delay scores 4.36.
 const CLEAN_MOS: f64 = 4.3;
-
-/// A figure that is plotted.
-pub(super) struct Figure {
-    pub(super) name: &'static str,
-    pub(super) title: &'static str,
-    /// The words used in a sentence: the figure's name, and the text after a value.
-    pub(super) noun: &'static str,
-    unit: &'static str,
-    pub(super) digits: usize,
-}
 
 const fn figure(
     name: &'static str,
@@ -88,7 +83,11 @@ pub(super) static PLOTTED: [Figure; 12] = [
 
 impl Figure {
     fn text(&self, value: f64) -> String {
-        format!("{}{}", number(value, self.digits), self.unit)
+        format!(
+            "{}{}",
+            number(value, self.digits),
+            self.unit.replace(" 1/s", "/s")
+        )
     }
 }
 
@@ -105,15 +104,15 @@ fn results(document: &Document) -> Vec<&RowDocument> {
 pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
     let results = results(document);
     let first = results.first()?;
+    if let Some(figures) = question(first) {
+        return figures.first();
+    }
     let has_suffered = |row: &&RowDocument| row.valid && row.median("mos").is_some_and(|mos| mos < CLEAN_MOS);
     let is_voice = first.setting("traffic").is_some_and(|traffic| traffic == "voice");
     // A paced load has the rate that was asked for.
     let is_paced = first.median("late_p99_ms").is_some();
     let candidates = [
         ("mos", is_voice && results.iter().any(has_suffered)),
-        ("p99_above_min_ms", true),
-        ("kib_per_connection", true),
-        ("times_idle", true),
         ("p99_ms", is_paced),
         ("half_round_trip_p99_ms", is_paced),
         (
@@ -160,14 +159,15 @@ pub(super) fn sentence(document: &Document) -> String {
         ([_, _, ..], Some(figure)) => {
             let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, figure));
             let said = swept.or_else(|| extremes(&valid, figure));
-            let said = said.unwrap_or_else(|| single(valid[0].0, None));
+            let said = said.unwrap_or_else(|| single(valid[0].0));
             match alike.len() < results.len() {
                 true => format!("{}: {said}", first.name),
                 false => said,
             }
         }
-        ([(row, _), ..], figure) => single(row, figure),
+        ([(row, _), ..], _) => single(row),
     };
+    answer.extend(drops(document, &valid));
     if alike.len() < results.len() && !document.must_reach.is_empty() {
         let met = document.must_reach.iter().filter(|judged| judged.met).count();
         answer += &format!(" {met} of {} targets are reached.", document.must_reach.len());
@@ -186,6 +186,7 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
         .and_then(|step| step.server_cores);
     let by = saturation.stopped_by.split([',', ':']).next().unwrap_or_default();
     let (at_least, end) = match cores {
+        _ if by == Saturation::CUT_SHORT => ("At least ", format!("{by} ended the search")),
         _ if by.starts_with("the most") => ("At least ", "the bench tries no more".to_owned()),
         Some(cores) if cores >= BUSY_CORES && by.starts_with("the generator") => (
             "At least ",
@@ -228,8 +229,8 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
     let (mut span, mut parts) = (None, Vec::new());
     for (label, rows) in &lines {
         let valid = rows.iter().filter(|(_, row)| row.valid);
-        let mut points = valid.filter_map(|(x, row)| Some((*x, figure.text(row.median(figure.name)?))));
-        let ((from_x, from), (to_x, to)) = (points.next()?, points.next_back()?);
+        let mut points = valid.filter_map(|(x, row)| Some((*x, figure.text(row.median(figure.name)?), *row)));
+        let ((from_x, from, first), (to_x, to, last)) = (points.next()?, points.next_back()?);
         if *span.get_or_insert((from_x, to_x)) != (from_x, to_x) || lines.len() > 3 {
             return None;
         }
@@ -238,7 +239,11 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
         } else {
             String::new()
         };
-        parts.push(format!("from {from} to {to}{with}"));
+        let doubt = match first.differs(last, figure.name) {
+            true => String::new(),
+            false => format!(" ({})", doubt([first, last])),
+        };
+        parts.push(format!("from {from} to {to}{with}{doubt}"));
     }
     let ((from, to), noun, title) = (span?, figure.noun, &sweep.title);
     Some(format!(
@@ -247,32 +252,78 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
     ))
 }
 
-/// Describes the rows with the lowest and the highest value of a figure.
+/// Why a difference between these rows is not a result.
+fn doubt(rows: [&RowDocument; 2]) -> &'static str {
+    match rows.iter().all(|row| row.runs.len() > 1) {
+        true => "within the spread of the runs",
+        false => "from a single run, so the spread is unknown",
+    }
+}
+
+/// Describes the range of a figure. It names the rows at each end only if the ends differ beyond the spread, and then
+/// with every row that does not differ from that end.
 fn extremes(rows: &[(&RowDocument, String)], figure: &Figure) -> Option<String> {
     let values = || {
         rows.iter()
-            .filter_map(|(row, label)| Some((row.median(figure.name)?, *row, label)))
+            .filter_map(|(row, _)| Some((row.median(figure.name)?, *row)))
     };
     let least = values().min_by(|a, b| a.0.total_cmp(&b.0))?;
     let most = values().max_by(|a, b| a.0.total_cmp(&b.0))?;
-    let is_noise = [least.1, most.1].iter().any(|row| {
-        let (low, high) = row.spread(figure.name).unwrap_or_default();
-        most.0 - least.0 <= high - low
+    let (noun, [low, high]) = (figure.noun, [least.0, most.0].map(|value| figure.text(value)));
+    if low == high {
+        return Some(format!("{noun} is {low} in every variant."));
+    }
+    if !least.1.differs(most.1, figure.name) {
+        let doubt = doubt([least.1, most.1]);
+        return Some(format!(
+            "{noun} ranges from {low} to {high}, {doubt}, which ranks no variant."
+        ));
+    }
+    let [lowest, highest] = [least.1, most.1].map(|end| ties(rows, end, figure));
+    Some(format!(
+        "{noun} ranges from {low} with {lowest} to {high} with {highest}."
+    ))
+}
+
+/// The label of `end`, and the rows that cannot be told from it.
+fn ties(rows: &[(&RowDocument, String)], end: &RowDocument, figure: &Figure) -> String {
+    let text = |row: &RowDocument| row.median(figure.name).map(|value| figure.text(value));
+    let tied = rows
+        .iter()
+        .filter(|(row, _)| text(row).is_some() && (!row.differs(end, figure.name) || text(row) == text(end)));
+    match Vec::from_iter(tied.map(|(_, label)| &**label)) {
+        few if few.len() <= LISTED_MAX => few.join(" or "),
+        many => format!("{} variants that are within each other's spread", many.len()),
+    }
+}
+
+/// The drops at a bottleneck, if they are high. A rate alone does not show what it cost the network.
+fn drops(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
+    let all = Direction::busy(&document.rows).flat_map(|way| {
+        rows.iter()
+            .filter_map(move |(row, _)| Some((row.median(way.dropped.name)?, *row, way)))
     });
-    let [least, most] = [least, most].map(|(value, _, label)| format!("{} with {label}", figure.text(value)));
-    let noise = if is_noise {
-        ", which is within the spread of the runs"
-    } else {
-        ""
+    let (percent, worst, way) = all
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .filter(|worst| worst.0 >= DROPS_PERCENT)?;
+    let with = match rows.iter().any(|(row, _)| row.differs(worst, way.dropped.name)) {
+        true => format!(", with {}", ties(rows, worst, &way.dropped)),
+        false => String::new(),
     };
-    Some(format!("{} ranges from {least} to {most}{noise}.", figure.noun))
+    let way = way.title.to_lowercase();
+    Some(format!(
+        " The {way}'s queue dropped up to {percent:.0}% of the packets{with}."
+    ))
 }
 
 /// One row's main figures.
-fn single(row: &RowDocument, lead: Option<&Figure>) -> String {
-    let special = lead.filter(|figure| matches!(figure.name, "kib_per_connection" | "times_idle"));
-    if let Some((figure, value)) = special.and_then(|figure| Some((figure, row.median(figure.name)?))) {
-        return format!("{} is {} ({}).", figure.noun, figure.text(value), row.what);
+fn single(row: &RowDocument) -> String {
+    if let Some(figures) = question(row) {
+        let parts = figures.iter().filter_map(|figure| {
+            let words = figure.noun.trim_start_matches("The ");
+            Some(format!("{words} {}", figure.text(row.median(figure.name)?)))
+        });
+        return format!("{}: {}.", row.what, Vec::from_iter(parts).join(", "));
     }
     let parts = [
         ("rate_per_s", "", 0, " a second"),
@@ -318,12 +369,44 @@ mod tests {
         );
     }
 
+    fn said(rows: impl IntoIterator<Item = crate::measure::Row>) -> String {
+        let rows = rows.into_iter().map(|row| RowDocument::new(&row)).collect();
+        sentence(&Document { rows, ..document() })
+    }
+
+    #[test]
+    fn only_differences_beyond_the_spread_are_ranked() {
+        let rates = |rows: &[(&str, &[u64])]| {
+            said(rows.iter().map(|(transport, rates)| {
+                let mut row = media("epoll", transport, 80, &[]);
+                row.runs.extend(rates.iter().map(|ops| run(*ops, 1, 1.0)));
+                row
+            }))
+        };
+        assert_eq!(
+            rates(&[("a", &[100, 104]), ("b", &[200, 210]), ("c", &[204, 212])]),
+            "The rate ranges from 102/s with a to 208/s with b or c."
+        );
+        assert!(rates(&[("a", &[100, 120]), ("b", &[110, 130])]).ends_with("runs, which ranks no variant."));
+        assert!(rates(&[("a", &[100]), ("b", &[200])]).ends_with("unknown, which ranks no variant."));
+    }
+
+    #[test]
+    fn a_failover_is_summed_up_by_its_duration() {
+        let mut row = crate::measure::Row::new("cluster-failover", "kill -9".into(), vec![run(1, 1, 1.0)]);
+        row.runs[0].extra = vec![("served_s", 9.1), ("after_lease_s", 1.1)];
+        assert_eq!(
+            said([row]),
+            "kill -9: time to recover 9.1 s, time beyond the lease 1.1 s."
+        );
+    }
+
     #[test]
     fn an_invalid_row_is_never_the_answer() {
         let said = |rows: &[(&str, f64, f64)]| {
             let rows = rows.iter().map(|&(transport, p99_ms, late_ms)| {
                 let mut row = media("epoll", transport, 80, &[]);
-                row.runs.push(run(1000, 1, p99_ms));
+                row.runs.extend([run(1000, 1, p99_ms), run(1000, 1, p99_ms)]);
                 row.runs[0].extra.push(("late_p99_ms", late_ms));
                 RowDocument::new(&row)
             });

@@ -1,7 +1,7 @@
 //! Draws plots as inline SVG: bars with their spread, and lines.
 //!
 //! Each is drawn twice, for a wide window and for a phone, because text that is scaled down with a plot cannot be read.
-//! The page's style shows one of the two. An `svg` element also stands alone, as a file.
+//! The page's style shows one of the two. The wide one is also kept as a file of its own.
 
 use super::text::{number, wrap};
 use super::xml::Xml;
@@ -45,6 +45,8 @@ pub(super) struct Series {
     pub(super) points: Vec<(f64, f64)>,
     /// Points that are marked with a cross rather than joined.
     pub(super) failed: Vec<(f64, f64)>,
+    /// Error bars: an x, and the minimum and maximum over the runs there.
+    pub(super) spreads: Vec<(f64, (f64, f64))>,
 }
 
 /// How a value maps to a position on an axis.
@@ -180,7 +182,11 @@ pub(super) fn lines(
     let all = || series.iter().flat_map(|one| one.points.iter().chain(&one.failed));
     plot(xml, titles[1], |xml, width| {
         let xs = axes[0].ticks(all().map(|point| point.0), if width > 500.0 { 9 } else { 5 });
-        let ys = axes[1].ticks(all().map(|point| point.1).chain(bound), 8);
+        let ends = series
+            .iter()
+            .flat_map(|one| &one.spreads)
+            .flat_map(|(_, (low, high))| [*low, *high]);
+        let ys = axes[1].ticks(all().map(|point| point.1).chain(ends).chain(bound), 8);
         let widest =
             |ticks: &[(f64, String)]| ticks.iter().map(|(_, text)| text_width(text)).fold(0.0, f64::max);
         let (left, right) = (widest(&ys) + 10.0, width - widest(&xs) / 2.0 - 4.0);
@@ -223,6 +229,13 @@ pub(super) fn lines(
             };
             let points: Vec<_> = one.points.iter().map(|point| (x(point.0), y(point.1))).collect();
             stroke(xml, &points, pen, 1.8);
+            for (at, (low, high)) in one.spreads.iter().filter(|(_, (low, high))| low < high) {
+                let (at, ends) = (x(*at), [y(*low), y(*high)]);
+                let caps = ends.map(|end| [(at - 4.0, end), (at + 4.0, end)]);
+                for points in [ends.map(|end| (at, end)), caps[0], caps[1]] {
+                    stroke(xml, &points, (pen.0, "none"), 1.2);
+                }
+            }
             // More dots than this would hide the line.
             for (cx, cy) in points.iter().filter(|_| points.len() <= 40) {
                 xml.leaf("circle", &[("cx", cx), ("cy", cy), ("r", &2.5), ("fill", &pen.0)]);
@@ -262,14 +275,40 @@ fn text_width(text: &str) -> f64 {
 fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
     for (class, width) in SIZES {
         let mut shapes = Xml::default();
-        let view = format!("0 0 {width} {}", draw(&mut shapes, width));
+        let height = draw(&mut shapes, width);
+        let view = format!("0 0 {width} {height}");
+        if class == SIZES[0].0 {
+            let attributes: [super::xml::Attribute<'_>; 7] = [
+                ("xmlns", &"http://www.w3.org/2000/svg"),
+                ("viewBox", &view),
+                ("width", &width),
+                ("height", &height),
+                ("font-family", &"sans-serif"),
+                ("font-size", &12),
+                ("color", &"#000"),
+            ];
+            let mut file = Xml::default();
+            file.element("svg", &attributes, |file| {
+                file.words("title", &[], title);
+                file.leaf(
+                    "rect",
+                    &[("width", &"100%"), ("height", &"100%"), ("fill", &"#fff")],
+                );
+                file.append(&shapes);
+            });
+            // Some converters to PDF do not read a colour with transparency.
+            xml.plots.push((
+                title.to_owned(),
+                file.finish().replace("stroke=\"#8885\"", "stroke=\"#ddd\""),
+            ));
+        }
         let attributes: [super::xml::Attribute<'_>; 4] = [
             ("viewBox", &view),
             ("class", &class),
             ("role", &"img"),
             ("aria-label", &title),
         ];
-        xml.element("svg", &attributes, |xml| xml.append(shapes));
+        xml.element("svg", &attributes, |xml| xml.append(&shapes));
     }
 }
 
@@ -340,6 +379,7 @@ mod tests {
             tone: Tone::Result,
             points: vec![(0.0, 0.1), (0.9, 1.0), (0.99, 10.0), (1.0, 100.0)],
             failed: vec![(0.5, 100.0)],
+            spreads: vec![(0.9, (0.5, 2.0))],
         };
         let mut xml = Xml::default();
         let axes = [Axis::Nines { last: 0.99 }, Axis::Log];
@@ -351,6 +391,8 @@ mod tests {
         assert!(xs.iter().all(|x| (20.0..860.0).contains(x)));
         // Each factor of ten has the same height.
         assert!(((ys[0] - ys[1]) - (ys[2] - ys[3])).abs() < 0.5, "{ys:?}");
+        let cap = format!("points=\"{},", round(xs[1] - 4.0));
+        assert_eq!(text.matches(&cap).count(), 2, "an error bar has two caps");
         assert!(text.contains("p99<") && text.contains("max<"), "{text}");
     }
 
@@ -368,6 +410,7 @@ mod tests {
                 tone: Tone::Baseline,
                 points,
                 failed: Vec::new(),
+                spreads: Vec::new(),
             };
             lines(&mut xml, ["x", "y"], [Axis::Linear, Axis::Log], &[one], None);
             assert!(!xml.finish().contains("NaN"));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Goes up when a field changes its meaning or goes away; new fields alone don't change it.
+/// Changes when a field is removed or changes its meaning, but not when one is added.
 pub(crate) const SCHEMA: &str = "drover-bench/1";
 
 /// Figures by name. Each name ends in its unit.
@@ -55,6 +55,9 @@ pub(crate) struct Document {
     /// The requested measurements that could not be made.
     #[serde(default)]
     pub(crate) skipped: Vec<Skipped>,
+    /// The variants that ended early, each with its error.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) failures: Vec<String>,
     #[serde(default)]
     pub(crate) multiples: Vec<Multiple>,
     /// Rows as multiples of the first variant.
@@ -75,7 +78,7 @@ pub(crate) struct RowDocument {
     pub(crate) settings: Settings,
     /// A readable description of one operation.
     pub(crate) what: String,
-    /// Whether the generator kept its schedule in every run.
+    /// Whether every run was complete, and the generator kept its schedule.
     #[serde(default = "yes")]
     pub(crate) valid: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -90,6 +93,9 @@ pub(crate) struct RowDocument {
     /// Each run second by second, in scenarios that take samples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) series: Vec<Vec<Sample>>,
+    /// The emulated link during each run, in intervals of 0.1 s or more.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) link_series: Vec<Vec<Figures>>,
     /// How often each latency, in ns, occurred in all runs. `merge` adds these up.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) histogram_ns: BTreeMap<u64, u64>,
@@ -137,11 +143,7 @@ impl Multiple {
                 row.median(figure)?,
                 base.median(figure).filter(|median| *median > 0.0)?,
             );
-            let covers = |row: &RowDocument| {
-                row.range(figure)
-                    .is_none_or(|range| (value - divisor).abs() <= range)
-            };
-            if covers(row) || covers(base) {
+            if !row.differs(base, figure) {
                 within_spread.push(name.to_owned());
             }
             Some(value / divisor)
@@ -266,6 +268,11 @@ impl RowDocument {
             valid: invalid_reason.is_none(),
             invalid_reason,
             series: sampled.map(|run| run.series.clone()).collect(),
+            link_series: row
+                .runs
+                .iter()
+                .filter_map(|run| Some(run.link.as_ref()?.samples.clone()))
+                .collect(),
             histogram_ns: buckets(&all),
             name: row.name.to_owned(),
             settings: row.settings.clone(),
@@ -300,6 +307,17 @@ impl RowDocument {
     fn range(&self, figure: &str) -> Option<f64> {
         let (least, most) = self.spread(figure).filter(|_| self.runs.len() > 1)?;
         Some(most - least)
+    }
+
+    /// Whether the medians of a figure differ by more than the range of either row's runs. Never for a single run.
+    pub(crate) fn differs(&self, other: &Self, figure: &str) -> bool {
+        let gap = self
+            .median(figure)
+            .zip(other.median(figure))
+            .map_or(0.0, |(a, b)| (a - b).abs());
+        [self, other]
+            .iter()
+            .all(|row| row.range(figure).is_some_and(|range| gap > range))
     }
 
     /// Half the range of a figure relative to its median, such as `±3%`.

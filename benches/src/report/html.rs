@@ -1,8 +1,9 @@
 //! The page of a measurement: the answer, the plot that shows it, the table, and then everything else.
 
-use super::answer::{Figure, PLOTTED, lead};
+use super::answer::{PLOTTED, lead};
 use super::chart::{self, Axis, Bar, Series, Tone};
 use super::document::{Document, Multiple, RowDocument, SCHEMA};
+use super::figures::{Direction, Figure, question};
 use super::labels::{self, Sweep, marked};
 use super::page::{self, Line};
 use super::text::{Column, LISTENER, LISTENER_LEGEND, columns, number};
@@ -36,48 +37,84 @@ struct Shown<'a> {
 
 /// The page.
 pub(super) fn page(document: &Document) -> String {
+    page::frame(&document.answer, |xml| body(xml, document))
+}
+
+/// The page's plots as SVG files, each with a name made of its title.
+pub(super) fn plots(document: &Document) -> Vec<(String, String)> {
+    let (mut xml, mut counts) = (Xml::default(), std::collections::HashMap::new());
+    body(&mut xml, document);
+    let named = xml.plots.into_iter().map(|(title, drawing)| {
+        let title = title.to_lowercase().replace('µ', "u");
+        let words = title.split(|c: char| !c.is_ascii_alphanumeric());
+        let name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
+        match *counts
+            .entry(name.clone())
+            .and_modify(|count| *count += 1)
+            .or_insert(1)
+        {
+            1 => (format!("{name}.svg"), drawing),
+            count => (format!("{name}-{count}.svg"), drawing),
+        }
+    });
+    named.collect()
+}
+
+fn body(xml: &mut Xml, document: &Document) {
     let shown = Shown {
         document,
         labels: labels::short(&document.rows),
         sweep: Sweep::of(document),
     };
-    page::frame(&document.answer, |xml| {
-        let lead = lead(document).filter(|_| document.rows.iter().all(|row| row.saturation.is_none()));
-        shown.warnings(xml);
-        shown.searches(xml);
-        if let Some(figure) = lead {
-            shown.plot(xml, figure);
-        }
-        let mut all: Vec<_> = columns(&document.rows).collect();
-        all.sort_by_key(|column| {
-            FIRST
-                .iter()
-                .position(|first| *first == column.figure)
-                .unwrap_or(FIRST.len())
-        });
-        shown.tables(xml, "Results", all);
-        let felt: Vec<_> = LISTENER
+    let lead = lead(document).filter(|_| document.rows.iter().all(|row| row.saturation.is_none()));
+    shown.warnings(xml);
+    shown.searches(xml);
+    if let Some(figure) = lead {
+        shown.plot(xml, figure, figure.title);
+    }
+    let mut all: Vec<_> = columns(&document.rows).collect();
+    let asked = Vec::from_iter(
+        document
+            .rows
             .iter()
-            .filter(|column| column.is_in(&document.rows))
-            .collect();
-        if !felt.is_empty() {
-            shown.tables(xml, "What listeners feel", felt);
-            xml.words("p", &[("class", &"note")], LISTENER_LEGEND);
+            .filter_map(question)
+            .flatten()
+            .map(Column::of),
+    );
+    for column in asked.iter().filter(|column| column.is_in(&document.rows)) {
+        if all.iter().all(|known| known.figure != column.figure) {
+            all.push(column);
         }
-        for figure in PLOTTED
+    }
+    all.sort_by_key(|column| {
+        FIRST
             .iter()
-            .filter(|figure| lead.is_none_or(|lead| lead.name != figure.name))
-        {
-            if shown.differs(figure) {
-                shown.plot(xml, figure);
-            }
+            .position(|first| *first == column.figure)
+            .unwrap_or(FIRST.len())
+    });
+    shown.tables(xml, "Results", all);
+    let felt: Vec<_> = LISTENER
+        .iter()
+        .filter(|column| column.is_in(&document.rows))
+        .collect();
+    if !felt.is_empty() {
+        shown.tables(xml, "What listeners feel", felt);
+        xml.words("p", &[("class", &"note")], LISTENER_LEGEND);
+    }
+    for figure in PLOTTED
+        .iter()
+        .filter(|figure| lead.is_none_or(|lead| lead.name != figure.name))
+    {
+        if shown.differs(figure) {
+            shown.plot(xml, figure, figure.title);
         }
-        shown.latencies(xml);
-        shown.time_series(xml);
-        multiples(xml, document);
-        must_reach(xml, document);
-        method(xml, document);
-    })
+    }
+    Direction::busy(&document.rows).for_each(|way| shown.link(xml, way));
+    shown.latencies(xml);
+    shown.time_series(xml);
+    multiples(xml, document);
+    must_reach(xml, document);
+    method(xml, document);
 }
 
 impl Shown<'_> {
@@ -98,6 +135,7 @@ impl Shown<'_> {
             tone: self.tone(row),
             points,
             failed: Vec::new(),
+            spreads: Vec::new(),
         }
     }
 
@@ -128,7 +166,7 @@ impl Shown<'_> {
     }
 
     /// One figure: as lines over the swept setting, or as bars.
-    fn plot(&self, xml: &mut Xml, figure: &Figure) {
+    fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
         let swept = self
             .sweep
             .iter()
@@ -143,6 +181,10 @@ impl Shown<'_> {
                     tone: self.tone(rows[0].1),
                     points: points(true),
                     failed: points(false),
+                    spreads: rows
+                        .iter()
+                        .filter_map(|(x, row)| Some((*x, row.spread(figure.name)?)))
+                        .collect(),
                 };
                 (series.points.len() + series.failed.len() > 1).then_some(series)
             });
@@ -155,14 +197,14 @@ impl Shown<'_> {
                 axis(points().map(|point| point.1)),
             ];
             for part in series.chunks(LINES_MAX) {
-                chart::lines(xml, [&sweep.title, figure.title], axes, part, None);
+                chart::lines(xml, [&sweep.title, title], axes, part, None);
             }
             if series.iter().any(|one| !one.failed.is_empty()) {
                 xml.words("p", &[("class", &"note")], "Crosses mark invalid rows.");
             }
             return;
         }
-        xml.words("h2", &[], figure.title);
+        xml.words("h2", &[], title);
         let bars = self.rows().filter_map(|(row, label)| {
             Some(Bar {
                 label: marked(row, label),
@@ -171,7 +213,7 @@ impl Shown<'_> {
                 spread: row.spread(figure.name)?,
             })
         });
-        chart::bars(xml, figure.title, figure.digits, &Vec::from_iter(bars));
+        chart::bars(xml, title, figure.digits, &Vec::from_iter(bars));
     }
 
     /// The columns in which the rows differ. The others follow in a sentence.
@@ -211,6 +253,61 @@ impl Shown<'_> {
         }
     }
 
+    /// The table and the plots of one direction of the emulated link.
+    fn link(&self, xml: &mut Xml, way: &Direction) {
+        let columns = way.figures().map(Column::of);
+        let columns = columns.iter().filter(|column| column.is_in(&self.document.rows));
+        self.tables(xml, way.title, columns.collect());
+        for figure in way.plotted().into_iter().filter(|figure| self.differs(figure)) {
+            self.plot(xml, figure, &format!("{} {}", way.title, figure.title));
+        }
+        let over_time = |figure: &Figure, suffix: &str| {
+            let lines = self.rows().filter_map(|(row, label)| {
+                let samples = row.link_series.first()?.iter();
+                let points =
+                    samples.filter_map(|sample| Some((*sample.get("at_s")?, *sample.get(figure.name)?)));
+                Some(self.series(row, &format!("{label}{suffix}"), points.collect()))
+            });
+            Vec::from_iter(lines.filter(|line| line.points.len() > 1))
+        };
+        for figure in [
+            &way.throughput,
+            &way.queue,
+            &way.dropped,
+            &way.retransmitted,
+            &way.rtt,
+            &way.window,
+        ] {
+            let mut series = over_time(figure, "");
+            if figure.name == way.throughput.name {
+                let mut capacities = over_time(&way.capacity, ", capacity");
+                let all = Vec::from_iter(
+                    self.rows()
+                        .filter_map(|(row, _)| row.runs.first()?.get(way.capacity.name)),
+                );
+                if !capacities.is_empty() && all.iter().all(|kbit| (*kbit - all[0]).abs() <= 0.05 * all[0]) {
+                    capacities.truncate(1);
+                    capacities[0].label = "capacity".to_owned();
+                }
+                series.extend(over_time(&way.competing, ", competing flow"));
+                let grey = |line| Series {
+                    tone: Tone::Baseline,
+                    ..line
+                };
+                series.extend(capacities.into_iter().map(grey));
+            }
+            let title = format!("{} over time: {}", way.title, figure.title);
+            let values = series.iter().flat_map(|line| &line.points).map(|point| point.1);
+            section(
+                xml,
+                &title,
+                ["time in the first run, s", &title],
+                [Axis::Linear, axis(values)],
+                &series,
+            );
+        }
+    }
+
     /// Plots latency by quantile. Round trips are plotted separately.
     fn latencies(&self, xml: &mut Xml) {
         let is_round_trip = |row: &RowDocument| row.median("round_trip_p99_ms").is_some();
@@ -227,7 +324,7 @@ impl Shown<'_> {
             section(
                 xml,
                 title,
-                ["quantile", "ms"],
+                ["quantile", &format!("{title}, ms")],
                 [Axis::Nines { last }, Axis::Log],
                 &series,
             );
@@ -251,13 +348,21 @@ impl Shown<'_> {
                 }
                 (!points.is_empty()).then(|| self.series(row, label, points))
             });
-            let titles = ["seconds, run after run", unit];
+            let titles = ["time, s, run after run", unit];
             section(xml, title, titles, [Axis::Linear, axis], &Vec::from_iter(series));
         };
-        draw("p99 over time", "ms", Axis::Log, |sample| sample.p99_ms);
-        draw("Rate over time", "per second", Axis::Linear, |sample| {
-            Some(sample.rate_per_s)
-        });
+        draw(
+            "p99 over time",
+            "p99 latency over time, ms",
+            Axis::Log,
+            |sample| sample.p99_ms,
+        );
+        draw(
+            "Rate over time",
+            "Operations per second over time",
+            Axis::Linear,
+            |sample| Some(sample.rate_per_s),
+        );
     }
 
     /// The searches for the highest load.
@@ -349,8 +454,8 @@ fn method(xml: &mut Xml, document: &Document) {
     xml.element("p", &[], |xml| xml.words("code", &[], &document.command));
     let runs = document.rows.iter().map(|row| row.runs.len()).max().unwrap_or(0);
     let text = format!(
-        "On {}, with {}. Figures are medians of {runs} run(s) of {} s, and ± is half their range, which the marks \
-         across a bar show too. Baselines are grey. Data: {SCHEMA}.",
+        "On {}, with {}. Figures are medians of {runs} run(s) of {} s, and ± is half their range, which the error \
+         bars show too. Baselines are grey. Data: {SCHEMA}.",
         document.date(),
         document.machine.line(),
         document.seconds,
@@ -402,6 +507,23 @@ mod tests {
         assert_eq!(count("svg"), 10);
         assert!(!all.contains("1970") && all.contains(" UTC"));
         assert!(all.contains("Skipped: driver tokio-uring: Operation not permitted <os error 1>"));
+    }
+
+    #[test]
+    fn every_plot_is_a_file_with_a_name_of_its_own() {
+        let plots = plots(&document());
+        let names: std::collections::BTreeSet<_> = plots.iter().map(|(name, _)| &**name).collect();
+        assert!(
+            names.len() == 5 && names.contains("p99-latency-ms-2.svg"),
+            "{names:?}"
+        );
+        for (_, drawing) in &plots {
+            assert!(
+                parsed(drawing)
+                    .root_element()
+                    .has_tag_name(("http://www.w3.org/2000/svg", "svg"))
+            );
+        }
     }
 
     #[test]

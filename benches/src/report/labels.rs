@@ -3,15 +3,15 @@
 use super::document::{Document, RowDocument, phrase};
 
 /// One setting of a row.
-struct Trait {
-    name: String,
-    value: String,
+pub(super) struct Trait {
+    pub(super) name: String,
+    pub(super) value: String,
     /// As part of a label.
     phrase: String,
 }
 
 /// The settings of a row. A `--vary` combination, such as `A=1 B=2`, counts as one setting for each name.
-fn traits(row: &RowDocument) -> Vec<Trait> {
+pub(super) fn traits(row: &RowDocument) -> Vec<Trait> {
     let mut traits = Vec::new();
     let mut add = |name: &str, value: &str, phrase: &str| {
         traits.push(Trait {
@@ -108,7 +108,8 @@ impl<'a> Sweep<'a> {
             points.sort_by(|a, b| a.0.total_cmp(&b.0));
             points.dedup_by(|a, b| a.0 == b.0);
         }
-        let title = match common_unit.filter(|unit| !unit.is_empty()) {
+        let unit = common_unit.filter(|unit| !unit.is_empty());
+        let title = match unit.as_deref().or(crate::network::shape::unit(name)) {
             Some(unit) => format!("{name} ({unit})"),
             None => name.to_owned(),
         };

@@ -1,10 +1,12 @@
-//! Reports as text, Markdown, JSON and HTML.
+//! Reports as text, Markdown, JSON, CSV, HTML and SVG.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`document`] | the model that all of them show, and its file |
 //! | [`bounds`] | performance targets, and ratios to the raw baselines |
 //! | [`text`] | tables on standard output, plain or in Markdown |
+//! | [`figures`] | the figures that answer each scenario's question |
+//! | [`csv`] | all values, for other programs |
 //! | [`labels`] | labels that distinguish rows, and sweeps |
 //! | [`answer`] | the result in a sentence |
 //! | [`html`] | the page of a measurement |
@@ -15,7 +17,9 @@
 mod answer;
 mod bounds;
 pub(crate) mod chart;
+mod csv;
 pub(crate) mod document;
+mod figures;
 mod html;
 pub(crate) mod labels;
 pub(crate) mod page;
@@ -26,6 +30,7 @@ use crate::error::{Doing as _, Error};
 use crate::machine::Machine;
 use crate::measure::Row;
 use crate::options::Options;
+use crate::options::outputs::Outputs;
 pub(crate) use document::{Document, RowDocument, Skipped};
 use std::io::Write;
 use std::path::Path;
@@ -38,6 +43,7 @@ const SECRET_OPTIONS: [&str; 2] = ["--invite", "--code"];
 pub(crate) struct Report {
     rows: Vec<RowDocument>,
     skipped: Vec<Skipped>,
+    failures: Vec<String>,
     /// Whether the settings are those the targets are stated for.
     reference: bool,
     /// Pairs of row names whose ratio is reported.
@@ -50,15 +56,27 @@ impl Report {
         Self {
             rows: Vec::new(),
             skipped: Vec::new(),
+            failures: Vec::new(),
             reference,
             compared,
         }
     }
 
-    /// Adds rows.
+    /// Adds rows. A run that was cut short is kept only if its row has no complete one.
     pub(crate) fn add(&mut self, rows: impl IntoIterator<Item = Row>) {
-        self.rows
-            .extend(rows.into_iter().map(|row| RowDocument::new(&row)));
+        self.rows.extend(rows.into_iter().map(|mut row| {
+            if row.runs.iter().any(|run| run.cut_short.is_none()) {
+                row.runs.retain(|run| run.cut_short.is_none());
+            }
+            RowDocument::new(&row)
+        }));
+    }
+
+    /// Notes that the measurement of `what` ended early.
+    pub(crate) fn fail(&mut self, what: &str, error: &Error) {
+        let error = error.to_string();
+        self.failures
+            .push(format!("{what}: {}", error.lines().next().unwrap_or_default()));
     }
 
     /// Reports a skipped measurement, both at once and in the report.
@@ -74,12 +92,13 @@ impl Report {
 
     /// See [`publish`].
     pub(crate) fn show(self, args: &Options, out: &mut dyn Write) -> Result<(), Error> {
-        let files = [args.json.as_deref(), args.html.as_deref()];
-        publish(self.into_document(args), args.markdown, files, out)
+        publish(self.into_document(args), &args.outputs, out)
     }
 
     fn into_document(self, args: &Options) -> Document {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut conditions = args.shared.conditions().clone();
+        conditions.extend(stretches(&self.rows));
         Document {
             schema: document::SCHEMA.to_owned(),
             answer: String::new(),
@@ -89,36 +108,63 @@ impl Report {
             seconds: args.seconds,
             multiples: bounds::multiples(&self.rows, &self.compared),
             variants: bounds::variants(&self.rows),
-            conditions: args.shared.conditions().clone(),
+            conditions,
             must_reach: match self.reference {
                 true => bounds::judged(&self.rows),
                 false => Vec::new(),
             },
             rows: self.rows,
             skipped: self.skipped,
+            failures: self.failures,
         }
     }
 }
 
+/// For each direction with a trace, the stretches that the runs replayed.
+fn stretches(rows: &[RowDocument]) -> impl Iterator<Item = (String, String)> {
+    figures::DIRECTIONS.iter().filter_map(|way| {
+        let mut all: Vec<(f64, String)> = Vec::new();
+        for run in rows.iter().flat_map(|row| &row.runs) {
+            let figures = [way.trace_from, "seconds", way.capacity.name].map(|name| run.get(name).copied());
+            if let [Some(from_s), Some(seconds), Some(kbit)] = figures
+                && all.iter().all(|(known_s, _)| *known_s != from_s)
+            {
+                all.push((
+                    from_s,
+                    format!("{from_s:.1} to {:.1} s ({kbit:.0} kbit/s)", from_s + seconds),
+                ));
+            }
+        }
+        let all = Vec::from_iter(all.into_iter().map(|(_, text)| text)).join(", ");
+        (!all.is_empty()).then(|| (format!("{} trace", way.title), format!("the runs replay {all}")))
+    })
+}
+
 /// Prints the tables to `out` and writes the requested files. The files are written even if `out` is closed.
-pub(crate) fn publish(
-    mut document: Document,
-    is_markdown: bool,
-    [json, page]: [Option<&Path>; 2],
-    out: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn Write) -> Result<(), Error> {
     document.answer = answer::sentence(&document);
-    let tables = match is_markdown {
+    if !document.failures.is_empty() {
+        document.answer += &format!(" Ended early: {}.", document.failures.join("; "));
+    }
+    let tables = match outputs.markdown {
         _ if document.rows.is_empty() => String::new(),
         true => text::markdown(&document),
         false => text::plain(&document),
     };
     let printed = out.write_all(tables.as_bytes()).and_then(|()| out.flush());
-    if let Some(path) = json {
+    if let Some(path) = &outputs.json {
         write(path, &document.to_json())?;
     }
-    if let Some(path) = page {
+    if let Some(path) = &outputs.csv {
+        write(path, &csv::table(&document))?;
+    }
+    if let Some(path) = &outputs.html {
         write(path, &html::page(&document))?;
+    }
+    if let Some(dir) = &outputs.svg {
+        for (name, drawing) in html::plots(&document) {
+            write(&dir.join(name), &drawing)?;
+        }
     }
     printed.doing("print the tables")
 }
@@ -177,6 +223,8 @@ pub(crate) mod tests {
             extra: vec![("lost", 0.0)],
             series: Vec::new(),
             bound_ms: 0.0,
+            cut_short: None,
+            link: None,
         }
     }
 

@@ -1,12 +1,14 @@
 //! Tables as text: on a terminal, and in Markdown.
 
 use super::document::{Document, Multiple, RowDocument};
+use super::figures::{self, Direction, Figure};
 use super::labels;
-use crate::settings::AXES;
 use std::fmt::Write as _;
 
 /// The longest line on a terminal.
 const WIDTH: usize = 120;
+/// The most of it that figures may take. Further columns continue in another table.
+const FIGURES_WIDTH: usize = 100;
 
 /// A figure that has a column of its own in Markdown and on the page.
 pub(super) struct Column {
@@ -89,6 +91,10 @@ pub(super) fn columns(rows: &[RowDocument]) -> impl Iterator<Item = &'static Col
 }
 
 impl Column {
+    pub(super) fn of(figure: &Figure) -> Self {
+        column(figure.name, figure.title, figure.digits)
+    }
+
     /// Whether one of the rows has the figure.
     pub(super) fn is_in(&self, rows: &[RowDocument]) -> bool {
         rows.iter().any(|row| row.median.contains_key(self.figure))
@@ -131,33 +137,59 @@ pub(crate) fn number(value: f64, digits: usize) -> String {
 
 /// The report as text for a terminal.
 pub(super) fn plain(document: &Document) -> String {
-    let mut out = format!(
-        "{:<18} {:>11} {:>9} {:>9} {:>9} {:>9} {:>7} {:>7} {:>7} {:>6}\n",
-        "", "rate/s", "p50 ms", "p99 ms", "p99.9 ms", "CPU ms/k", "server", "waited", "client", "load"
-    );
-    for row in &document.rows {
-        let of = |figure, digits| cell(row.median(figure), digits);
-        let _ = writeln!(
-            out,
-            "{:<18} {:>11} {:>9} {:>9} {:>9} {:>9} {:>7} {:>7} {:>7} {:>6}\n    {}{}",
-            row.name,
-            of("rate_per_s", 0),
-            of("p50_ms", 3),
-            of("p99_ms", 3),
-            of("p999_ms", 3),
-            of("cpu_ms_per_1000", 3),
-            of("server_cores", 2),
-            of("server_waited_cores", 2),
-            of("generator_cores", 2),
-            of("load_average", 1),
-            row.what,
-            extras(row)
-        );
-        if let Some(why) = &row.invalid_reason {
-            let _ = writeln!(out, "    INVALID: {why}");
+    let (mut out, rows) = (String::new(), &document.rows[..]);
+    let mut questions: Vec<&[Figure]> = Vec::new();
+    let question = |row: &RowDocument| figures::question(row).unwrap_or(&figures::LOAD);
+    for (at, row) in rows.iter().enumerate() {
+        if rows[..at]
+            .iter()
+            .all(|other| (&other.name, &other.what) != (&row.name, &row.what))
+        {
+            let _ = writeln!(out, "{}: {}", row.name, row.what);
+        }
+        if questions.iter().all(|known| !std::ptr::eq(*known, question(row))) {
+            questions.push(question(row));
         }
     }
-    calls(&mut out, &document.rows);
+    let mut table = |title: &str, is_shown: &dyn Fn(&RowDocument) -> bool, columns: Vec<&Column>| {
+        aligned(&mut out, &cells(title, rows, is_shown, &columns));
+    };
+    for figures in questions {
+        let columns = Vec::from_iter(figures.iter().map(Column::of));
+        table(
+            "",
+            &|row| std::ptr::eq(question(row), figures),
+            columns.iter().collect(),
+        );
+    }
+    let has = |figure: &'static str| move |row: &RowDocument| row.median(figure).is_some();
+    table(
+        "by kind of traffic",
+        &has("chat_p99_ms"),
+        figures::MIXED.each_ref().map(Column::of).iter().collect(),
+    );
+    let (all, worst) = LISTENER.split_at(5);
+    table("what listeners feel", &has("jitter_ms"), all.iter().collect());
+    table("the worst participant", &has("jitter_ms"), worst.iter().collect());
+    let generator = column("generator_cpu_ms_per_1000", "generator, received", 2);
+    let server = column("cpu_ms_per_1000", "server, forwarded", 2);
+    table(
+        "CPU µs per frame",
+        &has(generator.figure),
+        vec![&generator, &server],
+    );
+    for way in Direction::busy(rows) {
+        table(
+            way.title,
+            &has(way.throughput.name),
+            way.figures().map(Column::of).iter().collect(),
+        );
+    }
+    for (row, label) in rows.iter().zip(labels::short(rows)) {
+        if let Some(why) = &row.invalid_reason {
+            let _ = writeln!(out, "\nINVALID: {label}: {why}");
+        }
+    }
     if document.ratios().next().is_some() {
         let head = ["multiples of baselines", "rate", "CPU", "p99"].map(str::to_owned);
         let lines = document.ratios().map(|multiple| {
@@ -193,40 +225,40 @@ pub(super) fn plain(document: &Document) -> String {
     fit(&out)
 }
 
-/// The tables that only calls have.
-fn calls(out: &mut String, rows: &[RowDocument]) {
-    let labels = labels::short(rows);
-    let mut table = |title: &str, columns: &[&Column]| {
-        let head = [title]
-            .into_iter()
-            .chain(columns.iter().map(|column| column.title));
-        let mut lines = vec![Vec::from_iter(head.map(str::to_owned))];
-        for (row, label) in rows.iter().zip(&labels) {
-            if row.median(columns[0].figure).is_some() {
-                let cells = columns
-                    .iter()
-                    .map(|column| cell(row.median(column.figure), column.digits));
-                lines.push([labels::marked(row, label)].into_iter().chain(cells).collect());
-            }
-        }
-        if lines.len() > 1 {
-            aligned(out, &lines);
-        }
-    };
-    let (all, worst) = LISTENER.split_at(5);
-    let lost = column("lost_percent", "lost %", 2);
-    table(
-        "what listeners feel",
-        &Vec::from_iter(all[..1].iter().chain([&lost]).chain(&all[1..])),
+/// The head and the lines of a table, without the columns that none of its rows has.
+fn cells(
+    title: &str,
+    rows: &[RowDocument],
+    is_shown: impl Fn(&RowDocument) -> bool,
+    columns: &[&Column],
+) -> Vec<Vec<String>> {
+    let shown = Vec::from_iter(
+        rows.iter()
+            .zip(labels::short(rows))
+            .filter(|(row, _)| is_shown(row)),
     );
-    table("the worst participant", &Vec::from_iter(worst));
-    let generator = column("generator_cpu_ms_per_1000", "generator, received", 2);
-    let server = column("cpu_ms_per_1000", "server, forwarded", 2);
-    table("CPU us per frame", &[&generator, &server]);
+    let is_used = |column: &&&Column| shown.iter().any(|(row, _)| row.median(column.figure).is_some());
+    let columns = || columns.iter().filter(is_used);
+    let head = [title].into_iter().chain(columns().map(|column| column.title));
+    let lines = shown.iter().map(|(row, label)| {
+        let cells = columns().map(|column| match column.figure.ends_with("_cores") {
+            // These only say whether the run was disturbed.
+            true => cell(row.median(column.figure), column.digits),
+            false => column.cell(row),
+        });
+        Vec::from_iter([labels::marked(row, label)].into_iter().chain(cells))
+    });
+    [head.map(str::to_owned).collect()]
+        .into_iter()
+        .chain(lines)
+        .collect()
 }
 
-/// Appends a table. A label for which the figures leave no room gets a line of its own.
+/// Appends a table, if it has figures. A label for which the figures leave no room gets a line of its own.
 fn aligned(out: &mut String, lines: &[Vec<String>]) {
+    if lines[0].len() < 2 {
+        return;
+    }
     let widest = |at: usize| {
         lines
             .iter()
@@ -235,7 +267,11 @@ fn aligned(out: &mut String, lines: &[Vec<String>]) {
             .unwrap_or(0)
             + 2
     };
-    let widths: Vec<usize> = (1..lines[0].len()).map(widest).collect();
+    let mut widths: Vec<usize> = (1..lines[0].len()).map(widest).collect();
+    let figures_width = WIDTH.saturating_sub(widest(0)).clamp(WIDTH / 2, FIGURES_WIDTH);
+    while widths.len() > 1 && widths.iter().sum::<usize>() > figures_width {
+        widths.pop();
+    }
     let room = widest(0).min(WIDTH.saturating_sub(widths.iter().sum()));
     out.push('\n');
     for (at, line) in lines.iter().enumerate() {
@@ -249,6 +285,10 @@ fn aligned(out: &mut String, lines: &[Vec<String>]) {
             .map(|(cell, &width)| format!("{cell:>width$}"));
         let _ = writeln!(out, "{label:<room$}{}", cells.collect::<String>());
     }
+    let rest = lines
+        .iter()
+        .map(|line| [&line[..1], &line[1 + widths.len()..]].concat());
+    aligned(out, &Vec::from_iter(rest));
 }
 
 /// Breaks the lines that are too long for a terminal.
@@ -288,43 +328,6 @@ fn split(text: &str, width: usize) -> (&str, &str) {
     let space = text[..end].rfind(' ').filter(|at| *at > end / 3);
     let (line, rest) = text.split_at(comma.or(space).unwrap_or(end));
     (line.trim_end(), rest.trim_start())
-}
-
-/// The line below a row: its variant, the figures without a column, and the spread.
-fn extras(row: &RowDocument) -> String {
-    const IN_COLUMNS: [&str; 14] = [
-        "generator_cpu_ms_per_1000",
-        "rate_per_s",
-        "p50_ms",
-        "p99_ms",
-        "p999_ms",
-        "cpu_ms_per_1000",
-        "server_cores",
-        "server_waited_cores",
-        "generator_cores",
-        "generator_waited_cores",
-        "load_average",
-        "ops",
-        "seconds",
-        "switches_per_1000",
-    ];
-    let rest = row
-        .median
-        .iter()
-        .filter(|(name, _)| !IN_COLUMNS.contains(&name.as_str()))
-        .filter(|(name, _)| LISTENER.iter().all(|column| column.figure != name.as_str()));
-    let figures = rest.map(|(name, value)| format!(", {name} {}", cell(Some(*value), 2)));
-    let variant = AXES
-        .iter()
-        .filter_map(|axis| Some(format!(" [{}]", row.setting(axis)?)));
-    let spread = [
-        ("rate", "rate_per_s"),
-        ("CPU", "cpu_ms_per_1000"),
-        ("p99", "p99_ms"),
-    ]
-    .into_iter()
-    .filter_map(|(name, figure)| Some(format!(", {name} {}", row.plus_minus(figure)?)));
-    variant.chain(figures).chain(spread).collect()
 }
 
 fn cell(value: Option<f64>, digits: usize) -> String {
@@ -371,6 +374,16 @@ pub(super) fn markdown(document: &Document) -> String {
             &mut out,
             std::iter::once(row.name.clone()).chain(settings).chain(figures),
         );
+    }
+    for way in Direction::busy(&document.rows) {
+        let columns = way.figures().map(Column::of);
+        let mut lines = cells(way.title, &document.rows, |_| true, &Vec::from_iter(&columns));
+        let rules = ["---"].into_iter().chain(lines[0][1..].iter().map(|_| "--:"));
+        lines.insert(1, rules.map(str::to_owned).collect());
+        out.push('\n');
+        lines
+            .into_iter()
+            .for_each(|cells| line(&mut out, cells.into_iter()));
     }
     if document.ratios().next().is_some() {
         out.push('\n');
@@ -460,12 +473,16 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_table_shows_what_only_a_row_has_and_what_is_missed() {
+    fn the_plain_table_shows_the_answers_and_the_missed_targets_only() {
         let mut document = document();
-        document.rows[0].median.insert("shed".into(), 7.0);
+        document.rows[0].median.insert("lost_percent".into(), 7.0);
+        document.rows[0].median.insert("copied_bytes".into(), 1.0);
         document.must_reach[0].met = false;
         let text = plain(&document);
-        assert!(text.contains(", shed 7.00") && text.contains("  FAIL "), "{text}");
+        assert!(
+            text.contains(" 7.00") && !text.contains("copied") && text.contains("  FAIL "),
+            "{text}"
+        );
         assert!(text.contains("media epoll ws 80 calls / raw-forward"), "{text}");
     }
 }

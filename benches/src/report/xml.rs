@@ -11,6 +11,8 @@ pub(crate) type Attribute<'a> = (&'static str, &'a dyn Display);
 #[derive(Default)]
 pub(crate) struct Xml {
     out: String,
+    /// The title of each plot, and the plot as a file of its own.
+    pub(super) plots: Vec<(String, String)>,
 }
 
 impl Xml {
@@ -18,6 +20,7 @@ impl Xml {
     pub(super) fn html() -> Self {
         Self {
             out: "<!DOCTYPE html>\n".to_owned(),
+            plots: Vec::new(),
         }
     }
 
@@ -51,7 +54,7 @@ impl Xml {
     }
 
     /// Appends the content of another document.
-    pub(super) fn append(&mut self, other: Self) {
+    pub(super) fn append(&mut self, other: &Self) {
         self.out.push_str(&other.out);
     }
 

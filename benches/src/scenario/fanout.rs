@@ -1,4 +1,4 @@
-//! PUSH deliveries: one writer per group, everybody else subscribed; an operation is one PUSH at one subscriber.
+//! PUSH deliveries: each group has one writer, and the other connections subscribe; an operation is one PUSH at one subscriber.
 //!
 //! In a closed loop, a writer has at most a window of SENDs that are unacknowledged or have not reached every
 //! subscriber, so no subscriber falls behind permanently. In an open loop (`--rate`), SENDs follow a fixed
@@ -52,10 +52,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
             number => load.subscribers.push(Subscriber::new(number % groups)),
         }
     }
-    let mut runs = Vec::new();
-    for _ in 0..args.runs {
-        runs.push(measure(args, &bench, &mut net, &mut load)?);
-    }
+    let runs = super::repeat(args, |args| measure(args, &bench, &mut net, &mut load))?;
     let pace = match args.rate {
         Some(rate) => format!("{rate} SENDs/s"),
         None => format!("window {}", args.window),
@@ -81,13 +78,12 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
     pace.late.reset();
     let mut window = Window::open(bench.server.as_ref())?;
     let length = Duration::from_secs_f64(args.seconds);
-    while window.lasts(length, load.delivered, &load.latencies) {
-        turn(net, load, &mut pace)?;
+    let mut outcome = Ok(());
+    while outcome.is_ok() && window.lasts(length, load.delivered, &load.latencies) {
+        outcome = turn(net, load, &mut pace);
     }
-    let mut run = window.close(
-        load.delivered,
-        std::mem::replace(&mut load.latencies, latencies()),
-    )?;
+    let taken = std::mem::replace(&mut load.latencies, latencies());
+    let mut run = window.close_after(args, outcome, load.delivered, taken)?;
     if pace.period_ns.is_some() {
         // The next SEND may be overdue already.
         record(
@@ -98,13 +94,16 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
         run.extra.extend(lateness(&pace.late));
     }
     load.closed_loop = false;
-    turn_until(
-        net,
-        load,
-        DRAIN_TIMEOUT,
-        "PUSH at some subscriber",
-        Fanout::all_arrived,
-    )?;
+    if run.cut_short.is_none() {
+        turn_until(
+            net,
+            load,
+            DRAIN_TIMEOUT,
+            "PUSH at some subscriber",
+            Fanout::all_arrived,
+        )
+        .unwrap_or_else(|error| run.fail(args, error));
+    }
     // The PUSHes that were outstanding at the end may be the slowest.
     run.latencies += &load.latencies;
     Ok(run)
@@ -168,7 +167,7 @@ struct Group {
     acknowledged: u64,
     /// In an open loop, the due time of the SEND that has not been sent yet.
     due_ns: Option<u64>,
-    /// For every batch of SENDs the number sent with it and when, ns.
+    /// For each batch of SENDs, the total sent up to its end, and its send time in ns.
     batches: Vec<(u64, u64)>,
 }
 

@@ -20,6 +20,7 @@ use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -67,23 +68,23 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         .iter()
         .map(|&count| tier(&args, count))
         .collect::<Result<_, _>>()?;
-    let mut rows = Vec::new();
-    for (bench, tenants) in (0..args.runs).flat_map(|_| &tiers) {
-        let mut traffic = Traffic::connect(&args, bench, tenants, size)?;
+    let measure_tier = |args: &Options, (bench, tenants): &(Bench, Vec<Tenant>), rows: &mut Vec<Row>| {
+        crate::network::begin_run(args);
+        let mut traffic = Traffic::connect(args, bench, tenants, size)?;
         let what = format!(
             "mixed traffic, {} workspaces, {} connections",
             tenants.len(),
             traffic.groups.len()
         );
-        let mut row = row(
-            "hosted",
-            what,
-            vec![measure(&args, bench, tenants, &mut traffic)?],
-        );
+        let mut row = row("hosted", what, vec![measure(args, bench, tenants, &mut traffic)?]);
         row.settings.insert("workspaces".into(), tenants.len().into());
-        crate::measure::merge(&mut rows, vec![row]);
-    }
-    Ok(rows)
+        crate::measure::merge(rows, vec![row]);
+        Ok::<_, Error>(())
+    };
+    super::keeping(&args, |rows| {
+        let mut order = (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&tiers));
+        order.try_for_each(|(round, tier)| measure_tier(&args.later(round), tier, rows))
+    })
 }
 
 /// A relay with this many workspaces.
@@ -124,19 +125,29 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
         .map(|shard| shard.mark())
         .collect::<Result<Vec<_>, _>>()?;
     let mut window = Window::open(bench.server.as_ref())?;
-    let (memory, [reconnect, catch_up]) = thread::scope(|scope| {
-        let reconnects = scope.spawn(|| reconnect(args, bench, tenants, length));
+    let (outcome, memory, reconnects) = thread::scope(|scope| {
+        let [(stop_reconnects, first), (stop_memory, second)] = [(); 2].map(|()| mpsc::channel());
+        let reconnects = scope.spawn(move || reconnect(args, bench, tenants, length, &first));
         // Reading the memory takes milliseconds, which must not count as latency.
-        let memory = scope.spawn(|| sample_memory(bench, length));
-        traffic.run_for(length, &mut arrivals, |[chat, presence, call]| {
+        let memory = scope.spawn(move || sample_memory(bench, length, &second));
+        let outcome = traffic.run_for(length, &mut arrivals, |[chat, presence, call]| {
             let all = chat.clone() + presence + call;
             window.sample([window.elapsed(), length], all.len(), &all);
-        })?;
-        Ok::<_, Error>((super::joined(memory)?, super::joined(reconnects)?))
-    })?;
+        });
+        if outcome.is_err() {
+            drop((stop_reconnects, stop_memory));
+        }
+        (outcome, super::joined(memory), super::joined(reconnects))
+    });
+    let (outcome, memory, [reconnect, catch_up]) = match (memory, reconnects) {
+        (Ok(memory), Ok(reconnects)) => (outcome, memory, reconnects),
+        (Err(error), _) | (_, Err(error)) => {
+            (outcome.and(Err(error)), Vec::new(), [latencies(), latencies()])
+        }
+    };
     let [chat, presence, call] = &arrivals.latencies;
     let ops = chat.len() + presence.len() + call.len() + catch_up.len() * BACKLOG as u64;
-    let mut run = window.close(ops, chat.clone() + presence + call)?;
+    let mut run = window.close_after(args, outcome, ops, chat.clone() + presence + call)?;
     let kinds = [
         ("chat_p99_ms", chat),
         ("presence_p99_ms", presence),
@@ -144,9 +155,13 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
         ("reconnect_p99_ms", &reconnect),
         ("catch_up_p99_ms", &catch_up),
     ];
+    let kinds = kinds.into_iter().filter(|(_, latencies)| !latencies.is_empty());
     run.extra
         .extend(kinds.map(|(name, latencies)| (name, latencies.value_at_quantile(0.99) as f64 / 1e6)));
     run.extra.extend(crate::measure::lateness(&arrivals.late));
+    if run.cut_short.is_some() && run.server.is_none() {
+        return Ok(run);
+    }
     for (number, (shard, mark)) in shards.iter().zip(&marks).enumerate() {
         let cores = shard.since(mark)?.ran_ns as f64 / run.elapsed_ns as f64;
         run.extra.push((format!("shard_{number}_cores").leak(), cores));
@@ -158,20 +173,32 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
         ("memory_second_half_mib", mean(second_half)),
         ("memory_min_mib", memory.iter().copied().fold(f64::NAN, f64::min)),
         ("memory_max_mib", memory.iter().copied().fold(f64::NAN, f64::max)),
-        ("memory_mib", bench.memory_mib()?),
+        (
+            "memory_mib",
+            if run.cut_short.is_none() {
+                bench.memory_mib()?
+            } else {
+                f64::NAN
+            },
+        ),
         ("refused", arrivals.refused as f64),
     ]);
     Ok(run)
 }
 
 /// The relay's memory about every five seconds: an even number of samples, each from the middle of its interval.
-fn sample_memory(bench: &Bench, length: Duration) -> Result<Vec<f64>, Error> {
+fn sample_memory(bench: &Bench, length: Duration, stop: &Receiver<()>) -> Result<Vec<f64>, Error> {
     let (began, count) = (Instant::now(), 2 * (length.as_secs() as u32 / 10).max(1));
     let sample = |number: u32| {
-        thread::sleep((length * (2 * number + 1) / (2 * count)).saturating_sub(began.elapsed()));
-        bench.memory_mib()
+        let wait = (length * (2 * number + 1) / (2 * count)).saturating_sub(began.elapsed());
+        (!is_stopped_within(stop, wait)).then(|| bench.memory_mib())
     };
-    (0..count).map(sample).collect()
+    (0..count).map_while(sample).collect()
+}
+
+/// Sleeps this long, unless the sender of `stop` is dropped.
+fn is_stopped_within(stop: &Receiver<()>, wait: Duration) -> bool {
+    stop.recv_timeout(wait) != Err(RecvTimeoutError::Timeout)
 }
 
 /// Connects random devices, which fetch their backlog and leave. Returns the times to AUTH_ACK and to the last PUSH.
@@ -180,8 +207,9 @@ fn reconnect(
     bench: &Bench,
     tenants: &[Tenant],
     length: Duration,
+    stop: &Receiver<()>,
 ) -> Result<[Latencies; 2], Error> {
-    let mut rng = fastrand::Rng::with_seed(args.seed);
+    let mut rng = fastrand::Rng::with_seed(args.run_seed());
     let (mut connecting, mut fetching) = (latencies(), latencies());
     let end = Instant::now() + length;
     while Instant::now() < end {
@@ -200,7 +228,9 @@ fn reconnect(
         })?;
         record(&mut connecting, (connected - started).as_nanos() as u64, 1);
         record(&mut fetching, connected.elapsed().as_nanos() as u64, 1);
-        thread::sleep(RECONNECT_EVERY.saturating_sub(started.elapsed()));
+        if is_stopped_within(stop, RECONNECT_EVERY.saturating_sub(started.elapsed())) {
+            break;
+        }
     }
     Ok([connecting, fetching])
 }
@@ -260,7 +290,7 @@ impl Traffic {
         }
         Ok(Self {
             net,
-            rng: fastrand::Rng::with_seed(args.seed),
+            rng: fastrand::Rng::with_seed(args.run_seed()),
             rate: args.rate.unwrap_or(RATE),
             callers: (0..devices.len())
                 .filter_map(|number| Some((number, call_of(number)?)))

@@ -250,7 +250,7 @@ impl Client {
     }
 }
 
-/// What [`Client`] does with its connection.
+/// The load on the [`Client`]'s connection.
 struct Sends {
     writer: Writer,
     /// The SENDs to send now, and the time they were due.

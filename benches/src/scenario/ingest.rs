@@ -43,11 +43,10 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         load.add_writer(group(net.add(peer)?), size_bytes);
     }
     let warm_rate = warm_up(&mut net, &mut load)?;
-    let mut runs = Vec::new();
-    for _ in 0..args.runs {
+    let runs = super::repeat(args, |args| {
         load.prepare((warm_rate * (args.seconds + ramp().as_secs_f64()) * SPARE) as usize);
-        runs.push(measure(args, bench.server.as_ref(), &mut net, &mut load)?);
-    }
+        measure(args, bench.server.as_ref(), &mut net, &mut load)
+    })?;
     let what = format!(
         "durable SEND, {connections} connections, {} groups, {size_bytes} B, window {}",
         groups.len(),
@@ -84,20 +83,21 @@ pub(super) fn measure(
     load.acknowledged = 0;
     let mut window = Window::open(server)?;
     let length = Duration::from_secs_f64(args.seconds);
-    while window.lasts(length, load.acknowledged, &load.latencies) {
-        net.turn(Some(TICK), load)?;
+    let mut outcome = Ok(());
+    while outcome.is_ok() && window.lasts(length, load.acknowledged, &load.latencies) {
+        outcome = net.turn(Some(TICK), load);
     }
-    let mut run = window.close(
-        load.acknowledged,
-        std::mem::replace(&mut load.latencies, latencies()),
-    )?;
-    load.stop(net)?;
+    let taken = std::mem::replace(&mut load.latencies, latencies());
+    let mut run = window.close_after(args, outcome, load.acknowledged, taken)?;
+    if run.cut_short.is_none() {
+        load.stop(net).unwrap_or_else(|error| run.fail(args, error));
+    }
     // The SENDs that were outstanding at the end may be the slowest.
     run.latencies += &load.latencies;
     Ok(run)
 }
 
-/// Many writers, closed loop.
+/// Writers in a closed loop.
 pub(super) struct Ingest {
     writers: Vec<Writer>,
     window: usize,
@@ -129,7 +129,7 @@ impl Ingest {
         self.writers.push(Writer::new(group, size_bytes));
     }
 
-    /// Makes sure that this many envelopes are ready in all.
+    /// Prepares this many envelopes in total.
     fn prepare(&mut self, count: usize) {
         let each = count / self.writers.len() + 1;
         for writer in &mut self.writers {

@@ -32,6 +32,11 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         ));
     }
     let Shapes { up, down, .. } = Shapes::parse(&args.network.link)?;
+    if up.competitor.or(down.competitor).is_some() {
+        return Err(Error::Usage(
+            "link measures the link alone, without compete".into(),
+        ));
+    }
     let bind = |host: &str| UdpSocket::bind((host, 0)).doing("bind a UDP socket");
     let names = [
         ("link-up", "to the relay's end"),
@@ -40,7 +45,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     ];
     let mut rows =
         names.map(|(name, way)| row(name, format!("{rate} packets/s of {size} B {way}"), Vec::new()));
-    for _ in 0..args.runs {
+    for later in 0..args.runs {
+        network::begin_run(&args.later(later));
         let plain = send(args, &bind("127.0.0.1")?, &bind("127.0.0.1")?, 0.0)?;
         let (client, relay) = (
             bind(network::CLIENT)?,
@@ -106,6 +112,8 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
     .doing("send UDP packets")?;
     let received = taken.len();
     let mut run = window.close(received, taken)?;
+    // The rows are about these packets, which cross the link in one direction or not at all.
+    run.link = None;
     // Until the last arrival, without the link's delay.
     run.elapsed_ns = last_ns
         .saturating_sub((delay_ms * 1e6) as u64)

@@ -176,6 +176,35 @@ fn ramp() -> Duration {
     RAMP + 8 * crate::network::round_trip()
 }
 
+/// What `work` collects. If it fails after the first item, those so far are returned and the runner gets the error.
+fn keeping<T>(args: &Options, work: impl FnOnce(&mut Vec<T>) -> Result<(), Error>) -> Result<Vec<T>, Error> {
+    let mut kept = Vec::new();
+    match work(&mut kept) {
+        Err(error) if kept.is_empty() => return Err(error),
+        Err(error) => args
+            .shared
+            .failures()
+            .push(crate::interruption::check().err().unwrap_or(error)),
+        Ok(()) => (),
+    }
+    Ok(kept)
+}
+
+/// Measures `--runs` runs, or until one fails. `measure` gets the options of its run.
+fn repeat(
+    args: &Options,
+    mut measure: impl FnMut(&Options) -> Result<Run, Error>,
+) -> Result<Vec<Run>, Error> {
+    keeping(args, |runs: &mut Vec<Run>| {
+        while runs.len() < args.runs && runs.last().is_none_or(|run| run.cut_short.is_none()) {
+            let args = args.later(runs.len());
+            crate::network::begin_run(&args);
+            runs.push(measure(&args)?);
+        }
+        Ok(())
+    })
+}
+
 /// Waits for a thread and passes its panic on.
 pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread

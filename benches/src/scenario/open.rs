@@ -1,7 +1,7 @@
 //! Opening and authenticating: `--connections` are being opened at any time; an operation is TCP (and TLS), upgrade,
 //! CONNECT, AUTH up to AUTH_ACK, and the close after it.
 
-use super::{Bench, RAMP, TICK, row};
+use super::{Bench, DRAIN_TIMEOUT, TICK, ramp, row};
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies, record};
 use crate::link::Link;
@@ -31,16 +31,20 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         let attempt = opener.attempt(slot)?;
         opener.attempts.push(attempt);
     }
-    let mut runs = Vec::new();
-    for _ in 0..args.runs {
-        opener.work(RAMP)?;
+    let runs = super::repeat(args, |args| {
+        opener.work(ramp())?;
         opener.opened = 0;
         opener.latencies.reset();
         let window = Window::open(bench.server.as_ref())?;
-        opener.work(Duration::from_secs_f64(args.seconds))?;
-        let taken = std::mem::replace(&mut opener.latencies, latencies());
-        runs.push(window.close(opener.opened, taken)?);
-    }
+        let outcome = opener.work(Duration::from_secs_f64(args.seconds));
+        let mut run = window.close_after(args, outcome, opener.opened, latencies())?;
+        // The attempts that are open at the end may be the slowest.
+        if run.cut_short.is_none() {
+            opener.finish().unwrap_or_else(|error| run.fail(args, error));
+        }
+        run.latencies += &opener.latencies;
+        Ok(run)
+    })?;
     let what = format!("open, authenticate, close; {connections} at a time");
     Ok(row("open", what, runs))
 }
@@ -99,11 +103,24 @@ impl<'a> Opener<'a> {
         Ok(attempt)
     }
 
+    /// Works until the attempts that are open now have ended.
+    fn finish(&mut self) -> Result<(), Error> {
+        let now = Instant::now();
+        while self.attempts.iter().any(|attempt| attempt.started < now) {
+            if now.elapsed() > DRAIN_TIMEOUT {
+                return Err(Error::Unexpected(format!("no AUTH_ACK within {DRAIN_TIMEOUT:?}")));
+            }
+            self.work(TICK)?;
+        }
+        Ok(())
+    }
+
     /// Opens one connection after another for this long.
     fn work(&mut self, length: Duration) -> Result<(), Error> {
         let mut events = Events::with_capacity(1024);
         let deadline = Instant::now() + length;
         while Instant::now() < deadline {
+            crate::interruption::check()?;
             match self.poll.poll(&mut events, Some(TICK)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result.doing("wait for sockets")?,

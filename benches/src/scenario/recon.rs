@@ -32,13 +32,13 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let items = stored(&bench, group, size_bytes, args.stored())?;
     let mut client = Client::new(group, items, args.missing);
     client.connection(&bench, Duration::ZERO, 0)?;
-    let mut runs = Vec::new();
-    for _ in 0..args.runs {
+    let runs = super::repeat(args, |args| {
         let deadline = Instant::now() + Duration::from_secs_f64(args.seconds);
         let mut windows = Vec::new();
         let mut rounds_max = 0;
         while windows.is_empty() || Instant::now() < deadline {
             let left = deadline.saturating_duration_since(Instant::now());
+            client.continues_run = !windows.is_empty();
             let (window, rounds) = client.connection(&bench, left, PER_CONNECTION)?;
             windows.push(window);
             rounds_max = rounds_max.max(rounds);
@@ -50,8 +50,8 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
             run.extra
                 .push(("cpu_ms_each", server.ran_ns as f64 / run.ops as f64 / 1e6));
         }
-        runs.push(run);
-    }
+        Ok(run)
+    })?;
     let what = format!(
         "RECON of {} envelopes of which the client lacks {}",
         args.stored(),
@@ -133,6 +133,8 @@ pub(super) struct Client {
     items: Vec<Item>,
     missing: usize,
     random: u64,
+    /// Whether the next connection is not the first of its run.
+    continues_run: bool,
 }
 
 impl Client {
@@ -142,11 +144,12 @@ impl Client {
             missing: missing.min(items.len()),
             items,
             random: 0x9e37_79b9_7f4a_7c15,
+            continues_run: false,
         }
     }
 
-    /// Reconciles over one connection, once and then until `length` has passed or `limit` is reached. Returns what was
-    /// measured and the most rounds one took.
+    /// Reconciles over one connection, once and then until `length` has passed or `limit` is reached. Returns the run
+    /// and the most rounds that a reconciliation took.
     pub(super) fn connection(
         &mut self,
         bench: &Bench,
@@ -157,7 +160,7 @@ impl Client {
         let mut latencies = latencies();
         let mut rounds_max = 0;
         let mut done = 0;
-        let window = Window::open(bench.server.as_ref())?;
+        let window = Window::open_part(bench.server.as_ref(), !self.continues_run)?;
         while done == 0 || (done < limit && window.elapsed() < length) {
             rounds_max = rounds_max.max(self.reconcile(&mut peer, &mut latencies)?);
             done += 1;

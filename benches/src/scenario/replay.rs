@@ -50,17 +50,16 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
     // The first pass warms the relay and finds its actual backfill size, which depends on how much queue space it
     // reserves.
-    let warm = pass(args, bench, group, batch_max)?;
+    let warm = pass(args, bench, group, batch_max, true)?;
     if warm.stalls > 1 {
         batch_max = warm.stalled_at_max;
     }
-    let mut runs = Vec::new();
-    for _ in 0..args.runs {
+    let runs = super::repeat(args, |args| {
         let mut passes = Vec::new();
         let mut left = Duration::from_secs_f64(args.seconds);
         while left > Duration::ZERO {
             let started = Instant::now();
-            passes.push(pass(args, bench, group, batch_max)?);
+            passes.push(pass(args, bench, group, batch_max, passes.is_empty())?);
             left = left.saturating_sub(started.elapsed());
         }
         let stalls = passes.iter().map(|pass| pass.stalls as f64).sum();
@@ -81,8 +80,8 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         let first_cpu_ms = warm.run.cpu_ms();
         run.extra
             .extend(first_cpu_ms.map(|ms| ("first_pass_cpu_ms_per_1000", ms)));
-        runs.push(run);
-    }
+        Ok(run)
+    })?;
     let what = format!("replay of {} envelopes of {size_bytes} B by SUB", args.stored());
     Ok(row("replay", what, runs))
 }
@@ -98,7 +97,13 @@ struct Pass {
 }
 
 /// Fetches the whole log once.
-fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Result<Pass, Error> {
+fn pass(
+    args: &Options,
+    bench: &Bench,
+    group: GroupId,
+    batch_max: usize,
+    is_first: bool,
+) -> Result<Pass, Error> {
     let connect = || {
         let mut net = Net::new()?;
         net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
@@ -121,7 +126,7 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
         latencies: latencies(),
     };
     let (mut stalls, mut stalled_at_max) = (0, 0);
-    let window = Window::open(bench.server.as_ref())?;
+    let window = Window::open_part(bench.server.as_ref(), is_first)?;
     net.nudge(0, &mut load)?;
     let mut progress = (0, Instant::now());
     while load.last_seq < load.head_seq {

@@ -28,9 +28,7 @@ const ENVELOPE_BYTES: usize = 256;
 /// Runs the scenario.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let bench = Bench::enter(args, LISTENERS + 1)?;
-    let runs = (0..args.runs)
-        .map(|_| call(args, &bench))
-        .collect::<Result<_, _>>()?;
+    let runs = super::repeat(args, |args| call(args, &bench))?;
     let what = format!("MEDIA to {LISTENERS} listeners whose other group is not read half of the time");
     Ok(vec![row("call-beside-stall", what, runs)])
 }

@@ -72,8 +72,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
     let mut bench = Bench::enter(&args, media::devices(&plans).max(subscribers + 1))?;
     let (secure, plain) = (bench.target.clone(), Target::parse(&format!("ws://{plain}"))?);
-    let mut rows = Vec::new();
-    for (round, &transport) in (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&transports)) {
+    let mut measure = |args: &Options, transport: Transport, rows: &mut Vec<Row>| {
+        network::begin_run(args);
         bench.target = if transport == Transport::Ws {
             plain.clone()
         } else {
@@ -81,19 +81,13 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         };
         let mut measured = plans
             .iter()
-            .map(|plan| media::once(&args, &bench, *plan))
+            .map(|plan| media::once(args, &bench, *plan))
             .collect::<Result<Vec<_>, _>>()?;
         for (name, what, other) in [
             ("chat-beside-stall", "is not read half of the time", Other::Stalls),
             ("chat-beside-burst", "has bursts", Other::Bursts),
         ] {
-            let run = chat(
-                &args,
-                &bench,
-                subscribers,
-                other,
-                args.seed.wrapping_add(round as u64),
-            )?;
+            let run = chat(args, &bench, subscribers, other)?;
             measured.push(row(
                 name,
                 format!("PUSH to {subscribers} subscribers whose other group {what}"),
@@ -108,13 +102,18 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
                     .extend([("min_ms", min), ("p99_above_min_ms", p99 - min)]);
             }
         }
-        crate::measure::merge(&mut rows, measured);
-    }
+        crate::measure::merge(rows, measured);
+        Ok::<_, Error>(())
+    };
+    let mut rows = super::keeping(&args, |rows| {
+        let mut order = (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&transports));
+        order.try_for_each(|(round, transport)| measure(&args.later(round), *transport, rows))
+    })?;
     rows.sort_by_key(|row| row.name);
     Ok(rows)
 }
 
-fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other, seed: u64) -> Result<Run, Error> {
+fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Result<Run, Error> {
     let groups = bench.workspace.groups(2);
     let named = [bench.workspace.root(), groups[0], groups[1]];
     let connect =
@@ -138,7 +137,7 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other, seed: u
         unsettled: Vec::new(),
         latencies: latencies(),
     };
-    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut rng = fastrand::Rng::with_seed(args.run_seed());
     let window = Window::open(bench.server.as_ref())?;
     let (start_ns, mut late) = (net.now_ns(), latencies());
     let (mut send_ns, mut halves, mut expected) = (0, 1, 0);

@@ -23,8 +23,8 @@ const PUTS_PER_DEVICE: usize = 50;
 const PROBE_PAUSE: Duration = Duration::from_micros(200);
 const ENVELOPE_BYTES: usize = 4096;
 
-/// Loads and collects a workspace of `--envelopes` unclaimed objects, while another one on the same shard asks a question
-/// that needs no store.
+/// Loads and collects a workspace of `--envelopes` unclaimed objects, while another one on the same shard sends a request
+/// that does not use the store.
 pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     args.env

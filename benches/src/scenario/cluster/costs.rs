@@ -11,7 +11,7 @@ use crate::measure::{Row, Run};
 use crate::options::Options;
 use crate::process::Process;
 use crate::scenario::media::{self, Plan};
-use crate::scenario::{Bench, idle, ingest, row};
+use crate::scenario::{Bench, idle, ingest, keeping, row};
 use crate::spawn::Relay;
 
 /// Fewer calls than `media` has, so that two nodes and the generator do not saturate two cores.
@@ -40,6 +40,10 @@ fn ingest_once(args: &Options, owner: &Relay, entry: &Relay, server: &Process) -
 
 /// Durable SENDs on one node, and on the binary of `--against`, which runs without cluster settings.
 pub(super) fn send(args: &Options) -> Result<Vec<Row>, Error> {
+    keeping(args, |rows| add_sends(args, rows))
+}
+
+fn add_sends(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let cluster = Cluster::new(args)?;
     let node = cluster.start_node(1)?;
     let start_other = |program| {
@@ -54,7 +58,6 @@ pub(super) fn send(args: &Options) -> Result<Vec<Row>, Error> {
         row.settings.insert("build".into(), build.into());
         Ok::<_, Error>(row)
     };
-    let mut rows = Vec::new();
     for _ in 0..args.runs {
         let base = other.as_ref().map(|(relay, _)| measure(relay, "other"));
         let (base, mut this) = (base.transpose()?, measure(&node, "this")?);
@@ -62,13 +65,17 @@ pub(super) fn send(args: &Options) -> Result<Vec<Row>, Error> {
             let ratio = this.runs[0].rate() / base.runs[0].rate();
             this.runs[0].extra.push(("rate_ratio", ratio));
         }
-        merge(&mut rows, base.into_iter().chain([this]).collect());
+        merge(rows, base.into_iter().chain([this]).collect());
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// SEND and MEDIA with clients on the owner, and on a node of weight 0. Both nodes' CPU time is charged either way.
 pub(super) fn forward(args: &Options) -> Result<Vec<Row>, Error> {
+    keeping(args, |rows| add_forwarded(args, rows))
+}
+
+fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let mut args = args.clone();
     if args.calls.is_empty() {
         args.calls.push(CALLS);
@@ -79,7 +86,7 @@ pub(super) fn forward(args: &Options) -> Result<Vec<Row>, Error> {
     await_settled(&[owner, forwarder], 0.0)?;
     let both = &Process::new(owner.pid())?.with(forwarder.pid());
     // First, while the nodes have no freed memory to reuse.
-    let mut rows = vec![idle_connections(args, owner, forwarder, both)?];
+    rows.push(idle_connections(args, owner, forwarder, both)?);
     let mut compare = |names: [&'static str; 2], measure: &dyn Fn(&Relay) -> Result<Row, Error>| {
         let mut local = measure(owner)?;
         let mut forwarded = with_link_share(both, || measure(forwarder))?;
@@ -92,12 +99,16 @@ pub(super) fn forward(args: &Options) -> Result<Vec<Row>, Error> {
             ("p99_added_ms", p99(run) - p99(base)),
         ];
         run.extra.extend(figures);
-        merge(&mut rows, vec![local, forwarded]);
+        merge(rows, vec![local, forwarded]);
         Ok::<_, Error>(())
     };
-    for plan in (0..args.runs).flat_map(|_| &plans) {
+    for (round, plan) in (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&plans)) {
         compare(["media-local", "media-forwarded"], &|entry| {
-            media::once(args, &bench(owner, entry, both, media::devices(&plans))?, *plan)
+            media::once(
+                &args.later(round),
+                &bench(owner, entry, both, media::devices(&plans))?,
+                *plan,
+            )
         })?;
     }
     for _ in 0..args.runs {
@@ -105,7 +116,7 @@ pub(super) fn forward(args: &Options) -> Result<Vec<Row>, Error> {
             ingest_once(args, owner, entry, both)
         })?;
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// Adds which share of the nodes' CPU time their link threads took.

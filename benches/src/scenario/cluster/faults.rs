@@ -35,6 +35,10 @@ const REQUESTS: [&str; 3] = [
 
 /// The parts `idle`, `failover` and `busy`, which share their workspaces because creating those is slow.
 pub(super) fn with_workspaces(args: &Options) -> Result<Vec<Row>, Error> {
+    crate::scenario::keeping(args, |rows| add_with_workspaces(args, rows))
+}
+
+fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let all = args.workspaces.first().copied().unwrap_or(WORKSPACES);
     let counts = match (Part::Idle.is_selected(args), Part::Busy.is_selected(args)) {
         (true, _) => vec![all.div_ceil(100), all],
@@ -43,7 +47,7 @@ pub(super) fn with_workspaces(args: &Options) -> Result<Vec<Row>, Error> {
     };
     let cluster = Cluster::new(args)?;
     let mut owner = cluster.start_node(1)?;
-    let (mut rows, mut workspaces, mut creating) = (Vec::<Row>::new(), Vec::new(), Duration::ZERO);
+    let (mut workspaces, mut creating) = (Vec::new(), Duration::ZERO);
     for count in counts {
         tell!("founding workspaces until there are {count}");
         let began = Instant::now();
@@ -63,11 +67,9 @@ pub(super) fn with_workspaces(args: &Options) -> Result<Vec<Row>, Error> {
         }
     }
     if Part::Failover.is_selected(args) {
-        let mut runs = Vec::new();
-        for _ in 0..args.runs {
-            let (_, recovery) = kill_owner(args, &cluster, &mut owner, &workspaces[..1], false)?;
-            runs.push(recovery);
-        }
+        let runs = crate::scenario::repeat(args, |args| {
+            Ok(kill_owner(args, &cluster, &mut owner, &workspaces[..1], false)?.1)
+        })?;
         rows.push(row(
             "cluster-failover",
             "kill -9 of the owner, until a SEND is acknowledged".into(),
@@ -86,7 +88,7 @@ pub(super) fn with_workspaces(args: &Options) -> Result<Vec<Row>, Error> {
         let what = format!("kill -9 of the owner of {all} busy workspaces, until each acknowledges a SEND");
         rows.push(row("cluster-busy", what, vec![recovery]));
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// Counts database requests for one lease, while each workspace has a silent connection that keeps it loaded.

@@ -57,7 +57,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         [count] => count,
         _ => return Err(Error::Usage("--parts takes one number of --workspaces".into())),
     };
-    // Founding takes long, and connections that nobody reads meanwhile would be closed.
+    // Creating the workspaces takes long, and the relay would close connections that are not read meanwhile.
     let older = args.against.as_ref().filter(|_| Part::Console.is_selected(args));
     let older = older.map(|program| {
         let mut args = args.clone();

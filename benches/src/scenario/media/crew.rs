@@ -34,7 +34,7 @@ pub(super) struct Worker {
     pub(super) load: Calls,
 }
 
-/// What the calling thread tells the workers.
+/// Flags that control the workers.
 #[derive(Default)]
 struct Signals {
     is_open: AtomicBool,
@@ -55,6 +55,8 @@ struct Outcome {
     ran_ns: u64,
     waited_ns: u64,
     heard: Vec<Heard>,
+    /// What ended its run early.
+    error: Option<Error>,
 }
 
 /// All workers.
@@ -115,8 +117,9 @@ impl Crew {
     ) -> Result<Run, Error> {
         let (length, signals) = (Duration::from_secs_f64(args.seconds), &Signals::default());
         let is_relay = self.is_relay;
-        let (run, outcomes) = thread::scope(|scope| {
+        let (watched, outcomes) = thread::scope(|scope| {
             let started = self.workers.iter_mut().map(|worker| {
+                worker.load.plan.seed = args.run_seed();
                 let (sender, seconds) = mpsc::channel();
                 let length_ns = length.as_nanos() as u64;
                 (
@@ -125,12 +128,21 @@ impl Crew {
                 )
             });
             let (threads, reports): (Vec<_>, Vec<_>) = started.unzip();
-            let run = watch(server, length, signals, &reports);
+            let watched = watch(server, length, signals, &reports);
             signals.is_abandoned.store(true, Ordering::Relaxed);
-            (run, Vec::from_iter(threads.into_iter().map(joined)))
+            (watched, Vec::from_iter(threads.into_iter().map(joined)))
         });
-        let outcomes = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(self.completed(run?, &outcomes))
+        let mut outcomes = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let Watched {
+            window,
+            delivered,
+            taken,
+            at_ns,
+        } = watched?;
+        let error = outcomes.iter_mut().find_map(|outcome| outcome.error.take());
+        let mut run = window.close_after(args, error.map_or(Ok(()), Err), delivered, taken)?;
+        run.elapsed_ns = at_ns.max(1);
+        Ok(self.completed(run, &outcomes))
     }
 
     /// Adds what the workers counted.
@@ -197,30 +209,44 @@ impl Crew {
     }
 }
 
-/// Opens the window after the ramp, and joins the workers' reports until one of them has ended.
-fn watch(
-    server: Option<&Process>,
+/// The totals of all workers, and the window that is still open.
+struct Watched<'a> {
+    window: Window<'a>,
+    delivered: u64,
+    taken: Latencies,
+    at_ns: u64,
+}
+
+/// Opens the window after the ramp, and joins the workers' reports until all have ended.
+fn watch<'a>(
+    server: Option<&'a Process>,
     length: Duration,
     signals: &Signals,
     reports: &[Receiver<Second>],
-) -> Result<Run, Error> {
+) -> Result<Watched<'a>, Error> {
     thread::sleep(RAMP);
-    let mut window = Window::open(server)?;
+    let mut window = Window::open_for(server, length)?;
     signals.is_open.store(true, Ordering::Relaxed);
-    let (mut taken, mut delivered, mut at_ns) = (latencies(), 0, 1);
-    while let Ok(seconds) = reports.iter().map(Receiver::recv).collect::<Result<Vec<_>, _>>() {
-        (at_ns, delivered) = (
-            seconds[0].at_ns,
-            seconds.iter().map(|second| second.delivered).sum(),
-        );
-        taken = seconds
-            .into_iter()
-            .fold(taken, |all, second| all + &second.latencies);
+    let (mut taken, mut delivered, mut at_ns) = (latencies(), vec![0; reports.len()], 1);
+    loop {
+        let mut has_news = false;
+        for (reports, delivered) in reports.iter().zip(&mut delivered) {
+            if let Ok(second) = reports.recv() {
+                (has_news, *delivered, at_ns) = (true, second.delivered, at_ns.max(second.at_ns));
+                taken += &second.latencies;
+            }
+        }
+        let delivered = delivered.iter().sum();
+        if !has_news {
+            return Ok(Watched {
+                window,
+                delivered,
+                taken,
+                at_ns,
+            });
+        }
         window.sample([Duration::from_nanos(at_ns), length], delivered, &taken);
     }
-    let mut run = window.close(delivered, taken)?;
-    run.elapsed_ns = at_ns.max(1);
-    Ok(run)
 }
 
 impl Worker {
@@ -234,8 +260,9 @@ impl Worker {
     ) -> Result<Outcome, Error> {
         let Self { net, load } = self;
         let goes_on = || !signals.is_abandoned.load(Ordering::Relaxed);
+        let abandon = || signals.is_abandoned.store(true, Ordering::Relaxed);
         let report = |load: &mut Calls, at_ns| {
-            // The receiver is gone once another worker has failed.
+            // The receiver is gone if the window could not be opened.
             let _ = reports.send(Second {
                 at_ns,
                 delivered: load.counts.delivered,
@@ -244,38 +271,42 @@ impl Worker {
         };
         load.begin(calls, net.now_ns());
         while goes_on() && !signals.is_open.load(Ordering::Relaxed) {
-            load.turn(net, net.now_ns() + TICK_NS)?;
+            load.turn(net, net.now_ns() + TICK_NS)
+                .inspect_err(|_| abandon())?;
         }
         let (before, opened_ns) = (process::this_thread()?, net.now_ns());
         load.open_window(opened_ns, length_ns);
-        if load.replay.is_some() {
-            net.nudge(0, load)?;
-        }
-        let mut second_ns = SECOND_NS;
-        while goes_on() {
-            let now_ns = net.now_ns();
-            if second_ns < length_ns && opened_ns + second_ns <= now_ns {
-                report(load, second_ns);
-                second_ns += SECOND_NS;
-            } else if now_ns >= load.ends_ns || load.replay.as_ref().is_some_and(Replay::is_over) {
-                load.ends_ns = load.ends_ns.min(now_ns + 1);
-                break;
-            } else {
-                let until_ns = if second_ns < length_ns {
-                    opened_ns + second_ns
-                } else {
-                    load.ends_ns
-                };
-                load.turn(net, until_ns)?;
+        let mut work = || {
+            if load.replay.is_some() {
+                net.nudge(0, load)?;
             }
-        }
-        let given_up_ns = net.now_ns() + CATCH_UP_NS;
-        while goes_on() && !load.has_sent_all() && net.now_ns() < given_up_ns {
-            load.turn(net, net.now_ns() + TICK_NS)?;
-        }
-        drain(net, load, is_relay, |load| {
-            if goes_on() { load.outstanding() } else { 0 }
-        })?;
+            let mut second_ns = SECOND_NS;
+            while goes_on() {
+                let now_ns = net.now_ns();
+                if second_ns < length_ns && opened_ns + second_ns <= now_ns {
+                    report(load, second_ns);
+                    second_ns += SECOND_NS;
+                } else if now_ns >= load.ends_ns || load.replay.as_ref().is_some_and(Replay::is_over) {
+                    load.ends_ns = load.ends_ns.min(now_ns + 1);
+                    break;
+                } else {
+                    let until_ns = if second_ns < length_ns {
+                        opened_ns + second_ns
+                    } else {
+                        load.ends_ns
+                    };
+                    load.turn(net, until_ns)?;
+                }
+            }
+            let given_up_ns = net.now_ns() + CATCH_UP_NS;
+            while goes_on() && !load.has_sent_all() && net.now_ns() < given_up_ns {
+                load.turn(net, net.now_ns() + TICK_NS)?;
+            }
+            drain(net, load, is_relay, |load| {
+                if goes_on() { load.outstanding() } else { 0 }
+            })
+        };
+        let error = work().inspect_err(|_| abandon()).err();
         let after = process::this_thread()?;
         if !goes_on() {
             load.ends_ns = load.ends_ns.min(net.now_ns() + 1);
@@ -285,6 +316,7 @@ impl Worker {
             ran_ns: after.ran_ns.saturating_sub(before.ran_ns),
             waited_ns: after.waited_ns.saturating_sub(before.waited_ns),
             heard: load.close(net.now_ns()),
+            error,
         })
     }
 }

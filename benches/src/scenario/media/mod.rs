@@ -8,7 +8,7 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | [`plan`] | one combination |
+//! | [`plan`] | one combination of call options |
 //! | [`frames`] | the frames and the metadata that they carry |
 //! | [`calls`] | the participants of one thread |
 //! | [`listener`] | the call quality at each listener, with [`emodel`] |
@@ -16,8 +16,8 @@
 //! | [`room`] | their connections |
 //! | [`saturate`] | the search for the most calls within a bound |
 //! | [`others`] | the same calls through forwarders and coturn |
-//! | [`far`] | the side that answers |
-//! | [`replay`] | one participant reads a log meanwhile |
+//! | [`far`] | the process that echoes frames |
+//! | [`replay`] | a participant that reads a log during its call |
 
 mod calls;
 mod crew;
@@ -32,7 +32,7 @@ mod room;
 mod saturate;
 
 use super::ingest::Ingest;
-use super::{Bench, LOADERS, row};
+use super::{Bench, LOADERS, keeping, repeat, row};
 use crate::error::Error;
 use crate::measure::{Row, Run};
 use crate::options::{Options, Side};
@@ -79,8 +79,11 @@ pub(super) fn once(args: &Options, bench: &Bench, plan: Plan) -> Result<Row, Err
 
 /// Measures every plan on one relay.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    keeping(args, |rows| add_rows(args, rows))
+}
+
+fn add_rows(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let (plans, transport) = (&Plan::all(args)?, args.transport());
-    let mut rows = Vec::new();
     let devices = match args.until_p99 {
         Some(_) => DEVICES_MAX,
         None => devices(plans),
@@ -129,20 +132,19 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             rows.push(with_settings(row, settings(plan)));
             continue;
         }
-        let runs = (0..args.runs)
-            .map(|_| room.measure(args, plan.calls))
-            .collect::<Result<_, _>>()?;
+        let runs = repeat(args, |args| room.measure(args, plan.calls))?;
+        let is_complete = runs.iter().all(|run| run.cut_short.is_none());
         rows.push(with_settings(
             row("media", plan.what(&over), runs),
             settings(plan),
         ));
-        if let Some(mb) = args.replay_mb {
+        if let Some(mb) = args.replay_mb.filter(|_| is_complete) {
             let runs = replayed(args, &bench, &mut room, mb)?;
             let what = plan.what(&format!("{over}, while one participant replays"));
             rows.push(with_settings(row("media-replay", what, runs), settings(plan)));
         }
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// Measures a plan while the first participant replays a log.
@@ -151,16 +153,14 @@ fn replayed(args: &Options, bench: &Bench, room: &mut Room<'_>, mb: f64) -> Resu
     let envelopes = (mb * 1e6 / replay::SIZE_BYTES as f64).ceil() as usize;
     Ingest::fill(bench, log, replay::SIZE_BYTES, envelopes.min(replay::ENVELOPES))?;
     let calls = room.crew.plan.calls;
-    let mut runs = Vec::new();
-    for _ in 0..args.runs {
+    repeat(args, |args| {
         room.crew.workers[0].load.replay = Some(Replay::new(log, (mb * 1e6) as u64));
         let mut run = room.measure(args, calls)?;
         if let Some(replay) = room.crew.workers[0].load.replay.take() {
             run.extra.push(("replayed_mb", replay.bytes as f64 / 1e6));
         }
-        runs.push(run);
-    }
-    Ok(runs)
+        Ok(run)
+    })
 }
 
 fn with_settings(mut row: Row, settings: Settings) -> Row {

@@ -126,9 +126,7 @@ pub(super) fn load_forwarder(
     let mut crew = Crew::new(args, plan, is_masked)?;
     crew.is_relay = false;
     crew.add(peers, GroupId([0; 32]), 0)?;
-    (0..args.runs)
-        .map(|_| crew.measure(args, plan.calls, Some(process)))
-        .collect()
+    crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
 }
 
 /// Media counters from the relay's /metrics.

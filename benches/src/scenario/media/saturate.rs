@@ -50,24 +50,57 @@ impl Search {
     }
 }
 
+/// The steps of a search so far, and the run of the highest load that passed.
+#[derive(Default)]
+struct Progress {
+    steps: Vec<Step>,
+    best: Option<(usize, Run)>,
+}
+
 /// Finds the highest load that passes and measures it `--runs` times. The row includes the steps of the
-/// search.
+/// search. After an error, the result is the highest load that had passed.
 pub(super) fn saturate(
     args: &Options,
     bound_ms: f64,
     room: &mut Room<'_>,
+) -> Result<(usize, Vec<Run>, Saturation), Error> {
+    let mut progress = Progress::default();
+    match (search(args, bound_ms, room, &mut progress), progress.best) {
+        (Err(error), Some((calls, run))) => {
+            args.shared.failures().push(error);
+            let saturation = Saturation {
+                until_p99_ms: bound_ms,
+                stopped_by: Saturation::CUT_SHORT.to_owned(),
+                steps: progress.steps,
+            };
+            Ok((calls, vec![run], saturation))
+        }
+        (found, _) => found,
+    }
+}
+
+fn search(
+    args: &Options,
+    bound_ms: f64,
+    room: &mut Room<'_>,
+    Progress { steps, best }: &mut Progress,
 ) -> Result<(usize, Vec<Run>, Saturation), Error> {
     let plan = room.crew.plan;
     let mut search = Search::new(
         plan.calls,
         plan.calls_max().min(CONNECTIONS_MAX / plan.participants),
     );
-    let mut steps: Vec<Step> = Vec::new();
     while let Some(calls) = search.next() {
         let holds = match room.grow(calls) {
             Ok(()) => {
-                let mut attempt = || measure(args, bound_ms, calls, room, &mut steps);
-                attempt()?.1 || attempt()?.1
+                let mut attempt = || {
+                    let (run, holds) = measure(args, bound_ms, calls, room, steps)?;
+                    if holds {
+                        *best = Some((calls, run));
+                    }
+                    Ok::<_, Error>(holds)
+                };
+                attempt()? || attempt()?
             }
             Err(error) => {
                 steps.push(refused(calls, error)?);
@@ -81,8 +114,8 @@ pub(super) fn saturate(
     held.sort_unstable_by(|a, b| b.cmp(a));
     for calls in held {
         let (mut runs, mut holding) = (Vec::new(), 0);
-        for _ in 0..args.runs {
-            let (run, holds) = measure(args, bound_ms, calls, room, &mut steps)?;
+        for later in 0..args.runs {
+            let (run, holds) = measure(&args.later(later), bound_ms, calls, room, steps)?;
             holding += usize::from(holds);
             // An invalid run counts as a failure of the load, and is left out of the result.
             runs.extend(run.invalid().is_none().then_some(run));
@@ -91,7 +124,7 @@ pub(super) fn saturate(
             let mut saturation = Saturation {
                 until_p99_ms: bound_ms,
                 stopped_by: format!("the most that this bench asks for, {} calls", search.most),
-                steps,
+                steps: std::mem::take(steps),
             };
             if let Some(failed_by) = saturation.limit(calls).and_then(|step| step.failed_by.clone()) {
                 saturation.stopped_by = failed_by;
@@ -99,6 +132,7 @@ pub(super) fn saturate(
             return Ok((calls, runs, saturation));
         }
     }
+    *best = None;
     Err(Error::Unexpected(format!(
         "p99 above {bound_ms} ms, frames lost, or the generator behind its schedule, at every load"
     )))
@@ -137,6 +171,9 @@ fn measure(
     steps: &mut Vec<Step>,
 ) -> Result<(Run, bool), Error> {
     let mut run = room.measure(args, calls)?;
+    if let Some(error) = run.cut_short.as_ref().and_then(|_| args.shared.failures().pop()) {
+        return Err(error);
+    }
     run.bound_ms = bound_ms;
     let failed_by = failed_by(&run, bound_ms);
     let step = Step {

@@ -1,0 +1,126 @@
+//! The flows of `--link compete=…`: bulk transfers over TCP or QUIC that share the bottleneck for as long as the link
+//! exists.
+
+use crate::error::{Doing, Error};
+use crate::network::shape::{Competitor, Controller, Shapes};
+use crate::network::{self, COMPETITOR_PORTS};
+use crate::options::Options;
+use quinn::congestion::{BbrConfig, ControllerFactory, CubicConfig, NewRenoConfig};
+use quinn::crypto::rustls::QuicClientConfig;
+use quinn::{ClientConfig, Endpoint, TokioRuntime, TransportConfig};
+use std::io;
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{copy, repeat, sink};
+use tokio::runtime::Builder;
+use tokio::task::JoinSet;
+
+/// QUIC's flow control windows. They are large, so that only congestion control limits the flow.
+const WINDOW_BYTES: u32 = 16 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs `work` beside the competing flows, if the link has any. Call it at the client's end of the link.
+pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    const DOING: &str = "run the competing flow";
+    let Shapes { up, down, .. } = Shapes::parse(&args.network.link)?;
+    if up.competitor.or(down.competitor).is_none() {
+        return work();
+    }
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .doing(DOING)?;
+    let mut flows = JoinSet::new();
+    for (way, competitor) in [up.competitor, down.competitor].into_iter().enumerate() {
+        let Some(Competitor { is_quic, controller }) = competitor else {
+            continue;
+        };
+        let near = (network::CLIENT, COMPETITOR_PORTS[way]);
+        // The end at index `way` sends.
+        if is_quic {
+            let far = network::at_relay(|| UdpSocket::bind((network::relay_host(), 0)).doing(DOING))?;
+            let mut ends = [UdpSocket::bind(near).doing(DOING)?, far];
+            ends.rotate_left(way);
+            flows.spawn_on(quic(ends, controller), runtime.handle());
+        } else {
+            let listener = TcpListener::bind(near).doing(DOING)?;
+            let address = listener.local_addr().doing(DOING)?;
+            let far =
+                network::at_relay(|| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).doing(DOING))?;
+            let mut ends = [listener.accept().doing(DOING)?.0, far];
+            ends.rotate_left(way);
+            let name = match controller {
+                Controller::Cubic => "cubic",
+                Controller::NewReno => "reno",
+                Controller::Bbr => "bbr",
+            };
+            let set = rustix::net::sockopt::set_tcp_congestion(&ends[0], name);
+            set.map_err(io::Error::from)
+                .doing("set the competing flow's congestion controller")?;
+            flows.spawn_on(tcp(ends), runtime.handle());
+        }
+    }
+    let result = work();
+    // A flow ends only by an error, and the measured connections then had the link to themselves.
+    if let Some(ended) = flows.try_join_next() {
+        let source = ended.map_or_else(io::Error::other, |ended| {
+            ended.err().unwrap_or(io::ErrorKind::UnexpectedEof.into())
+        });
+        args.shared
+            .failures()
+            .push(Error::System { doing: DOING, source });
+    }
+    result
+}
+
+async fn tcp(ends: [TcpStream; 2]) -> io::Result<()> {
+    let [from, to] = ends.map(|end| {
+        end.set_nonblocking(true)
+            .and_then(|()| tokio::net::TcpStream::from_std(end))
+    });
+    let (mut from, mut to, mut source, mut sink) = (from?, to?, repeat(0), sink());
+    tokio::try_join!(copy(&mut source, &mut from), copy(&mut to, &mut sink)).map(drop)
+}
+
+async fn quic([from, to]: [UdpSocket; 2], controller: Controller) -> io::Result<()> {
+    let factory: Arc<dyn ControllerFactory + Send + Sync> = match controller {
+        Controller::Cubic => Arc::new(CubicConfig::default()),
+        Controller::NewReno => Arc::new(NewRenoConfig::default()),
+        Controller::Bbr => Arc::new(BbrConfig::default()),
+    };
+    let mut transport = TransportConfig::default();
+    transport
+        .max_idle_timeout(None)
+        .stream_receive_window(WINDOW_BYTES.into())
+        .send_window(WINDOW_BYTES.into())
+        .congestion_controller_factory(factory);
+    let transport = Arc::new(transport);
+    let mut server = crate::baseline::quic::config().map_err(io::Error::other)?;
+    server.transport_config(transport.clone());
+    let mut tls = rustls::ClientConfig::clone(&crate::link::unchecked_tls());
+    tls.alpn_protocols = vec![drover_wire::quic::ALPN.to_vec()];
+    let mut client = ClientConfig::new(Arc::new(
+        QuicClientConfig::try_from(tls).map_err(io::Error::other)?,
+    ));
+    client.transport_config(transport);
+
+    let address = to.local_addr()?;
+    let endpoint = |config, socket| Endpoint::new(Default::default(), config, socket, Arc::new(TokioRuntime));
+    let (from, to) = (endpoint(None, from)?, endpoint(Some(server), to)?);
+    let send = async {
+        let connection = from
+            .connect_with(client, address, "competitor")
+            .map_err(io::Error::other)?
+            .await?;
+        let mut stream = connection.open_uni().await?;
+        copy(&mut repeat(0), &mut stream).await
+    };
+    let receive = async {
+        let connection = to.accept().await.ok_or(io::ErrorKind::NotConnected)?.await?;
+        let mut stream = connection.accept_uni().await?;
+        copy(&mut stream, &mut sink()).await
+    };
+    tokio::try_join!(send, receive).map(drop)
+}

@@ -1,0 +1,70 @@
+//! Ends a measurement early on a signal, so that its results so far are still reported.
+
+use crate::children;
+use crate::error::Error;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+/// The time that a scenario gets to notice the signal and return its runs.
+const GRACE: Duration = Duration::from_secs(3);
+/// The time after the signal at which the program ends even if the report is not written, as when its output blocks.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(50);
+
+static INTERRUPTED: OnceLock<Instant> = OnceLock::new();
+static IS_REPORT_DUE: AtomicBool = AtomicBool::new(false);
+
+/// Stops a running measurement and waits for its report. Then kills all child processes and removes their folders and
+/// keyspaces. Call it only just before the program exits: the thread of the measurement does not return.
+pub fn abandon() {
+    let interrupted = INTERRUPTED.get_or_init(Instant::now);
+    while IS_REPORT_DUE.load(SeqCst) && interrupted.elapsed() < REPORT_TIMEOUT {
+        thread::sleep(POLL);
+    }
+    children::remove_all();
+}
+
+/// Fails once the bench was interrupted.
+pub(crate) fn check() -> Result<(), Error> {
+    match INTERRUPTED.get() {
+        None => Ok(()),
+        Some(_) => Err(Error::System {
+            doing: "the bench was stopped",
+            source: io::Error::other("it received a signal"),
+        }),
+    }
+}
+
+/// Makes [`abandon`] wait for `work`, which measures and reports.
+pub(crate) fn reporting<T>(work: impl FnOnce() -> T) -> T {
+    IS_REPORT_DUE.store(true, SeqCst);
+    let result = work();
+    IS_REPORT_DUE.store(false, SeqCst);
+    // The caller of `abandon` chooses the exit code.
+    while check().is_err() {
+        thread::park();
+    }
+    result
+}
+
+/// Runs `work` on a thread of its own, and stops waiting for it if it does not end soon after an interruption.
+pub(crate) fn unless_stuck<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let (sender, ended) = mpsc::channel::<()>();
+    let thread = thread::spawn(move || {
+        let _sender = sender;
+        work()
+    });
+    while ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
+        if INTERRUPTED.get().is_some_and(|at| at.elapsed() > GRACE) {
+            check()?;
+        }
+    }
+    thread
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}

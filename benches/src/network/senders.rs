@@ -1,0 +1,132 @@
+//! The congestion state of the connections on the link. TCP's comes from the kernel, that of the bench's QUIC clients
+//! from quinn, and that of the relay's QUIC connections from its private listener.
+
+use super::model::COMPETITOR_PORTS;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+use std::io;
+use std::os::fd::OwnedFd;
+
+/// The constants and layouts of sock_diag(7).
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const INET_DIAG_INFO: u16 = 2;
+const TCP_ESTABLISHED: u32 = 1;
+const HEADER_BYTES: usize = 16;
+const REQUEST_BYTES: usize = HEADER_BYTES + 56;
+const ANSWER_BYTES: usize = HEADER_BYTES + 72;
+/// Offsets in `struct tcp_info`.
+const SND_MSS: usize = 16;
+const RTT: usize = 68;
+const SND_CWND: usize = 80;
+const TOTAL_RETRANS: usize = 100;
+const SEGS_OUT: usize = 136;
+
+/// One end of a connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sender {
+    /// Packets since the connection began.
+    pub(crate) sent: u64,
+    /// Segments that TCP sent again, or packets that QUIC declared lost.
+    pub(crate) retransmitted: u64,
+    /// The smoothed round-trip time.
+    pub(crate) rtt_us: u64,
+    pub(crate) window_bytes: u64,
+}
+
+/// Identifies a sender among those at one end of the link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Id {
+    Tcp(u64),
+    Quic(u64),
+}
+
+/// The TCP sockets of one network namespace.
+pub(super) struct TcpSockets(OwnedFd);
+
+impl TcpSockets {
+    /// For the calling thread's namespace.
+    pub(super) fn open() -> io::Result<Self> {
+        let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
+        Ok(Self(rustix::net::socket_with(
+            family,
+            SocketType::DGRAM,
+            SocketFlags::CLOEXEC,
+            protocol,
+        )?))
+    }
+
+    /// The established connections that cross the link, without the competing flows.
+    pub(super) fn senders(&self) -> io::Result<Vec<(Id, Sender)>> {
+        let mut request = Vec::from((REQUEST_BYTES as u32).to_ne_bytes());
+        request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+        request.extend(((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
+        request.resize(HEADER_BYTES, 0);
+        request.extend([
+            libc::AF_INET as u8,
+            libc::IPPROTO_TCP as u8,
+            1 << (INET_DIAG_INFO - 1),
+            0,
+        ]);
+        request.extend((1u32 << TCP_ESTABLISHED).to_ne_bytes());
+        request.resize(REQUEST_BYTES, 0);
+        rustix::net::send(&self.0, &request, SendFlags::empty())?;
+        let (mut senders, mut buffer) = (Vec::new(), vec![0; 32 << 10]);
+        loop {
+            let (length, _) = rustix::io::retry_on_intr(|| {
+                rustix::net::recv(&self.0, &mut buffer[..], RecvFlags::empty())
+            })?;
+            let mut rest = &buffer[..length];
+            while let Some(length) = field(rest, 0).map(u32::from_ne_bytes) {
+                let message = rest.get(..length as usize).unwrap_or_default();
+                // The end of the dump, or an error.
+                if field(message, 4).map(u16::from_ne_bytes) != Some(SOCK_DIAG_BY_FAMILY) {
+                    return Ok(senders);
+                }
+                senders.extend(tcp_sender(message));
+                rest = rest.get(message.len().next_multiple_of(4)..).unwrap_or_default();
+            }
+        }
+    }
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+fn tcp_sender(message: &[u8]) -> Option<(Id, Sender)> {
+    let socket = message.get(HEADER_BYTES + 4..)?;
+    let ports = [field(socket, 0)?, field(socket, 2)?].map(u16::from_be_bytes);
+    let is_local = field::<4>(socket, 4) == field(socket, 20);
+    if is_local || ports.iter().any(|port| COMPETITOR_PORTS.contains(port)) {
+        return None;
+    }
+    let mut attribute = message.get(ANSWER_BYTES..)?;
+    while u16::from_ne_bytes(field(attribute, 2)?) != INET_DIAG_INFO {
+        let length = usize::from(u16::from_ne_bytes(field(attribute, 0)?));
+        attribute = attribute.get(length.max(4).next_multiple_of(4)..)?;
+    }
+    let info = |at: usize| field(attribute, 4 + at).map(|bytes| u64::from(u32::from_ne_bytes(bytes)));
+    let sender = Sender {
+        sent: info(SEGS_OUT)?,
+        retransmitted: info(TOTAL_RETRANS)?,
+        rtt_us: info(RTT)?,
+        window_bytes: info(SND_CWND)? * info(SND_MSS)?,
+    };
+    Some((Id::Tcp(u64::from_ne_bytes(field(socket, 40)?)), sender))
+}
+
+/// The senders on the relay's page `/quic/connections`.
+pub(super) fn of_page(page: &str) -> Vec<(Id, Sender)> {
+    let page: serde_json::Value = serde_json::from_str(page).unwrap_or_default();
+    let connections = page["connections"].as_array().into_iter().flatten();
+    let senders = connections.filter_map(|connection| {
+        let number = |name: &str| connection[name].as_u64();
+        let sender = Sender {
+            sent: number("sent_packets")?,
+            retransmitted: number("lost_packets")?,
+            rtt_us: number("rtt_us")?,
+            window_bytes: number("congestion_window")?,
+        };
+        Some((Id::Quic(number("id")?), sender))
+    });
+    senders.collect()
+}

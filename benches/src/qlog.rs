@@ -1,0 +1,68 @@
+//! Names the qlog traces of a run after their variant and their connection.
+//!
+//! A client's trace is written with its first destination connection id in its name, and the relay's trace has the same
+//! id in its header.
+
+use crate::error::Error;
+use std::collections::{BTreeSet, HashMap};
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::path::Path;
+
+/// Keeps a name within the 255 bytes that file systems allow.
+const VARIANT_CHARS_MAX: usize = 180;
+
+/// The names of the traces in a folder. They begin with the time, so the oldest is first.
+pub(crate) fn list(dir: &Path) -> BTreeSet<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(|name| name.ends_with(".sqlog")).collect()
+}
+
+/// Renames the clients' traces that are not among `earlier`, and with `has_relay` those of their other ends, to
+/// `drover-TIME-VARIANT-pairN-client.sqlog` and `…-relay.sqlog`.
+pub(crate) fn rename(
+    dir: &Path,
+    earlier: &BTreeSet<String>,
+    variant: &str,
+    has_relay: bool,
+) -> Result<(), Error> {
+    let safe = |c: char| {
+        if c.is_ascii_alphanumeric() || "=._".contains(c) {
+            c
+        } else {
+            '-'
+        }
+    };
+    let variant: String = variant.chars().map(safe).take(VARIANT_CHARS_MAX).collect();
+    let new = &list(dir) - earlier;
+    let relays: HashMap<u64, &String> = new
+        .iter()
+        .filter(|_| has_relay)
+        .filter_map(|name| Some((connection_id(&dir.join(name))?, name)))
+        .collect();
+    let clients = new.iter().filter_map(|name| {
+        let (time, id) = name.strip_suffix(".sqlog")?.split_once("-client-")?;
+        Some((name, time, id.parse::<u64>().ok()?))
+    });
+    for (pair, (name, time, id)) in (1..).zip(clients) {
+        let relay = relays.get(&id).map(|name| (*name, "relay"));
+        for (name, end) in relay.into_iter().chain([(name, "client")]) {
+            let path = dir.join(format!("{time}-{variant}-pair{pair}-{end}.sqlog"));
+            match fs::rename(dir.join(name), &path) {
+                Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                    return Err(Error::Output { path, source });
+                }
+                _ => (),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The id in the header of a relay's trace. Earlier releases write none.
+fn connection_id(path: &Path) -> Option<u64> {
+    let line = BufReader::new(File::open(path).ok()?).lines().next()?.ok()?;
+    let header: serde_json::Value = line.trim_start_matches('\x1e').parse().ok()?;
+    u64::from_str_radix(header["trace"]["common_fields"]["ODCID"].as_str()?, 16).ok()
+}

@@ -1,0 +1,94 @@
+//! A report's data as CSV in long form: one value on each line.
+
+use super::document::{Document, Figures};
+use super::labels::traits;
+
+/// The columns are the row's name, its settings, and `valid,run,at_s,figure,value`. `at_s` is empty for a figure of a
+/// whole run, and `run` for the latency quantiles of all runs together.
+pub(super) fn table(document: &Document) -> String {
+    let mut settings: Vec<String> = Vec::new();
+    for one in document.rows.iter().flat_map(traits) {
+        if !settings.contains(&one.name) {
+            settings.push(one.name);
+        }
+    }
+    let head = Vec::from_iter(
+        ["name"]
+            .into_iter()
+            .chain(settings.iter().map(String::as_str))
+            .map(field),
+    );
+    let mut out = head.join(",") + ",valid,run,at_s,figure,value\n";
+    for row in &document.rows {
+        let traits = traits(row);
+        let value = |name: &String| {
+            traits
+                .iter()
+                .find(|one| one.name == *name)
+                .map_or("", |one| &one.value)
+        };
+        let key = Vec::from_iter(
+            [&*row.name]
+                .into_iter()
+                .chain(settings.iter().map(value))
+                .map(field),
+        )
+        .join(",");
+        let mut add = |run: &str, figures: &Figures| {
+            let at_s = figures
+                .get("at_s")
+                .map_or_else(String::new, |at_s| format!("{at_s:.3}"));
+            for (name, value) in figures.iter().filter(|(name, _)| *name != "at_s") {
+                out += &format!("{key},{},{run},{at_s},{},{value}\n", row.valid, field(name));
+            }
+        };
+        for (at, figures) in row.runs.iter().enumerate() {
+            let run = (at + 1).to_string();
+            add(&run, figures);
+            row.series
+                .get(at)
+                .into_iter()
+                .flatten()
+                .for_each(|sample| add(&run, &sample.figures()));
+            row.link_series
+                .get(at)
+                .into_iter()
+                .flatten()
+                .for_each(|sample| add(&run, sample));
+        }
+        let curve = row.latency_curve_ms.iter();
+        add(
+            "",
+            &curve
+                .map(|(quantile, ms)| (format!("quantile_{quantile}_ms"), *ms))
+                .collect(),
+        );
+    }
+    out
+}
+
+/// Quotes a field as RFC 4180 requires.
+fn field(text: &str) -> String {
+    match text.contains([',', '"', '\n', '\r']) {
+        true => format!("\"{}\"", text.replace('"', "\"\"")),
+        false => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn each_run_has_its_values_and_each_varied_setting_a_column() {
+        let mut document = crate::report::tests::document();
+        document.rows[0]
+            .settings
+            .insert("setting".into(), "loss=2 trace=a\"b".into());
+        let text = super::table(&document);
+        assert!(text.starts_with("name,driver,transport,calls,loss,trace,valid,run,at_s,figure,value\n"));
+        assert!(
+            text.contains("\nmedia,epoll,ws,80,2,\"a\"\"b\",true,3,,cpu_ms_per_1000,3.5\n"),
+            "{text}"
+        );
+        assert!(text.lines().all(|line| line.matches(',').count() == 10));
+    }
+}

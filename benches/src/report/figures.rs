@@ -1,0 +1,311 @@
+//! The figures that answer each scenario's question, and those of the emulated link. The JSON report has many more.
+
+use super::document::RowDocument;
+
+/// A figure with the words that show it.
+pub(super) struct Figure {
+    pub(super) name: &'static str,
+    /// For a column or an axis, with the unit.
+    pub(super) title: &'static str,
+    /// The words used in a sentence: the figure's name, and the text after a value.
+    pub(super) noun: &'static str,
+    pub(super) unit: &'static str,
+    pub(super) digits: usize,
+}
+
+/// A figure from its name, its words, its unit if it has one, and its decimals.
+macro_rules! key {
+    ($name:expr, $words:literal, $digits:literal) => {
+        Figure {
+            name: $name,
+            title: $words,
+            noun: concat!("The ", $words),
+            unit: "",
+            digits: $digits,
+        }
+    };
+    ($name:expr, $words:literal, $unit:literal, $digits:literal) => {
+        Figure {
+            name: $name,
+            title: concat!($words, ", ", $unit),
+            noun: concat!("The ", $words),
+            unit: concat!(" ", $unit),
+            digits: $digits,
+        }
+    };
+}
+
+const RATE: Figure = key!("rate_per_s", "rate", "1/s", 0);
+const P50: Figure = key!("p50_ms", "p50", "ms", 3);
+const P99: Figure = key!("p99_ms", "p99", "ms", 3);
+const MAX: Figure = key!("max_ms", "longest wait", "ms", 1);
+const CPU: Figure = key!("cpu_ms_per_1000", "CPU each", "µs", 2);
+const CPU_EACH: Figure = key!("cpu_ms_each", "CPU each", "ms", 2);
+const LOST: Figure = key!("lost_percent", "lost", "%", 2);
+const MEMORY: Figure = key!("memory_mib", "memory", "MiB", 1);
+const IDLE_P99: Figure = key!("p99_ms_idle", "idle p99", "ms", 3);
+const P99_RATIO: Figure = key!("p99_ratio", "p99 / idle p99", 2);
+const OTHERS_MAX: Figure = key!("others_max_ms", "longest wait of other groups", "ms", 1);
+const RECOVERY: Figure = key!("served_s", "time to recover", "s", 1);
+const AFTER_LEASE: Figure = key!("after_lease_s", "time beyond the lease", "s", 1);
+
+/// The figures of the rows that measure a load: how much of it, how fast, and at what cost.
+pub(super) static LOAD: [Figure; 11] = [
+    RATE,
+    P50,
+    P99,
+    key!("round_trip_p50_ms", "round trip p50", "ms", 3),
+    key!("round_trip_p99_ms", "round trip p99", "ms", 3),
+    LOST,
+    key!("calls", "calls", 0),
+    CPU,
+    key!("server_cores", "server", 2),
+    key!("server_waited_cores", "waited", 2),
+    key!("generator_cores", "client", 2),
+];
+
+/// The rows that ask something else, by name. The first figure is the answer.
+static QUESTIONS: &[(&[&str], &[Figure])] = &[
+    (&["cluster-failover"], &[RECOVERY, AFTER_LEASE]),
+    (
+        &["cluster-busy"],
+        &[
+            RECOVERY,
+            AFTER_LEASE,
+            key!("creating_s", "time to create the workspaces", "s", 1),
+        ],
+    ),
+    (
+        &["cluster-rolling"],
+        &[MAX, key!("max_leases", "longest wait / lease", 2), P50, P99],
+    ),
+    (
+        &["cluster-idle"],
+        &[
+            key!("rate_per_s", "request rate", "1/s", 1),
+            key!("rate_ratio", "ratio to the first row", 2),
+        ],
+    ),
+    (
+        &["media-forwarded", "send-forwarded"],
+        &[
+            key!("cpu_ratio", "CPU / local", 2),
+            key!("p99_added_ms", "added p99", "ms", 2),
+            RATE,
+            CPU,
+        ],
+    ),
+    (
+        &["hosted-console"],
+        &[
+            key!("cpu_ratio", "CPU / without the console", 2),
+            key!("cpu_ratio_against", "CPU / other build", 2),
+        ],
+    ),
+    (
+        &["hosted-workspaces-page", "hosted-connections-page"],
+        &[P50, key!("p50_ratio", "p50 / that of a tenth", 2)],
+    ),
+    (
+        &["hosted-flood"],
+        &[P99_RATIO, P99, key!("refused_per_s", "refusals", "1/s", 0)],
+    ),
+    (
+        &["hosted-delete"],
+        &[
+            P99_RATIO,
+            P99,
+            key!("deleting_s", "deletion", "s", 1),
+            key!("freed_mib", "space freed", "MiB", 0),
+        ],
+    ),
+    (
+        &["history-send"],
+        &[key!("p50_ms", "latency", "ms", 1), OTHERS_MAX, MEMORY],
+    ),
+    (
+        &["history-recon"],
+        &[
+            CPU_EACH,
+            key!("repeat_cpu_ms", "CPU of a repeat", "ms", 2),
+            OTHERS_MAX,
+        ],
+    ),
+    (
+        &["recon", "recon-cold"],
+        &[P50, P99, CPU_EACH, key!("rounds_max", "rounds", 0)],
+    ),
+    (
+        &["access"],
+        &[
+            P50,
+            CPU_EACH,
+            key!("last_eviction_ms_max", "last eviction", "ms", 2),
+        ],
+    ),
+    (
+        &["drop"],
+        &[key!("cpu_us_each", "CPU per envelope", "µs", 2), RATE],
+    ),
+    (
+        &["drop-send"],
+        &[P99, IDLE_P99, MAX, key!("drop_ms", "DROP", "ms", 0)],
+    ),
+    (
+        &["compact", "blob-send"],
+        &[key!("p99_times", "p99 / idle p99", 2), P99, IDLE_P99],
+    ),
+    (&["join-send", "backup-add"], &[P99_RATIO, P99, RATE]),
+    (
+        &["backup-increment"],
+        &[
+            key!("bytes_percent", "size", "% of a full export", 1),
+            key!("time_percent", "time", "% of a full export", 1),
+        ],
+    ),
+    (
+        &["export-200m", "import-200m", "export-2g", "import-2g"],
+        &[MEMORY],
+    ),
+    (
+        &["blob-collect"],
+        &[MAX, key!("turns_above_5_ms", "turns above 5 ms", 0)],
+    ),
+    (
+        &["media-replay"],
+        &[
+            key!("replayer_p99_ms", "p99 at the replaying participant", "ms", 1),
+            P50,
+            P99,
+            LOST,
+            key!("replayed_mb", "replayed", "MB", 1),
+        ],
+    ),
+    (
+        &["link-up", "link-down", "loopback"],
+        &[
+            P50,
+            P99,
+            key!("added_p99_ms", "added p99", "ms", 3),
+            LOST,
+            key!("kbit_per_s", "throughput", "kbit/s", 0),
+        ],
+    ),
+];
+
+/// The same for kinds of rows that are known by their first figure.
+static KINDS: &[&[Figure]] = &[
+    &[key!("kib_per_connection", "memory per connection", "KiB", 2)],
+    &[
+        key!("times_idle", "p99 / without the attack", 2),
+        P99,
+        key!("attack_cores", "cost of the attack", "cores", 2),
+    ],
+    &[
+        key!("p99_above_min_ms", "p99 above the minimum", "ms", 1),
+        key!("min_ms", "minimum", "ms", 1),
+        LOST,
+    ],
+];
+
+/// Further figures of a load with several kinds of traffic.
+pub(super) static MIXED: [Figure; 6] = [
+    key!("chat_p99_ms", "chat p99", "ms", 1),
+    key!("presence_p99_ms", "presence p99", "ms", 1),
+    key!("call_p99_ms", "call p99", "ms", 1),
+    key!("reconnect_p99_ms", "reconnect p99", "ms", 1),
+    key!("catch_up_p99_ms", "catch-up p99", "ms", 1),
+    MEMORY,
+];
+
+/// The figures that answer a row's question, unless they are those of [`LOAD`].
+pub(super) fn question(row: &RowDocument) -> Option<&'static [Figure]> {
+    let named = QUESTIONS.iter().find(|(names, _)| names.contains(&&*row.name));
+    let figures = named.map(|(_, figures)| figures).into_iter().chain(KINDS);
+    figures
+        .copied()
+        .find(|figures| row.median(figures[0].name).is_some())
+}
+
+/// The figures of one direction of the emulated link.
+pub(super) struct Direction {
+    pub(super) title: &'static str,
+    pub(super) throughput: Figure,
+    pub(super) capacity: Figure,
+    pub(super) competing: Figure,
+    used: Figure,
+    share: Figure,
+    pub(super) queue: Figure,
+    pub(super) dropped: Figure,
+    pub(super) retransmitted: Figure,
+    pub(super) rtt: Figure,
+    pub(super) window: Figure,
+    pub(super) trace_from: &'static str,
+}
+
+macro_rules! direction {
+    ($way:literal, $title:literal) => {
+        Direction {
+            title: $title,
+            throughput: key!(concat!($way, "_kbit_per_s"), "throughput", "kbit/s", 0),
+            capacity: key!(concat!($way, "_capacity_kbit_per_s"), "capacity", "kbit/s", 0),
+            competing: key!(
+                concat!($way, "_competing_kbit_per_s"),
+                "competing flow",
+                "kbit/s",
+                0
+            ),
+            used: key!(concat!($way, "_used_percent"), "utilisation", "%", 0),
+            share: key!(concat!($way, "_share_percent"), "own share", "%", 0),
+            queue: key!(concat!($way, "_queue_p99_ms"), "queue delay p99", "ms", 1),
+            dropped: key!(concat!($way, "_dropped_percent"), "queue drops", "%", 2),
+            retransmitted: key!(concat!($way, "_retransmitted_percent"), "retransmissions", "%", 2),
+            rtt: key!(concat!($way, "_rtt_ms"), "round trip", "ms", 1),
+            window: key!(concat!($way, "_window_kib"), "window", "KiB", 1),
+            trace_from: concat!($way, "_trace_from_s"),
+        }
+    };
+}
+
+pub(super) static DIRECTIONS: [Direction; 2] = [direction!("up", "Uplink"), direction!("down", "Downlink")];
+
+impl Direction {
+    /// The directions worth showing: not one that carries little but acknowledgements and has room to spare.
+    pub(super) fn busy(rows: &[RowDocument]) -> impl Iterator<Item = &'static Self> {
+        let most = |figure: &Figure| {
+            rows.iter()
+                .filter_map(|row| row.median(figure.name))
+                .fold(0.0, f64::max)
+        };
+        let busiest = most(&DIRECTIONS[0].throughput).max(most(&DIRECTIONS[1].throughput));
+        DIRECTIONS
+            .iter()
+            .filter(move |way| most(&way.throughput) > busiest / 5.0 || most(&way.used) > 50.0)
+    }
+
+    pub(super) fn figures(&self) -> [&Figure; 10] {
+        [
+            &self.throughput,
+            &self.capacity,
+            &self.used,
+            &self.competing,
+            &self.share,
+            &self.queue,
+            &self.dropped,
+            &self.retransmitted,
+            &self.rtt,
+            &self.window,
+        ]
+    }
+
+    /// The figures that are worth a plot by row.
+    pub(super) fn plotted(&self) -> [&Figure; 5] {
+        [
+            &self.used,
+            &self.share,
+            &self.queue,
+            &self.dropped,
+            &self.retransmitted,
+        ]
+    }
+}
