@@ -341,7 +341,7 @@ fn one_kind_of_work_is_measured_over_tls_beside_redis_with_and_without_it() {
     }
 }
 
-/// A bench that is told to end takes its relay with it, and what that has stored.
+/// An interrupted bench stops its relay and removes the data.
 #[test]
 fn an_interrupted_bench_leaves_nothing_behind() {
     let folder = tempfile::tempdir().unwrap();

@@ -5,6 +5,8 @@
 mod bench;
 #[cfg(feature = "bench")]
 mod bench_calls;
+#[cfg(feature = "bench")]
+mod bench_results;
 mod clients;
 #[cfg(feature = "conform")]
 mod conform;

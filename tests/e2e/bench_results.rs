@@ -1,0 +1,182 @@
+//! What `drover bench` reports when the path is long, slow or shared, and when a run ends early. Only counts and lower
+//! bounds of times are asserted.
+
+use crate::bench::{Ended, Files, bench, command, figure, read, rows};
+use crate::experiments::has_link;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+const CALL: &str = "media --spawn --calls 1 --participants 2 --frames 20 --no-baselines";
+
+fn report(line: &str) -> Value {
+    let files = Files::new();
+    bench(&format!("{line} --json {}", files.shown("a.json")), 0);
+    read(&files.path("a.json"))
+}
+
+/// Each frame has to wait for all frames before it, far beyond the end of the run.
+#[test]
+fn frames_that_arrive_long_after_the_run_are_late_and_not_lost() {
+    if !has_link() {
+        return;
+    }
+    let load = "--senders 1 --size 1400 --transports ws --seconds 0.2 --runs 1";
+    let report = report(&format!("{CALL} {load} --link up.rate=80"));
+    let row = rows(&report, "media")[0];
+    assert!(
+        figure(row, "lost") == 0.0 && figure(row, "p99_ms") > 700.0,
+        "{row:#}"
+    );
+}
+
+#[test]
+fn a_replay_over_a_long_path_fetches_each_envelope_once() {
+    if !has_link() {
+        return;
+    }
+    let report = report("replay --spawn --envelopes 60 --seconds 0.01 --runs 1 --link delay=35");
+    let row = rows(&report, "replay")[0];
+    assert_eq!((figure(row, "stalls"), figure(row, "duplicates")), (0.0, 0.0));
+}
+
+/// Starts a long run, calls `disturb` with the bench's process after its first second, and returns the exit code and report.
+fn disturbed(line: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
+    let files = Files::new();
+    let mut command = command(&format!("{line} --seconds 600 --json {}", files.shown("a.json")));
+    let mut bench = Ended(
+        command
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    );
+    let mut lines = BufReader::new(bench.0.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("of 600 s")));
+    disturb(Pid::from_child(&bench.0));
+    (bench.0.wait().unwrap().code(), read(&files.path("a.json")))
+}
+
+#[track_caller]
+fn assert_kept(report: &Value, name: &str) {
+    let row = rows(report, name)[0];
+    assert!(figure(row, "ops") > 0.0 && row["valid"] == false, "{row:#}");
+    assert!(row["invalid_reason"].as_str().unwrap().contains("cut short"));
+    assert_eq!(
+        report["failures"].as_array().unwrap().len(),
+        1,
+        "{}",
+        report["failures"]
+    );
+}
+
+#[test]
+fn an_interrupted_bench_reports_what_it_has_measured() {
+    let (code, report) = disturbed(CALL, |bench| kill_process(bench, Signal::INT).unwrap());
+    assert_eq!(code, Some(130));
+    assert_kept(&report, "media");
+    assert!(report["answer"].as_str().unwrap().contains("signal"));
+}
+
+#[test]
+fn a_relay_that_dies_leaves_the_figures_so_far() {
+    let mut relay = drover_test_support::relay::Relay::start(&[]);
+    let (url, link, code) = (relay.url(), &relay.link, &relay.code);
+    let line = format!("fanout --url {url} --invite {link} {code} --connections 2 --rate 20 --no-baselines");
+    let (code, report) = disturbed(&line, |_| relay.child.kill().unwrap());
+    assert_eq!(code, Some(69));
+    assert_kept(&report, "fanout-paced");
+}
+
+#[test]
+fn runs_take_different_stretches_of_a_trace_and_different_talk_spurts() {
+    if !has_link() {
+        return;
+    }
+    let files = Files::new();
+    // 12 Mbit/s for two seconds, and then a quarter of that.
+    let times = (1..=2000).chain((2004..=4000).step_by(4));
+    std::fs::write(
+        files.path("trace"),
+        String::from_iter(times.map(|ms| format!("{ms}\n"))),
+    )
+    .unwrap();
+    let load =
+        "--traffic voice --calls 4 --participants 2 --frames 20 --transports ws --seconds 0.3 --runs 2";
+    let report = report(&format!(
+        "media --spawn {load} --link down.trace={}",
+        files.shown("trace")
+    ));
+    let runs = &rows(&report, "media")[0]["runs"];
+    let of = |name: &str| [0, 1].map(|run| runs[run][name].as_f64().unwrap());
+    assert_eq!(of("down_trace_from_s"), [0.0, 2.0]);
+    let [fast, slow] = of("down_capacity_kbit_per_s");
+    assert!(fast > 2.0 * slow, "{fast} {slow}");
+    let [first, second] = of("expected");
+    assert!((first - second).abs() > 2.0, "{first} {second}");
+    assert!(
+        report["conditions"]["Downlink trace"]
+            .as_str()
+            .unwrap()
+            .contains("2.0 to 2.3 s")
+    );
+}
+
+#[test]
+fn a_shared_bottleneck_shows_both_flows_and_the_senders_state_in_every_form() {
+    if !has_link() {
+        return;
+    }
+    let files = Files::new();
+    let (csv, svg) = (files.shown("a.csv"), files.shown("plots"));
+    let load = "fanout --spawn --connections 1 --size 1024 --seconds 0.5 --runs 1 --link delay=3,down.rate=2000,queue=8";
+    for (transport, competitor) in [("ws", "quic"), ("quic-streams", "tcp:new_reno")] {
+        let report = report(&format!(
+            "{load},compete={competitor} --transports {transport} --csv {csv} --svg {svg}"
+        ));
+        let row = rows(&report, "fanout")[0];
+        assert!(
+            (figure(row, "down_capacity_kbit_per_s") - 2000.0).abs() < 200.0,
+            "{row:#}"
+        );
+        assert!(figure(row, "down_competing_kbit_per_s") > 0.0 && figure(row, "down_share_percent") < 100.0);
+        for way in ["up", "down"] {
+            assert!(
+                figure(row, &format!("{way}_rtt_ms")) > 6.0
+                    && figure(row, &format!("{way}_window_kib")) > 1.0
+            );
+        }
+        assert!(
+            std::fs::read_to_string(&csv)
+                .unwrap()
+                .contains(",down_queue_p99_ms,")
+        );
+        assert!(
+            files
+                .path("plots/downlink-over-time-throughput-kbit-s.svg")
+                .exists()
+        );
+    }
+}
+
+#[test]
+fn qlog_files_name_their_variant_and_come_in_pairs() {
+    let files = Files::new();
+    let options = "--transports quic-streams --vary DROVER_SHARDS=2 --seconds 0.1 --runs 1";
+    bench(&format!("{CALL} {options} --qlog {}", files.shown("q")), 0);
+    let entries = files.path("q").read_dir().unwrap();
+    let names = Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
+    let clients = Vec::from_iter(names.iter().filter_map(|name| name.strip_suffix("-client.sqlog")));
+    assert!(
+        clients.len() >= 2 && names.len() == 2 * clients.len(),
+        "{names:?}"
+    );
+    for pair in clients {
+        assert!(
+            pair.contains("-media-DROVER_SHARDS=2-quic-streams-run1-pair"),
+            "{pair}"
+        );
+        assert!(names.contains(&format!("{pair}-relay.sqlog")), "{names:?}");
+    }
+}
