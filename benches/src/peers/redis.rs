@@ -1,4 +1,4 @@
-//! Redis: its server on a temporary directory, and a client that speaks as much of its protocol as is needed.
+//! Redis: its server on a temporary directory, and a minimal client.
 
 use super::server::Server;
 use crate::baseline::Socket;
@@ -176,6 +176,7 @@ impl Client {
             }
             self.turn(&mut events)?;
         }
+        run.latencies += &self.latencies;
         Ok(run)
     }
 

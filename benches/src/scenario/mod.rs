@@ -6,6 +6,7 @@ mod blob;
 pub(crate) mod cluster;
 mod database;
 mod downlink;
+mod drain;
 mod drop;
 mod fanout;
 mod federation;
@@ -29,7 +30,7 @@ pub(crate) mod transports;
 mod trueseal;
 mod writer;
 
-pub(crate) use media::with_presets;
+pub(crate) use media::{emodel, with_presets};
 
 use crate::error::Error;
 use crate::link::Target;
@@ -47,12 +48,12 @@ use std::time::{Duration, Instant};
 const RAMP: Duration = Duration::from_millis(300);
 /// Load before the first run, to warm the relay and to learn how many envelopes a run needs.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// How long answers may be outstanding after the last request.
+/// How long the relay may be silent while answers are outstanding.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The connections that fill a log before it is read, and the SENDs that each has in flight.
 const LOADERS: usize = 8;
 const LOADER_WINDOW: usize = 256;
-/// How long storing it may take.
+/// How long the relay may be silent while it stores them.
 const FILL_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest wait of the loop while it has a deadline.
 const TICK: Duration = Duration::from_millis(5);
@@ -171,6 +172,40 @@ impl Bench {
     }
 }
 
+/// The ramp of a closed loop. Over the emulated link, slow start needs several round trips more.
+fn ramp() -> Duration {
+    RAMP + 8 * crate::network::round_trip()
+}
+
+/// What `work` collects. If it fails after the first item, those so far are returned and the runner gets the error.
+fn keeping<T>(args: &Options, work: impl FnOnce(&mut Vec<T>) -> Result<(), Error>) -> Result<Vec<T>, Error> {
+    let mut kept = Vec::new();
+    match work(&mut kept) {
+        Err(error) if kept.is_empty() => return Err(error),
+        Err(error) => args
+            .shared
+            .failures()
+            .push(crate::interruption::check().err().unwrap_or(error)),
+        Ok(()) => (),
+    }
+    Ok(kept)
+}
+
+/// Measures `--runs` runs, or until one fails. `measure` gets the options of its run.
+fn repeat(
+    args: &Options,
+    mut measure: impl FnMut(&Options) -> Result<Run, Error>,
+) -> Result<Vec<Run>, Error> {
+    keeping(args, |runs: &mut Vec<Run>| {
+        while runs.len() < args.runs && runs.last().is_none_or(|run| run.cut_short.is_none()) {
+            let args = args.later(runs.len());
+            crate::network::begin_run(&args);
+            runs.push(measure(&args)?);
+        }
+        Ok(())
+    })
+}
+
 /// Waits for a thread and passes its panic on.
 pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread
@@ -178,7 +213,7 @@ pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Runs the event loop until `done`, or fails after `timeout`.
+/// Runs the event loop until `done`. Fails once nothing has arrived for `timeout`, so a slow link is no failure.
 fn turn_until<L: Load>(
     net: &mut Net,
     load: &mut L,
@@ -186,9 +221,11 @@ fn turn_until<L: Load>(
     waiting_for: &str,
     mut done: impl FnMut(&L) -> bool,
 ) -> Result<(), Error> {
-    let deadline = Instant::now() + timeout;
+    let (mut messages, mut heard) = (net.messages(), Instant::now());
     while !done(load) {
-        if Instant::now() > deadline {
+        if messages != net.messages() {
+            (messages, heard) = (net.messages(), Instant::now());
+        } else if heard.elapsed() > timeout {
             return Err(Error::Unexpected(format!("no {waiting_for} within {timeout:?}")));
         }
         net.turn(Some(TICK), load)?;

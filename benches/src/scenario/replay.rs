@@ -4,6 +4,7 @@
 //! The relay limits SUBs per connection. So every pass has its own connection, opened outside the measured
 //! windows, and a long pass continues on a further one.
 
+use super::drain::{is_answer, probe};
 use super::fanout::push_seq;
 use super::ingest::Ingest;
 use super::{Bench, row};
@@ -11,6 +12,7 @@ use crate::error::Error;
 use crate::inflight::{InFlight, Latencies, latencies};
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::network;
 use crate::options::Options;
 use crate::peer::{self, Peer};
 use crate::wsframe;
@@ -21,8 +23,11 @@ use std::time::{Duration, Instant};
 
 /// The default size of a ciphertext, in bytes.
 const SIZE_BYTES: usize = 1024;
-/// After this much silence, a backfill that was shorter than its limits allow counts as finished.
+/// After this much silence, probes find out whether a backfill has ended early or is still in transit.
 const STALL: Duration = Duration::from_millis(50);
+/// A backfill has ended once this many probes in a row were answered without a PUSH between them. One would do on a
+/// WebSocket, but on QUIC an answer can overtake the group's stream.
+const SILENT_PROBES: usize = 3;
 /// A pass that receives nothing for this long has failed.
 const PASS_TIMEOUT: Duration = Duration::from_secs(20);
 /// SUBs on one connection, within the relay's budget for a minute.
@@ -45,20 +50,20 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
     // The first pass warms the relay and finds its actual backfill size, which depends on how much queue space it
     // reserves.
-    let warm = pass(args, bench, group, batch_max)?;
+    let warm = pass(args, bench, group, batch_max, true)?;
     if warm.stalls > 1 {
         batch_max = warm.stalled_at_max;
     }
-    let mut runs = Vec::new();
-    for _ in 0..args.runs {
+    let runs = super::repeat(args, |args| {
         let mut passes = Vec::new();
         let mut left = Duration::from_secs_f64(args.seconds);
         while left > Duration::ZERO {
             let started = Instant::now();
-            passes.push(pass(args, bench, group, batch_max)?);
+            passes.push(pass(args, bench, group, batch_max, passes.is_empty())?);
             left = left.saturating_sub(started.elapsed());
         }
         let stalls = passes.iter().map(|pass| pass.stalls as f64).sum();
+        let duplicates = passes.iter().map(|pass| pass.duplicates as f64).sum();
         let count = passes.len() as f64;
         let mut run = Run::merged(passes.into_iter().map(|pass| pass.run))
             .ok_or_else(|| Error::Usage("--seconds has to be above 0".into()))?;
@@ -68,14 +73,15 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
             ("passes", count),
             ("backfill_envelopes", batch_max as f64),
             ("stalls", stalls),
+            ("duplicates", duplicates),
             // Only the first pass may have to read the disk.
             ("first_pass_per_s", warm.run.rate()),
         ];
         let first_cpu_ms = warm.run.cpu_ms();
         run.extra
             .extend(first_cpu_ms.map(|ms| ("first_pass_cpu_ms_per_1000", ms)));
-        runs.push(run);
-    }
+        Ok(run)
+    })?;
     let what = format!("replay of {} envelopes of {size_bytes} B by SUB", args.stored());
     Ok(row("replay", what, runs))
 }
@@ -87,10 +93,17 @@ struct Pass {
     stalls: usize,
     /// The most envelopes in such a backfill.
     stalled_at_max: usize,
+    duplicates: u64,
 }
 
 /// Fetches the whole log once.
-fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Result<Pass, Error> {
+fn pass(
+    args: &Options,
+    bench: &Bench,
+    group: GroupId,
+    batch_max: usize,
+    is_first: bool,
+) -> Result<Pass, Error> {
     let connect = || {
         let mut net = Net::new()?;
         net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
@@ -106,16 +119,19 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
         in_batch: 0,
         due: true,
         subs: 0,
+        duplicates: 0,
+        is_probing: false,
+        silent_probes: 0,
         in_flight: InFlight::default(),
         latencies: latencies(),
     };
     let (mut stalls, mut stalled_at_max) = (0, 0);
-    let window = Window::open(bench.server.as_ref())?;
+    let window = Window::open_part(bench.server.as_ref(), is_first)?;
     net.nudge(0, &mut load)?;
     let mut progress = (0, Instant::now());
     while load.last_seq < load.head_seq {
         if load.due && load.subs == SUBS_MAX {
-            (net, load.subs) = (connect()?, 0);
+            (net, load.subs, load.is_probing) = (connect()?, 0, false);
             net.nudge(0, &mut load)?;
         }
         net.turn(Some(STALL), &mut load)?;
@@ -123,7 +139,12 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
             progress = (load.received, Instant::now());
         } else if progress.1.elapsed() > PASS_TIMEOUT {
             return Err(Error::Unexpected(format!("no PUSH within {PASS_TIMEOUT:?}")));
-        } else if progress.1.elapsed() > STALL && load.in_batch > 0 {
+        } else if progress.1.elapsed() > STALL && load.in_batch > 0 && !load.is_probing {
+            if load.silent_probes < SILENT_PROBES {
+                load.is_probing = true;
+                net.send(0, &probe())?;
+                continue;
+            }
             stalls += 1;
             // Two stalls at the same length reveal the relay's backfill limit.
             if load.in_batch == stalled_at_max {
@@ -147,6 +168,7 @@ fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize) -> Resu
         run,
         stalls,
         stalled_at_max,
+        duplicates: load.duplicates,
     })
 }
 
@@ -167,6 +189,11 @@ struct Replay {
     due: bool,
     /// SUBs sent on this connection.
     subs: usize,
+    /// Envelopes that arrived a second time.
+    duplicates: u64,
+    /// Whether a probe is unanswered, and how many were answered since the last PUSH.
+    is_probing: bool,
+    silent_probes: usize,
     in_flight: InFlight,
     /// Latencies from a SUB to the last envelope of its backfill.
     latencies: Latencies,
@@ -186,10 +213,14 @@ impl Load for Replay {
                 frame => Err(peer::unexpected(&frame)),
             };
         }
+        if self.is_probing && is_answer(message) {
+            (self.is_probing, self.silent_probes) = (false, self.silent_probes + 1);
+            return Ok(());
+        }
         let seq = push_seq(message)?;
-        // Skip duplicates. They arrive if a pause of the machine was mistaken for the end of a backfill and a SUB was
-        // sent early.
+        self.silent_probes = 0;
         if seq <= self.last_seq {
+            self.duplicates += 1;
             return Ok(());
         }
         self.last_seq = seq;
@@ -234,7 +265,15 @@ impl Ingest {
         load.kept = Some(Vec::with_capacity(envelopes));
         load.left = envelopes;
         for connection in 0..super::LOADERS {
-            let peer: Peer = bench.workspace.connect(&bench.target, connection, group)?;
+            // Filling is not measured, so it does not cross the emulated link.
+            let peer: Peer = match network::is_emulated() {
+                true => network::at_relay(|| {
+                    bench
+                        .workspace
+                        .connect(&bench.target.websocket(), connection, group)
+                })?,
+                false => bench.workspace.connect(&bench.target, connection, group)?,
+            };
             net.add(peer)?;
             load.add_writer(group, size_bytes);
         }
