@@ -4,10 +4,10 @@ pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::skald::records::namespace_of;
 pub use crate::weald::ids::{workspace_id, workspace_name};
 pub use crate::weald::realm::names::placeholder;
-pub use crate::weald::tenant::request::{Answered, Request};
-pub use crate::weald::tenant::rows::{Contents, RATE_WINDOW_MS, Row, Sums, Unlisted};
 pub use crate::weald::realm::terms::WorkspaceDefaults;
 pub use crate::weald::tenant::incarnations::Incarnations;
+pub use crate::weald::tenant::request::{Answered, Request};
+pub use crate::weald::tenant::rows::{Contents, RATE_WINDOW_MS, Row, Sums, Unlisted};
 
 /// Adding a tenant to a store that may be in use, with a module for each kind of tenant.
 pub mod adding {

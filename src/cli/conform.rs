@@ -176,7 +176,7 @@ fn write(file: ReportFile<'_>, text: impl FnOnce() -> String) -> Result<(), Fail
 }
 
 fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::output(format!("{}: {error}", path.display())).writing(&error)
+    Failure::output(format!("{}: {error}", path.display())).writing(error)
 }
 
 fn options(args: &ConformArgs) -> Result<Options, Failure> {

@@ -147,7 +147,7 @@ pub(super) fn attach(member: &Member, config: &Config, relay: &mut Bound) -> Res
 pub(super) async fn join(member: &Member, host: Option<Arc<dyn Host>>) -> Result<(), Failure> {
     let host = host.ok_or_else(|| Failure::unavailable("the shards are not running"))?;
     let joined = member.node.join(host).await;
-    joined.map_err(|error| with_advice(error.into()))
+    Ok(joined?)
 }
 
 #[cfg(test)]

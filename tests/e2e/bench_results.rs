@@ -1,8 +1,9 @@
 //! What `drover bench` reports when the path is long, slow or shared, and when a run ends early. Only counts and lower
 //! bounds of times are asserted.
 
-use crate::bench::{Ended, Files, bench, command, figure, read, rows};
+use crate::bench::{Files, bench, command, figure, read, rows};
 use crate::experiments::has_link;
+use drover_test_support::relay::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -45,7 +46,7 @@ fn a_replay_over_a_long_path_fetches_each_envelope_once() {
 fn disturbed(line: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
     let files = Files::new();
     let mut command = command(&format!("{line} --seconds 600 --json {}", files.shown("a.json")));
-    let mut bench = Ended(
+    let mut bench = Process(
         command
             .stdout(Stdio::null())
             .stderr(Stdio::piped())

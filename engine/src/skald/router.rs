@@ -343,7 +343,7 @@ impl Router<'_> {
             let disarm = |armed_ms: &mut Option<u64>| armed_ms.take_if(|armed_ms| *armed_ms == at_ms);
             match timer {
                 Timer::Unload(index) => {
-                    drop(self.with(index, |namespace, _| disarm(&mut namespace.armed_ms)))
+                    self.with(index, |namespace, _| disarm(&mut namespace.armed_ms));
                 }
                 Timer::Session(conn) => {
                     if self

@@ -5,8 +5,7 @@
 
 use crate::base::config::Value;
 use crate::base::config::sections::{federation, quic as settings};
-use crate::base::config::table::Kind;
-use crate::base::config::{Config, Key};
+use crate::base::config::{Config, Key, table};
 use crate::base::failure::{Failure, Kind};
 use crate::base::logging::Safe;
 use crate::protocols::service::Setup;
@@ -81,7 +80,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
 pub(crate) fn check_ports(config: &Config) -> Result<(), Failure> {
     let hub =
         federation::quic_address(config).filter(|_| config.on(Key::Federation) && why_off(config).is_none());
-    let Some(Ok(Value::HostPort(hub))) = hub.map(|address| Kind::HostPort.parse(&address)) else {
+    let Some(Ok(Value::HostPort(hub))) = hub.map(|address| table::Kind::HostPort.parse(&address)) else {
         return Ok(());
     };
     for (_, profile) in settings::profiles(config) {

@@ -59,10 +59,8 @@ impl Customer {
         url(&mut connection, get()).await.unwrap();
         let download = url(&mut connection, get()).await.unwrap();
         for header in ["", "", "Range: bytes=1000-50999\r\n"] {
-            let (mut stream, mut response) = (TcpStream::connect(&public).unwrap(), String::new());
-            write!(stream, "GET {download} HTTP/1.1\r\nHost: relay\r\n{header}\r\n").unwrap();
-            stream.read_to_string(&mut response).unwrap();
-            self.bytes_out += response.split_once("\r\n\r\n").unwrap().1.len() as u64;
+            let answer = http::ask(&public, &format!("GET {download}"), header, "").unwrap();
+            self.bytes_out += answer.bytes.len() as u64;
         }
     }
 
@@ -102,12 +100,8 @@ async fn a_months_bill_equals_what_the_clients_counted() {
         }
         if day == 5 {
             leaves.check(&ask(&relay, "DELETE", &leaves.path(), "", 202));
-            let began = Instant::now();
             let audited = format!("usage.envelopes={}", leaves.envelopes);
-            while !relay.has_said("a workspace was removed") || !relay.has_said(&audited) {
-                assert!(began.elapsed() < PATIENCE, "{}", relay.log());
-                std::thread::sleep(Duration::from_millis(20));
-            }
+            until(|| relay.has_said("a workspace was removed") && relay.has_said(&audited));
         }
         if day == 1 {
             relay.restart_cleanly();

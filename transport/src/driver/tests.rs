@@ -139,7 +139,7 @@ fn a_socket_in_a_call_holds_one_unsent_write<D: Driver>(mut world: World<D>) {
     let state = world.driver.with_descriptor(socket, super::tcp_state::of);
     assert!(state.flatten().unwrap().unsent <= FRAME.len(), "{state:?}");
     client.read_exact(&mut vec![0; bytes]).unwrap();
-    world.until(|driver, ready| matches!(ready, Ready::Writable { slot: 3 }) && write(driver) > 0);
+    world.until(|driver, ready| matches!(ready, Ready::Writable { conn_index: 3 }) && write(driver) > 0);
     world.driver.close(socket);
 }
 

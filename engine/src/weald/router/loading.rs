@@ -305,7 +305,9 @@ impl Weald {
                 self.call_wake(&self.realms[realm_idx].id.clone(), category, fx);
             }
             Waiter::Wake(_) => {} // a failed read wakes nobody
-            Waiter::Operator(request) if is_there && request.shows_tenant() && self.needs_census(realm_idx) => {
+            Waiter::Operator(request)
+                if is_there && request.shows_tenant() && self.needs_census(realm_idx) =>
+            {
                 // The operator can act even if the census fails.
                 self.after_census(realm_idx, fx, move |weald, _, fx| {
                     weald.run_in(realm_idx, fx, |tenants: &mut Tenants, realm, cx| {

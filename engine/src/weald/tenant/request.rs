@@ -36,7 +36,10 @@ pub enum Request {
 impl Request {
     /// Whether its answer is the [`Tenant`], which has the size of the control records.
     pub(crate) fn shows_tenant(&self) -> bool {
-        matches!(self, Self::Show(_) | Self::Change(..) | Self::Delete(_) | Self::Free(_))
+        matches!(
+            self,
+            Self::Show(_) | Self::Change(..) | Self::Delete(_) | Self::Free(_)
+        )
     }
 
     pub(crate) fn refuse(self, why: Refused) {
