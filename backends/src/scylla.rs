@@ -18,14 +18,17 @@
 //! | `owner` | which realms this node may write to, and confirming that after a write |
 //! | `buckets` | the partitions of a stream: opening, sealing, dropping |
 //! | `log` | appending, deleting and reading records |
+//! | `usage` | the bytes that each realm holds |
 //! | `index` | reading ids and sizes, from packed rows where possible |
 //! | `erase` | removing empty queues and inboxes |
 //! | `control` | conditional commits |
+//! | `totals` | saving a workspace's totals without a conditional write |
 //! | `tombstones` | deleting control records so that tombstones do not pile up |
 //! | `listing`, `ranges` | reading tables and partitions in ranges with few tombstones |
 //! | `directory` | unique names, changed together with a commit |
-//! | `names` | the lists of workspaces and of their groups |
+//! | `names` | the lists of workspaces and of their groups, and the notes in the same table |
 //! | `queue` | bounds and order of waiting requests |
+//! | `threads` | the threads that run requests, and their sessions |
 //! | `cache` | per-stream and per-partition state |
 //! | `metrics` | counters and latency histograms |
 
@@ -56,8 +59,11 @@ mod schema;
 mod session;
 #[doc(hidden)]
 pub mod simulated;
+mod threads;
 mod tombstones;
+mod totals;
 mod upgrade;
+mod usage;
 
 pub use membership::{Admin, AdminError, Node, NodeInfo, NodeOptions, NodeState};
 pub use replication::Replication;
@@ -67,6 +73,7 @@ use self::home::Home;
 use self::origin::Import;
 use self::queue::{Lane, Pool, Queue};
 use self::session::Cql;
+use self::threads::Thread;
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
 use drover_storage::internal::formats::Formats;
@@ -75,7 +82,7 @@ use drover_storage::stream::{Kind, Listed, Part, Stream};
 use drover_storage::{
     Appended, Done, Generation, Health, Partition, RealmId, Records, Store, StoreError, wait,
 };
-use futures_util::future::try_join_all;
+use futures_util::future::{join, select, try_join_all};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
@@ -120,6 +127,8 @@ pub struct Options {
     pub formats: Formats,
     /// The file in which a writer remembers how far the keyspace has come.
     witness: Option<PathBuf>,
+    /// How many threads run requests.
+    threads: usize,
     /// A writer raises the floors before it joins.
     is_restored: bool,
     /// Every request waits for all replicas in all datacenters.
@@ -145,6 +154,7 @@ impl Options {
             bucket_records: 16_384,
             formats: Formats::RELEASE,
             witness: None,
+            threads: 1,
             is_restored: false,
             needs_all_replicas: false,
             simulated: None,
@@ -157,9 +167,15 @@ impl Options {
         self.witness = Some(file);
     }
 
+    /// Starts as many threads as this many shards can keep busy.
+    #[doc(hidden)]
+    pub fn internal_set_shards(&mut self, shards: usize) {
+        self.threads = drover_storage::internal::threads_for(shards);
+    }
+
     /// The newest version of a keyspace that this node can use.
     fn newest_version(&self) -> i32 {
-        self.formats.newest() as i32
+        schema::PLAIN_COUNTS.max(self.formats.newest() as i32)
     }
 }
 
@@ -202,6 +218,7 @@ struct Database {
     was_interrupted: bool,
     streams: Cache<Stream, buckets::CachedStream>,
     partitions: Cache<RealmId, control::CachedHeader>,
+    counts: Cache<RealmId, usage::CachedCount>,
     confirmations: owner::Confirmations,
 }
 
@@ -269,12 +286,13 @@ impl Database {
             was_interrupted: false,
             streams: Cache::default(),
             partitions: Cache::default(),
+            counts: Cache::default(),
             confirmations: owner::Confirmations::default(),
         }
     }
 }
 
-/// The store. It runs on a thread of its own. Dropping it answers every request and then leaves the cluster.
+/// The store. It runs on threads of its own. Dropping it answers every request and then leaves the cluster.
 pub struct Scylla {
     db: Arc<Database>,
     queue: Arc<Queue>,
@@ -361,6 +379,7 @@ impl Scylla {
             db.cql.set_origin(db.first_seq, Import::Unfinished).await?;
             db.streams.clear();
             db.partitions.clear();
+            db.counts.clear();
             db.cql.truncate().await
         };
         let clear = || wait(|done| self.query(done, clear));
@@ -380,8 +399,11 @@ impl Scylla {
         let (report, opened) = mpsc::channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
-            let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime,
+            let further = (1..options.threads)
+                .map(|_| Thread::start())
+                .collect::<io::Result<_>>();
+            let (further, runtime) = match further.and_then(|further| Ok((further, threads::runtime()?))) {
+                Ok(started) => started,
                 Err(error) => return drop(report.send(Err(system(error)))),
             };
             runtime.block_on(async {
@@ -389,9 +411,10 @@ impl Scylla {
                     Ok(db) => Arc::new(db),
                     Err(error) => return drop(report.send(Err(error))),
                 };
-                let queue = Arc::new(Queue::new());
+                let queue = Arc::new(Queue::new(further));
                 drop(report.send(Ok((db.clone(), queue.clone()))));
-                futures_util::future::select(stopped, Box::pin(db.erase_periodically())).await;
+                let background = join(db.erase_periodically(), db.unmark_idle_realms());
+                select(stopped, Box::pin(background)).await;
                 queue.drained().await;
                 if let Some(node) = &db.node {
                     node.leave().await;
@@ -401,7 +424,7 @@ impl Scylla {
             runtime.shutdown_background();
         };
         let thread = thread::Builder::new()
-            .name("drover-cql".into())
+            .name(threads::NAME.into())
             .spawn(run)
             .map_err(system)?;
         let (db, queue) = opened.recv().map_err(|_| StoreError::Unknown)??;

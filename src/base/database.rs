@@ -168,6 +168,7 @@ fn with_identity<T>(
 ) -> Result<Result<T, ConnectError>, Failure> {
     make_private(Key::DataDir, &config.data_dir())?;
     let path = lock_path(config, &options.keyspace);
+    options.internal_set_shards(config.shards());
     options.internal_set_witness(path.with_extension("seen"));
     let file = File::create(&path)
         .map_err(|error| Failure::unavailable(format!("{}: {error}", path.display())).writing(&error))?;

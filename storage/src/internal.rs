@@ -5,3 +5,12 @@ pub mod frames;
 pub mod pace;
 pub mod priority;
 pub mod workspaces;
+
+/// The most threads that [`threads_for`] gives.
+pub const THREADS_MAX: usize = 8;
+
+/// How many threads this many shards need for the database, and as many for the links to other nodes. With two shards the
+/// machine has no core for a second one.
+pub fn threads_for(shards: usize) -> usize {
+    if shards <= 2 { 1 } else { shards.min(THREADS_MAX) }
+}

@@ -131,11 +131,7 @@ impl Database {
         generation: Generation,
     ) -> Result<Option<u64>> {
         let stamp = self.writing(realm, Some(generation))?;
-        let own = self
-            .view_of(stream, self.streams.get(stream), Some(stamp))
-            .await?
-            .layout
-            .head;
+        let own = self.owned_view(stream, stamp).await?.layout.head;
         let (head, confirmed) = join(self.above_floor(stream, own), self.confirm(stamp)).await;
         confirmed.and(head)
     }
@@ -173,6 +169,11 @@ impl Database {
         let takes = !self.cql.has_host && stream.kind != Kind::FLOOR;
         let stamp = self.serving(Slot::FIRST).filter(|_| takes);
         self.view_of(stream, self.streams.get(stream), stamp).await
+    }
+
+    /// A view for the owner, with an end that is final.
+    pub(super) async fn owned_view(&self, stream: Stream, stamp: Stamp) -> Result<View> {
+        self.view_of(stream, self.streams.get(stream), Some(stamp)).await
     }
 
     /// A view for a listing. It changes nothing, and displaces nothing from the cache.

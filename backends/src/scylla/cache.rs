@@ -45,6 +45,20 @@ impl<K: Hash + Eq, V: Default> Cache<K, V> {
         entries.map.get(key).map(|(value, _)| value.clone())
     }
 
+    /// Every key with its state. This does not count as a use.
+    pub(super) fn entries(&self) -> Vec<(K, Arc<V>)>
+    where
+        K: Clone,
+    {
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Vec::from_iter(
+            entries
+                .map
+                .iter()
+                .map(|(key, (value, _))| (key.clone(), value.clone())),
+        )
+    }
+
     pub(super) fn clear(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).map.clear();
     }

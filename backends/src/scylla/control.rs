@@ -5,11 +5,13 @@
 //! any more, and stores its generation, which earlier owners respect. Only then does it read.
 
 use super::directory::{self, Writer};
+use super::names::Note;
 use super::owner::Stamp;
 use super::ranges::{Slice, successor};
 use super::schema::Query;
 use super::session::Bound;
 use super::tombstones::Writes;
+use super::totals::is_totals;
 use super::{ATTEMPTS, Database, Result};
 use bytes::Bytes;
 use drover_storage::cluster::Slot;
@@ -163,6 +165,9 @@ impl Database {
         if (generation as u64) < old.generation as u64 || checks.contains(&false) {
             return self.confirm(stamp).await.and(Ok(Outcome::Refused));
         }
+        if generation == old.generation && Box::pin(self.note_totals(name, &old, &batch)).await? {
+            return self.confirm(stamp).await.and(Ok(Outcome::Applied));
+        }
         // Only success puts it back. So no two attempts share a version, and the next stamp voids a failed one.
         *cached = None;
         if old.version.is_none() {
@@ -216,6 +221,14 @@ impl Database {
         let now = now.or(Err(StoreError::Unknown))?;
         if now.committed_on == old.version {
             *cached = Some(now);
+            if batch
+                .writes
+                .iter()
+                .any(|write| write.value.is_none() && is_totals(name, &write.key))
+            {
+                // The commit has made the note void already.
+                let _ = self.remove_note(Note::Totals, name).await;
+            }
             return Ok(Outcome::Applied);
         }
         // If this fails too, the entries are void from the next stamp on.
@@ -240,6 +253,15 @@ impl Database {
     }
 
     async fn value(&self, name: &RealmId, key: &[u8]) -> Result<Option<Bytes>> {
+        if is_totals(name, key)
+            && let Some(value) = Box::pin(self.noted_totals(name)).await?
+        {
+            return Ok(Some(value));
+        }
+        self.stored_value(name, key).await
+    }
+
+    pub(super) async fn stored_value(&self, name: &RealmId, key: &[u8]) -> Result<Option<Bytes>> {
         let row: Option<(Bytes,)> = self.cql.row(Query::Get.with((&*name.0, stored(key)))).await?;
         Ok(row.map(|row| row.0))
     }
@@ -287,7 +309,10 @@ impl Database {
                 return Err(StoreError::NotCommitted);
             };
             let next = rows.get(limit - 1).map(|row| successor(&row.0));
-            for (key, value) in rows {
+            for (key, mut value) in rows {
+                if is_totals(name, &key[1..]) {
+                    value = Box::pin(self.value(name, &key[1..])).await?.unwrap_or(value);
+                }
                 bytes += key.len() - 1 + value.len();
                 records.push((key[1..].to_vec(), value));
                 if bytes >= bytes_max {

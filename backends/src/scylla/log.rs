@@ -9,7 +9,7 @@ use super::{Database, Result, all_or_unknown, dialect};
 use bytes::Bytes;
 use drover_storage::log::Record;
 use drover_storage::stream::{Append, Kind, Listed, Part, Stream};
-use drover_storage::{Generation, Health, RealmId, StoreError};
+use drover_storage::{Generation, Health, StoreError};
 use futures_util::future::{join, join_all};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
@@ -32,57 +32,64 @@ struct Change<'a> {
 }
 
 impl Database {
-    /// Writes the records of all parts, and then their usages beside one confirmation for them all.
+    /// Writes the records of all parts. Then it confirms them all at once, beside the usages that need a write of their own.
     pub(super) async fn append(&self, parts: &[Part]) -> Vec<Result<()>> {
-        let mut realms = BTreeMap::<_, Vec<usize>>::new();
-        for (at, part) in parts.iter().enumerate() {
-            realms.entry(&part.realm).or_default().push(at);
-        }
-        let realms = join_all(realms.into_values().map(|positions| async move {
-            let mut written = Vec::new();
-            for at in positions {
-                written.push((at, self.append_part(&parts[at]).await));
+        let mut positions = Vec::from_iter(0..parts.len());
+        positions.sort_by_key(|at| &parts[*at].realm);
+        let realms = positions.chunk_by(|a, b| parts[*a].realm == parts[*b].realm);
+        let written = join_all(realms.clone().map(|positions| async move {
+            let (mut stamps, mut usage) = (Vec::with_capacity(positions.len()), None);
+            for part in positions.iter().map(|at| &parts[*at]) {
+                let written = self.append_part(part, positions.len() == 1).await;
+                if let (Ok((stamp, false)), Some(bytes)) = (written, part.usage) {
+                    usage = Some((&part.realm, stamp, bytes));
+                }
+                stamps.push(written.map(|(stamp, _)| stamp));
             }
-            written
+            (stamps, usage)
         }));
-        let realms = realms.await;
-        let usages = join_all(realms.iter().map(|written| async move {
-            let applied = written.iter().filter(|(_, stamp)| stamp.is_ok());
-            let last = applied
-                .rev()
-                .find_map(|(at, _)| Some((parts[*at].usage? as i64, &*parts[*at].realm.0)));
-            match last {
-                Some(usage) => self.cql.write(&[Query::SetUsage.with(usage)]).await,
-                None => Ok(()),
-            }
-        }));
+        let written = written.await;
+        let usages = written.iter().filter_map(|(_, usage)| *usage);
+        let usages = join_all(usages.map(|(realm, stamp, bytes)| self.set_usage(realm, stamp, bytes)));
         let unfenced = async {
-            match realms.iter().flatten().any(|(_, stamp)| stamp.is_ok()) {
+            match written.iter().flat_map(|(stamps, _)| stamps).any(Result::is_ok) {
                 true => self.unfenced().await,
                 false => None,
             }
         };
         let (unfenced, usages) = join(unfenced, usages).await;
-        let mut outcomes = vec![Ok(()); parts.len()];
-        for (written, usage) in realms.iter().zip(usages) {
-            for &(at, stamp) in written {
+        let (mut outcomes, mut usages) = (vec![Ok(()); parts.len()], usages.into_iter());
+        for (positions, (stamps, usage)) in realms.zip(written) {
+            let usage = usage.and_then(|_| usages.next()).unwrap_or(Ok(()));
+            for (&at, stamp) in positions.iter().zip(stamps) {
                 let part = &parts[at];
                 outcomes[at] = stamp.and_then(|stamp| match usage {
                     Err(error) if part.appends.is_empty() && part.deletes.is_empty() => Err(error),
                     Err(_) if part.usage.is_some() => Err(StoreError::Unknown),
                     _ => self.confirm_with(unfenced, stamp),
                 });
+                if outcomes[at] == Err(StoreError::Unknown) {
+                    self.forget_usage(&part.realm).await;
+                }
             }
         }
         outcomes
     }
 
-    /// Writes a part's records and deletions, and returns the stamp that they were written under.
-    async fn append_part(&self, part: &Part) -> Result<Stamp> {
+    /// Writes a part's records and deletions. Returns the stamp that they were written under, and whether they also count as
+    /// its usage, which they can if it `is_alone` in its realm.
+    async fn append_part(&self, part: &Part, is_alone: bool) -> Result<(Stamp, bool)> {
         if self.cql.health() != Health::Ready {
             return Err(StoreError::NotCommitted);
         }
         let stamp = self.writing(&part.realm, Some(part.generation))?;
+        if is_alone && let Some(written) = self.append_counted(part, stamp).await {
+            return written.and(Ok((stamp, true)));
+        }
+        self.write_part(part, stamp).await.and(Ok((stamp, false)))
+    }
+
+    pub(super) async fn write_part(&self, part: &Part, stamp: Stamp) -> Result<()> {
         let mut changes = BTreeMap::<Stream, Change<'_>>::new();
         for run in part.appends.chunk_by(|a, b| a.stream == b.stream) {
             changes.entry(run[0].stream).or_default().appends.extend(run);
@@ -99,7 +106,7 @@ impl Database {
                 .iter()
                 .map(|(stream, change)| self.change(*stream, stamp, part.generation, change)),
         );
-        all_or_unknown(writes.await).and(Ok(stamp))
+        all_or_unknown(writes.await).map(drop)
     }
 
     async fn change(
@@ -188,24 +195,20 @@ impl Database {
                 .iter()
                 .map(|it| it.bytes.len()),
         );
-        let mut statements = Vec::with_capacity(count + 1);
-        let confirm = Query::Confirm.with((bucket.last, &layout.name, bucket.id));
+        let (mut statements, confirmed) = (Vec::with_capacity(count + 1), bucket.last);
         for record in &records[..count] {
             bucket.last = (record.seq - bucket.first) as i32;
             fill.bytes += record.bytes.len();
             let (size, budget) = (record.bytes.len() as i32, record.budget_bytes as i32);
-            statements.push(Query::Insert.with((
-                &layout.name,
-                bucket.id,
-                bucket.last,
-                &record.id.0,
-                size,
-                budget,
-                &record.bytes[..],
-            )));
+            let (name, id, data) = (&layout.name, &record.id.0, &record.bytes[..]);
+            statements.push(match statements.is_empty() {
+                true => {
+                    Query::InsertFirst.with((name, bucket.id, bucket.last, id, size, budget, data, confirmed))
+                }
+                false => Query::Insert.with((name, bucket.id, bucket.last, id, size, budget, data)),
+            });
             statements.extend(layout.pack.add(layout.name, *bucket, record));
         }
-        statements.push(confirm);
         self.cql.write(&statements).await?;
         fill.records += count;
         layout.head = bucket.head();
@@ -310,31 +313,6 @@ impl Database {
             );
         }
         Ok(page.records)
-    }
-
-    pub(super) async fn usage(&self, realm: &RealmId) -> Result<u64> {
-        let row: Option<(i64,)> = self.cql.row(Query::Usage.with((&*realm.0,))).await?;
-        Ok(row.map_or(0, |row| row.0 as u64))
-    }
-
-    pub(super) async fn list_usages(
-        &self,
-        after: Option<RealmId>,
-        max: usize,
-    ) -> Result<Vec<(RealmId, u64)>> {
-        let item = |name: String| async move {
-            let realm = RealmId(name.into());
-            let bytes = self.usage(&realm).await?;
-            Ok((bytes > 0).then_some((realm, bytes)))
-        };
-        self.cql
-            .list(
-                [Query::Usages, Query::Usage],
-                after.map(|realm| realm.0.to_string()),
-                max,
-                item,
-            )
-            .await
     }
 
     pub(super) async fn list_streams(

@@ -3,6 +3,8 @@
 //! Before an owner changes such an entry it writes a row without a value, and afterwards the value. A reader looks up
 //! the rows that have none, so a failure in between only costs time. These are plain writes: each row has one owner at
 //! a time, and a later owner's timestamps are higher.
+//!
+//! The table also holds *notes*, one to a partition, which need the same kind of write.
 
 use super::directory::UPGRADE_ROWS;
 use super::schema::Query;
@@ -21,7 +23,38 @@ fn list(kind: DirectoryKind, owner: &str) -> Option<(i8, &str)> {
     }
 }
 
+/// A kind of note. The numbers differ from those of [`DirectoryKind`].
+#[derive(Clone, Copy)]
+pub(super) enum Note {
+    /// A realm's [checkpoint](super::usage).
+    Usage = 100,
+    /// The newest [totals](super::totals), under their partition's name.
+    Totals = 101,
+}
+
+/// The clustering columns of every note.
+const NOTE_ROW: (&[u8], &str) = (b"note", "note");
+
 impl Database {
+    pub(super) async fn note(&self, kind: Note, of: &RealmId) -> Result<Option<Bytes>> {
+        if self.reads_old_schema() {
+            return Ok(None);
+        }
+        let row: Option<(Bytes, String, Bytes)> =
+            self.cql.row(Query::Names.with((kind as i8, &*of.0))).await?;
+        Ok(row.map(|row| row.2))
+    }
+
+    pub(super) async fn put_note(&self, kind: Note, of: &RealmId, value: &[u8]) -> Result<()> {
+        let row = (kind as i8, &*of.0, NOTE_ROW.0, NOTE_ROW.1, value);
+        self.cql.write(&[Query::PutName.with(row)]).await
+    }
+
+    pub(super) async fn remove_note(&self, kind: Note, of: &RealmId) -> Result<()> {
+        let row = (kind as i8, &*of.0, NOTE_ROW.0, NOTE_ROW.1);
+        self.cql.write(&[Query::RemoveName.with(row)]).await
+    }
+
     /// Lists an entry with its value. `None`: it is about to change.
     pub(super) async fn put_name(&self, owner: &str, key: &DirectoryKey, value: Option<&[u8]>) -> Result<()> {
         let Some((kind, list)) = list(key.kind, owner) else {

@@ -1,9 +1,11 @@
 //! Bounds the requests that wait for the database, and keeps each realm's writes in order.
 
 use super::Result;
+use super::threads::Thread;
 use drover_storage::answer::{LastFailure, Responder, guarded};
 use drover_storage::{Done, RealmId, StoreError};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -37,6 +39,9 @@ pub(super) enum Lane {
 
 pub(super) struct Queue {
     runtime: Handle,
+    further: Vec<Thread>,
+    /// How many requests were started.
+    started: AtomicUsize,
     reads: Arc<Semaphore>,
     writes: Arc<Semaphore>,
     /// By [`Pool`].
@@ -49,11 +54,13 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Runs requests on the current runtime.
-    pub(super) fn new() -> Self {
+    /// Runs requests on the current runtime and on `further` threads, in turn.
+    pub(super) fn new(further: Vec<Thread>) -> Self {
         let limit = || Arc::new(Semaphore::new(REQUESTS_MAX as usize));
         Self {
             runtime: Handle::current(),
+            further,
+            started: AtomicUsize::new(0),
             reads: limit(),
             writes: limit(),
             pools: [READERS, TAKERS, LOOKUPS].map(Semaphore::new),
@@ -73,7 +80,7 @@ impl Queue {
             return self.refuse(done);
         };
         let (queue, done) = (self.clone(), Responder::new(done));
-        self.runtime.spawn(async move {
+        self.next_runtime().spawn(async move {
             let _permits = (permit, queue.pools[pool as usize].acquire().await);
             done.give(run.await);
         });
@@ -99,7 +106,7 @@ impl Queue {
             earlier.filter(|other| !other.same_channel(&this)).collect()
         };
         let (queue, done) = (self.clone(), Responder::new(done));
-        self.runtime.spawn(async move {
+        self.next_runtime().spawn(async move {
             let _held = (permit, running);
             for mut write in earlier {
                 let _ = write.changed().await;
@@ -113,6 +120,13 @@ impl Queue {
                 }
             }
         });
+    }
+
+    fn next_runtime(&self) -> &Handle {
+        let turn = self.started.fetch_add(1, Relaxed) % (self.further.len() + 1);
+        self.further
+            .get(turn)
+            .map_or(&self.runtime, |thread| &thread.runtime)
     }
 
     fn refuse<T>(&self, done: Done<T>) {

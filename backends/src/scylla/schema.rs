@@ -19,6 +19,8 @@ use tokio::time::{Instant, sleep};
 /// The version of a new keyspace, and the last that changed the tables: 2 added index packs, and 3 the cluster. Later ones only
 /// add [kinds of records](drover_storage::internal::formats).
 pub(super) const VERSION: i32 = 3;
+/// The version from which notes in `names` can be newer than the table `usage` and than the record of a workspace's totals.
+pub(super) const PLAIN_COUNTS: i32 = 4;
 /// How long a start repeats its requests for the version. Nodes that start together contend for it, and the table that one
 /// has just created may not be known everywhere yet.
 const VERSION_PATIENCE: Duration = Duration::from_secs(2);
@@ -99,6 +101,8 @@ statements! {
                  WHERE token(stream) > ? AND token(stream) <= ? LIMIT ?"
 
     Insert "INSERT INTO $.records (stream, bucket, position, id, size, budget, data) VALUES (?, ?, ?, ?, ?, ?, ?)"
+    InsertFirst "INSERT INTO $.records (stream, bucket, position, id, size, budget, data, confirmed) \
+                 VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
     InsertPack "INSERT INTO $.records (stream, bucket, position, data) VALUES (?, ?, ?, ?)"
     Confirm "UPDATE $.records SET confirmed = ? WHERE stream = ? AND bucket = ?"
     Confirmed "SELECT DISTINCT stream, bucket, confirmed FROM $.records WHERE stream = ? AND bucket = ?"

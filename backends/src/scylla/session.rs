@@ -6,7 +6,7 @@ use super::history::History;
 use super::lease::Lease;
 use super::metrics::Metrics;
 use super::schema::{self, Query, Schema};
-use super::{ConnectError, Mode, Options, Result, connect, dialect};
+use super::{ConnectError, Mode, Options, Result, connect, dialect, threads};
 use arc_swap::ArcSwapOption;
 use drover_storage::StoreError;
 use drover_storage::answer::LastFailure;
@@ -21,12 +21,11 @@ use scylla::statement::batch::{Batch, BatchType};
 use scylla::statement::prepared::PreparedStatement;
 use scylla::statement::{Consistency, SerialConsistency};
 use std::sync::Arc;
-use std::sync::atomic::AtomicI32;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::Relaxed};
 use std::time::Instant;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
-/// Requests in flight at once.
+/// Requests in flight at once, for each thread.
 const IN_FLIGHT_MAX: usize = 128;
 /// Attempts of an idempotent request.
 const ATTEMPTS: usize = 2;
@@ -42,6 +41,11 @@ impl Connection {
     async fn new(session: Session, options: &Options, is_old_schema: bool) -> Result<Self, ConnectError> {
         let statements = schema::prepare(&session, options, is_old_schema).await?;
         Ok(Self { session, statements })
+    }
+
+    /// A new session for the current schema.
+    async fn open(options: &Options) -> Result<Self, ConnectError> {
+        Self::new(connect::session(options).await?, options, false).await
     }
 
     fn prepared(&self, query: Query) -> Option<&PreparedStatement> {
@@ -89,7 +93,9 @@ pub(super) struct Cql {
     pub(super) is_old_schema: bool,
     /// A version that the keyspace is known to have reached.
     pub(super) version: AtomicI32,
-    /// `None` in the simulator.
+    /// When the version may next be raised without need, on `CLOCK_BOOTTIME`.
+    pub(super) raise_due_ms: Mutex<u64>,
+    /// That of the first thread. `None` in the simulator.
     connection: ArcSwapOption<Connection>,
     coordinators: Arc<Coordinators>,
     /// How many datacenters the database had at the start.
@@ -131,24 +137,34 @@ impl Cql {
             coordinators: Coordinators::new(options.datacenter.clone(), options.timeout),
             datacenters: datacenters.len(),
             history: History::default(),
+            in_flight: Semaphore::new(IN_FLIGHT_MAX * options.threads),
             options,
             is_writer: mode == Mode::Write,
             has_host,
             is_old_schema,
             version: AtomicI32::new(schema::VERSION),
+            raise_due_ms: Mutex::new(0),
             connection: ArcSwapOption::from_pointee(connection),
             time,
             timestamps: Timestamps::default(),
             lease: Lease::default(),
             metrics: Metrics::default(),
             last_failure: LastFailure::new(),
-            in_flight: Semaphore::new(IN_FLIGHT_MAX),
         })
     }
 
-    /// The current session. The simulator calls nothing that needs one.
+    /// The calling thread's session. The simulator calls nothing that needs one.
     pub(super) fn connection(&self) -> Arc<Connection> {
-        self.connection.load_full().expect("a real database")
+        threads::session(self.connection.load_full().expect("a real database"), || {
+            let options = self.options.clone();
+            async move {
+                let opened = Connection::open(&options).await.ok();
+                if opened.is_none() {
+                    tokio::time::sleep(options.timeout).await;
+                }
+                opened
+            }
+        })
     }
 
     /// A version, bucket id or node id that nobody has used.
@@ -168,13 +184,12 @@ impl Cql {
 
     /// Prepares every statement of the current schema, on a new session.
     pub(super) async fn prepare_all(&self) -> Result<(), ConnectError> {
-        let session = connect::session(&self.options).await?;
-        let connection = Connection::new(session, &self.options, false).await?;
+        let connection = Connection::open(&self.options).await?;
         self.connection.store(Some(Arc::new(connection)));
         Ok(())
     }
 
-    /// Open and busy connections. The driver does not publish its pools, so this derives both: it keeps one connection per
+    /// Open and busy connections. The driver does not publish its pools, so this derives both: a thread keeps one connection per
     /// shard of each connected node, and each request in flight is taken to occupy one of them.
     pub(super) fn connections(&self) -> (usize, usize) {
         let cluster = self.connection().session.get_cluster_state();
@@ -183,8 +198,9 @@ impl Cql {
             node.sharder()
                 .map_or(1, |sharder| usize::from(sharder.nr_shards.get()))
         });
-        let open: usize = shards.sum();
-        (open, open.min(IN_FLIGHT_MAX - self.in_flight.available_permits()))
+        let (threads, free) = (self.options.threads, self.in_flight.available_permits());
+        let open = shards.sum::<usize>() * threads;
+        (open, open.min(IN_FLIGHT_MAX * threads - free))
     }
 
     /// Every row of a query, and whether the database warned of the tombstones among them.
@@ -309,7 +325,16 @@ impl Cql {
             return Err(StoreError::NotCommitted);
         }
         let attempt = |route: Arc<Route>| async move {
-            let prepared = statements.iter().filter_map(|it| connection.prepared(it.0));
+            let mut prepared = statements.iter().filter_map(|it| connection.prepared(it.0));
+            // A batch of one costs both sides more.
+            if let (Access::Write, [values]) = (access, statements)
+                && let Some(mut statement) = prepared.next().cloned()
+            {
+                statement.set_timestamp(timestamp);
+                statement.set_load_balancing_policy(Some(route));
+                connection.session.execute_unpaged(&statement, values).await?;
+                return Ok(Some(true));
+            }
             let prepared = prepared.map(|it| it.clone().into()).collect();
             let mut batch = Batch::new_with_statements(BatchType::Unlogged, prepared);
             batch.set_timestamp(timestamp);

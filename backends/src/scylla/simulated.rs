@@ -176,7 +176,7 @@ pub fn options(environment: Arc<dyn Environment>) -> Options {
 pub async fn open_node(options: Options, node: NodeOptions) -> Result<(Scylla, Arc<Node>), ConnectError> {
     let db = Arc::new(Database::open(options, Mode::Write, Some(node)).await?);
     let node = db.node.clone().expect("a writer has a node");
-    let (queue, thread) = (Arc::new(Queue::new()), None);
+    let (queue, thread) = (Arc::new(Queue::new(Vec::new())), None);
     Ok((Scylla { db, queue, thread }, node))
 }
 

@@ -317,7 +317,7 @@ fn unknown_outcomes_of_beats_fences_and_map_changes_have_no_double_effect() {
 
 #[test]
 fn a_new_kind_of_record_waits_until_every_member_knows_it() {
-    const LATER: Formats = Formats(&[Introduced::new(4, "", b"new")]);
+    const LATER: Formats = Formats(&[Introduced::new(5, "", b"new")]);
     let Some(mut cluster) = Cluster::new() else { return };
     let earlier = cluster.start(1, 8);
     cluster.keyspace.0.formats = LATER;
@@ -360,10 +360,10 @@ fn a_new_kind_of_record_waits_until_every_member_knows_it() {
     drop(earlier);
     until(|| later.slots() == SLOTS);
     assert_eq!(version(&cluster), 3, "only a new record raises it");
-    assert_eq!((put("new"), version(&cluster)), (Ok(Outcome::Applied), 4));
+    assert_eq!((put("new"), version(&cluster)), (Ok(Outcome::Applied), 5));
     assert!(block_on(late.join(cluster.host())).is_err());
     let refused = Scylla::open_read_only(options).err().unwrap().to_string();
-    assert!(refused.contains("has schema version 4"), "{refused}");
+    assert!(refused.contains("has schema version 5"), "{refused}");
     let next = cluster.start(4, 8);
     await_shares([&next, &later], [512, 512]);
 }

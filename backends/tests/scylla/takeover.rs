@@ -9,6 +9,7 @@ use drover_storage::archive::{Loader, Source, dump};
 use drover_storage::cluster::{Host, Membership as _, NodeId, Owner, Slot, Survey, View};
 use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wait};
 use drover_storage::control::{Check, ControlBatch, DirectoryKey, DirectoryKind, Names, Outcome, Write};
+use drover_storage::internal::workspaces::{TOTALS_KEY, TOTALS_PART};
 use drover_storage::memory::Memory;
 use drover_storage::stream::{Delete, Kind, Part};
 use drover_storage::{Generation, Partition, Store};
@@ -315,6 +316,106 @@ fn one_read_confirms_a_whole_batch_and_does_not_wait_for_the_usage() {
         || until(|| member.proxy.executed() > before),
     );
     assert_eq!((outcomes, member.proxy.executed() - before), (vec![Ok(()); 8], 1));
+}
+
+/// Appends one record to each of these queues of realm "a", and passes the usage that follows from them.
+fn counted(member: &Member, usage: &mut u64, queues: &[u8], seq: u64) -> Result<(), StoreError> {
+    let appends = Vec::from_iter(queues.iter().map(|key| sample(queue(*key), seq, 10)));
+    *usage += appends.iter().map(|it| u64::from(it.budget_bytes)).sum::<u64>();
+    let part = Part {
+        generation: member.serves("a").unwrap(),
+        usage: Some(*usage),
+        ..part("a", appends, vec![])
+    };
+    outcomes(&member.store, vec![part])[0]
+}
+
+/// How many requests of this kind a store has made.
+fn requests(store: &Scylla, kind: &str) -> u64 {
+    let mut page = String::new();
+    store.metrics(&mut page);
+    let name = format!("weald_relay_scylla_{kind}_seconds_count ");
+    page.lines()
+        .find_map(|line| line.strip_prefix(&name)?.parse().ok())
+        .unwrap()
+}
+
+#[test]
+fn the_usage_costs_no_write_and_is_exact_after_a_takeover() {
+    let Some(keyspace) = Keyspace::new() else { return };
+    let (old, mut usage) = (Member::join(&keyspace, 1), 0);
+    let of = |store: &Scylla| wait(|done| store.usage(realm("a"), done)).unwrap();
+    counted(&old, &mut usage, &[1, 2], 0).unwrap();
+    let before = requests(&old.store, "write");
+    (1..=100).for_each(|seq| counted(&old, &mut usage, &[1 + seq as u8 % 2], seq).unwrap());
+    assert_eq!(requests(&old.store, "write") - before, 100);
+    // Enough for the checkpoint to be renewed twice, the second time without the mark of queue 2.
+    let many = Vec::from_iter(3..=102);
+    (101..200).for_each(|seq| counted(&old, &mut usage, &many, seq).unwrap());
+    counted(&old, &mut usage, &[2], 200).unwrap();
+    let reader = reader(&keyspace);
+    assert_eq!(
+        wait(|done| reader.usages(None, 9, done)),
+        Ok(vec![(realm("a"), usage)])
+    );
+
+    let new = old.successor(&keyspace);
+    assert_eq!(of(&new.store), usage);
+    // The former owner's records lie beyond the seal, or are not written for want of a mark.
+    for key in [2, 200] {
+        assert!(counted(&old, &mut usage.clone(), &[key], 201).is_err());
+    }
+    assert_eq!(of(&reader), usage);
+    counted(&new, &mut usage, &[2, 200], 201).unwrap();
+    assert_eq!([of(&new.store), of(&reader)], [usage; 2]);
+}
+
+#[test]
+fn totals_are_saved_without_a_conditional_write_and_a_late_save_loses() {
+    let Some(keyspace) = Keyspace::new() else { return };
+    let (old, reader) = (Member::join(&keyspace, 1), reader(&keyspace));
+    let totals = Partition::new(realm("a"), TOTALS_PART);
+    let save = |member: &Member, value: Option<&'static str>| {
+        let mut batch = ControlBatch::default();
+        batch.writes.push(Write {
+            key: TOTALS_KEY.into(),
+            value: value.map(Into::into),
+        });
+        wait(|done| {
+            member
+                .store
+                .commit(totals.clone(), member.serves("a").unwrap(), batch, done)
+        })
+    };
+    let saved = || {
+        let value = wait(|done| reader.get(totals.clone(), TOTALS_KEY.into(), done)).unwrap();
+        let scanned = wait(|done| reader.load(totals.clone(), done)).unwrap();
+        assert_eq!(scanned.first().map(|record| &record.1), value.as_ref());
+        value
+    };
+    for value in ["created", "raises the version"] {
+        assert_eq!(save(&old, Some(value)), Ok(Outcome::Applied));
+    }
+    old.freeze();
+    let before = requests(&old.store, "conditional");
+    assert_eq!(save(&old, Some("plain")), Ok(Outcome::Applied));
+    assert_eq!(
+        (saved(), requests(&old.store, "conditional")),
+        (Some("plain".into()), before)
+    );
+
+    let new = Member::join(&keyspace, 1);
+    assert_eq!(save(&new, Some("successor")), Ok(Outcome::Applied));
+    assert_eq!(
+        (save(&old, Some("late")), saved()),
+        (Err(Unknown), Some("successor".into()))
+    );
+    for value in [None, Some("another workspace")] {
+        assert_eq!(
+            (save(&new, value), saved()),
+            (Ok(Outcome::Applied), value.map(Into::into))
+        );
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use drover_backends::scylla::{ConnectError, Node, NodeOptions, NodeState, Option
 use drover_storage::cluster::{Host, NodeId, Owner, Slot, Survey, View};
 use drover_storage::contract::{append_part, realm, sample, stream_of};
 use drover_storage::stream::{Kind, Part, Stream};
-use drover_storage::{Done, Store, StoreError};
+use drover_storage::{Done, Generation, Store, StoreError};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -154,15 +154,17 @@ impl Relays {
                 continue;
             };
             let began_ms = self.now_ms();
-            let seq = match loaded.take().filter(|(of, _)| *of == generation) {
-                Some((_, seq)) => seq,
-                None => match ask(|done| store.take(name.clone(), stream, generation, done)).await {
-                    Ok(head) => store.first_seq().max(head.map_or(0, |head| head + 1)),
+            let (seq, usage) = match loaded.take().filter(|(of, _)| *of == generation) {
+                Some((_, state)) => state,
+                None => match self.load(number, &store, generation).await {
+                    Ok(state) => state,
                     Err(_) => continue,
                 },
             };
             let mut part = Part::new(name.clone(), generation);
             part.appends.push(sample(stream, seq, 8));
+            let after = (seq + 1, usage + u64::from(part.appends[0].budget_bytes));
+            part.usage = Some(after.1);
             let outcome = ask(|done| append_part(&*store, part, done)).await;
             let (mut site, mut ledger) = (self.site.lock(), self.ledger());
             ledger.slowest_ms = ledger.slowest_ms.max(site.now_ms() - began_ms);
@@ -180,8 +182,30 @@ impl Relays {
             drop((site, ledger));
             let closes = outcome == Err(StoreError::Unknown) || node.state() == NodeState::Lapsed;
             self.ledger().closures += usize::from(closes);
-            loaded = (!closes).then_some((generation, seq + u64::from(outcome.is_ok())));
+            loaded = (!closes).then_some((generation, outcome.map_or((seq, usage), |()| after)));
         }
+    }
+
+    /// A realm's next number and its usage, which must be that of its records.
+    async fn load(
+        &self,
+        number: u8,
+        store: &Scylla,
+        generation: Generation,
+    ) -> Result<(u64, u64), StoreError> {
+        let (name, stream) = (realm(&number.to_string()), stream(number));
+        let usage = ask(|done| store.usage(name.clone(), done)).await?;
+        let index = ask(|done| store.index(stream, 0, usize::MAX, done)).await?;
+        // This also confirms that no other node has written meanwhile.
+        let head = ask(|done| store.take(name, stream, generation, done)).await?;
+        let held: u64 = index.iter().map(|entry| u64::from(entry.budget_bytes)).sum();
+        let is_exact = usage == held || self.ledger().lost_ms.is_some();
+        self.site
+            .lock()
+            .require(is_exact, "a new owner's usage is that of the records", || {
+                format!("realm {number} has {usage} for {held}")
+            });
+        Ok((store.first_seq().max(head.map_or(0, |head| head + 1)), usage))
     }
 
     /// Every realm must acknowledge a new write within two leases and 3 s.

@@ -5,6 +5,7 @@
 //! keyspace's schema version count in the same numbers.
 //!
 //! To add a kind of record that the last release must not meet, give it a row in [`Formats::RELEASE`], with the next number.
+//! That is 5: only keyspaces have version 4, in which they keep usage and totals in another way.
 
 use super::workspaces;
 use crate::control::ControlBatch;

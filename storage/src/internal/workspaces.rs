@@ -5,6 +5,11 @@ use crate::RealmId;
 /// What sets a workspace's realm apart from those of other protocols.
 pub(crate) const PREFIX: &str = "ws:";
 
+/// The partition of a workspace's totals. No workspace's name has a control character, so it is never another's main one.
+pub const TOTALS_PART: &str = "\ttotals";
+/// The key of the only record there.
+pub const TOTALS_KEY: &[u8] = b"totals";
+
 /// The id of the workspace with this name.
 pub fn workspace_id(name: &str) -> RealmId {
     RealmId([PREFIX, name].concat().into())

@@ -16,6 +16,7 @@ use crate::scylla::{ConnectError, Result};
 use drover_storage::StoreError;
 use drover_storage::cluster::{MEMBERS_MAX, Member, NodeId, SLOTS, Slot, SlotSet, View};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -328,6 +329,7 @@ impl<'a> Steering<'a> {
             let changed = "the keyspace was upgraded or imported into meanwhile: start again";
             return Err(Stop::Refused(ConnectError::Unavailable(changed.into())));
         }
+        cql.version.fetch_max(version, Relaxed);
         Ok(())
     }
 

@@ -10,41 +10,63 @@ use crate::scylla::{ATTEMPTS, Result};
 use drover_storage::StoreError;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// How often a version that is merely useful is tried.
+const RAISE_EVERY_MS: u64 = 10_000;
+
 impl Cql {
+    pub(in crate::scylla) fn is_known_to_have(&self, version: i32) -> bool {
+        version <= self.version.load(Relaxed)
+    }
+
+    /// Whether the keyspace has this version, for a caller that can do without. Now and then it tries to raise it.
+    pub(in crate::scylla) async fn has_reached(&self, version: i32) -> bool {
+        if self.is_known_to_have(version) {
+            return true;
+        }
+        let mut due_ms = self.raise_due_ms.lock().await;
+        if !self.is_known_to_have(version) && *due_ms <= self.time.boot_ms() {
+            let _ = Box::pin(self.raise_version(version)).await;
+            *due_ms = self.time.boot_ms() + RAISE_EVERY_MS;
+        }
+        self.is_known_to_have(version)
+    }
+
     /// Returns when the keyspace has at least this version. Fails as not committed while a member does not know it.
     pub(in crate::scylla) async fn require_version(&self, version: i32) -> Result<()> {
         for _ in 0..ATTEMPTS {
-            if version > self.version.load(Relaxed) {
+            if !self.is_known_to_have(version) {
                 let raised = Box::pin(self.raise_version(version)).await;
-                raised.or(Err(StoreError::NotCommitted))?;
+                if let Some(obstacle) = raised.or(Err(StoreError::NotCommitted))? {
+                    self.last_failure.note(obstacle);
+                    break;
+                }
             }
         }
-        let has_risen = version <= self.version.load(Relaxed);
+        let has_risen = self.is_known_to_have(version);
         has_risen.then_some(()).ok_or(StoreError::NotCommitted)
     }
 
-    /// One attempt, which another change of the map defeats.
-    async fn raise_version(&self, version: i32) -> Result<()> {
+    /// One attempt, which another change of the map defeats. Returns which member is in the way, if one is.
+    async fn raise_version(&self, version: i32) -> Result<Option<String>> {
         let map = self.read_map(None).await?;
         if self.stored_version().await? < version {
             let rows = self.read_rows(map.ids().collect()).await?;
             let mut members = rows.0.iter().filter(|(_, row)| !row.fenced);
             if let Some((id, row)) = members.find(|(_, row)| row.schema_version < version) {
-                self.last_failure.note(format_args!(
+                return Ok(Some(format!(
                     "this needs schema {version}, which node {id} with release {} does not know: upgrade it first",
                     row.release
-                ));
-                return Err(StoreError::NotCommitted);
+                )));
             }
             let previous = map.version() as i64;
             let raise = Query::RaiseSchema.with((version, previous + 1, previous));
             if !self.conditional(&[raise]).await? {
-                return Ok(());
+                return Ok(None);
             }
             tracing::info!("raised the keyspace to schema {version}: earlier releases can no longer use it");
         }
         self.version.fetch_max(version, Relaxed);
-        Ok(())
+        Ok(None)
     }
 
     /// The keyspace's version, or 0.

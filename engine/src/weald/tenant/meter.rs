@@ -14,16 +14,15 @@ use crate::weald::realm::terms::State;
 use crate::weald::realm::{Realm, records};
 use drover_storage::cluster::Owner;
 use drover_storage::control::{ControlBatch, Outcome};
+pub(super) use drover_storage::internal::workspaces::TOTALS_KEY as TOTALS;
+use drover_storage::internal::workspaces::TOTALS_PART;
 use drover_storage::{Generation, Partition, RealmId};
 
-/// The key of the totals in their partition.
-pub(super) const TOTALS: &[u8] = b"totals";
 /// Workspaces that a shard saves at once.
 const SAVES_MAX: usize = 16;
 
-/// No workspace's name has a control character, so this is never another workspace's main partition.
 pub(crate) fn totals_partition(realm: &RealmId) -> Partition {
-    Partition::new(realm.clone(), "\ttotals")
+    Partition::new(realm.clone(), TOTALS_PART)
 }
 
 /// A shard's saving of totals.
