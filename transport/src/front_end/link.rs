@@ -1,7 +1,8 @@
 //! The links between the nodes of a cluster (docs/cluster.md): QUIC connections on which both ends prove a key derived from
 //! the cluster's secret. Every node dials every member, and uses that connection for what it forwards and asks.
 //!
-//! QUIC runs on one thread of its own. Each shard exchanges at most one batch per turn with it.
+//! QUIC runs on threads of its own, and each dials every member. The first also reads the socket and makes the calls. A shard
+//! exchanges at most one batch per turn with each.
 //!
 //! | Module | Thread | Contents |
 //! | --- | --- | --- |
@@ -30,6 +31,7 @@ use crate::config::BindError;
 use bytes::Bytes;
 use drover_engine::core::{CallError, Destination};
 use drover_storage::cluster::{Membership, NodeId, View};
+use drover_storage::internal::threads_for;
 use state::{Command, State, lock};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -148,7 +150,7 @@ impl Link {
         request: Bytes,
     ) -> Result<oneshot::Receiver<Result<Bytes, CallError>>, CallError> {
         let (done, reply) = oneshot::channel();
-        let sent = self.0.commands.send(vec![Command::Request(to, request, done)]);
+        let sent = self.0.commands[0].send(vec![Command::Request(to, request, done)]);
         sent.map(|()| reply).map_err(|_| CallError::NotDelivered)
     }
 
@@ -157,7 +159,10 @@ impl Link {
         let (counters, me) = (&self.0.counters, self.view().map(|view| view.me));
         let get = |counter: &AtomicU64| counter.load(Relaxed);
         LinkMetrics {
-            links: lock(&self.0.peers).keys().filter(|id| Some(**id) != me).count() as u64,
+            links: lock(&self.0.peers)
+                .keys()
+                .filter(|(id, thread)| *thread == 0 && Some(*id) != me)
+                .count() as u64,
             links_lost: get(&counters.links_lost),
             peers_refused: get(&counters.peers_refused),
             connections_out: get(&counters.connections_out),
@@ -181,9 +186,11 @@ pub struct LinkListener {
 impl Transport for LinkListener {
     fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError> {
         let state = self.state;
-        let commands = lock(&state.receiver).take().filter(|_| relay.peers.is_none());
-        let commands =
+        let commands = lock(&state.receivers).take().filter(|_| relay.peers.is_none());
+        let mut commands =
             commands.ok_or_else(|| io::Error::other("a relay has one link, and a link one relay"))?;
+        commands.truncate(threads_for(relay.shards()));
+        state.threads.store(commands.len(), Relaxed);
         let configs = keys::configs(&state.seeds, state.lease).map_err(io::Error::other)?;
         let socket = listen::bind_with(&self.listen, UdpSocket::bind)?;
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
@@ -219,7 +226,7 @@ impl Transport for LinkListener {
     }
 }
 
-/// The link's thread, as the relay controls it.
+/// The link's threads, as the relay controls it.
 struct LinkThread {
     state: Arc<State>,
     stage: Mutex<Stage>,
@@ -245,7 +252,7 @@ impl Peers for LinkThread {
     }
 
     fn reaches(&self, node: NodeId) -> bool {
-        lock(&self.state.peers).contains_key(&node)
+        lock(&self.state.peers).contains_key(&(node, 0))
     }
 
     fn guests(&self) -> u64 {
@@ -255,7 +262,7 @@ impl Peers for LinkThread {
     fn stop(&self) {
         let stage = mem::replace(&mut *lock(&self.stage), Stage::Stopped);
         if let Stage::Running(thread) = stage {
-            let _ = self.state.commands.send(vec![Command::Stop]);
+            let _ = self.state.commands[0].send(vec![Command::Stop]);
             // A panic was reported when it happened.
             let _ = thread.join();
         }

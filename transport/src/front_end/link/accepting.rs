@@ -16,6 +16,7 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 /// What the owner may send beyond what the client's socket has taken, and the same while outbound memory is short. To the
@@ -250,7 +251,7 @@ impl Drop for Accepting {
 impl Forwarder for Accepting {
     fn forward(&mut self, conn: ConnId, forwarding: Forwarding) {
         let key = u64::from(conn.slot) << 32 | u64::from(conn.generation);
-        let (pipe, written) = Pipe::new(key, self.shard);
+        let (pipe, written) = Pipe::new(key, self.shard, self.shard % self.state.threads.load(Relaxed));
         let window = WINDOW_BYTES[0];
         let command = Command::Forward(Box::new(forwarding), window, pipe.inbox.clone(), written);
         self.commands.push(command);
@@ -365,7 +366,7 @@ impl Forwarder for Accepting {
                 version: self.state.version(),
             },
         };
-        self.commands.push(Command::Write(writer, record.encode()));
+        self.commands.push(Command::Write(0, writer, record.encode()));
     }
 
     fn posted(&mut self, message: Box<dyn Any + Send>, clients: &mut dyn Clients) -> Vec<PeerEvent> {

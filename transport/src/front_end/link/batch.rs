@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_busy_node_sends_once_per_period_and_one_shard_wakes_for_it() {
         let (state, batch) = (State::new(Vec::new(), PERIOD), Batch::new(PERIOD));
-        let mut link = lock(&state.receiver).take().unwrap();
+        let mut link = lock(&state.receivers).take().unwrap().remove(0);
         let mut sent = || link.try_recv().map_or(0, |commands| commands.len());
         let add = |messages, at| batch.add(&state, &mut vec![Command::Stop], messages, false, at);
 

@@ -173,7 +173,7 @@ impl Calls {
             if is_overtaken || now < next.get().due {
                 return;
             }
-            let Some((peer, target)) = state.route(next.get().to) else {
+            let Some((peer, target)) = state.route(next.get().to, 0) else {
                 return;
             };
             let mut call = next.remove();

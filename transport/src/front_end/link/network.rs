@@ -1,4 +1,4 @@
-//! The link's thread: it carries out the shards' commands, keeps a link to every member, and accepts theirs.
+//! A thread of the link: it carries out the shards' commands, keeps a link to every member, and serves its share of theirs.
 
 use super::calls::Calls;
 use super::keys::{self, HANDSHAKES_MAX, STREAMS_AT_FIRST};
@@ -13,13 +13,14 @@ use drover_storage::cluster::{NodeId, View};
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, Incoming, SendStream, ServerConfig};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use std::{io, mem};
+use std::{io, iter, mem};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,10 +30,10 @@ const DIAL_PAUSE: Duration = Duration::from_millis(200);
 /// Time for the shards' last records to leave when the relay stops, and then for the packets that close the links.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
-/// Calls of other nodes' programs that run here at once. Further ones are declined.
-const REQUESTS_MAX: usize = 256;
 /// The most streams on one link.
 const STREAMS_MAX: u32 = 1 << 22;
+
+const THREAD_NAME: &str = "drover-link";
 
 /// The codes with which a link is closed.
 const CLOSED: u8 = 0;
@@ -41,28 +42,28 @@ const NOT_A_MEMBER: u8 = 1;
 /// The node at this address has another id now.
 const OTHER_NODE: u8 = 2;
 
-/// What the thread starts with.
+/// What the threads start with.
 pub(super) struct Inputs {
     pub(super) socket: UdpSocket,
     pub(super) configs: (ClientConfig, ServerConfig),
-    pub(super) commands: UnboundedReceiver<Vec<Command>>,
+    /// One for each thread.
+    pub(super) commands: Vec<UnboundedReceiver<Vec<Command>>>,
     pub(super) shards: usize,
     /// The index of the shards' multiplexer for forwarded connections.
     pub(super) multiplexer: u8,
 }
 
-/// What the thread's tasks share.
+/// What a thread's tasks share.
 pub(super) struct Network {
     pub(super) state: Arc<State>,
+    pub(super) thread: usize,
+    runtime: Handle,
     endpoint: Endpoint,
     /// By shard, what has not been posted yet.
     notices: Box<[Mutex<Notices>]>,
     has_notices: Notify,
     calls: Mutex<Calls>,
     has_calls: Notify,
-    /// The key of the last connection that was forwarded here.
-    pub(super) last_guest: AtomicU64,
-    pub(super) requests: Semaphore,
 }
 
 #[derive(Default)]
@@ -71,7 +72,7 @@ pub(super) struct Notices {
     pub(super) owning: Vec<GuestNotice>,
 }
 
-/// Starts the thread.
+/// Starts the first thread, which starts the others.
 pub(super) fn spawn(
     state: Arc<State>,
     inputs: Inputs,
@@ -80,9 +81,10 @@ pub(super) fn spawn(
     let (started, result) = std::sync::mpsc::channel();
     // The runtime is made on its own thread, since the caller's may not drop one.
     let run = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let further: Vec<_> = (1..inputs.commands.len())
+            .map(|_| Further::start())
+            .collect::<io::Result<_>>()?;
+        let runtime = new_runtime()?;
         runtime.block_on(async {
             let (client, server) = inputs.configs;
             let tokio = Arc::new(quinn::TokioRuntime);
@@ -93,28 +95,35 @@ pub(super) fn spawn(
                 tokio,
             )?;
             endpoint.set_default_client_config(client);
-            let network = Arc::new(Network {
-                state,
-                endpoint,
-                notices: (0..inputs.shards).map(|_| Mutex::default()).collect(),
-                has_notices: Notify::new(),
-                calls: Mutex::default(),
-                has_calls: Notify::new(),
-                last_guest: AtomicU64::new(0),
-                requests: Semaphore::new(REQUESTS_MAX),
-            });
-            tokio::spawn(network.clone().post_notices(shards, inputs.multiplexer));
-            tokio::spawn(network.clone().retry_calls());
-            tokio::spawn(network.clone().accept_links());
-            tokio::spawn(network.clone().follow_views());
+            let runtimes = iter::once(Handle::current()).chain(further.iter().map(|it| it.runtime.clone()));
+            let threads = Vec::from_iter(runtimes.enumerate().map(|(thread, runtime)| {
+                Arc::new(Network {
+                    state: state.clone(),
+                    thread,
+                    runtime,
+                    endpoint: endpoint.clone(),
+                    notices: (0..inputs.shards).map(|_| Mutex::default()).collect(),
+                    has_notices: Notify::new(),
+                    calls: Mutex::default(),
+                    has_calls: Notify::new(),
+                })
+            }));
+            let mut running =
+                Vec::from_iter(threads.iter().zip(inputs.commands).map(|(network, commands)| {
+                    network
+                        .runtime
+                        .spawn(network.clone().post_notices(shards.clone(), inputs.multiplexer));
+                    network.runtime.spawn(network.clone().follow_views());
+                    // A task like the others, so that it runs in their order.
+                    network.runtime.spawn(network.clone().run(commands))
+                }));
+            tokio::spawn(threads[0].clone().retry_calls());
+            tokio::spawn(threads[0].clone().accept_links(threads));
             let _ = started.send(());
-            // A task like the others, so that it runs in their order.
-            tokio::spawn(network.run(inputs.commands))
-                .await
-                .map_err(io::Error::other)
+            running.swap_remove(0).await.map_err(io::Error::other)
         })
     };
-    let thread = thread::Builder::new().name("drover-link".into()).spawn(|| {
+    let thread = thread::Builder::new().name(THREAD_NAME.into()).spawn(|| {
         if let Err(error) = run() {
             tracing::error!(%error, "the links to other nodes have failed");
         }
@@ -123,6 +132,30 @@ pub(super) fn spawn(
         .recv()
         .map_err(|_| io::Error::other("cannot start the links to other nodes"))?;
     Ok(thread)
+}
+
+fn new_runtime() -> io::Result<Runtime> {
+    Builder::new_current_thread().enable_all().build()
+}
+
+/// A thread beside the first. It ends when this is dropped.
+struct Further {
+    runtime: Handle,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Further {
+    fn start() -> io::Result<Self> {
+        let (runtime, (_stop, stopped)) = (new_runtime()?, oneshot::channel());
+        let handle = runtime.handle().clone();
+        thread::Builder::new()
+            .name(THREAD_NAME.into())
+            .spawn(move || runtime.block_on(stopped))?;
+        Ok(Self {
+            runtime: handle,
+            _stop,
+        })
+    }
 }
 
 impl Network {
@@ -134,7 +167,7 @@ impl Network {
                     Command::Forward(forwarding, window, inbox, written) => {
                         tokio::spawn(streams::forward(self.clone(), forwarding, window, inbox, written));
                     }
-                    Command::Write(writer, records) => drop(writer.send(records)),
+                    Command::Write(_, writer, records) => drop(writer.send(records)),
                     Command::Datagram(inbox, mut datagram) => {
                         if let Some(route) = inbox.route.get() {
                             datagram[..INDEX_BYTES].copy_from_slice(&route.index.to_be_bytes());
@@ -228,7 +261,11 @@ impl Network {
                     .members
                     .iter()
                     .filter_map(|member| match member.id == view.me {
-                        true => Some((view.me, member.id, self.own_address()?)),
+                        true => Some((
+                            view.me,
+                            member.id,
+                            self.own_address().filter(|_| self.thread == 0)?,
+                        )),
                         false => Some((view.me, member.id, member.address?)),
                     })
             });
@@ -263,10 +300,10 @@ impl Network {
                 Ok((connection, send, reader)) => {
                     self.use_link(node, &connection, send, reader).await;
                     self.note_close(me, &connection);
-                    count(&self.state.counters.links_lost, 1);
+                    count(&self.state.counters.links_lost, (self.thread == 0).into());
                     report_at = Some(Instant::now() + DIAL_TIMEOUT);
                 }
-                Err(error) if report_at.take_if(|at| *at <= Instant::now()).is_some() => {
+                Err(error) if self.thread == 0 && report_at.take_if(|at| *at <= Instant::now()).is_some() => {
                     tracing::warn!(%node, %address, %error, "cannot reach another node");
                 }
                 Err(_) => {}
@@ -315,10 +352,9 @@ impl Network {
     /// Offers a link that this node has dialled to the shards, until it ends.
     async fn use_link(&self, node: NodeId, connection: &Connection, send: SendStream, mut reader: Reader) {
         let (peer, written) = new_peer(connection);
-        lock(&self.state.peers).insert(node, peer.clone());
+        lock(&self.state.peers).insert((node, self.thread), peer.clone());
         let _linked = Linked {
             network: self,
-            node,
             peer: &peer,
         };
         let replies = async {
@@ -343,14 +379,24 @@ impl Network {
         }
     }
 
-    async fn accept_links(self: Arc<Self>) {
+    /// Spreads the links of each other node over the `threads`.
+    async fn accept_links(self: Arc<Self>, threads: Vec<Arc<Self>>) {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        let mut links = Vec::<(SocketAddr, usize, AbortHandle)>::new();
         while let Some(incoming) = self.endpoint.accept().await {
             if handshakes.available_permits() < HANDSHAKES_MAX / 2 && !incoming.remote_address_validated() {
                 // Packets with forged addresses can then take only half of the handshakes.
                 let _ = incoming.retry();
             } else if let Ok(permit) = handshakes.clone().try_acquire_owned() {
-                tokio::spawn(self.clone().accept_link(incoming, permit));
+                links.retain(|(.., task)| !task.is_finished());
+                let from = incoming.remote_address();
+                let load = |thread: &&Arc<Self>| {
+                    let own = links.iter().filter(|link| link.1 == thread.thread);
+                    (own.clone().filter(|link| link.0 == from).count(), own.count())
+                };
+                let thread = threads.iter().rev().min_by_key(load).unwrap_or(&self);
+                let task = thread.runtime.spawn(thread.clone().accept_link(incoming, permit));
+                links.push((from, thread.thread, task.abort_handle()));
             } else {
                 incoming.ignore();
             }
@@ -470,15 +516,12 @@ fn new_peer(connection: &Connection) -> (Arc<Peer>, UnboundedReceiver<Bytes>) {
 /// Withdraws a dialled link when its task ends or is aborted. That ends its streams and calls.
 struct Linked<'a> {
     network: &'a Network,
-    node: NodeId,
     peer: &'a Arc<Peer>,
 }
 
 impl Drop for Linked<'_> {
     fn drop(&mut self) {
-        let is_other =
-            |node: &NodeId, peer: &mut Arc<Peer>| *node != self.node || !Arc::ptr_eq(peer, self.peer);
-        lock(&self.network.state.peers).retain(is_other);
+        lock(&self.network.state.peers).retain(|_, peer| !Arc::ptr_eq(peer, self.peer));
         // Closing would replace the peer's reason.
         if self.peer.connection.close_reason().is_none() {
             self.peer.connection.close(CLOSED.into(), b"");

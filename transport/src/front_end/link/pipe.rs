@@ -94,6 +94,8 @@ pub(super) struct Route {
 pub(super) struct Inbox {
     /// Names the connection to its shard.
     pub(super) key: u64,
+    /// The link's thread that has its stream.
+    pub(super) thread: usize,
     received: Mutex<Received>,
     /// Bytes that the shard has sent and QUIC has not taken yet.
     pub(super) unsent: AtomicUsize,
@@ -165,10 +167,11 @@ pub(super) struct Pipe {
 
 impl Pipe {
     /// A pipe, and the receiver of what it writes.
-    pub(super) fn new(key: u64, shard: usize) -> (Self, UnboundedReceiver<Bytes>) {
+    pub(super) fn new(key: u64, shard: usize, thread: usize) -> (Self, UnboundedReceiver<Bytes>) {
         let (writer, receiver) = mpsc::unbounded_channel();
         let inbox = Inbox {
             key,
+            thread,
             received: Mutex::new(Received {
                 shard,
                 ..Received::default()
@@ -298,13 +301,13 @@ impl Pipe {
                 0 => mem::take(&mut self.out).into(),
                 _ => self.take_out(clock::mono_ms(Instant::now())),
             };
-            commands.push(Command::Write(self.writer.clone(), records));
+            commands.push(Command::Write(self.inbox.thread, self.writer.clone(), records));
         }
     }
 
     /// Ends the stream after the queued records.
     pub(super) fn finish(self, commands: &mut Vec<Command>) {
         self.inbox.unsent.fetch_add(self.out.len(), Relaxed);
-        commands.push(Command::Write(self.writer, self.out.into()));
+        commands.push(Command::Write(self.inbox.thread, self.writer, self.out.into()));
     }
 }

@@ -6,19 +6,22 @@ use crate::front_end::forwarder::Forwarding;
 use bytes::Bytes;
 use drover_engine::core::{CallError, Destination, Protocol, Ticket};
 use drover_storage::cluster::{Membership, NodeId, Owner, Slot, View};
+use drover_storage::internal::THREADS_MAX;
 use std::collections::HashMap;
 use std::mem;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 /// How long a forwarded connection or a call looks for a node that takes it, and the pause between attempts.
 pub(super) const RETRY_FOR: Duration = Duration::from_secs(1);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The membership is asked to read the map at most this often, unless a peer names a new version.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
+/// Calls of other nodes' programs that run here at once. Further ones are declined.
+const REQUESTS_MAX: usize = 256;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -34,7 +37,8 @@ pub(super) type Handler = Arc<dyn Fn(Bytes) -> tokio::task::JoinHandle<Bytes> + 
 pub(super) enum Command {
     /// Finds the owner of a connection, and tells it the first window for its output.
     Forward(Box<Forwarding>, u64, Arc<Inbox>, UnboundedReceiver<Bytes>),
-    Write(Writer, Bytes),
+    /// Records for a stream of the thread with this index.
+    Write(usize, Writer, Bytes),
     /// A datagram, whose first bytes are left for the stream's index.
     Datagram(Arc<Inbox>, Vec<u8>),
     /// A call of the shard with this index.
@@ -42,6 +46,17 @@ pub(super) enum Command {
     /// A call of the program.
     Request(Destination, Bytes, oneshot::Sender<Result<Bytes, CallError>>),
     Stop,
+}
+
+impl Command {
+    /// The index of the thread that has its stream.
+    fn thread(&self) -> usize {
+        match self {
+            Self::Forward(_, _, inbox, _) | Self::Datagram(inbox, _) => inbox.thread,
+            Self::Write(thread, ..) => *thread,
+            Self::Call(..) | Self::Request(..) | Self::Stop => 0,
+        }
+    }
 }
 
 /// What the link's thread tells a shard's forwarder.
@@ -91,42 +106,52 @@ pub(super) struct Peer {
 pub(super) struct State {
     pub(super) seeds: Vec<[u8; 32]>,
     pub(super) lease: Duration,
-    pub(super) commands: UnboundedSender<Vec<Command>>,
+    /// By thread.
+    pub(super) commands: Vec<UnboundedSender<Vec<Command>>>,
     /// Until the link has a listener.
-    pub(super) receiver: Mutex<Option<UnboundedReceiver<Vec<Command>>>>,
+    pub(super) receivers: Mutex<Option<Vec<UnboundedReceiver<Vec<Command>>>>>,
+    /// How many of those the listener uses.
+    pub(super) threads: AtomicUsize,
     pub(super) view: watch::Sender<Option<Arc<View>>>,
-    /// The working links that this node has dialled. It also has one to itself, so that a slot that arrives here during the
+    /// The working links that each thread has dialled. It also has one to itself, so that a slot that arrives here during the
     /// retries is no special case.
-    pub(super) peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
+    pub(super) peers: Mutex<HashMap<(NodeId, usize), Arc<Peer>>>,
     pub(super) membership: Mutex<Option<Arc<dyn Membership>>>,
     pub(super) handler: Mutex<Option<Handler>>,
     pub(super) counters: Counters,
+    /// The key of the last connection that was forwarded here.
+    pub(super) last_guest: AtomicU64,
+    pub(super) requests: Semaphore,
     /// The newest version that was asked for, and when the membership was last asked.
     refreshed: Mutex<(u64, Option<Instant>)>,
 }
 
 impl State {
     pub(super) fn new(seeds: Vec<[u8; 32]>, lease: Duration) -> Self {
-        let (commands, receiver) = mpsc::unbounded_channel();
+        let (commands, receivers) = (0..THREADS_MAX).map(|_| mpsc::unbounded_channel()).unzip();
         Self {
             seeds,
             lease,
             commands,
-            receiver: Mutex::new(Some(receiver)),
+            receivers: Mutex::new(Some(receivers)),
+            threads: AtomicUsize::new(1),
             view: watch::Sender::new(None),
             peers: Mutex::default(),
             membership: Mutex::default(),
             handler: Mutex::default(),
             counters: Counters::default(),
+            last_guest: AtomicU64::new(0),
+            requests: Semaphore::new(REQUESTS_MAX),
             refreshed: Mutex::default(),
         }
     }
 
-    /// Passes a shard's commands to the link's thread.
+    /// Passes a shard's commands to the link's threads.
     pub(super) fn submit(&self, commands: &mut Vec<Command>) {
-        if !commands.is_empty() {
+        while let Some(thread) = commands.first().map(Command::thread) {
+            let others = Vec::from_iter(commands.extract_if(.., |command| command.thread() != thread));
             // This fails only after the shards have exited.
-            let _ = self.commands.send(mem::take(commands));
+            let _ = self.commands[thread].send(mem::replace(commands, others));
         }
     }
 
@@ -136,7 +161,8 @@ impl State {
     }
 
     /// The link to the node that serves `to`, if the map names one and the link works. Otherwise the map may be stale.
-    pub(super) fn route(&self, to: Destination) -> Option<(Arc<Peer>, Target)> {
+    /// It is that of `thread` if possible.
+    pub(super) fn route(&self, to: Destination, thread: usize) -> Option<(Arc<Peer>, Target)> {
         let view = self.view.borrow().clone()?;
         let node = match to {
             Destination::Node(node) => Some(node),
@@ -146,7 +172,10 @@ impl State {
                 Owner::Nobody => None,
             },
         };
-        let peer = node.and_then(|node| lock(&self.peers).get(&node).cloned());
+        let peer = node.and_then(|node| {
+            let peers = lock(&self.peers);
+            peers.get(&(node, thread)).or(peers.get(&(node, 0))).cloned()
+        });
         if peer.is_none() {
             self.refresh(0);
         }

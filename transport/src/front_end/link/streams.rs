@@ -192,13 +192,13 @@ impl Stream {
 /// Opens a stream to the node that serves `to`, and returns it with the answer to its first record. Tries again for a
 /// second while there is no such link or the node declines.
 async fn open<'a>(
-    state: &State,
+    network: &Network,
     to: Destination,
     first: impl Fn(Target) -> Record<'a>,
 ) -> Result<(Stream, Bytes), CallError> {
-    let deadline = Instant::now() + RETRY_FOR;
+    let (state, deadline) = (&network.state, Instant::now() + RETRY_FOR);
     while Instant::now() < deadline {
-        if let Some((peer, target)) = state.route(to)
+        if let Some((peer, target)) = state.route(to, network.thread)
             && let Ok(Ok((mut send, receive))) = timeout_at(deadline, peer.connection.open_bi()).await
         {
             let (first, mut reader) = (first(target).encode(), Reader::new(receive));
@@ -233,7 +233,7 @@ pub(super) async fn forward(
         session: &forwarding.session,
     };
     // Boxed, so that the task of an open connection is small.
-    let opened = Box::pin(timeout(JOIN_TIMEOUT, open(&network.state, forwarding.to, first))).await;
+    let opened = Box::pin(timeout(JOIN_TIMEOUT, open(&network, forwarding.to, first))).await;
     drop(forwarding);
     if let Ok(Ok((stream, answer))) = opened
         && Record::decode(&answer) == Ok(Record::Accepted)
@@ -255,7 +255,7 @@ pub(super) async fn request(
         if body.len() > CALL_BYTES_MAX {
             return Err(CallError::NotDelivered);
         }
-        let (_, answer) = open(state, to, |target| Record::Request { target, body: &body }).await?;
+        let (_, answer) = open(&network, to, |target| Record::Request { target, body: &body }).await?;
         match Record::decode(&answer) {
             Ok(Record::Reply { body, .. }) => Ok(answer.slice_ref(body)),
             _ => Err(CallError::Unknown),
@@ -287,7 +287,7 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
             session,
         }) => {
             let shard = network.shard_of(target);
-            let (pipe, written) = Pipe::new(network.last_guest.fetch_add(1, Relaxed), shard);
+            let (pipe, written) = Pipe::new(state.last_guest.fetch_add(1, Relaxed), shard, network.thread);
             let inbox = pipe.inbox.clone();
             let opened = Box::new(Opened {
                 pipe,
@@ -323,7 +323,7 @@ async fn answer(network: &Network, target: Target, request: Bytes) -> Option<Byt
         .slot
         .is_none_or(|slot| matches!(view.owner(slot), Owner::Here(_)));
     let handler = lock(&state.handler).clone().filter(|_| is_here);
-    let (Some(handler), Ok(_permit)) = (handler, network.requests.try_acquire()) else {
+    let (Some(handler), Ok(_permit)) = (handler, state.requests.try_acquire()) else {
         let version = view.map.version;
         return Some(Record::Declined { id: 0, version }.encode());
     };
