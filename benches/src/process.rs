@@ -36,8 +36,8 @@ pub(crate) struct Process {
 #[derive(Clone, Debug)]
 enum Threads {
     All,
-    /// The threads of this process, and those of the process with this directory.
-    With(PathBuf),
+    /// The threads of this process, and those of the processes with these directories.
+    With(Vec<PathBuf>),
     This,
 }
 
@@ -60,18 +60,23 @@ impl Process {
 
     /// This process and another, measured as one.
     pub(crate) fn with(self, pid: u32) -> Self {
+        let others = self
+            .proc_dirs()
+            .skip(1)
+            .cloned()
+            .chain([format!("/proc/{pid}").into()]);
         Self {
-            threads: Threads::With(PathBuf::from(format!("/proc/{pid}"))),
+            threads: Threads::With(others.collect()),
             ..self
         }
     }
 
     fn proc_dirs(&self) -> impl Iterator<Item = &PathBuf> {
-        let other = match &self.threads {
-            Threads::With(other) => Some(other),
-            Threads::All | Threads::This => None,
+        let others = match &self.threads {
+            Threads::With(others) => &others[..],
+            Threads::All | Threads::This => &[],
         };
-        std::iter::once(&self.proc_dir).chain(other)
+        std::iter::once(&self.proc_dir).chain(others)
     }
 
     /// The calling thread, so that another thread can measure it.

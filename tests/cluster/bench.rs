@@ -44,6 +44,10 @@ fn the_bench_reports_every_comparison_and_leaves_nothing_behind() {
     for (row, name) in [
         ("cluster-idle", "rate_ratio"),
         ("cluster-unbatched", "rate_per_s"),
+        ("unbatched-send", "cpu_ratio"),
+        ("unbatched-send", "writes_per_send"),
+        ("mix-round-robin", "forwarded_percent"),
+        ("mix-routed", "cpu_ratio"),
         ("cluster-busy", "creating_s"),
         ("cluster-rolling", "max_leases"),
         ("cluster-send", "rate_ratio"),

@@ -18,6 +18,10 @@ pub(crate) enum Part {
     Send,
     /// SEND and MEDIA through a second node, beside local ones
     Forward,
+    /// One SEND in flight in each of --workspaces, beside the binary of --against
+    Unbatched,
+    /// The traffic of `hosted` on three nodes, with clients on their owner and on any node
+    Mix,
     /// hosted: CPU with the console open, beside that without it and that of --against
     Console,
     /// hosted: a page of workspaces and one of connections, beside the same with a tenth of --workspaces

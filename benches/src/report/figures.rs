@@ -87,6 +87,29 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
         ],
     ),
     (
+        &["unbatched-send"],
+        &[
+            RATE,
+            CPU,
+            key!("writes_per_send", "database writes per SEND", 2),
+            key!("rate_ratio", "rate / other build", 2),
+            key!("cpu_ratio", "CPU / other build", 2),
+        ],
+    ),
+    (
+        &["unbatched-conditional"],
+        &[key!("rate_per_s", "request rate", "1/s", 1)],
+    ),
+    (
+        &["mix-routed", "mix-round-robin"],
+        &[
+            CPU,
+            key!("cpu_ratio", "CPU / on any node", 2),
+            key!("forwarded_percent", "forwarded", "%", 0),
+            P99,
+        ],
+    ),
+    (
         &["media-forwarded", "send-forwarded"],
         &[
             key!("cpu_ratio", "CPU / local", 2),

@@ -2,19 +2,21 @@
 //!
 //! The total rate of each kind of traffic and the distribution of sizes do not depend on the number of workspaces, so
 //! the CPU time per operation shows what more workspaces and connections cost. An operation is one frame delivered.
-//! [`operating`] has the measurements of `--parts`.
+//! [`operating`] has the measurements of `--parts`, and [`routed`] that on a cluster.
 
 mod operating;
+pub(super) mod routed;
 
 use super::cluster::tenants::{FOUNDERS, in_parallel};
 use super::{Bench, WARM_UP, media, row, stamped};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
+use crate::link::Target;
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;
-use crate::peer::{self, open_all};
+use crate::peer::{self, Peer, open_all};
 use crate::workspace::Workspace;
 use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
@@ -44,6 +46,23 @@ struct Tenant {
     workspace: Workspace,
     /// The group that holds the backlog. Chat is in the workspace's root group.
     backlog: GroupId,
+    /// The nodes that its clients take in turn. Without any, they use the bench's target.
+    entries: Vec<Target>,
+}
+
+impl Tenant {
+    fn connect(&self, bench: &Bench, turn: usize, device: usize, group: GroupId) -> Result<Peer, Error> {
+        let entry = turn.checked_rem(self.entries.len()).map(|at| &self.entries[at]);
+        self.workspace
+            .connect(entry.unwrap_or(&bench.target), device, group)
+    }
+}
+
+fn with_limits_lifted(args: &Options) -> Options {
+    let mut args = args.clone();
+    args.env
+        .insert(0, "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE=1000000".into());
+    args
 }
 
 /// Measures each number of workspaces on a relay of its own, in alternation.
@@ -53,9 +72,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             "hosted creates workspaces: --spawn is needed".into(),
         ));
     }
-    let mut args = args.clone();
-    args.env
-        .insert(0, "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE=1000000".into());
+    let args = with_limits_lifted(args);
     if !args.parts.is_empty() {
         return operating::run(&args);
     }
@@ -109,7 +126,11 @@ fn found(bench: &Bench, name: &str, devices: usize) -> Result<Tenant, Error> {
     (0..BACKLOG).try_for_each(|_| peer.send(&stamped::send(backlog, 256, 0)))?;
     (0..BACKLOG)
         .try_for_each(|_| peer.answer(|frame| matches!(frame, Frame::SendAck { .. }).then_some(())))?;
-    Ok(Tenant { workspace, backlog })
+    Ok(Tenant {
+        workspace,
+        backlog,
+        entries: Vec::new(),
+    })
 }
 
 fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traffic) -> Result<Run, Error> {
@@ -215,9 +236,8 @@ fn reconnect(
     while Instant::now() < end {
         let tenant = &tenants[rng.usize(..tenants.len())];
         let started = Instant::now();
-        let mut peer = tenant
-            .workspace
-            .connect(&bench.target, rng.usize(..), tenant.backlog)?;
+        let device = rng.usize(..);
+        let mut peer = tenant.connect(bench, device, device, tenant.backlog)?;
         let connected = Instant::now();
         peer.send(&encoded(&Frame::Sub {
             group: tenant.backlog,
@@ -271,9 +291,7 @@ impl Traffic {
         };
         let peers = open_all(devices.len(), |number| {
             let (tenant, device) = devices[number];
-            let mut peer = tenants[tenant]
-                .workspace
-                .connect(&bench.target, device, groups[number])?;
+            let mut peer = tenants[tenant].connect(bench, number, device, groups[number])?;
             if let Some(call_id) = call_of(number) {
                 peer.send(&media::join(groups[number], call_id))?;
             }

@@ -17,15 +17,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const WORKSPACES: usize = 1000;
+pub(super) const WORKSPACES: usize = 1000;
 /// Clients during a rolling restart, each in a workspace of its own.
 const CLIENTS: usize = 30;
 /// Their pause between an acknowledgement and the next SEND.
 const PAUSE: Duration = Duration::from_millis(50);
 /// An AUTH counts as activity. Within this time the relay has saved it in the workspace's totals.
-const TOTALS_SAVED: Duration = Duration::from_secs(35);
+pub(super) const TOTALS_SAVED: Duration = Duration::from_secs(35);
 /// With fewer workspaces the run is only a trial, and does not wait for that.
-const TRIAL_WORKSPACES: usize = 100;
+pub(super) const TRIAL_WORKSPACES: usize = 100;
 /// Together these count every request to the database.
 const REQUESTS: [&str; 3] = [
     "weald_relay_scylla_read_seconds_count",

@@ -5,12 +5,14 @@
 //! | [`nodes`] | starting nodes, and waiting for them |
 //! | [`tenants`] | workspaces, and clients that retry through a failover |
 //! | [`costs`] | one node beside another build; forwarded connections beside local ones |
+//! | [`unbatched`] | many workspaces with one SEND in flight each |
 //! | [`faults`] | an idle node, kill -9 of an owner, a rolling restart |
 
 mod costs;
 mod faults;
-mod nodes;
+pub(super) mod nodes;
 pub(super) mod tenants;
+mod unbatched;
 
 use super::table::Measure;
 use crate::options::Options;
@@ -18,9 +20,11 @@ use crate::options::part::Part;
 
 /// The selected measurements. Those that saturate the database come last, so that its compaction disturbs no other.
 pub(super) fn selected(args: &Options) -> impl Iterator<Item = Measure> {
-    let all: [(&[Part], Measure); 4] = [
+    let all: [(&[Part], Measure); 6] = [
         (&[Part::Idle, Part::Failover, Part::Busy], faults::with_workspaces),
         (&[Part::Rolling], faults::rolling_restart),
+        (&[Part::Mix], super::hosted::routed::run),
+        (&[Part::Unbatched], unbatched::run),
         (&[Part::Send], costs::send),
         (&[Part::Forward], costs::forward),
     ];

@@ -5,25 +5,26 @@ use crate::error::{Doing as _, Error};
 use crate::keys::{hex, random};
 use crate::keyspace::Keyspace;
 use crate::options::Options;
+use crate::process::Process;
 use crate::spawn::{self, Relay, free_address};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 /// The timeout of every wait. It exceeds the longest lease.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 /// The default of `DROVER_NODE_LEASE`.
 const LEASE_S: u64 = 8;
-pub(super) const SLOTS: f64 = 1024.0;
+pub(crate) const SLOTS: f64 = 1024.0;
 
 /// A keyspace, a blob folder and a secret. It must outlive its nodes.
-pub(super) struct Cluster {
-    pub(super) lease: Duration,
+pub(crate) struct Cluster {
+    pub(crate) lease: Duration,
     keyspace: Keyspace,
     _blobs: CleanUp,
 }
 
 impl Cluster {
-    pub(super) fn new(args: &Options) -> Result<Self, Error> {
+    pub(crate) fn new(args: &Options) -> Result<Self, Error> {
         let mut keyspace = Keyspace::new(args)?;
         let parent = args.dir.clone().unwrap_or_else(env::temp_dir);
         let blobs = std::path::absolute(parent.join(&keyspace.name)).doing("find the blob folder")?;
@@ -42,7 +43,7 @@ impl Cluster {
     }
 
     /// Starts a node, and waits until it is ready.
-    pub(super) fn start_node(&self, weight: u8) -> Result<Relay, Error> {
+    pub(crate) fn start_node(&self, weight: u8) -> Result<Relay, Error> {
         let mut args = self.keyspace.args.clone();
         args.env.extend([
             format!("DROVER_NODE_LISTEN={}", free_address()?),
@@ -53,7 +54,7 @@ impl Cluster {
 }
 
 /// The sum of these metrics of a node.
-pub(super) fn metrics(node: &Relay, names: &[&str]) -> Result<f64, Error> {
+pub(crate) fn metrics(node: &Relay, names: &[&str]) -> Result<f64, Error> {
     let page = spawn::private_page(&node.private, "/metrics", None).unwrap_or_default();
     let value = |name: &&str| {
         let mut lines = page.lines();
@@ -65,7 +66,7 @@ pub(super) fn metrics(node: &Relay, names: &[&str]) -> Result<f64, Error> {
 }
 
 /// Waits until each of these nodes has links to all others and at least `slots_min` slots, and all slots are served.
-pub(super) fn await_settled(nodes: &[&Relay], slots_min: f64) -> Result<(), Error> {
+pub(crate) fn await_settled(nodes: &[&Relay], slots_min: f64) -> Result<(), Error> {
     let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         let (mut served, mut is_settled) = (0.0, true);
@@ -83,4 +84,20 @@ pub(super) fn await_settled(nodes: &[&Relay], slots_min: f64) -> Result<(), Erro
     Err(Error::Unexpected(format!(
         "the nodes did not link up and share the slots within {TIMEOUT:?}"
     )))
+}
+
+/// Runs `work`. Also returns the largest share that one of a node's threads of this name had of their CPU time.
+pub(crate) fn busiest_thread<T>(
+    node: &Process,
+    name: &str,
+    work: impl FnOnce() -> Result<T, Error>,
+) -> Result<(T, f64), Error> {
+    let threads = node.threads_named(name)?;
+    let marks: Vec<_> = threads.iter().map(Process::mark).collect::<Result<_, _>>()?;
+    let (result, mut busiest_ns, mut all_ns) = (work()?, 0, 0);
+    for (thread, mark) in threads.iter().zip(&marks) {
+        let ran_ns = thread.since(mark)?.ran_ns;
+        (busiest_ns, all_ns) = (ran_ns.max(busiest_ns), all_ns + ran_ns);
+    }
+    Ok((result, busiest_ns as f64 / all_ns as f64))
 }

@@ -1,0 +1,127 @@
+//! Many workspaces with one SEND in flight each, so that nothing is batched, beside the binary of `--against`.
+
+use super::faults::{TOTALS_SAVED, TRIAL_WORKSPACES, WORKSPACES};
+use super::nodes::{Cluster, busiest_thread, metrics};
+use super::tenants;
+use crate::error::Error;
+use crate::inflight::latencies;
+use crate::measure::{Row, Run, Window, merge};
+use crate::net::Net;
+use crate::options::Options;
+use crate::process::Process;
+use crate::scenario::ingest::{self, Ingest};
+use crate::scenario::{keeping, row};
+use crate::spawn::Relay;
+use std::thread;
+use std::time::{Duration, Instant};
+
+const WRITES: &str = "weald_relay_scylla_write_seconds_count";
+const RECORDS: &str = "weald_relay_scylla_batch_rows_sum";
+const CONDITIONAL: &str = "weald_relay_scylla_conditional_seconds_count";
+/// How often a relay saves the totals.
+const SAVE_EVERY: Duration = Duration::from_secs(25);
+
+/// One build's node, with a connection to each of its workspaces.
+struct Side {
+    build: &'static str,
+    net: Net,
+    load: Ingest,
+    node: Relay,
+    _cluster: Cluster,
+}
+
+impl Side {
+    fn start(args: &Options, build: &'static str, count: usize) -> Result<Self, Error> {
+        let cluster = Cluster::new(args)?;
+        let node = cluster.start_node(1)?;
+        tell!("founding {count} workspaces");
+        let workspaces = tenants::found_all(&node, count)?;
+        let (mut net, mut load) = (Net::new()?, Ingest::new(1));
+        for ((peer, _), workspace) in tenants::serve_all(&node, &workspaces)?
+            .into_iter()
+            .zip(&workspaces)
+        {
+            net.add(peer)?;
+            load.add_writer(workspace.root(), args.size_or(ingest::SIZE_BYTES));
+        }
+        Ok(Self {
+            build,
+            net,
+            load,
+            node,
+            _cluster: cluster,
+        })
+    }
+
+    fn row(&self, name: &'static str, what: String, run: Run) -> Row {
+        let mut row = row(name, what, vec![run]);
+        row.settings.insert("build".into(), self.build.into());
+        row
+    }
+
+    fn send(&mut self, args: &Options) -> Result<Run, Error> {
+        let (node, process) = (&self.node, Process::new(self.node.pid())?);
+        let counts = || Ok::<_, Error>([metrics(node, &[WRITES])?, metrics(node, &[RECORDS])?]);
+        let before = counts()?;
+        let measure = || ingest::measure(args, Some(&process), &mut self.net, &mut self.load);
+        let (mut run, share) = busiest_thread(&process, "drover-cql", measure)?;
+        let after = counts()?;
+        let writes = (after[0] - before[0]) / (after[1] - before[1]);
+        run.extra
+            .extend([("writes_per_send", writes), ("busiest_thread_share", share)]);
+        Ok(run)
+    }
+}
+
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    keeping(args, |rows| add(args, rows))
+}
+
+fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
+    let count = args.workspaces.first().copied().unwrap_or(WORKSPACES);
+    let mut sides = Vec::new();
+    if args.against.is_some() {
+        let mut args = args.clone();
+        args.spawn_command.clone_from(&args.against);
+        sides.push(Side::start(&args, "other", count)?);
+    }
+    sides.push(Side::start(args, "this", count)?);
+    // The first save of a workspace's totals creates their record.
+    let is_trial = count < TRIAL_WORKSPACES;
+    thread::sleep(if is_trial { Duration::ZERO } else { TOTALS_SAVED });
+    for _ in 0..args.runs {
+        let mut base = None;
+        for side in &mut sides {
+            let mut run = side.send(args)?;
+            let own = [run.rate(), run.cpu_ms().unwrap_or(f64::NAN)];
+            if let Some([rate, cpu]) = base.replace(own) {
+                run.extra
+                    .extend([("rate_ratio", own[0] / rate), ("cpu_ratio", own[1] / cpu)]);
+            }
+            let what = format!("durable SEND, one in flight in each of {count} workspaces");
+            merge(rows, vec![side.row("unbatched-send", what, run)]);
+        }
+    }
+    // Every workspace stays active for one period, in which each is saved once.
+    let open = |side: &Side| Ok((metrics(&side.node, &[CONDITIONAL])?, Window::open(None)?));
+    let (began, windows) = (
+        Instant::now(),
+        sides.iter().map(open).collect::<Result<Vec<_>, Error>>()?,
+    );
+    while !is_trial && began.elapsed() < SAVE_EVERY {
+        for side in &mut sides {
+            side.load.start(&mut side.net)?;
+            side.load.stop(&mut side.net)?;
+        }
+        thread::sleep(SAVE_EVERY.saturating_sub(began.elapsed()).min(SAVE_EVERY / 5));
+    }
+    for (side, (before, window)) in sides.iter().zip(windows) {
+        let run = window.close(
+            (metrics(&side.node, &[CONDITIONAL])? - before) as u64,
+            latencies(),
+        )?;
+        let what = format!("conditional writes of a node with {count} active workspaces");
+        rows.push(side.row("unbatched-conditional", what, run));
+    }
+    Ok(())
+}

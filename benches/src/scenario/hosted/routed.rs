@@ -1,0 +1,108 @@
+//! The hosted mix on three nodes, over wss. Clients take the nodes in turn, or go where `/hostnames` says, as they do behind a
+//! balancer that follows it.
+
+use super::{Bench, FOUNDERS, Tenant, Traffic, WORKSPACES, found, in_parallel, measure, name, size};
+use crate::error::{Doing as _, Error};
+use crate::link::Target;
+use crate::measure::{Row, merge};
+use crate::options::{Options, Transport};
+use crate::process::Process;
+use crate::scenario::cluster::nodes::{Cluster, SLOTS, await_settled, busiest_thread, metrics};
+use crate::scenario::{keeping, row};
+use crate::spawn::Relay;
+use crate::workspace::Workspace;
+use std::{fs, io};
+
+const FORWARDED: &str = r#"drover_cluster_forwarded_connections{direction="out"}"#;
+
+pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let (mut args, folder) = (
+        super::with_limits_lifted(args),
+        tempfile::tempdir().doing("make a folder")?,
+    );
+    let made = rcgen::generate_simple_self_signed(["localhost".into()]);
+    let made = made.map_err(io::Error::other).doing("make a certificate")?;
+    args.env.push("WEALD_RELAY_TLS=file".into());
+    for (name, pem) in [
+        ("CERT", made.cert.pem()),
+        ("KEY", made.signing_key.serialize_pem()),
+    ] {
+        let path = folder.path().join(name);
+        fs::write(&path, pem).doing("write the certificate")?;
+        args.env
+            .push(format!("DROVER_TLS_{name}_FILE={}", path.display()));
+    }
+    keeping(&args, |rows| add(&args, rows))
+}
+
+fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
+    let cluster = Cluster::new(args)?;
+    let [first, second, third] = [
+        cluster.start_node(1)?,
+        cluster.start_node(1)?,
+        cluster.start_node(1)?,
+    ];
+    await_settled(&[&first, &second, &third], SLOTS / 3.0 - 2.0)?;
+    let target = |node: &Relay| Ok::<_, Error>(Target::parse(&node.url)?.over(Transport::Wss));
+    let targets = [target(&first)?, target(&second)?, target(&third)?];
+    let (link, code) = first.mint_by_request("bench")?;
+    let all = Process::new(first.pid())?.with(second.pid()).with(third.pid());
+    let bench = Bench {
+        workspace: Workspace::join(&targets[0], &link, &code, 1)?,
+        target: targets[0].clone(),
+        server: Some(all.clone()),
+        private: None,
+        relay: Some(first),
+    };
+    let (nodes, count) = (
+        [bench.spawned()?, &second, &third],
+        args.workspaces.first().copied().unwrap_or(WORKSPACES[1]),
+    );
+    tell!("founding {count} workspaces");
+    let hostname = |number| name(number) + ".example";
+    let mut tenants = in_parallel(count, FOUNDERS, |number| {
+        found(&bench, &hostname(number), size(number))
+    })?;
+    let lists = nodes.map(|node| {
+        node.request("GET", "/hostnames?node=self", "")
+            .unwrap_or_default()
+    });
+    let mut run_once = |args: &Options, is_routed: bool| {
+        for (number, Tenant { entries, .. }) in tenants.iter_mut().enumerate() {
+            let line = hostname(number) + " ";
+            let usable = targets
+                .iter()
+                .zip(&lists)
+                .filter(|(_, list)| !is_routed || list.contains(&line));
+            *entries = usable.map(|(target, _)| target.clone()).collect();
+        }
+        let mut traffic = Traffic::connect(args, &bench, &tenants, size)?;
+        let mix = || measure(args, &bench, &tenants, &mut traffic);
+        let (mut run, share) = busiest_thread(&Process::new(second.pid())?, "drover-link", mix)?;
+        let forwarded = nodes
+            .iter()
+            .map(|node| metrics(node, &[FORWARDED]))
+            .sum::<Result<f64, _>>()?;
+        run.extra.push((
+            "forwarded_percent",
+            100.0 * forwarded / traffic.groups.len() as f64,
+        ));
+        run.extra
+            .extend((!is_routed).then_some(("busiest_thread_share", share)));
+        Ok::<_, Error>(run)
+    };
+    for args in (0..args.runs).map(|round| args.later(round)) {
+        let (in_turn, mut routed) = (run_once(&args, false)?, run_once(&args, true)?);
+        let ratio = routed.cpu_ms().zip(in_turn.cpu_ms());
+        routed
+            .extra
+            .extend(ratio.map(|(routed, in_turn)| ("cpu_ratio", routed / in_turn)));
+        let what = |how| format!("mixed traffic of {count} workspaces on three nodes, clients {how}");
+        let in_turn = row("mix-round-robin", what("on any node"), vec![in_turn]);
+        merge(
+            rows,
+            vec![in_turn, row("mix-routed", what("on their owner"), vec![routed])],
+        );
+    }
+    Ok(())
+}
