@@ -15,6 +15,7 @@
 //! | [`mod@sweep`] | `/gc/sweep` |
 //! | [`workspaces`] | `/workspaces` |
 //! | [`listing`], [`ranking`] | all workspaces, or a page of them; which ones a page has |
+//! | [`hostnames`] | `/hostnames` |
 //! | [`transfer`] | `/export` and `/import` |
 //! | [`quic`] | what these routes show of QUIC |
 //! | [`link`] | the metrics of the links to other nodes |
@@ -24,6 +25,7 @@ mod access;
 mod audit;
 mod connections;
 mod console;
+mod hostnames;
 mod link;
 mod listing;
 mod metrics;
@@ -103,6 +105,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
     let routes = managing
         .merge(connections::routes())
         .route("/nodes", get(nodes::all))
+        .route("/hostnames", get(hostnames::list))
         .route("/quic/connections", get(quic_connections))
         .route("/snapshot", post(snapshot))
         .route("/export", post(transfer::export))

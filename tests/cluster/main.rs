@@ -14,10 +14,12 @@
 //! | `fencing` | tests: a former owner that still has clients |
 //! | `faults` | tests: each fault under load, and faults at random |
 //! | `database` | tests: a restored snapshot, another datacenter, a damaged row |
+//! | `balancer` | tests: `/hostnames`, and HAProxy following it |
 //! | `bench` | test: `drover bench cluster` |
 #![allow(clippy::unwrap_used)] // A test that can't go on should stop.
 
 mod adding;
+mod balancer;
 mod bench;
 #[allow(dead_code)] // Shared with the suite of the console.
 #[path = "../operations/browser.rs"]

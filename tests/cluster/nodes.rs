@@ -27,7 +27,7 @@ pub(crate) const TOKEN: &str = "an-operator-token-of-sufficient-length";
 const SETTINGS: [(&str, &str); 19] = [
     ("DROVER_NODE_SECRET", SECRET),
     ("DROVER_NODE_LEASE", "4s"),
-    ("DROVER_SHARDS", "2"),
+    ("DROVER_SHARDS", "3"),
     ("WEALD_RELAY_OPERATOR_TOKEN", TOKEN),
     ("WEALD_RELAY_MAX_CONNECTIONS", "1000"),
     ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "1000000"),
@@ -81,7 +81,7 @@ pub(crate) struct Node {
 
 /// An address that is free for TCP and UDP, and that no other node of this process has. It lies below the ephemeral range,
 /// or an outgoing connection could take it while its node is down.
-fn free_for_both() -> String {
+pub(crate) fn free_for_both() -> String {
     static PORTS: LazyLock<std::sync::Mutex<Vec<u16>>> = LazyLock::new(|| {
         let mut ports = Vec::from_iter(20_000..32_000);
         fastrand::shuffle(&mut ports);

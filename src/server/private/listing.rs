@@ -111,7 +111,7 @@ pub(super) struct Names(tokio::sync::Mutex<Option<(Instant, Versions)>>);
 
 impl Names {
     /// Brings the directory's list up to date.
-    async fn refresh(&self, running: &Running) -> anyhow::Result<()> {
+    pub(super) async fn refresh(&self, running: &Running) -> anyhow::Result<()> {
         if !running.directory.is_shared() {
             return Ok(());
         }

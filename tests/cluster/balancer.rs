@@ -1,0 +1,159 @@
+//! deploy/haproxy-cluster.cfg before three nodes, where HAProxy is installed.
+
+use crate::clients::{Target, Team, create_workspace};
+use crate::nodes::{Cluster, TOKEN, free_for_both, private_file};
+use crate::{skip, until};
+use drover_client::Tls;
+use drover_test_support::http;
+use drover_test_support::relay::Process;
+use futures_util::future::join_all;
+use std::process::Command;
+use tokio::net::{TcpListener, TcpStream};
+
+/// A plain port whose connections reach `balancer` over TLS, with `hostname` in their hello.
+async fn tunnel(tls: &Tls, hostname: &str, balancer: &str, like: &Target) -> Target {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let public = listener.local_addr().unwrap();
+    let way = (
+        tokio_rustls::TlsConnector::from(tls.config()),
+        hostname.to_owned(),
+        balancer.to_owned(),
+    );
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let (connector, hostname, balancer) = way.clone();
+            tokio::spawn(async move {
+                let socket = TcpStream::connect(balancer).await?;
+                let mut server = connector.connect(hostname.try_into().unwrap(), socket).await?;
+                tokio::io::copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    });
+    Target {
+        public,
+        ..like.clone()
+    }
+}
+
+fn start_haproxy(cluster: &Cluster, address: &str) -> Process {
+    let deploy = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+    let lines = include_str!("../../deploy/haproxy-cluster.cfg").lines();
+    let lines = lines.filter(|line| !line.contains("[::]:443") && !line.ends_with(" haproxy"));
+    let mut config = String::from_iter(lines.flat_map(|line| [line, "\n"]))
+        .replace("bind :443", &format!("bind {address}"))
+        .replace("/etc/drover", deploy);
+    for (node, number) in cluster.nodes.iter().zip(1..) {
+        let server = format!(
+            "{} port {}",
+            node.target.public,
+            node.private.rsplit_once(':').unwrap().1
+        );
+        config = config
+            .replace(&format!("10.0.0.{number}:8443 port 9090"), &server)
+            .replace(&format!("10.0.0.{number}:9090"), &node.private);
+    }
+    let config = private_file(cluster.folder.path(), "haproxy.cfg", config);
+    let mut command = Command::new("haproxy");
+    command
+        .args(["-db", "-f", &config])
+        .env("DROVER_READ_TOKEN", TOKEN);
+    Process(command.spawn().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_reach_their_owner_and_its_successor_without_being_forwarded() {
+    if Command::new("haproxy").arg("-v").output().is_err() {
+        return skip("haproxy is not installed");
+    }
+    let Some(mut cluster) = Cluster::new(&[]).await else {
+        return;
+    };
+    cluster.add(&[]).start();
+    let mut teams = Vec::new();
+    for _ in 0..9 {
+        teams.push(Team::found(&cluster[0]).await);
+    }
+    let made =
+        rcgen::generate_simple_self_signed(Vec::from_iter(teams.iter().map(|it| it.name.clone()))).unwrap();
+    let file = |name, pem| private_file(cluster.folder.path(), name, pem);
+    let files = [
+        file("cert.pem", made.cert.pem()),
+        file("key.pem", made.signing_key.serialize_pem()),
+    ];
+    cluster[0].stop();
+    cluster.add(&[]);
+    cluster.add(&[]);
+    for node in &mut cluster.nodes {
+        node.set("WEALD_RELAY_TLS", "file")
+            .set("DROVER_TLS_CERT_FILE", &files[0])
+            .set("DROVER_TLS_KEY_FILE", &files[1])
+            .set("DROVER_PROXY_PROTOCOL_FROM", "127.0.0.1")
+            .start();
+    }
+    cluster.await_even_shares();
+
+    let (address, tls) = (free_for_both(), Tls::ca_pem(made.cert.pem().as_bytes()).unwrap());
+    let _haproxy = start_haproxy(&cluster, &address);
+    let mut ways = Vec::new();
+    for team in &teams {
+        ways.push(tunnel(&tls, &team.name, &address, &cluster[0].target).await);
+    }
+    let connect_all = || {
+        let pairs = teams.iter().zip(&ways);
+        join_all(
+            pairs.flat_map(|(team, way)| team.members.iter().map(move |device| team.session(way, device))),
+        )
+    };
+    let forwarded = |cluster: &Cluster| cluster.total("drover_cluster_connections_forwarded_total");
+    // Until HAProxy has the lists.
+    crate::WAIT
+        .eventually(async || {
+            let before = forwarded(&cluster);
+            connect_all().await;
+            forwarded(&cluster) == before
+        })
+        .await;
+
+    let owner = cluster.owner(&teams[0].name);
+    cluster[owner].kill();
+    let before = forwarded(&cluster);
+    let connections = connect_all().await;
+    assert_eq!((connections.len(), forwarded(&cluster)), (27, before));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_lists_the_owner_of_each_hostname_and_tells_of_changes() {
+    let Some(cluster) = Cluster::of_three(&[]).await else {
+        return;
+    };
+    let (name, _) = create_workspace(&cluster[0]).await;
+    let owner = cluster.owner(&name);
+    let line = format!("{name} {}\n", cluster.id(owner));
+    let ask = |node: usize, query: &str, headers: &str| {
+        let headers = http::bearer(TOKEN) + headers;
+        http::ask(
+            &cluster[node].private,
+            &format!("GET /hostnames{query}"),
+            &headers,
+            "",
+        )
+        .unwrap()
+    };
+    for node in 0..3 {
+        assert_eq!(ask(node, "", "").body, line);
+        assert_eq!(ask(node, "?node=self", "").body == line, node == owner);
+    }
+    let head = ask(0, "", "").head;
+    let known = format!(
+        "If-None-Match: {}\r\n",
+        head.lines().find_map(|it| it.strip_prefix("etag: ")).unwrap()
+    );
+    assert_eq!(
+        (ask(0, "", &known).status, ask(0, "?wait=61", &known).status),
+        (304, 400)
+    );
+    let (other, _) = create_workspace(&cluster[1]).await;
+    until("the new name is listed", || {
+        ask(0, "?wait=1", &known).body.contains(&other)
+    });
+}
