@@ -10,7 +10,7 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Endpoint, TokioRuntime, TransportConfig};
 use std::io;
 use std::net::{TcpListener, TcpStream, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::io::{copy, repeat, sink};
 use tokio::runtime::Builder;
@@ -43,7 +43,10 @@ pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>)
             let far = network::at_relay(|| UdpSocket::bind((network::relay_host(), 0)).doing(DOING))?;
             let mut ends = [UdpSocket::bind(near).doing(DOING)?, far];
             ends.rotate_left(way);
-            flows.spawn_on(quic(ends, controller), runtime.handle());
+            let (connected, handshake) = mpsc::channel();
+            flows.spawn_on(quic(ends, controller, connected), runtime.handle());
+            // A handshake that meets a full queue can outlast a short run. If it fails, that is reported below.
+            let _ = handshake.recv_timeout(CONNECT_TIMEOUT);
         } else {
             let listener = TcpListener::bind(near).doing(DOING)?;
             let address = listener.local_addr().doing(DOING)?;
@@ -84,7 +87,11 @@ async fn tcp(ends: [TcpStream; 2]) -> io::Result<()> {
     tokio::try_join!(copy(&mut source, &mut from), copy(&mut to, &mut sink)).map(drop)
 }
 
-async fn quic([from, to]: [UdpSocket; 2], controller: Controller) -> io::Result<()> {
+async fn quic(
+    [from, to]: [UdpSocket; 2],
+    controller: Controller,
+    connected: mpsc::Sender<()>,
+) -> io::Result<()> {
     let factory: Arc<dyn ControllerFactory + Send + Sync> = match controller {
         Controller::Cubic => Arc::new(CubicConfig::default()),
         Controller::NewReno => Arc::new(NewRenoConfig::default()),
@@ -120,6 +127,7 @@ async fn quic([from, to]: [UdpSocket; 2], controller: Controller) -> io::Result<
     let receive = async {
         let connection = to.accept().await.ok_or(io::ErrorKind::NotConnected)?.await?;
         let mut stream = connection.accept_uni().await?;
+        drop(connected);
         copy(&mut stream, &mut sink()).await
     };
     tokio::try_join!(send, receive).map(drop)

@@ -131,7 +131,7 @@ fn a_shared_bottleneck_shows_both_flows_and_the_senders_state_in_every_form() {
     }
     let files = Files::new();
     let (csv, svg) = (files.shown("a.csv"), files.shown("plots"));
-    let load = "fanout --spawn --connections 1 --size 1024 --seconds 0.5 --runs 1 --link delay=3,down.rate=2000,queue=8";
+    let load = "fanout --spawn --connections 1 --size 1024 --seconds 0.5 --runs 1 --link delay=3,down.rate=2000,queue=24";
     for (transport, competitor) in [("ws", "quic"), ("quic-streams", "tcp:new_reno")] {
         let report = report(&format!(
             "{load},compete={competitor} --transports {transport} --csv {csv} --svg {svg}"
@@ -141,7 +141,10 @@ fn a_shared_bottleneck_shows_both_flows_and_the_senders_state_in_every_form() {
             (figure(row, "down_capacity_kbit_per_s") - 2000.0).abs() < 200.0,
             "{row:#}"
         );
-        assert!(figure(row, "down_competing_kbit_per_s") > 0.0 && figure(row, "down_share_percent") < 100.0);
+        assert!(
+            figure(row, "down_competing_kbit_per_s") > 0.0 && figure(row, "down_share_percent") < 100.0,
+            "{row:#}"
+        );
         for way in ["up", "down"] {
             assert!(
                 figure(row, &format!("{way}_rtt_ms")) > 6.0

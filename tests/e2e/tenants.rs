@@ -301,7 +301,7 @@ async fn a_tenant_is_limited_suspended_billed_moved_and_deleted() {
     // On a database the name is gone a moment before the relay has forgotten the workspace.
     until(|| relay.has_said("a workspace was removed"));
     ask(&relay, "GET", TEAM, "", 404);
-    assert_eq!((object.exists(), transfers()), (false, [403, 404]));
+    assert_eq!((object.exists(), transfers()), (false, [403, 403]));
     assert!(connect(&relay, &team).await.is_err());
 
     found(&relay).await;

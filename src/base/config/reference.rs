@@ -57,6 +57,7 @@ const TOPICS: &[(&str, &[Key])] = &[
     ("Access", &[Key::OperatorToken, Key::ReadToken, Key::AccessSet, Key::MinEnc, Key::BootstrapHandoffPubkey, Key::Profile]),
     ("Connections", &[Key::MaxConnections, Key::HandshakeTimeoutMs, Key::IdleTimeoutMs, Key::PingInterval, Key::OutboundMib]),
     ("Limits on sending", &[Key::SendFramesPerMinute, Key::SendBytesPerMinute, Key::GroupIngressBytesPerMinute, Key::WorkspaceIngressBytesPerMinute, Key::GroupBacklogBytes]),
+    ("Limits of each workspace", &[Key::WorkspaceConnections, Key::WorkspaceCalls, Key::WorkspaceControlBytes]),
     ("Calls and presence", &[Key::Calls, Key::MaxConcurrentCalls, Key::MediaHoldMs, Key::Lab, Key::Live, Key::LiveFramesPerMinute]),
     ("Push notifications", &[Key::Push, Key::PushUrl, Key::PushToken, Key::PushRegisterUrl, Key::PushCoalesceMs, Key::PushQueue]),
     ("Logging", &[Key::LogLevel, Key::LogFormat]),

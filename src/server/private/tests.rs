@@ -574,7 +574,7 @@ async fn workspaces_are_looked_at() {
     );
     assert_eq!(
         &list[0],
-        &serde_json::json!({ "name": "a b/c", "founded": false, "entries": 0, "groups": 0, "log_bytes": 0 })
+        &serde_json::json!({ "name": "a b/c", "state": "active", "founded": false, "entries": 0, "groups": 0, "log_bytes": 0 })
     );
     assert_eq!(
         (&founded["founded"], &founded["groups"]),
