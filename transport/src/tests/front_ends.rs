@@ -100,10 +100,13 @@ fn another_framing_carries_the_same_messages() {
         framing: Arc::new(|| Box::new(Lines)),
     });
     let lines = format!("{}\n{}", "x".repeat(100_000), "short\n".repeat(100));
-    assert!(served.http(&format!("hello\n{lines}close\n")) == format!("welcome\n{lines}bye\n"));
+    let exchange = |text: &str| {
+        std::io::read_to_string(http::send_raw(served.address, text.as_bytes()).unwrap()).unwrap()
+    };
+    assert!(exchange(&format!("hello\n{lines}close\n")) == format!("welcome\n{lines}bye\n"));
     served.until(|counts| counts.sockets == 0);
     let _only = TcpStream::connect(served.address).unwrap();
-    assert_eq!(served.http(""), "");
+    assert_eq!(exchange(""), "");
 }
 
 #[test]
