@@ -16,6 +16,7 @@
 //! | `link` | one connection over TCP, TLS or QUIC |
 //! | `wsframe` | WebSocket framing: writes masked frames and reads unmasked ones |
 //! | `peer` | one blocking connection: upgrade, CONNECT, AUTH, and requests |
+//! | `wait` | polling with a timeout |
 //! | `workspace` | founding and joining a workspace, admitting devices, files of device keys |
 //! | `keys` | random keys and names |
 //! | `net` | the event loop, in which one `Load` drives many connections |
@@ -90,6 +91,7 @@ mod settings;
 mod spawn;
 mod sweep;
 mod traffic;
+mod wait;
 mod workspace;
 mod wsframe;
 

@@ -3,7 +3,7 @@
 use crate::error::{Doing, Error};
 use crate::keys::{hex, random};
 use crate::options::{Options, Transport};
-use crate::{children, network};
+use crate::{children, network, wait};
 use drover_client::internal::launch::{self, Banner, Process};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
@@ -12,7 +12,6 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -87,17 +86,13 @@ impl Relay {
     }
 
     fn await_ready(&mut self) -> Result<(), Error> {
-        let deadline = Instant::now() + READY_TIMEOUT;
-        while private_page(&self.private, "/readyz", None).is_none() {
-            if let Some(status) = self.child.try_wait().doing("wait for the relay")? {
-                return Err(self.failure(&format!("it ended with {status}")));
+        let ready = wait::poll(READY_TIMEOUT, 20, || {
+            match self.child.try_wait().doing("wait for the relay")? {
+                Some(status) => Err(self.failure(&format!("it ended with {status}"))),
+                None => Ok(private_page(&self.private, "/readyz", None).map(drop)),
             }
-            if Instant::now() > deadline {
-                return Err(self.failure("it is not ready"));
-            }
-            thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
+        });
+        ready?.ok_or_else(|| self.failure("it is not ready"))
     }
 
     fn failure(&self, what: &str) -> Error {
@@ -205,20 +200,12 @@ impl Relay {
     pub(crate) fn restart_gracefully(&mut self) -> Result<(), Error> {
         let signalled = kill_process(Pid::from_child(&self.child), Signal::TERM);
         signalled.map_err(std::io::Error::from).doing("stop the relay")?;
-        let deadline = Instant::now() + READY_TIMEOUT;
-        loop {
-            match self.child.try_wait().doing("wait for the relay")? {
-                Some(status) if status.success() => break,
-                Some(status) => {
-                    return Err(Error::Unexpected(format!(
-                        "after SIGTERM, the relay ended with {status}"
-                    )));
-                }
-                None if Instant::now() > deadline => {
-                    return Err(Error::Unexpected("the relay does not stop".into()));
-                }
-                None => thread::sleep(Duration::from_millis(10)),
-            }
+        let status = wait::poll(READY_TIMEOUT, 10, || self.child.try_wait()).doing("wait for the relay")?;
+        let status = status.ok_or_else(|| Error::Unexpected("the relay does not stop".into()))?;
+        if !status.success() {
+            return Err(Error::Unexpected(format!(
+                "after SIGTERM, the relay ended with {status}"
+            )));
         }
         self.start_again()?;
         self.await_ready()
@@ -228,10 +215,7 @@ impl Relay {
     fn start_again(&mut self) -> Result<(), Error> {
         children::forget(self.child.id());
         // The kernel tears down an io_uring after its process has exited, and the listener stays open until then.
-        let deadline = Instant::now() + START_TIMEOUT;
-        while TcpStream::connect(&self.address).is_ok() && Instant::now() < deadline {
-            thread::sleep(Duration::from_millis(1));
-        }
+        wait::until(START_TIMEOUT, 1, || TcpStream::connect(&self.address).is_err());
         let log = File::create(self.dir.path().join("stderr")).doing("make the relay's log")?;
         let mut command = self.command(&["serve"]);
         command.stdout(Stdio::null()).stderr(log);
@@ -302,10 +286,7 @@ impl Drop for Relay {
         let is_running = |child: &mut Process| matches!(child.try_wait(), Ok(None));
         if is_traced && is_running(&mut self.child) {
             let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
-            let deadline = Instant::now() + START_TIMEOUT;
-            while is_running(&mut self.child) && Instant::now() < deadline {
-                thread::sleep(Duration::from_millis(10));
-            }
+            wait::until(START_TIMEOUT, 10, || !is_running(&mut self.child));
         }
         self.child.end();
         children::forget(self.child.id());
@@ -386,13 +367,9 @@ fn private_request(
 }
 
 pub(crate) fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), &'static str> {
-    while TcpStream::connect(address).is_err() {
-        if Instant::now() > deadline {
-            return Err("it does not listen");
-        }
-        thread::sleep(Duration::from_millis(10));
-    }
-    Ok(())
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let listens = wait::until(timeout, 10, || TcpStream::connect(address).is_ok());
+    listens.then_some(()).ok_or("it does not listen")
 }
 
 /// A free loopback address.

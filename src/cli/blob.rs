@@ -6,7 +6,7 @@ mod transfer;
 
 use super::archive::database::{self, Reading};
 use super::context::Context;
-use super::remote::{ask_patiently_as_operator, unexpected};
+use super::remote::{request_with_retries, unexpected};
 use crate::base::config::Config;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
@@ -72,8 +72,7 @@ fn orphans(config: &Config, delete: bool, out: &mut Output<'_>) -> Result<(), Fa
             report(&*store, &open_existing(config)?, delete).map_err(|error| unavailable(config, &error))?
         }
         Reading::Locked => {
-            match ask_patiently_as_operator(config, if delete { "DELETE" } else { "GET" }, PATH, "", TIMEOUT)?
-            {
+            match request_with_retries(config, if delete { "DELETE" } else { "GET" }, PATH, "", TIMEOUT)? {
                 answer if answer.status == 200 => answer.body,
                 answer => return Err(unexpected(&answer)),
             }

@@ -1,7 +1,7 @@
 //! The private listener that `drover workspace` and `drover top` ask: that of the relay on this machine, with its
 //! `operator.key`, or the one at `--url`, with a token.
 
-use super::remote::{ask, ask_patiently_as_operator, unexpected};
+use super::remote::{ask, request_with_retries, unexpected};
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::http::TOKEN_HEADER;
@@ -64,7 +64,7 @@ impl<'a> Listener<'a> {
         let patience = if is_listing { LISTING } else { STEP };
         match &self.remote {
             Some(remote) => remote.ask(method, path, body, patience),
-            None => ask_patiently_as_operator(self.config, method, path, body, patience),
+            None => request_with_retries(self.config, method, path, body, patience),
         }
     }
 

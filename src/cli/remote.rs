@@ -108,10 +108,10 @@ pub(crate) fn ask_as_operator(
     path: &str,
     body: &str,
 ) -> Result<private_client::Response, Failure> {
-    ask_patiently_as_operator(config, method, path, body, private_client::STEP)
+    request_with_retries(config, method, path, body, private_client::STEP)
 }
 
-pub(crate) fn ask_patiently_as_operator(
+pub(crate) fn request_with_retries(
     config: &Config,
     method: &str,
     path: &str,

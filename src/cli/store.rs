@@ -4,7 +4,7 @@
 
 use super::context::Context;
 use super::remote::{
-    ask_patiently_as_operator, no_store, refuse_a_stray_default_store, refuse_beside_a_relay, unexpected,
+    no_store, refuse_a_stray_default_store, refuse_beside_a_relay, request_with_retries, unexpected,
 };
 use crate::base::config::Config;
 use crate::base::database;
@@ -79,7 +79,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     let copied = match database::open_embedded(config)? {
         Err(OpenError::Locked(_)) => {
             let body = serde_json::json!({ "folder": folder }).to_string();
-            let answer = ask_patiently_as_operator(config, "POST", "/snapshot", &body, SNAPSHOT_PATIENCE)?;
+            let answer = request_with_retries(config, "POST", "/snapshot", &body, SNAPSHOT_PATIENCE)?;
             match (answer.status, serde_json::from_str(&answer.body)) {
                 (201, Ok(copied)) => copied,
                 _ => return Err(unexpected(&answer)),

@@ -202,7 +202,7 @@ fn no_folder_of_any_crate_has_a_new_circle() {
         .map(|entry| entry.unwrap().path());
     let mut crates: Vec<_> = members.filter(|path| path.join("Cargo.toml").exists()).collect();
     assert!(crates.len() > 10);
-    crates.push(ROOT.into());
+    crates.extend(["", "tests/support", "tests/features"].map(|path| Path::new(ROOT).join(path)));
     let mut found = BTreeMap::new();
     for src in crates.iter().map(|path| path.join("src")) {
         let files = files(&src);

@@ -176,9 +176,9 @@ impl Proxy {
         });
         let requests = Arc::new(Mutex::new(server.try_clone()?));
         while let Ok(request) = frame(&mut client) {
-            self.state().executed += usize::from(request[4] == EXECUTE);
+            self.state().executed += usize::from(request[4] == EXECUTE && !is_write(&request));
             let matches = |marker: &[u8]| {
-                request[4] == BATCH && (0..request.len()).any(|at| request[at..].starts_with(marker))
+                is_write(&request) && (0..request.len()).any(|at| request[at..].starts_with(marker))
             };
             let stalled_node = self.state().stalled_node;
             if stalled_node.is_some_and(|id| matches(&id) || is_without_values(&request)) {
@@ -217,8 +217,17 @@ impl Proxy {
 }
 
 /// An `EXECUTE` holds the statement's id with its length, the consistency, and then the flags.
+fn flags(request: &[u8]) -> Option<u8> {
+    (request[4] == EXECUTE).then(|| request[13 + usize::from(request[10])])
+}
+
 fn is_without_values(request: &[u8]) -> bool {
-    request[4] == EXECUTE && request[13 + usize::from(request[10])] & 1 == 0
+    flags(request).is_some_and(|flags| flags & 1 == 0)
+}
+
+/// A write of one statement is an `EXECUTE` with a timestamp. Here it counts as a batch.
+fn is_write(request: &[u8]) -> bool {
+    request[4] == BATCH || flags(request).is_some_and(|flags| flags & 0x20 != 0)
 }
 
 fn frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {

@@ -26,8 +26,9 @@ pub(super) struct Counts {
     pub(super) competing_bytes: u64,
     /// Packets that entered the link.
     pub(super) packets: u64,
-    /// Those that found the queue full, and those that the link's loss or an outage took.
+    /// Packets that found the queue full.
     pub(super) dropped: u64,
+    /// Packets that the link's random loss or an outage took.
     pub(super) lost: u64,
     /// The time that each packet waited in the queue.
     pub(super) waits_ns: Histogram<u64>,

@@ -25,7 +25,7 @@ impl Namespace {
         create().map(Self).doing("create a network namespace")
     }
 
-    /// One that `ip netns add` made.
+    /// Opens a namespace that `ip netns add` has created.
     pub(super) fn named(name: &str) -> Result<Self, Error> {
         File::open(format!("/run/netns/{name}"))
             .map(Self)

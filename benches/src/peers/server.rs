@@ -6,7 +6,7 @@ use crate::process::Process;
 use crate::{children, spawn};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,16 +57,15 @@ impl Server {
             version: version.unwrap_or("(unknown version)").to_owned(),
             _dir: dir,
         };
-        let deadline = Instant::now() + START_TIMEOUT;
-        while TcpStream::connect(address).is_err() {
-            if !matches!(server.child.try_wait(), Ok(None)) {
-                tell!("{program} exited at its start");
-                return Ok(None);
-            }
-            if Instant::now() > deadline {
-                return Err(Error::Unexpected(format!("{program} does not listen")));
-            }
-            std::thread::sleep(Duration::from_millis(20));
+        let has_exited = |server: &mut Self| !matches!(server.child.try_wait(), Ok(None));
+        if !crate::wait::until(START_TIMEOUT, 20, || {
+            TcpStream::connect(address).is_ok() || has_exited(&mut server)
+        }) {
+            return Err(Error::Unexpected(format!("{program} does not listen")));
+        }
+        if has_exited(&mut server) {
+            tell!("{program} exited at its start");
+            return Ok(None);
         }
         Ok(Some(server))
     }

@@ -103,11 +103,10 @@ fn publication(
     let answered = Instant::now();
     record(&mut latencies, window.elapsed().as_nanos() as u64, 1);
     let open_at_answer = still_open(&mut connections)?;
-    while still_open(&mut connections)? > 0 {
-        if answered.elapsed() > EVICTION_TIMEOUT {
-            return Err(Error::Unexpected("a dropped device keeps its connection".into()));
-        }
-    }
+    crate::wait::poll(EVICTION_TIMEOUT, 0, || {
+        still_open(&mut connections).map(|open| (open == 0).then_some(()))
+    })?
+    .ok_or_else(|| Error::Unexpected("a dropped device keeps its connection".into()))?;
     let late = answered.elapsed();
     thread::sleep(SETTLE);
     let run = window.close(1, latencies)?;

@@ -67,7 +67,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 }
 
 fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> Result<Run, Error> {
-    let mut pace = Pace::new(args.rate, net.now_ns());
+    let mut pace = Schedule::new(args.rate, net.now_ns());
     load.closed_loop = args.rate.is_none();
     let started = Instant::now();
     while started.elapsed() < ramp() {
@@ -110,7 +110,7 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
 }
 
 /// When SENDs of an open loop are due.
-struct Pace {
+struct Schedule {
     period_ns: Option<f64>,
     next_ns: f64,
     sent: usize,
@@ -118,7 +118,7 @@ struct Pace {
     late: Latencies,
 }
 
-impl Pace {
+impl Schedule {
     fn new(rate: Option<f64>, now_ns: u64) -> Self {
         Self {
             period_ns: rate.map(|rate| 1e9 / rate.max(1e-3)),
@@ -129,7 +129,7 @@ impl Pace {
     }
 }
 
-fn turn(net: &mut Net, load: &mut Fanout, pace: &mut Pace) -> Result<(), Error> {
+fn turn(net: &mut Net, load: &mut Fanout, pace: &mut Schedule) -> Result<(), Error> {
     let Some(period_ns) = pace.period_ns else {
         for group in 0..load.groups.len() {
             if load.room(group) > 0 {

@@ -8,7 +8,7 @@ use crate::base::database::{cluster, read_keyspace};
 use crate::base::database::{open_embedded, store_failure};
 use crate::base::failure::Failure;
 use crate::base::logging::complain;
-use crate::cli::remote::{ask_patiently_as_operator, refuse_a_stray_store, unexpected};
+use crate::cli::remote::{refuse_a_stray_store, request_with_retries, unexpected};
 use crate::protocols::weald::inspect::NO_SUCH;
 use crate::server::identity::Identity;
 use crate::server::snapshot::EXPORT_FOLDER;
@@ -103,7 +103,7 @@ impl<'a> Origin<'a> {
         }
         // Without `identity`, a relay of an earlier release would begin an export.
         let body = json!({ "save_totals": true, "identity": true }).to_string();
-        let answer = ask_patiently_as_operator(
+        let answer = request_with_retries(
             self.config,
             "POST",
             "/export",
@@ -144,7 +144,7 @@ impl<'a> Origin<'a> {
         // Without `incarnations`, such a relay would begin an export.
         let mut body = json!({ "workspace": workspace.map(name), "after": after, "incarnations": true });
         body[field] = true.into();
-        let answer = ask_patiently_as_operator(
+        let answer = request_with_retries(
             self.config,
             "POST",
             "/export",
@@ -310,7 +310,7 @@ fn read_part<'a>(
     // The relay must be able to read what root has written.
     fs::set_permissions(&previous, fs::Permissions::from_mode(0o644)).map_err(failed)?;
     let body = json!({ "workspace": workspace.map(name) }).to_string();
-    let answer = ask_patiently_as_operator(config, "POST", "/export", &body, SNAPSHOT_TIMEOUT);
+    let answer = request_with_retries(config, "POST", "/export", &body, SNAPSHOT_TIMEOUT);
     let _ = fs::remove_file(previous);
     let answer = answer?;
     match (answer.status, serde_json::from_str::<Value>(&answer.body)) {
@@ -326,7 +326,7 @@ fn read_part<'a>(
 
 fn snapshot(config: &Config, folder: &Path) -> Result<Embedded, Failure> {
     let body = json!({ "folder": folder.to_string_lossy() }).to_string();
-    match ask_patiently_as_operator(config, "POST", "/snapshot", &body, SNAPSHOT_TIMEOUT)? {
+    match request_with_retries(config, "POST", "/snapshot", &body, SNAPSHOT_TIMEOUT)? {
         answer if answer.status != 201 => Err(unexpected(&answer)),
         _ if Embedded::is_in(folder) => Embedded::open(folder).map_err(store_failure),
         _ => Err(Failure::unavailable(

@@ -3,7 +3,7 @@
 
 use crate::base::config::Config;
 use crate::base::failure::Failure;
-use crate::cli::remote::{ask_patiently_as_operator, refuse_beside_a_relay, unexpected};
+use crate::cli::remote::{refuse_beside_a_relay, request_with_retries, unexpected};
 use crate::server::transfer::IDLE;
 use crate::server::transfer::export::check_room;
 use crate::server::transfer::steps::{self, Action, Ended, Step};
@@ -64,12 +64,10 @@ impl<'a> Watch<'a> {
     /// Has the running relay run these steps.
     pub(super) fn request(&self, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
         let answer = match self.takes_only_json.get() {
-            false => {
-                ask_patiently_as_operator(self.config, "POST", "/import", &steps::encode(steps), PATIENCE)?
-            }
+            false => request_with_retries(self.config, "POST", "/import", &steps::encode(steps), PATIENCE)?,
             true => {
                 let body = serde_json::json!({ "steps": steps }).to_string();
-                ask_patiently_as_operator(self.config, "POST", "/import", &body, PATIENCE)?
+                request_with_retries(self.config, "POST", "/import", &body, PATIENCE)?
             }
         };
         if answer.status == 400 && !self.takes_only_json.replace(true) {

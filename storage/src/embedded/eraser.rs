@@ -4,6 +4,7 @@
 //! within [`ERASE_RETRY`]. In between, the thread frees the space of deleted control records whenever the disk is short of it.
 
 use super::fjall_control::FjallControl;
+use crate::internal::pace::Pace;
 use crate::segments::LogEraser;
 use crate::{ERASE_INTERVAL, ERASE_RETRY, StoreError};
 use std::io;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 /// How often the thread looks at the disk's free space.
 const WATCH: Duration = Duration::from_secs(3);
 /// After an attempt to free space it waits this many times as long as that took, because each reads the whole database.
-const REST_FACTOR: u32 = 4;
+const PACE: Pace = Pace::pausing(4);
 
 /// Drop it after the log is closed, which ends a pass in progress.
 pub(super) struct Eraser {
@@ -90,7 +91,7 @@ fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
             Err(RecvTimeoutError::Timeout) if since.elapsed() < pause => {
                 let began = Instant::now();
                 reclaim(parts, &mut has_failed);
-                watch = WATCH.max(began.elapsed() * REST_FACTOR);
+                watch = WATCH.max(PACE.pause(began.elapsed()));
             }
             Err(RecvTimeoutError::Timeout) => {
                 since = Instant::now();

@@ -5,6 +5,7 @@
 
 use super::committer::Request;
 use crate::control::{DirectoryKind, Write};
+use crate::internal::workspaces::workspace_name;
 
 /// The most space that is kept for a compaction of the database, which needs room for a copy of what it merges.
 const COMPACTION_BYTES_MAX: u64 = 512 << 20;
@@ -36,7 +37,8 @@ impl Urgency {
                 let adds = batch.writes.iter().any(|write| write.value.is_some());
                 if !adds || is_own(name) || batch.writes.iter().any(is_operators) {
                     Self::Relief
-                } else if name.starts_with("ws:") && BULK_PARTS.iter().any(|part| name.ends_with(part)) {
+                } else if workspace_name(name).is_some() && BULK_PARTS.iter().any(|part| name.ends_with(part))
+                {
                     Self::Bulk
                 } else {
                     Self::Ordinary

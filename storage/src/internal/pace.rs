@@ -39,7 +39,7 @@ impl Pace {
         self.factor > 0
     }
 
-    fn pause(self, step: Duration) -> Duration {
+    pub(crate) fn pause(self, step: Duration) -> Duration {
         step.saturating_mul(self.factor).min(self.pause_max)
     }
 

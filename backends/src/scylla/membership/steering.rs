@@ -26,17 +26,17 @@ const ROUND_EVERY_MAX: Duration = Duration::from_secs(1);
 /// The shortest, however often peers ask for one.
 const ROUND_EVERY_MIN: Duration = Duration::from_millis(10);
 /// For `drain` and `balance`: all slots move within 4 s.
-const ON_REQUEST: Pace = Pace {
+const ON_REQUEST: Moves = Moves {
     slots: 64,
     every_ms: 250,
 };
 /// When nobody has asked: the second node of a cluster gets half its share in 64 s.
-const UNASKED: Pace = Pace {
+const UNASKED: Moves = Moves {
     slots: 4,
     every_ms: 1000,
 };
 /// For a node that stands back, whose slots fail the other nodes' clients until they have moved.
-const AT_ONCE: Pace = Pace {
+const AT_ONCE: Moves = Moves {
     slots: SLOTS,
     every_ms: 0,
 };
@@ -48,7 +48,7 @@ const LAPSE_MAX_MS: u64 = 60_000;
 
 /// How fast busy slots move. The clients of one step all reconnect at once.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Pace {
+struct Moves {
     slots: usize,
     every_ms: u64,
 }
@@ -356,7 +356,7 @@ impl<'a> Steering<'a> {
     }
 
     /// `None` while no busy slot may move.
-    fn pace(&self) -> Option<Pace> {
+    fn pace(&self) -> Option<Moves> {
         let now_ms = self.now_ms();
         if self.standing.stands_back() {
             Some(AT_ONCE)

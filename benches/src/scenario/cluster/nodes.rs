@@ -7,8 +7,8 @@ use crate::keyspace::Keyspace;
 use crate::options::Options;
 use crate::process::Process;
 use crate::spawn::{self, Relay, free_address};
-use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::time::Duration;
+use std::{env, fs};
 
 /// The timeout of every wait. It exceeds the longest lease.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
@@ -67,8 +67,7 @@ pub(crate) fn metrics(node: &Relay, names: &[&str]) -> Result<f64, Error> {
 
 /// Waits until each of these nodes has links to all others and at least `slots_min` slots, and all slots are served.
 pub(crate) fn await_settled(nodes: &[&Relay], slots_min: f64) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
-    while Instant::now() < deadline {
+    let settled = crate::wait::poll(TIMEOUT, 100, || {
         let (mut served, mut is_settled) = (0.0, true);
         for node in nodes {
             let slots = metrics(node, &["drover_cluster_slots"])?;
@@ -76,14 +75,13 @@ pub(crate) fn await_settled(nodes: &[&Relay], slots_min: f64) -> Result<(), Erro
             is_settled &= slots >= slots_min && links as usize + 1 == nodes.len();
             served += slots;
         }
-        if is_settled && served == SLOTS {
-            return Ok(());
-        }
-        thread::sleep(Duration::from_millis(100));
-    }
-    Err(Error::Unexpected(format!(
-        "the nodes did not link up and share the slots within {TIMEOUT:?}"
-    )))
+        Ok::<_, Error>((is_settled && served == SLOTS).then_some(()))
+    });
+    settled?.ok_or_else(|| {
+        Error::Unexpected(format!(
+            "the nodes did not link up and share the slots within {TIMEOUT:?}"
+        ))
+    })
 }
 
 /// Runs `work`. Also returns the largest share that one of a node's threads of this name had of their CPU time.

@@ -10,6 +10,7 @@ use crate::options::part::Part;
 use crate::peer::Peer;
 use crate::scenario::ingest::{Ingest, SIZE_BYTES};
 use crate::scenario::{Bench, FILL_TIMEOUT, LOADERS, WARM_UP, joined, row, stamped};
+use crate::wait;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use std::thread;
@@ -278,12 +279,12 @@ impl Tier {
         let (mut run, figures) = self.disturbed(args, |bench| {
             let (began, before_mib) = (Instant::now(), log_mib(bench));
             request(bench, "DELETE", &path, "")?;
-            while request(bench, "GET", &page, "")?.contains(&format!("\"{name}\"")) {
-                if began.elapsed() > FILL_TIMEOUT {
-                    return Err(Error::Unexpected("the deletion does not end".into()));
-                }
-                thread::sleep(DELETION_POLL);
-            }
+            let listed =
+                || request(bench, "GET", &page, "").map(|page| page.contains(&format!("\"{name}\"")));
+            wait::poll(FILL_TIMEOUT, DELETION_POLL.as_millis() as u64, || {
+                listed().map(|is_listed| (!is_listed).then_some(()))
+            })?
+            .ok_or_else(|| Error::Unexpected("the deletion does not end".into()))?;
             let took = began.elapsed();
             await_idle_store(bench)?;
             let freeing = began.elapsed().saturating_sub(took + STORE_IDLE);
@@ -319,17 +320,14 @@ fn log_mib(bench: &Bench) -> f64 {
 
 /// Waits until the embedded store has compacted its segments and freed their files.
 fn await_idle_store(bench: &Bench) -> Result<(), Error> {
-    let (began, server) = (Instant::now(), bench.server.as_ref());
+    let server = bench.server.as_ref();
     for thread in server.map_or(Ok(Vec::new()), |server| server.threads_named("drover-maintain"))? {
-        loop {
+        let rested = wait::poll(FILL_TIMEOUT, 0, || {
             let mark = thread.mark()?;
             thread::sleep(STORE_IDLE);
-            if thread.since(&mark)?.ran_ns == 0 {
-                break;
-            } else if began.elapsed() > FILL_TIMEOUT {
-                return Err(Error::Unexpected("the store does not come to rest".into()));
-            }
-        }
+            Ok::<_, Error>((thread.since(&mark)?.ran_ns == 0).then_some(()))
+        });
+        rested?.ok_or_else(|| Error::Unexpected("the store does not come to rest".into()))?;
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use std::collections::BinaryHeap;
 
 /// Frames are due on multiples of this, because waking for each one costs more than sending it. It is half of the time
 /// for which a busy relay batches anyway.
-const SLOT_NS: u64 = 250_000;
+const TICK_NS: u64 = 250_000;
 /// A sender whose connection is this far behind drops its frames, which then count as lost.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
@@ -198,7 +198,7 @@ impl Calls {
             return 0;
         };
         let (at_s, next_bytes) = schedule.advance();
-        let due_ns = (self.began_ns + (at_s * 1e9) as u64).next_multiple_of(SLOT_NS);
+        let due_ns = (self.began_ns + (at_s * 1e9) as u64).next_multiple_of(TICK_NS);
         self.queue.push(Reverse((due_ns, connection)));
         std::mem::replace(bytes, next_bytes)
     }

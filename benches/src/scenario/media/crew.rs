@@ -108,7 +108,7 @@ impl Crew {
         Ok(())
     }
 
-    /// One run in this many of the calls. Its operations are the frames that were due in the window and arrived.
+    /// Measures one run with `calls` calls. Its operations are the frames that were due in the window and arrived.
     pub(super) fn measure(
         &mut self,
         args: &Options,

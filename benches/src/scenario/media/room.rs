@@ -69,7 +69,7 @@ impl<'a> Room<'a> {
         self.crew.add(peers, group, session)
     }
 
-    /// One run in this many of the calls.
+    /// Measures one run with `calls` calls.
     pub(super) fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error> {
         let before = self.bench.metrics().and_then(|page| Counters::of(&page));
         let mut run = self.crew.measure(args, calls, self.bench.server.as_ref())?;

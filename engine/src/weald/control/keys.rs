@@ -11,10 +11,12 @@ use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation, Part};
 use crate::weald::ids::RealmIdx;
-use crate::weald::limits::{KEY_PACKAGE_LIFE_MS, KEY_PACKAGES_PER_SHELF};
+use crate::weald::limits::{
+    KEY_PACKAGE_BYTES_MAX, KEY_PACKAGE_LIFE_MS, KEY_PACKAGES_PER_SHELF, KEYS_FETCH_MAX,
+};
 use crate::weald::message;
 use crate::weald::realm::records::{Shelf, ShelfEntry};
-use crate::weald::realm::{Realm, records};
+use crate::weald::realm::{Admission, Realm, records};
 use bytes::Bytes;
 use drover_storage::control::Write;
 use drover_storage::{Partition, RealmId, StoreError};
@@ -137,9 +139,34 @@ pub(crate) fn shelf_write(shelf: &Hash, record: &Shelf) -> Write {
 
 /// Stores packages, then the shelf that lists them.
 pub(crate) struct Publish {
-    pub(crate) origin: Origin,
-    pub(crate) shelf: Hash,
-    pub(crate) packages: Vec<Bytes>,
+    origin: Origin,
+    shelf: Hash,
+    packages: Vec<Bytes>,
+}
+
+impl Publish {
+    pub(crate) fn checked(origin: Origin, device: &PublicKey, packages: Vec<Bytes>) -> Result<Self, Refusal> {
+        if packages
+            .iter()
+            .any(|package| package.len() > KEY_PACKAGE_BYTES_MAX)
+        {
+            return Err(Refusal::number(
+                Code::EnvelopeTooLarge,
+                KEY_PACKAGE_BYTES_MAX as u64,
+            ));
+        }
+        if packages.len() > KEY_PACKAGES_PER_SHELF {
+            return Err(Refusal::number(
+                Code::SeatsExhausted,
+                KEY_PACKAGES_PER_SHELF as u64,
+            ));
+        }
+        Ok(Self {
+            origin,
+            shelf: shelf_of(device),
+            packages,
+        })
+    }
 }
 
 impl Operation for Publish {
@@ -188,9 +215,39 @@ impl Operation for Publish {
 
 /// Takes packages off a shelf, then reads them.
 pub(crate) struct Fetch {
-    pub(crate) origin: Origin,
-    pub(crate) shelf: Hash,
-    pub(crate) count: usize,
+    origin: Origin,
+    shelf: Hash,
+    count: usize,
+}
+
+/// Refuses a fetch of no package or of too many.
+pub(crate) fn check_count(keys: &Keys<'_>) -> Result<(), Refusal> {
+    match keys {
+        Keys::Fetch { count, .. } if !(1..=KEYS_FETCH_MAX).contains(count) => {
+            Err(Refusal::number(Code::EnvelopeTooLarge, u64::from(KEYS_FETCH_MAX)))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Fetch {
+    /// Only a member's packages can be fetched.
+    pub(crate) fn checked(
+        origin: Origin,
+        realm: &Realm,
+        device: &PublicKey,
+        count: usize,
+        wall_ms: u64,
+    ) -> Result<Self, Refusal> {
+        match realm.admits(device, wall_ms).0 {
+            Admission::InSet | Admission::Provisional => Ok(Self {
+                origin,
+                shelf: shelf_of(device),
+                count,
+            }),
+            _ => Err(Code::WriterNotInAccessSet.into()),
+        }
+    }
 }
 
 impl Operation for Fetch {

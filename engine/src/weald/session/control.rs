@@ -9,15 +9,11 @@ use crate::weald::connection::{Gate, Queued, Taken, Waiting};
 use crate::weald::context::call::encode_response;
 use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
 use crate::weald::control::join::writes;
-use crate::weald::control::keys::{Fetch, Publish, Restore, shelf_of};
+use crate::weald::control::keys::{self, Fetch, Publish, Restore};
 use crate::weald::control::wake::WakeOp;
 use crate::weald::control::wrap::WrapRequest;
 use crate::weald::control::{JOIN_REFUSED, Request};
-use crate::weald::limits::{
-    KEY_PACKAGE_BYTES_MAX, KEY_PACKAGES_PER_SHELF, KEYS_FETCH_MAX, WAKE_EXPIRY_AHEAD_MS, WAKE_REGISTRATIONS,
-    WAKE_WINDOW_MS,
-};
-use crate::weald::realm::Admission;
+use crate::weald::limits::{WAKE_EXPIRY_AHEAD_MS, WAKE_REGISTRATIONS, WAKE_WINDOW_MS};
 use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{StoredWrap, WakeRow};
 use crate::weald::{Posted, Waiter, Weald, message};
@@ -204,12 +200,7 @@ impl Weald {
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Result<(), Refusal> {
-        if let Keys::Fetch { count, .. } = keys
-            && !(1..=KEYS_FETCH_MAX).contains(count)
-        {
-            return Err(Refusal::number(Code::EnvelopeTooLarge, u64::from(KEYS_FETCH_MAX)));
-        }
-
+        keys::check_count(keys)?;
         let wall_ms = self.env.now.wall_ms;
         let session = self.session(conn);
         let (realm_idx, device) = session
@@ -218,37 +209,13 @@ impl Weald {
         let origin = self.env.origin(conn);
         match keys {
             Keys::Publish { packages } => {
-                if packages.iter().any(|p| p.len() > KEY_PACKAGE_BYTES_MAX) {
-                    return Err(Refusal::number(
-                        Code::EnvelopeTooLarge,
-                        KEY_PACKAGE_BYTES_MAX as u64,
-                    ));
-                }
-                if packages.len() > KEY_PACKAGES_PER_SHELF {
-                    return Err(Refusal::number(
-                        Code::SeatsExhausted,
-                        KEY_PACKAGES_PER_SHELF as u64,
-                    ));
-                }
                 let packages = packages.iter().map(|p| message.slice_ref(p)).collect();
-                let publish = Publish {
-                    origin,
-                    shelf: shelf_of(&device),
-                    packages,
-                };
+                let publish = Publish::checked(origin, &device, packages)?;
                 self.begin_operation(conn, realm_idx, publish, fx);
             }
             Keys::Fetch { device, count } => {
                 let realm = self.realms.get_mut(realm_idx).ok_or(Code::Backpressure)?;
-                let (admission, _) = realm.admits(device, wall_ms);
-                if !matches!(admission, Admission::InSet | Admission::Provisional) {
-                    return Err(Code::WriterNotInAccessSet.into());
-                }
-                let fetch = Fetch {
-                    origin,
-                    shelf: shelf_of(device),
-                    count: usize::from(*count),
-                };
+                let fetch = Fetch::checked(origin, realm, device, usize::from(*count), wall_ms)?;
                 self.begin_operation(conn, realm_idx, fetch, fx);
             }
             // The table of frames allowed in each session state has already rejected these.
