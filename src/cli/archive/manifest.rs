@@ -303,6 +303,10 @@ pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Mani
     if !is_intact {
         return Err(altered());
     }
+    if id.is_none() {
+        // A tool that rewrites an archive in the first form may keep fields that it does not know. They describe the original.
+        (fields.label, fields.label_hash, fields.versions) = (None, String::new(), None);
+    }
     Ok(Manifest {
         entries,
         relay_version: std::mem::take(&mut fields.relay_version),
