@@ -17,6 +17,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -29,8 +30,9 @@ const WRITEBACK_BYTES: u64 = 1 << 20;
 const PIECE_BYTES_MIN: u64 = 128 << 10;
 /// Where even the fastest sync is slow, pieces grow by this much per microsecond of it, to keep the throughput.
 const PIECE_BYTES_PER_US: u64 = 256;
-/// Uploads leave this much of the volume free, or a twentieth of a small one: the log may be on it too.
-const RESERVE_BYTES: u64 = 512 << 20;
+/// Uploads leave a twentieth of the volume free, within these bounds. The embedded store may be on it too, and refuses messages
+/// below 256 MiB.
+const RESERVE_BYTES: [u64; 2] = [272 << 20, 512 << 20];
 
 /// An upload's state. Whoever ends the upload takes it.
 type Shared = Arc<Mutex<Option<Staged>>>;
@@ -44,6 +46,8 @@ pub struct Directory {
     /// Why nothing can be stored durably on this file system.
     unsupported: Option<String>,
     active: Mutex<Vec<(ObjectName, Shared)>>,
+    /// The sum of all [`Room`]s.
+    promised_bytes: AtomicU64,
     /// Uploads that give way take turns at the disk. Otherwise they fill its queue, and the log's syncs wait behind them.
     /// Holds the duration of the fastest sync so far.
     disk: Mutex<Option<Duration>>,
@@ -83,6 +87,7 @@ impl Directory {
                 .filter(|error| error.kind() == ErrorKind::Unsupported)
                 .map(|error| error.to_string()),
             active: Mutex::default(),
+            promised_bytes: AtomicU64::new(0),
             disk: Mutex::default(),
             publishing: Mutex::default(),
         })
@@ -159,7 +164,7 @@ impl Directory {
     /// # Errors
     /// If the directory is unavailable or nearly full.
     pub fn upload(&self, name: &ObjectName, from: u64, total: u64) -> io::Result<Option<Upload<'_>>> {
-        let key = self.staging_key(total.saturating_sub(from))?;
+        let (key, _room) = self.staging_key(total.saturating_sub(from))?;
         let (path, suspended) = (self.root.join(&key), suspended_key(name, total));
         // Held so that assembly never publishes a file that is open for writing.
         let mut active = lock(&self.active);
@@ -189,21 +194,24 @@ impl Directory {
             directory: self,
             name: name.clone(),
             state,
+            _room,
         }))
     }
 
-    /// A new key in the staging directory, if the volume has room for `bytes`.
-    fn staging_key(&self, bytes: u64) -> io::Result<String> {
+    /// A new key in the staging directory, if the volume has room for `bytes` beside what is being written.
+    fn staging_key(&self, bytes: u64) -> io::Result<(String, Room<'_>)> {
         self.probe()?;
         self.check_durable()?;
+        let others_bytes = self.promised_bytes.fetch_add(bytes, Relaxed);
+        let room = Room(&self.promised_bytes, bytes);
         if let Some(space) = Space::of(&self.root)
-            && space.free_bytes < bytes + RESERVE_BYTES.min(space.total_bytes / 20)
+            && space.free_bytes < bytes + others_bytes + reserve_bytes(space.total_bytes)
         {
             return Err(ErrorKind::StorageFull.into());
         }
         fs::create_dir_all(self.root.join(INCOMING))?;
         let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(format!("{INCOMING}/.{random:016x}"))
+        Ok((format!("{INCOMING}/.{random:016x}"), room))
     }
 
     /// Syncs an upload's file if `dirty` bytes make a piece. Returns whether they did.
@@ -315,7 +323,7 @@ impl Directory {
             return self.publish(&data_key(upload), target);
         }
         drop(closed);
-        let key = self.staging_key(total)?;
+        let (key, _room) = self.staging_key(total)?;
         let joined = File::create(self.root.join(&key)).and_then(|mut file| {
             for &(number, bytes) in parts {
                 data.seek(SeekFrom::Start(offset(number)))?;
@@ -359,6 +367,7 @@ pub struct Upload<'a> {
     directory: &'a Directory,
     name: ObjectName,
     state: Shared,
+    _room: Room<'a>,
 }
 
 impl Upload<'_> {
@@ -435,6 +444,21 @@ impl Drop for Upload<'_> {
         self.directory.suspend(&self.name, &self.state);
         lock(&self.directory.active).retain(|open| !Arc::ptr_eq(&open.1, &self.state));
     }
+}
+
+/// Space that is promised to one write until this is dropped.
+struct Room<'a>(&'a AtomicU64, u64);
+
+impl Drop for Room<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
+    }
+}
+
+/// A volume below the upper bound is taken to hold nothing but objects.
+fn reserve_bytes(volume_bytes: u64) -> u64 {
+    let [least, most] = RESERVE_BYTES;
+    (volume_bytes / 20).clamp(if volume_bytes < most { 0 } else { least }, most)
 }
 
 fn create(path: &Path) -> io::Result<File> {
