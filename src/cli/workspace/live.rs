@@ -139,7 +139,10 @@ fn used(workspace: &Value, field: &str) -> String {
 fn told(document: Value) -> Result<Answer, Failure> {
     let mut text = tell_summary(&document).ok_or_else(not_understood)?;
     text += &format!("state      {}\nusage\n", plain(&document["state"]));
-    for field in USAGE {
+    for field in USAGE
+        .into_iter()
+        .chain(["url_bytes_in", "url_bytes_out", "control_bytes"])
+    {
         text += &format!("  {:<24}  {}\n", field.replace('_', " "), used(&document, field));
     }
     text += "limits\n";
@@ -150,6 +153,13 @@ fn told(document: Value) -> Result<Answer, Failure> {
             Some(limit) => limit.to_string(),
         };
         text += &format!("  {:<24}  {limit}\n", field.replace('_', " "));
+    }
+    text += "identity\n";
+    for field in ["id", "created", "invite_expires"] {
+        let value = document[field]
+            .as_u64()
+            .map_or_else(|| plain(&document[field]), utc);
+        text += &format!("  {:<24}  {value}\n", field.replace('_', " "));
     }
     if sum(&document["refusals"]) > 0 {
         text += "refusals\n";

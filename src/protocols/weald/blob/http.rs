@@ -20,6 +20,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 /// Maximum concurrent transfers, or a sixteenth of the open-file limit if that is fewer. This is half of the smallest
@@ -30,6 +31,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// A download is counted in pieces of this size, so one that is cut short is not billed in full.
 const PIECE_BYTES: u64 = 256 << 10;
+/// A download ends this soon after its workspace was suspended or deleted.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// The URL is the only credential, so any origin may use it.
 const CORS: &str = "Access-Control-Allow-Origin: *\r\n\
@@ -129,10 +132,9 @@ impl Endpoints {
     }
 
     /// Whether the workspace's state is known to forbid it. Transfers go on while the database is down.
-    fn is_barred(&self, grant: &Grant) -> bool {
-        let is_upload = matches!(grant.access, Access::Put(_));
+    fn is_barred(&self, name: &ObjectName, is_upload: bool) -> bool {
         (self.is_embedded || self.records.health().problem().is_none())
-            && allows_transfer(&*self.records, &grant.name, is_upload) == Ok(false)
+            && allows_transfer(&*self.records, name, is_upload) == Ok(false)
     }
 
     fn respond(
@@ -154,7 +156,7 @@ impl Endpoints {
         let directory = self.store.as_directory().ok_or_else(Response::unavailable)?;
         let (grant, signature) = parse_target(&head.target, head.method == "PUT").ok_or(BAD_REQUEST)?;
         let accepts = |signer: &UrlSigner| signer.verify(&grant, signature, now_ms() / 1000);
-        if !self.signers.iter().any(accepts) || self.is_barred(&grant) {
+        if !self.signers.iter().any(accepts) || self.is_barred(&grant.name, head.method == "PUT") {
             return Err("403 Forbidden".into());
         }
         match grant.access {
@@ -194,8 +196,14 @@ impl BulkService for Endpoints {
             .map_or(0, |(.., range)| range.end - range.start);
         exchange.respond(response.status, &(response.headers + CORS), bytes)?;
         if let Some((name, file, range)) = response.body.filter(|_| head.method == "GET") {
-            let mut moved = Moved::new(&media, &name);
+            let (mut moved, mut checked) = (Moved::new(&media, &name), Instant::now());
             for start in range.clone().step_by(PIECE_BYTES as usize) {
+                if checked.elapsed() >= CHECK_EVERY {
+                    if self.is_barred(&name, false) {
+                        return Err(ErrorKind::PermissionDenied.into());
+                    }
+                    checked = Instant::now();
+                }
                 let end = range.end.min(start + PIECE_BYTES);
                 exchange.send_file(&file, start..end)?;
                 moved.add(0, end - start);

@@ -9,8 +9,10 @@ use drover_storage::blob::ObjectName;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// How often a long transfer reports to its workspace's shard. A crash loses what it has not reported.
+/// A long transfer reports to its workspace's shard this often, and after this many bytes. What it has not reported is missing
+/// from the bill after a shutdown or a deletion.
 const REPORT: Duration = Duration::from_secs(5);
+const REPORT_BYTES: u64 = 1 << 20;
 
 /// The count of one transfer. It reports the rest when it is dropped, and may block.
 pub(super) struct Moved<'a> {
@@ -37,7 +39,9 @@ impl<'a> Moved<'a> {
         self.media.bytes_out.fetch_add(bytes_out, Relaxed);
         self.unreported.bytes_in += bytes_in;
         self.unreported.bytes_out += bytes_out;
-        if self.reported.elapsed() >= REPORT {
+        if self.unreported.bytes_in + self.unreported.bytes_out >= REPORT_BYTES
+            || self.reported.elapsed() >= REPORT
+        {
             self.report();
         }
     }

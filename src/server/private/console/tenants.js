@@ -5,7 +5,7 @@ import { $, badge, byteRate, bytes, count, defaultLimits, duration, exact, facts
 
 const ROWS = 12;
 const EXPORT_ROWS = 500;
-const USAGE = ['log_bytes', 'media_bytes', 'devices', 'connections', 'last_active', 'envelopes', 'bytes_in', 'bytes_out', 'call_seconds'];
+const USAGE = ['log_bytes', 'media_bytes', 'devices', 'connections', 'last_active', 'envelopes', 'bytes_in', 'bytes_out', 'call_seconds', 'url_bytes_in', 'url_bytes_out', 'control_bytes'];
 
 /** The `after` of each page up to the current one. */
 let trail = [''];
@@ -112,10 +112,10 @@ const quoted = (name) => `"${name.replace(/^[=+\-@]/, "'$&").replaceAll('"', '""
 $('#export').onclick = async () => {
   $('#export').disabled = true;
   await reporting('#tenants', async () => {
-    const lines = [['name', 'state', ...USAGE]];
+    const lines = [['name', 'state', ...USAGE, 'id', 'created']];
     for (let after = ''; after !== null; ) {
       const page = await list('workspaces', { limit: EXPORT_ROWS, after });
-      lines.push(...page.workspaces.map(({ name, state, usage }) => [quoted(name), state, ...USAGE.map((field) => usage[field])]));
+      lines.push(...page.workspaces.map(({ name, state, usage, id, created }) => [quoted(name), state, ...USAGE.map((field) => usage[field]), id, created]));
       after = page.next;
     }
     const href = URL.createObjectURL(new Blob(lines.map((line) => `${line.join(',')}\r\n`), { type: 'text/csv' }));
