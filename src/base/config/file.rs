@@ -205,7 +205,7 @@ fn as_text(key: Key, value: &toml::Value) -> Result<String, String> {
         toml::Value::Array(_) => Err(format!(
             "must give {} as one value, not as an array: it {}",
             key.name,
-            wanted(key.kind)
+            wanted(key)
         )),
         toml::Value::String(text) => Ok(text.clone()),
         toml::Value::Integer(number) => Ok(number.to_string()),
@@ -214,7 +214,7 @@ fn as_text(key: Key, value: &toml::Value) -> Result<String, String> {
         _ => Err(format!(
             "has a wrong value for {}, which {}",
             key.name,
-            wanted(key.kind)
+            wanted(key)
         )),
     }
 }

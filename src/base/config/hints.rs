@@ -58,10 +58,10 @@ pub(super) fn nearest(name: &str) -> Option<String> {
 }
 
 /// The form of a setting's value, as the rest of a sentence that begins with its name.
-pub(super) fn wanted(kind: Kind) -> String {
+pub(super) fn wanted(key: Key) -> String {
     // Each parser describes its form when it refuses a value.
-    match kind.parse("?!") {
-        Err(form) if !matches!(kind, Kind::Host) => form,
+    match super::typed::with_unit(key, "?!".into()) {
+        Err(form) if !matches!(key.kind, Kind::Host) => form,
         _ => "must be text, in quotes".to_owned(),
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn parse(
 
 /// A setting that is a size also takes one with a unit, such as `10GiB`. A quota in gigabytes is then exact, and the others are
 /// rounded up to what they count.
-fn with_unit(key: Key, text: String) -> Result<Value, String> {
+pub(super) fn with_unit(key: Key, text: String) -> Result<Value, String> {
     let Some(unit) = key.unit_bytes() else {
         return key.kind.parse(&in_seconds(key, text));
     };

@@ -137,6 +137,11 @@ impl Pair {
 
     /// A signing request for the key, as DER, and the public key.
     pub(super) fn request(&self, host: &str) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
+        anyhow::ensure!(
+            self.key.exists() || !self.is_issued(),
+            "{} is missing, and clients may have pinned it: restore it, or delete its folder to get a new key",
+            self.key.display()
+        );
         let (mut params, key) = (CertificateParams::new([host.to_owned()])?, key(&self.key)?);
         params.distinguished_name = DistinguishedName::new();
         Ok((
