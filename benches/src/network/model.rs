@@ -88,6 +88,8 @@ pub(super) struct Model {
     /// The counts since `counted_ns`.
     counts: Counts,
     counted_ns: u64,
+    /// When the last packet leaves that was queued under an earlier stretch of the trace.
+    inherited_until_ns: u64,
 }
 
 struct Flow {
@@ -110,24 +112,27 @@ impl Model {
             trace_from_ms: 0,
             counts: Counts::default(),
             counted_ns: 0,
+            inherited_until_ns: 0,
         }
     }
 
     /// Begins the period of outages again, and moves to the point `share` of the trace, from 0 to 1. Queued packets keep
-    /// their departure times.
+    /// their departure times, and the link counts as full until they have left.
     pub(super) fn restart(&mut self, now_ns: u64, share: f64) {
         (self.origin_ns, self.opportunity, self.used_bytes) = (now_ns, 0, 0);
         self.trace_from_ms = self.shape.trace_ms(share).unwrap_or(0);
+        self.inherited_until_ns = self.queue.back().map_or(0, |(at_ns, ..)| *at_ns);
     }
 
     /// The counts since the last call.
     pub(super) fn take_counts(&mut self, now_ns: u64) -> Counts {
         self.release(now_ns);
         let from_ns = std::mem::replace(&mut self.counted_ns, now_ns);
-        self.counts.capacity_bytes = match self.shape.trace.as_deref() {
+        self.counts.capacity_bytes += match self.shape.trace.as_deref() {
             None => (now_ns - from_ns) as f64 * self.shape.rate_kbit / 8e6,
             Some(times) => {
-                let [from, to] = [from_ns, now_ns].map(|ns| first_opportunity(times, self.trace_ms(ns + 1)));
+                let [from, to] = [from_ns, now_ns]
+                    .map(|ns| first_opportunity(times, self.trace_ms(ns.max(self.inherited_until_ns) + 1)));
                 ((to - from) * OPPORTUNITY_BYTES) as f64
             }
         };
@@ -141,7 +146,11 @@ impl Model {
 
     /// Removes the packets that have left the bottleneck.
     fn release(&mut self, now_ns: u64) {
-        while let Some((_, bytes, is_competing)) = self.queue.pop_front_if(|(at_ns, ..)| *at_ns <= now_ns) {
+        while let Some((at_ns, bytes, is_competing)) = self.queue.pop_front_if(|(at_ns, ..)| *at_ns <= now_ns)
+        {
+            if self.shape.trace.is_some() && at_ns <= self.inherited_until_ns {
+                self.counts.capacity_bytes += bytes as f64;
+            }
             self.queued_bytes -= bytes;
             self.counts.carry(bytes, is_competing);
         }

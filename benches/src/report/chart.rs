@@ -130,14 +130,18 @@ impl Axis {
     }
 }
 
-/// Bars from 0 on, each below its label, with its value and the range of its runs.
+/// Bars from 0 on, each below its label, with its median and the range of its runs.
 pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
     let most = bars.iter().map(|bar| bar.spread.1.max(bar.value));
     let most = most.fold(0.0, f64::max).max(1e-12);
     plot(xml, title, |xml, width| {
-        let room = width - 10.0 - text_width(&number(most, digits));
+        let text = |bar: &Bar| match [bar.value, bar.spread.0, bar.spread.1].map(|it| number(it, digits)) {
+            [median, low, high] if low != high => format!("{median} ({low} to {high})"),
+            [median, ..] => median,
+        };
+        let room = width - 10.0 - bars.iter().map(|bar| text_width(&text(bar))).fold(0.0, f64::max);
         let place = |value: f64| 1.0 + value.max(0.0) / most * room;
-        let mut top = 0.0;
+        let mut top = paragraph(xml, (1.0, 0.0), width, title) + 8.0;
         for bar in bars {
             top = paragraph(xml, (1.0, top), width, &bar.label) + 3.0;
             let colour = match bar.tone {
@@ -164,7 +168,7 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
                 }
             }
             let end = place(bar.value).max(to) + 6.0;
-            label(xml, end, middle + 4.0, "start", &number(bar.value, digits));
+            label(xml, end, middle + 4.0, "start", &text(bar));
             top += BAR_HEIGHT + 6.0;
         }
         top
@@ -368,7 +372,7 @@ mod tests {
         bars(&mut xml, "", 1, &[bar(10.0), bar(5.0), bar(0.0)]);
         let widths = values(&xml.finish(), "rect", "width");
         assert_eq!(widths.len(), 3);
-        assert!((800.0..860.0).contains(&widths[0]));
+        assert!((700.0..860.0).contains(&widths[0]));
         assert!((widths[0] - 2.0 * widths[1]).abs() < 1.0 && widths[2] < 1.0);
     }
 

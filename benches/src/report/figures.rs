@@ -50,13 +50,14 @@ const RECOVERY: Figure = key!("served_s", "time to recover", "s", 1);
 const AFTER_LEASE: Figure = key!("after_lease_s", "time beyond the lease", "s", 1);
 
 /// The figures of the rows that measure a load: how much of it, how fast, and at what cost.
-pub(super) static LOAD: [Figure; 11] = [
+pub(super) static LOAD: [Figure; 12] = [
     RATE,
     P50,
     P99,
     key!("round_trip_p50_ms", "round trip p50", "ms", 3),
     key!("round_trip_p99_ms", "round trip p99", "ms", 3),
     LOST,
+    key!("shed", "dropped by the relay", 0),
     key!("calls", "calls", 0),
     CPU,
     key!("server_cores", "server", 2),
