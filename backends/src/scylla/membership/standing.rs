@@ -58,17 +58,19 @@ impl Standing {
         let members = Vec::from_iter(next.map.members.iter().map(|it| Reported(it, report(it.id))));
         let slots = |member: &Reported<'_>| next.slots_of(Some(member.0.id)).len();
         let is_writer = |member: &Reported<'_>| member.wants_slots(next) && !member.is_read_only();
-        let has_writer = members.iter().any(is_writer);
 
         let beating = members.iter().filter(|member| !is_suspect(member.0.id));
         let peers = Vec::from_iter(beating.map(|member| Peer {
             id: member.0.id,
             links: member.1.as_ref().map(|report| &report.links[..]),
-            is_taker: is_writer(member) || (!has_writer && member.wants_slots(next)),
+            is_taker: member.wants_slots(next),
             slots: slots(member),
         }));
         self.reach = Reach::of(&peers, SLOTS - next.slots_of(None).len());
 
+        // A writer that the others do not reach cannot take their slots.
+        let is_usable = |id| !self.reach.has_core || self.is_reached(id);
+        let has_writer = members.iter().any(|it| is_writer(it) && is_usable(it.0.id));
         // A node that cannot beat has an old report, and the fence deals with it.
         let is_judged = self.reach.has_core && node.cql.has_lease() && !is_suspect(me);
         let is_outside = is_judged && !self.is_reached(me);
