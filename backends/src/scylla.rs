@@ -125,6 +125,9 @@ pub struct Options {
     /// The kinds of records that raise the keyspace's version. Changed only to test a later release beside this one.
     #[doc(hidden)]
     pub formats: Formats,
+    /// How long all members must have known a version before it is raised without need.
+    #[doc(hidden)]
+    pub raise_after: Duration,
     /// The file in which a writer remembers how far the keyspace has come.
     witness: Option<PathBuf>,
     /// How many threads run requests.
@@ -153,6 +156,7 @@ impl Options {
             identity: None,
             bucket_records: 16_384,
             formats: Formats::RELEASE,
+            raise_after: Duration::from_secs(3600),
             witness: None,
             threads: 1,
             is_restored: false,

@@ -34,7 +34,7 @@ mod report;
 mod rows;
 mod standing;
 mod steering;
-mod version;
+pub(super) mod version;
 
 pub use admin::{Admin, AdminError, NodeInfo};
 pub use options::NodeOptions;

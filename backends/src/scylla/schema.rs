@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The version of a new keyspace, and the last that changed the tables: 2 added index packs, and 3 the cluster. Later ones only
+/// The last version that changed the tables: 2 added index packs, and 3 the cluster. Later ones only
 /// add [kinds of records](drover_storage::internal::formats).
 pub(super) const VERSION: i32 = 3;
-/// The version from which notes in `names` can be newer than the table `usage` and than the record of a workspace's totals.
+/// The version of a new keyspace. From it on, notes in `names` can be newer than the table `usage` and than the record of a workspace's totals.
 pub(super) const PLAIN_COUNTS: i32 = 4;
 /// How long a start repeats its requests for the version. Nodes that start together contend for it, and the table that one
 /// has just created may not be known everywhere yet.
@@ -279,7 +279,8 @@ impl Schema<'_> {
     async fn version(&self, initialize: bool) -> Result<Option<i32>, ConnectError> {
         let attempt = || async {
             if initialize {
-                let set = format!("UPDATE $.meta SET version = {VERSION} WHERE id = 0 IF version = null");
+                let set =
+                    format!("UPDATE $.meta SET version = {PLAIN_COUNTS} WHERE id = 0 IF version = null");
                 self.select::<scylla::value::Row>(&set).await?;
             }
             let mut rows = self

@@ -4,6 +4,7 @@ use super::clock::{SystemClocks, Time, Timestamps};
 use super::coordinators::{Coordinators, Route};
 use super::history::History;
 use super::lease::Lease;
+use super::membership::version::Checks;
 use super::metrics::Metrics;
 use super::schema::{self, Query, Schema};
 use super::{ConnectError, Mode, Options, Result, connect, dialect, threads};
@@ -93,8 +94,7 @@ pub(super) struct Cql {
     pub(super) is_old_schema: bool,
     /// A version that the keyspace is known to have reached.
     pub(super) version: AtomicI32,
-    /// When the version may next be raised without need, on `CLOCK_BOOTTIME`.
-    pub(super) raise_due_ms: Mutex<u64>,
+    pub(super) version_checks: Mutex<Checks>,
     /// That of the first thread. `None` in the simulator.
     connection: ArcSwapOption<Connection>,
     coordinators: Arc<Coordinators>,
@@ -143,7 +143,7 @@ impl Cql {
             has_host,
             is_old_schema,
             version: AtomicI32::new(schema::VERSION),
-            raise_due_ms: Mutex::new(0),
+            version_checks: Mutex::default(),
             connection: ArcSwapOption::from_pointee(connection),
             time,
             timestamps: Timestamps::default(),

@@ -165,6 +165,7 @@ impl Simulated {
 pub fn options(environment: Arc<dyn Environment>) -> Options {
     Options {
         simulated: Some(Simulated(environment)),
+        raise_after: std::time::Duration::ZERO,
         ..Options::new(Vec::new(), "simulated")
     }
 }

@@ -349,7 +349,7 @@ fn a_new_kind_of_record_waits_until_every_member_knows_it() {
     let cause = later.store.cause().unwrap();
     assert!(cause.contains(&format!("node {}", earlier.id())), "{cause}");
     let stored = wait(|done| later.store.get(Partition::main(name.clone()), "new".into(), done));
-    assert_eq!((stored, version(&cluster)), (Ok(None), 3));
+    assert_eq!((stored, version(&cluster)), (Ok(None), 4));
 
     // This one has checked the keyspace, and joins only after the version has risen.
     let mut options = cluster.keyspace.0.clone();
@@ -359,7 +359,7 @@ fn a_new_kind_of_record_waits_until_every_member_knows_it() {
     let (_store, late) = Scylla::open_node(options.clone(), node).unwrap();
     drop(earlier);
     until(|| later.slots() == SLOTS);
-    assert_eq!(version(&cluster), 3, "only a new record raises it");
+    assert_eq!(version(&cluster), 4, "only a new record raises it");
     assert_eq!((put("new"), version(&cluster)), (Ok(Outcome::Applied), 5));
     assert!(block_on(late.join(cluster.host())).is_err());
     let refused = Scylla::open_read_only(options).err().unwrap().to_string();

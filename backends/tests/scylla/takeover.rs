@@ -371,6 +371,28 @@ fn the_usage_costs_no_write_and_is_exact_after_a_takeover() {
 }
 
 #[test]
+fn an_upgraded_keyspace_keeps_its_version_and_its_usage_rows_for_a_while() {
+    let Some(mut keyspace) = Keyspace::new() else {
+        return;
+    };
+    Scylla::migrate(keyspace.0.clone()).unwrap();
+    assert!(keyspace.execute("UPDATE $.meta SET version = 3 WHERE id = 0 IF EXISTS"));
+    let (mut usage, mut row) = (0, 0);
+    for (seq, version) in [(0, 3), (1, 4)] {
+        let member = Member::join(&keyspace, 1);
+        counted(&member, &mut usage, &[1], seq).unwrap();
+        row = if version == 3 { usage as i64 } else { row };
+        assert_eq!(
+            keyspace.row::<(i32,)>("SELECT version FROM $.meta WHERE id = 0"),
+            (version,)
+        );
+        assert_eq!(keyspace.row::<(i64,)>("SELECT bytes FROM $.usage"), (row,));
+        assert_eq!(wait(|done| reader(&keyspace).usage(realm("a"), done)), Ok(usage));
+        keyspace.0.raise_after = Duration::ZERO;
+    }
+}
+
+#[test]
 fn totals_are_saved_without_a_conditional_write_and_a_late_save_loses() {
     let Some(keyspace) = Keyspace::new() else { return };
     let (old, reader) = (Member::join(&keyspace, 1), reader(&keyspace));
@@ -393,9 +415,7 @@ fn totals_are_saved_without_a_conditional_write_and_a_late_save_loses() {
         assert_eq!(scanned.first().map(|record| &record.1), value.as_ref());
         value
     };
-    for value in ["created", "raises the version"] {
-        assert_eq!(save(&old, Some(value)), Ok(Outcome::Applied));
-    }
+    assert_eq!(save(&old, Some("created")), Ok(Outcome::Applied));
     old.freeze();
     let before = requests(&old.store, "conditional");
     assert_eq!(save(&old, Some("plain")), Ok(Outcome::Applied));

@@ -10,23 +10,36 @@ use crate::scylla::{ATTEMPTS, Result};
 use drover_storage::StoreError;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// How often a version that is merely useful is tried.
-const RAISE_EVERY_MS: u64 = 10_000;
+/// How often the members are checked for a version that is merely useful.
+const CHECK_EVERY_MS: u64 = 10_000;
+
+/// What those checks have found. Times are on `CLOCK_BOOTTIME`.
+#[derive(Default)]
+pub(in crate::scylla) struct Checks {
+    due_ms: u64,
+    /// Since when all members have known the version.
+    clear_since_ms: Option<u64>,
+}
 
 impl Cql {
     pub(in crate::scylla) fn is_known_to_have(&self, version: i32) -> bool {
         version <= self.version.load(Relaxed)
     }
 
-    /// Whether the keyspace has this version, for a caller that can do without. Now and then it tries to raise it.
+    /// Whether the keyspace has this version, for a caller that can do without. It is raised once all members have known it
+    /// for a while, so that a node of an earlier release can be away, and an upgrade can be undone.
     pub(in crate::scylla) async fn has_reached(&self, version: i32) -> bool {
         if self.is_known_to_have(version) {
             return true;
         }
-        let mut due_ms = self.raise_due_ms.lock().await;
-        if !self.is_known_to_have(version) && *due_ms <= self.time.boot_ms() {
-            let _ = Box::pin(self.raise_version(version)).await;
-            *due_ms = self.time.boot_ms() + RAISE_EVERY_MS;
+        let (mut checks, now_ms) = (self.version_checks.lock().await, self.time.boot_ms());
+        if !self.is_known_to_have(version) && checks.due_ms <= now_ms {
+            let since_ms = checks.clear_since_ms.unwrap_or(now_ms);
+            let may_raise = u128::from(now_ms - since_ms) >= self.options.raise_after.as_millis();
+            if let Ok(obstacle) = Box::pin(self.raise_version(version, may_raise)).await {
+                checks.clear_since_ms = obstacle.is_none().then_some(since_ms);
+            }
+            checks.due_ms = self.time.boot_ms() + CHECK_EVERY_MS;
         }
         self.is_known_to_have(version)
     }
@@ -35,7 +48,7 @@ impl Cql {
     pub(in crate::scylla) async fn require_version(&self, version: i32) -> Result<()> {
         for _ in 0..ATTEMPTS {
             if !self.is_known_to_have(version) {
-                let raised = Box::pin(self.raise_version(version)).await;
+                let raised = Box::pin(self.raise_version(version, true)).await;
                 if let Some(obstacle) = raised.or(Err(StoreError::NotCommitted))? {
                     self.last_failure.note(obstacle);
                     break;
@@ -47,7 +60,7 @@ impl Cql {
     }
 
     /// One attempt, which another change of the map defeats. Returns which member is in the way, if one is.
-    async fn raise_version(&self, version: i32) -> Result<Option<String>> {
+    async fn raise_version(&self, version: i32, may_raise: bool) -> Result<Option<String>> {
         let map = self.read_map(None).await?;
         if self.stored_version().await? < version {
             let rows = self.read_rows(map.ids().collect()).await?;
@@ -60,7 +73,7 @@ impl Cql {
             }
             let previous = map.version() as i64;
             let raise = Query::RaiseSchema.with((version, previous + 1, previous));
-            if !self.conditional(&[raise]).await? {
+            if !may_raise || !self.conditional(&[raise]).await? {
                 return Ok(None);
             }
             tracing::info!("raised the keyspace to schema {version}: earlier releases can no longer use it");
