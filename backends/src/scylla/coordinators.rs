@@ -5,6 +5,7 @@
 //! one of the reads that probe it, and a request that waits for a silent node is also sent to another.
 
 use super::session::{Access, Fault};
+use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
 use scylla::cluster::{ClusterState, NodeRef};
 use scylla::errors::ExecutionError;
@@ -94,12 +95,8 @@ impl Coordinators {
     {
         // The driver's futures are large, and would be part of every waiting request.
         let start = |route: Arc<Route>| {
-            let (began, sent) = (Instant::now(), attempt(route.clone()));
-            Box::pin(async move {
-                let result = sent.await;
-                route.note(result.as_ref().err(), began);
-                result
-            })
+            let began = Instant::now();
+            Box::pin(attempt(route.clone())).inspect(move |result| route.note(result.as_ref().err(), began))
         };
         let route = self.route(access, None);
         let mut first = start(route.clone());

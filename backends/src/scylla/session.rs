@@ -137,7 +137,10 @@ impl Cql {
             coordinators: Coordinators::new(options.datacenter.clone(), options.timeout),
             datacenters: datacenters.len(),
             history: History::default(),
-            in_flight: Semaphore::new(IN_FLIGHT_MAX * options.threads),
+            in_flight: Semaphore::new(
+                std::env::var("TMP_FLIGHT").map_or(IN_FLIGHT_MAX, |it| it.parse().unwrap_or(0))
+                    * options.threads,
+            ),
             options,
             is_writer: mode == Mode::Write,
             has_host,
@@ -200,7 +203,7 @@ impl Cql {
         });
         let (threads, free) = (self.options.threads, self.in_flight.available_permits());
         let open = shards.sum::<usize>() * threads;
-        (open, open.min(IN_FLIGHT_MAX * threads - free))
+        (open, open.min((IN_FLIGHT_MAX * threads).saturating_sub(free)))
     }
 
     /// Every row of a query, and whether the database warned of the tombstones among them.
@@ -370,7 +373,7 @@ impl Cql {
         let _permit = if is_membership {
             None
         } else {
-            Some(self.in_flight.acquire().await)
+            Some((self.in_flight.acquire().await, threads::InFlight::begin()))
         };
         let metrics = &self.metrics;
         let (attempts, latency) = match access {

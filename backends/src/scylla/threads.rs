@@ -3,17 +3,24 @@
 
 use super::session::Connection;
 use arc_swap::ArcSwapOption;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
+use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 pub(super) const NAME: &str = "drover-cql";
 
+/// A wake-up costs more than the answer that causes it. So with this many requests in flight, a thread looks for answers only
+/// after this pause. It is short beside the latency of a database that has so many to serve.
+const GATHER_FROM: usize = 32;
+const GATHER: Duration = Duration::from_micros(500);
+
 thread_local! {
+    static IN_FLIGHT: Cell<usize> = const { Cell::new(0) };
     /// Set on every thread but the first.
     static OWN: OnceCell<Arc<OwnSession>> = const { OnceCell::new() };
 }
@@ -53,9 +60,34 @@ where
     })
 }
 
-/// A runtime for the calling thread.
+/// Counts a request as in flight on the calling thread until it is dropped there.
+pub(super) struct InFlight(());
+
+impl InFlight {
+    pub(super) fn begin() -> Self {
+        IN_FLIGHT.set(IN_FLIGHT.get() + 1);
+        Self(())
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        IN_FLIGHT.set(IN_FLIGHT.get().saturating_sub(1));
+    }
+}
+
+/// A runtime for one thread. When that has nothing to do but many requests in flight, it lets their answers gather.
 pub(super) fn runtime() -> io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().build()
+    let us = std::env::var("TMP_SLEEP").map_or(GATHER.as_micros() as u64, |it| it.parse().unwrap_or(0));
+    let gather = move || {
+        if IN_FLIGHT.get() >= GATHER_FROM {
+            thread::sleep(Duration::from_micros(us));
+        }
+    };
+    Builder::new_current_thread()
+        .enable_all()
+        .on_thread_park(gather)
+        .build()
 }
 
 /// A further thread. It ends when this is dropped.
