@@ -58,7 +58,7 @@ pub(super) fn nearest(name: &str) -> Option<String> {
 }
 
 /// The form of a setting's value, as the rest of a sentence that begins with its name.
-pub(super) fn wanted(key: Key) -> String {
+pub(super) fn wanted(key: super::Key) -> String {
     // Each parser describes its form when it refuses a value.
     match super::typed::with_unit(key, "?!".into()) {
         Err(form) if !matches!(key.kind, Kind::Host) => form,
