@@ -27,7 +27,7 @@ use std::time::Instant;
 use tokio::sync::{Mutex, Semaphore};
 
 /// Requests in flight at once, for each thread.
-const IN_FLIGHT_MAX: usize = 128;
+const IN_FLIGHT_MAX: usize = 512;
 /// Attempts of an idempotent request.
 const ATTEMPTS: usize = 2;
 
@@ -137,10 +137,7 @@ impl Cql {
             coordinators: Coordinators::new(options.datacenter.clone(), options.timeout),
             datacenters: datacenters.len(),
             history: History::default(),
-            in_flight: Semaphore::new(
-                std::env::var("TMP_FLIGHT").map_or(IN_FLIGHT_MAX, |it| it.parse().unwrap_or(0))
-                    * options.threads,
-            ),
+            in_flight: Semaphore::new(IN_FLIGHT_MAX * options.threads),
             options,
             is_writer: mode == Mode::Write,
             has_host,
@@ -203,7 +200,7 @@ impl Cql {
         });
         let (threads, free) = (self.options.threads, self.in_flight.available_permits());
         let open = shards.sum::<usize>() * threads;
-        (open, open.min((IN_FLIGHT_MAX * threads).saturating_sub(free)))
+        (open, open.min(IN_FLIGHT_MAX * threads - free))
     }
 
     /// Every row of a query, and whether the database warned of the tombstones among them.

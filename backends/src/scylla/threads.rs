@@ -8,19 +8,21 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 pub(super) const NAME: &str = "drover-cql";
 
-/// A wake-up costs more than the answer that causes it. So with this many requests in flight, a thread looks for answers only
-/// after this pause. It is short beside the latency of a database that has so many to serve.
+/// A wake-up costs more than the answer that causes it. So with this many requests in flight, a thread pauses before it looks
+/// for answers: for this share of the last request's latency, up to a limit.
 const GATHER_FROM: usize = 32;
-const GATHER: Duration = Duration::from_micros(500);
+const GATHER_SHARE: u32 = 8;
+const GATHER_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
     static IN_FLIGHT: Cell<usize> = const { Cell::new(0) };
+    static LAST_LATENCY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// Set on every thread but the first.
     static OWN: OnceCell<Arc<OwnSession>> = const { OnceCell::new() };
 }
@@ -61,27 +63,27 @@ where
 }
 
 /// Counts a request as in flight on the calling thread until it is dropped there.
-pub(super) struct InFlight(());
+pub(super) struct InFlight(Instant);
 
 impl InFlight {
     pub(super) fn begin() -> Self {
         IN_FLIGHT.set(IN_FLIGHT.get() + 1);
-        Self(())
+        Self(Instant::now())
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
         IN_FLIGHT.set(IN_FLIGHT.get().saturating_sub(1));
+        LAST_LATENCY.set(self.0.elapsed());
     }
 }
 
 /// A runtime for one thread. When that has nothing to do but many requests in flight, it lets their answers gather.
 pub(super) fn runtime() -> io::Result<Runtime> {
-    let us = std::env::var("TMP_SLEEP").map_or(GATHER.as_micros() as u64, |it| it.parse().unwrap_or(0));
-    let gather = move || {
+    let gather = || {
         if IN_FLIGHT.get() >= GATHER_FROM {
-            thread::sleep(Duration::from_micros(us));
+            thread::sleep(GATHER_MAX.min(LAST_LATENCY.get() / GATHER_SHARE));
         }
     };
     Builder::new_current_thread()

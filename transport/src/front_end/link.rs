@@ -196,10 +196,8 @@ impl Transport for LinkListener {
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let _ = socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let (address, mut multiplexer) = (socket.local_addr()?, 0);
-        // As for QUIC clients, a batch is worth twice the length of a turn.
-        let period_max = Duration::from_micros(
-            std::env::var("TMP_LINK").map_or(2 * relay.options.turn_us_max, |it| it.parse().unwrap_or(0)),
-        );
+        // By default 1.6 ms: the longest period with which forwarding adds less than 2 ms to a frame.
+        let period_max = Duration::from_micros(relay.options.turn_us_max) * 16 / 5;
         let batch = Arc::new(batch::Batch::new(period_max));
         for shard in 0..relay.shards() {
             relay.multiplexer(shard, |index| {

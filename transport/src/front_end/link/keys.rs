@@ -113,7 +113,6 @@ fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quin
             delay_max: Duration::MAX,
         }))
         .mtu_discovery_config(Some(discovery))
-        .pad_to_mtu(std::env::var("TMP_PAD").is_ok())
         .send_window(SEND_WINDOW_BYTES)
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
