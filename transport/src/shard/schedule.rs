@@ -32,6 +32,8 @@ const SLOW_SHARES: u8 = 3;
 const LONG_BYTES: usize = 128 << 10;
 /// Unproductive frames in one share that make a connection [`Class::Unproductive`]. Real clients send far fewer.
 const UNPRODUCTIVE_FRAMES: usize = 32;
+/// A refused message counts once more for each of these, so that a share that is full of refused bytes is unproductive too.
+const REFUSED_BYTES: usize = BYTES_MAX / UNPRODUCTIVE_FRAMES;
 /// Shorter fragments are unproductive. Clients that fragment do so by the KiB.
 const FRAGMENT_BYTES: usize = 64;
 
@@ -81,6 +83,8 @@ pub(crate) struct Share {
     frames: usize,
     bytes: usize,
     unproductive_frames: usize,
+    /// Of the frame that was counted last.
+    last_bytes: usize,
 }
 
 impl Share {
@@ -98,12 +102,13 @@ impl Share {
         };
         self.frames += 1;
         self.bytes += bytes;
+        self.last_bytes = bytes;
         self.unproductive_frames += usize::from(!productive);
     }
 
     /// The message counted last was refused.
     pub(crate) fn refused(&mut self) {
-        self.unproductive_frames += 1;
+        self.unproductive_frames += 1 + self.last_bytes / REFUSED_BYTES;
     }
 }
 
@@ -277,6 +282,18 @@ mod tests {
             assert_eq!(account.class(), Some(Class::Unproductive));
             serve(&mut account, 2, &item, 31, 0);
             assert_eq!(account.class(), None);
+        }
+    }
+
+    #[test]
+    fn one_large_refused_message_is_unproductive() {
+        for (bytes, class) in [(2_000, None), (100_000, Some(Class::Unproductive))] {
+            let mut account = Account::default();
+            let mut share = account.share(1);
+            share.count(&Item::Part(bytes));
+            share.refused();
+            account.charge(share, Duration::ZERO);
+            assert_eq!(account.class(), class);
         }
     }
 
