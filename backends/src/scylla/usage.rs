@@ -198,7 +198,9 @@ impl Database {
             return Some(Err(StoreError::NotCommitted));
         }
         for run in runs() {
-            count.mark(run[0].stream)?.is_used = true;
+            if let Some(mark) = count.mark(run[0].stream) {
+                mark.is_used = true;
+            }
         }
         let written = if count.records < RECORDS_MAX {
             self.write_part(part, stamp).await
@@ -210,7 +212,9 @@ impl Database {
         };
         if written.is_ok() {
             for run in runs() {
-                count.mark(run[0].stream)?.next = run[run.len() - 1].seq.saturating_add(1);
+                if let Some(mark) = count.mark(run[0].stream) {
+                    mark.next = run[run.len() - 1].seq.saturating_add(1);
+                }
             }
             (count.bytes, count.marked_ms) = (usage, Some(self.cql.time.boot_ms()));
             count.records += part.appends.len();
