@@ -213,7 +213,10 @@ fn a_stopped_store_is_looked_at() {
     );
     let (code, shown, _) = drover(&["workspace", "show", "team.example"], &settings);
     assert!(
-        code == 0 && shown.contains("founded    no\n") && !shown.contains("invite"),
+        code == 0
+            && shown.contains("founded    no\n")
+            && !shown.contains("invite code")
+            && !shown.contains("/join/"),
         "{shown}"
     );
     let (code, log, _) = drover(&["workspace", "log", "team.example"], &settings);
