@@ -396,7 +396,9 @@ impl Cql {
                 .coordinators
                 .send(access, &attempt, has_effect, on_silence)
                 .await;
-            latency.record(began.elapsed().as_micros() as u64);
+            let elapsed = began.elapsed();
+            latency.record(elapsed.as_micros() as u64);
+            threads::note_latency(elapsed);
             let error = match result {
                 Ok(value) => return Ok(value),
                 Err(error) => error,

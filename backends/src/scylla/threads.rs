@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
@@ -63,20 +63,24 @@ where
 }
 
 /// Counts a request as in flight on the calling thread until it is dropped there.
-pub(super) struct InFlight(Instant);
+pub(super) struct InFlight(());
 
 impl InFlight {
     pub(super) fn begin() -> Self {
         IN_FLIGHT.set(IN_FLIGHT.get() + 1);
-        Self(Instant::now())
+        Self(())
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
         IN_FLIGHT.set(IN_FLIGHT.get().saturating_sub(1));
-        LAST_LATENCY.set(self.0.elapsed());
     }
+}
+
+/// Notes how long a request of the calling thread has taken.
+pub(super) fn note_latency(latency: Duration) {
+    LAST_LATENCY.set(latency);
 }
 
 /// A runtime for one thread. When that has nothing to do but many requests in flight, it lets their answers gather.

@@ -221,13 +221,11 @@ async fn delete(
     if let Some(why) = surface.running.why_no_deletion() {
         return Err((StatusCode::CONFLICT, format!("{why}\n")));
     }
-    if let Ok(realm) = workspace::realm(&name) {
-        super::transfer::abandon(&surface, &realm).await?;
-    }
     let (running, realm) = (
         &surface.running,
         workspace::realm(&name).or(Err(refusal(Refused::Gone)))?,
     );
+    super::transfer::abandon(&surface, &realm).await?;
     let deleted = match running.exists(&realm).await.map_err(unavailable)? {
         true => running.delete(&realm).await,
         false => Err(Refused::Gone),
