@@ -274,6 +274,18 @@ fn at_the_log_limit_an_authorizer_writes_a_checkpoint() {
 }
 
 #[test]
+fn an_authorizer_learns_of_the_limit_by_a_refusal_of_its_own() {
+    let mut s = Scene::limited_to(1000);
+    let full = limited(Code::LogBudgetExhausted, 0, 1000);
+    s.allow_drops();
+    s.w.stored(s.c, group(1), &[1; 1000]);
+    let member = s.w.login(&Device::new(3), &[group(1)]);
+    assert_eq!(s.w.ask1(member, send(group(1), b"x")), full);
+    assert_eq!(s.ask(send(group(1), b"x")), full);
+    s.w.stored(s.c, group(1), b"x");
+}
+
+#[test]
 fn a_checkpoint_that_a_drop_has_named_fits_after_chat_took_the_allowance() {
     let mut s = Scene::limited_to(1000);
     let full = limited(Code::LogBudgetExhausted, 0, 1000);

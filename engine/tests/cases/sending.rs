@@ -429,8 +429,6 @@ fn sixty_four_largest_envelopes_fit_a_minute() {
         c.group_ingress_bytes_per_minute = None;
         c.group_backlog_bytes = None;
     }));
-    // The founding has counted in its own minute.
-    w.set_wall(EPOCH_MS + 60_000);
     for n in 0..64 {
         assert_eq!(w.stored(c, group(1), &mebibyte(n)), n as u64 + 1);
     }
@@ -474,7 +472,6 @@ fn workspace_ingress_is_sixty_four_mebibytes() {
     let groups: Vec<_> = (1..=9).map(group).collect();
     let more = w.login(&ws.founder, &groups);
     let other = w.login(&Device::new(5), &groups);
-    w.set_wall(EPOCH_MS + 60_000);
     for n in 0..64 {
         w.stored([c, other, more][n % 3], groups[n / 8], &mebibyte(n));
     }
@@ -487,7 +484,7 @@ fn workspace_ingress_is_sixty_four_mebibytes() {
     let two = w.found_by("ws:two", &Device::new(3), &Device::new(4), &[], &[group(90)]);
     let d = w.login(&two.founder, &[group(90)]);
     w.stored(d, group(90), b"x");
-    w.set_wall(EPOCH_MS + 120_000);
+    w.set_wall(EPOCH_MS + 60_000);
     w.stored(other, groups[8], b"x");
 }
 
@@ -560,7 +557,6 @@ fn an_envelope_that_exceeds_a_limit_by_itself_gets_no_retry_time() {
         ),
     ] {
         let (mut w, _, c) = founded(limit);
-        w.set_wall(EPOCH_MS + 60_000);
         assert_eq!(w.ask1(c, send(group(1), &[0; 100])), limited(code, 0, 99));
         w.stored(c, group(1), &[0; 99]);
     }

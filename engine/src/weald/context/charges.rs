@@ -13,6 +13,11 @@ pub(crate) fn over_bytes(code: Code, limit: u64, bytes: u64, retry_after_s: u32)
     Refusal::number(code, limit).after(if bytes > limit { 0 } else { retry_after_s })
 }
 
+/// What a control commit takes of the ingress limit. Founding a workspace takes nothing, so no limit is too low for it.
+fn ingress_of(realm: &Realm, commit: &Sizes) -> u64 {
+    realm.chain.head.as_ref().map_or(0, |_| commit.written())
+}
+
 impl Env {
     /// Checks that these bytes fit the workspace's ingress limit in this minute. The caller adds them.
     pub(crate) fn require_ingress(&self, realm: &Realm, bytes: u64, purpose: Purpose) -> Result<(), Refusal> {
@@ -45,10 +50,12 @@ impl Env {
             self.reached(realm.index, Limit::ControlBytes);
             return Err(Refusal::number(Code::LogBudgetExhausted, limit));
         }
-        // No ingress limit is too low for founding a workspace.
-        match realm.chain.head {
-            Some(_) => self.require_ingress(realm, commit.written(), purpose),
-            None => Ok(()),
-        }
+        self.require_ingress(realm, ingress_of(realm, commit), purpose)
+    }
+
+    /// Adds a control commit to this minute's ingress.
+    pub(crate) fn charge_ingress(&self, realm: &mut Realm, commit: &Sizes) {
+        let bytes = ingress_of(realm, commit);
+        realm.ingress.add(self.now.wall_ms, bytes);
     }
 }

@@ -563,7 +563,7 @@ impl Log {
             if let Some(realm) = realms.get_mut(realm) {
                 bytes = realm.log_bytes.min(counted);
                 realm.log_bytes -= bytes;
-                realm.allowances.is_log_full = false;
+                realm.allowances.refused.clear();
             }
             env.metrics.log_bytes.sub(bytes);
             deletions.push(Part {

@@ -153,7 +153,7 @@ impl Ingest {
 }
 
 /// Decides about an envelope beyond the workspace's log limit. A checkpoint looks like any other envelope, so there is room
-/// for those that a DROP has named, and, after a first refusal, for an authorizer's in a group that may delete.
+/// for those that a DROP has named, and for those of an authorizer that was refused before, in a group that may delete.
 #[cold]
 fn allow_checkpoint(
     member: &mut Member<'_>,
@@ -162,13 +162,10 @@ fn allow_checkpoint(
     env: &Env,
 ) -> Result<(), Refusal> {
     let realm = &mut *member.realm;
+    let authorizer = member.session.device.filter(|device| realm.is_authorizer(device));
     let purpose = if realm.allowances.announced.contains(&envelope.hash) {
         Purpose::Drop
-    } else if realm.allowances.is_log_full
-        && member
-            .session
-            .device
-            .is_some_and(|device| realm.is_authorizer(&device))
+    } else if authorizer.is_some_and(|device| realm.allowances.refused.contains(&device))
         && realm.may_delete_in(&envelope.group, env.now_s())
     {
         Purpose::Retention
@@ -179,7 +176,7 @@ fn allow_checkpoint(
     if realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose) {
         return Ok(());
     }
-    realm.allowances.is_log_full = true;
+    realm.allowances.refused.extend(authorizer);
     env.reached(realm.index, Limit::LogBytes);
     Err(Refusal::number(Code::LogBudgetExhausted, limit))
 }

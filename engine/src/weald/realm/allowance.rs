@@ -3,7 +3,7 @@
 //! Each [`Purpose`] may go one *allowance* further than the one before it. So no number of lesser writes takes the room that
 //! removing a device needs, and a workspace never has more than three allowances beyond a limit.
 
-use drover_wire::id::Hash;
+use drover_wire::id::{Hash, PublicKey};
 use hashbrown::HashSet;
 
 /// An allowance is this part of its limit, and at least [`ALLOWANCE_BYTES_MIN`].
@@ -68,8 +68,8 @@ impl Baseline {
 pub(crate) struct Allowances {
     pub(crate) log: Baseline,
     pub(crate) control: Baseline,
-    /// An envelope was refused at the log limit, and no DROP has freed anything since.
-    pub(crate) is_log_full: bool,
+    /// The authorizers that had an envelope refused at the log limit since a DROP last freed something.
+    pub(crate) refused: HashSet<PublicKey>,
     /// The envelopes that the last incomplete DROP has named.
     pub(crate) announced: HashSet<Hash>,
     /// When a device was last removed, on the monotonic clock.
@@ -78,7 +78,8 @@ pub(crate) struct Allowances {
 
 impl Allowances {
     pub(crate) fn terms_changed(&mut self) {
-        (self.log, self.control, self.is_log_full) = (Baseline::Changed, Baseline::Changed, false);
+        (self.log, self.control) = (Baseline::Changed, Baseline::Changed);
+        self.refused.clear();
     }
 
     pub(crate) fn is_removing(&self, mono_ms: u64) -> bool {

@@ -146,7 +146,7 @@ impl Weald {
             self.env.require_control_room(realm, commit, purpose)?;
             realm.is_charged = realm.footprint.growth(commit) > 0;
         }
-        realm.ingress.add(self.env.now.wall_ms, commit.written());
+        self.env.charge_ingress(realm, commit);
         Ok(())
     }
 

@@ -349,7 +349,7 @@ impl Weald {
             let realm = self.realms.get_mut(realm_idx).ok_or(Code::Backpressure.into());
             let charged = realm.and_then(|realm| {
                 self.env.require_control_room(realm, &sizes, Purpose::Drop)?;
-                realm.ingress.add(self.env.now.wall_ms, sizes.written());
+                self.env.charge_ingress(realm, &sizes);
                 Ok(())
             });
             if let Err(refusal) = charged {
