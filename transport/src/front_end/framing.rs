@@ -17,6 +17,8 @@ use std::sync::Arc;
 /// The default limit on a message, and on a fragment of one. A route or a protocol may set another. A connection that
 /// exceeds its limit is closed.
 pub const MESSAGE_BYTES_MAX: usize = 1_056_768;
+/// The longest message that [`Framer::peek`] shows. Work on longer ones ahead could exceed a connection's share of a turn.
+pub(crate) const PEEKED_BYTES_MAX: usize = 2048;
 /// The WebSocket status "service restart".
 const RESTART: u16 = 1012;
 
@@ -74,6 +76,12 @@ pub trait Framing: Send {
     /// The QUIC features that the handshake granted.
     fn features(&self) -> Features {
         Features::NONE
+    }
+
+    /// Fills `messages` with the short ones that [`Self::next`] will find at the front of `data`, and returns their number.
+    #[doc(hidden)]
+    fn internal_peek<'a>(&self, _data: &'a [u8], _messages: &mut [&'a [u8]]) -> usize {
+        0
     }
 }
 
@@ -177,11 +185,12 @@ impl Framer {
         }
     }
 
-    /// See [`Codec::peek`]. Other framings show nothing.
+    /// See [`Codec::peek`].
     #[inline]
     pub(crate) fn peek<'a>(&self, data: &'a mut [u8], messages: &mut [&'a [u8]]) -> usize {
         match self {
             Self::WebSocket(codec) => codec.peek(data, messages),
+            Self::Other(framed) if framed.buffered.is_empty() => framed.framing.internal_peek(data, messages),
             Self::Other(_) => 0,
         }
     }

@@ -237,7 +237,7 @@ impl Accepting {
             return false;
         };
         let (records, is_ended) = client.pipe.receive();
-        let applied = client.apply(conn, &records, clients);
+        let applied = client.apply(conn, &records.freeze(), clients);
         (is_ended || applied.is_none()) && clients.backlog(conn).is_some()
     }
 }

@@ -5,7 +5,7 @@ mod input;
 mod output;
 
 use super::pipe::Pipe;
-use super::record::{Frames, Record};
+use super::record::{self, Frames, Record};
 use super::state::{Command, State};
 use crate::front_end::accept::Context;
 use crate::front_end::forwarder::Client;
@@ -62,19 +62,24 @@ struct Guest {
 impl Guest {
     /// Sorts the records that have arrived.
     fn receive(&mut self) {
-        let (records, is_ended) = self.pipe.receive();
-        let (mut rest, input) = (&records[..], &mut self.input);
+        let (mut records, is_ended) = self.pipe.receive();
+        let input = &mut self.input;
         input.is_lost |= is_ended;
         // Output that waits must fail, or the protocol might never resume the input.
         input.due.writable |= is_ended;
-        while !rest.is_empty() {
-            let start = rest;
-            let record = Record::take(&mut rest);
-            let bytes = &start[..start.len() - rest.len()];
-            match record {
-                Ok(Record::Message { .. } | Record::Ping { .. } | Record::Text | Record::Failed { .. }) => {
-                    input.push(bytes, rest.len());
-                }
+        loop {
+            // Usually everything is input, and is passed on in the buffer in which it came.
+            let mut rest = &records[..];
+            while let Some(after) = after_input(rest) {
+                rest = after;
+            }
+            if rest.is_empty() {
+                return input.push(records);
+            }
+            let (input_bytes, length) = (records.len() - rest.len(), record::length(rest));
+            input.push(records.split_to(input_bytes));
+            let bytes = records.split_to(length.ok().flatten().unwrap_or(0));
+            match Record::decode(&bytes) {
                 Ok(Record::Datagram { .. }) => input.push_datagram(bytes),
                 Ok(Record::Activity) => input.due.activity = true,
                 Ok(Record::Left) => input.due.left = true,
@@ -87,6 +92,16 @@ impl Guest {
                 _ => return input.is_lost = true,
             }
         }
+    }
+}
+
+/// What follows the first record, if that is input which counts against the window.
+fn after_input(mut records: &[u8]) -> Option<&[u8]> {
+    match Record::take(&mut records) {
+        Ok(Record::Message { .. } | Record::Ping { .. } | Record::Text | Record::Failed { .. }) => {
+            Some(records)
+        }
+        _ => None,
     }
 }
 

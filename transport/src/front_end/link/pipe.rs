@@ -191,10 +191,10 @@ impl Pipe {
     }
 
     /// Takes the records that have arrived, and tells whether they are the last.
-    pub(super) fn receive(&self) -> (Bytes, bool) {
+    pub(super) fn receive(&self) -> (BytesMut, bool) {
         let mut received = lock(&self.inbox.received);
         received.is_announced = false;
-        (mem::take(&mut received.records).freeze(), received.is_ended)
+        (mem::take(&mut received.records), received.is_ended)
     }
 
     /// Announces further records to another shard, which must call [`Self::receive`] once by itself.

@@ -7,7 +7,7 @@
 
 use super::mask::unmask;
 use super::slow::Fallback;
-use crate::front_end::framing::{Failure, Item, MESSAGE_BYTES_MAX};
+use crate::front_end::framing::{Failure, Item, MESSAGE_BYTES_MAX, PEEKED_BYTES_MAX};
 use bytes::BytesMut;
 use drover_engine::Inbound;
 use drover_wire::ws;
@@ -17,9 +17,6 @@ const HEAD_BYTES_MAX: usize = 14;
 /// First byte of nearly every frame: FIN, no reserved bit, binary.
 const WHOLE_BINARY: u8 = 0x82;
 const WHOLE_TEXT: u8 = 0x81;
-
-/// The longest message that [`Codec::peek`] shows. Unmasking longer ones ahead could exceed a connection's share of a turn.
-const PEEKED_BYTES_MAX: usize = 2048;
 
 /// The bit of the opcode that all control frames have.
 const CONTROL: u8 = 0x08;

@@ -1,6 +1,6 @@
 //! A forwarded connection's input on its owner: the buffer that stands for a socket's, and the framing that reads it.
 
-use crate::front_end::framing::{Failure, Framing, Handshake, Item};
+use crate::front_end::framing::{Failure, Framing, Handshake, Item, PEEKED_BYTES_MAX};
 use crate::front_end::link::record::{self, HEAD_BYTES, Record};
 use crate::front_end::multiplexer::Input;
 use bytes::{Buf as _, BytesMut};
@@ -37,17 +37,19 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Up to `further_bytes` follow at once.
-    pub(super) fn push(&mut self, record: &[u8], further_bytes: usize) {
-        self.records.reserve(record.len() + further_bytes);
-        self.received += record.len() as u64;
-        self.records.extend_from_slice(record);
+    /// Adds records that count against the window.
+    pub(super) fn push(&mut self, records: BytesMut) {
+        // An empty part would keep its whole buffer alive.
+        if !records.is_empty() {
+            self.received += records.len() as u64;
+            self.records.unsplit(records);
+        }
     }
 
     /// Datagrams are outside the window, and dropped if the connection is behind.
-    pub(super) fn push_datagram(&mut self, record: &[u8]) {
+    pub(super) fn push_datagram(&mut self, record: BytesMut) {
         if (self.records.len() as u64) < WINDOW_BYTES {
-            self.records.extend_from_slice(record);
+            self.records.unsplit(record);
         }
     }
 
@@ -143,5 +145,34 @@ impl Framing for RecordFraming {
 
     fn set_limit(&mut self, bytes_max: usize) {
         self.bytes_max = self.bytes_max.and(Some(bytes_max));
+    }
+
+    fn internal_peek<'a>(&self, mut data: &'a [u8], messages: &mut [&'a [u8]]) -> usize {
+        let mut count = 0;
+        while count < messages.len()
+            && let Ok(Record::Message { payload }) = Record::take(&mut data)
+            && payload.len() <= PEEKED_BYTES_MAX
+        {
+            messages[count] = payload;
+            count += 1;
+        }
+        count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peeking_shows_the_short_messages_in_front() {
+        let long = [0; PEEKED_BYTES_MAX + 1];
+        let message = |payload| Record::Message { payload };
+        for end in [Record::Text, message(&long)] {
+            let data = [message(b"one"), message(b"two"), end, message(b"three")].map(|it| it.encode());
+            let (data, mut shown) = (data.concat(), [&[][..]; 4]);
+            let count = RecordFraming::new(false).internal_peek(&data, &mut shown);
+            assert_eq!(shown[..count], [b"one", b"two"]);
+        }
     }
 }
