@@ -2,6 +2,7 @@
 
 use crate::args::Scenario;
 use drover_wire::weald::error::Code;
+use quinn_proto::ConnectionError;
 use std::io;
 use std::path::PathBuf;
 
@@ -115,7 +116,13 @@ impl<T> Doing<T> for io::Result<T> {
 }
 
 fn certificate_hint(error: &io::Error) -> &'static str {
-    match error.to_string().contains("invalid peer certificate") {
+    // QUIC tells only the TLS alert. These are about a certificate or its signature (RFC 8446 §6).
+    let is_about_certificate = |code| matches!(u64::from(code).checked_sub(0x100), Some(42..=46 | 48 | 51));
+    let is_refused = error.get_ref().is_some_and(|cause| {
+        matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
+            || matches!(cause.downcast_ref(), Some(ConnectionError::TransportError(it)) if is_about_certificate(it.code))
+    });
+    match is_refused {
         true => "; --ca must name the relay's certificate or its authority",
         false => "",
     }

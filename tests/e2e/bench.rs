@@ -193,6 +193,21 @@ fn a_relay_that_runs_already_is_measured_by_its_url_in_one_process_and_in_two() 
 }
 
 #[test]
+fn a_wrong_authority_is_named_as_the_cause_over_tls_and_quic() {
+    let [relay, other] = [(); 2].map(|()| Relay::start(&[("WEALD_RELAY_TLS", "dev"), ("DROVER_QUIC", "on")]));
+    let (address, ca) = (relay.address(), other.data.path().join("dev-cert.pem"));
+    let invite = format!("--invite {} --code {}", relay.link, relay.code);
+    for url in [format!("wss://{address}/relay"), format!("quic://{address}")] {
+        let said = command(&format!("media --url {url} --ca {} {invite}", ca.display()))
+            .output()
+            .unwrap()
+            .stderr;
+        let said = String::from_utf8_lossy(&said);
+        assert!(said.contains("--ca must name"), "{url}: {said}");
+    }
+}
+
+#[test]
 fn a_search_ends_at_what_holds_or_says_that_nothing_does() {
     let relay = Relay::start(&[("WEALD_RELAY_MAX_CONCURRENT_CALLS", "4")]);
     let files = Files::new();
