@@ -43,7 +43,7 @@ const fn target(row: &'static str, figure: &'static str, bound: Bound, what: &'s
     }
 }
 
-const TARGETS: [Target; 31] = [
+const TARGETS: [Target; 33] = [
     target(
         "ingest",
         "cpu_ms_per_1000",
@@ -177,13 +177,13 @@ const TARGETS: [Target; 31] = [
     target(
         "send-forwarded",
         "cpu_ratio",
-        Bound::AtMost(2.0),
+        Bound::AtMost(1.7),
         "CPU of a forwarded SEND / local",
     ),
     target(
         "media-forwarded",
         "cpu_ratio",
-        Bound::AtMost(3.0),
+        Bound::AtMost(1.8),
         "CPU of forwarded MEDIA / local",
     ),
     target(
@@ -191,6 +191,18 @@ const TARGETS: [Target; 31] = [
         "p99_added_ms",
         Bound::AtMost(2.0),
         "ms that forwarding adds to MEDIA's p99",
+    ),
+    target(
+        "unbatched-send",
+        "writes_per_send",
+        Bound::AtMost(1.1),
+        "database writes per unbatched SEND",
+    ),
+    target(
+        "mix-routed",
+        "cpu_ratio",
+        Bound::AtMost(0.7),
+        "CPU with clients on their owner / any node",
     ),
     target(
         "cluster-failover",

@@ -125,6 +125,7 @@ fn kill_owner(
     load.start(&mut net)?;
 
     let process = Process::new(successor.pid())?;
+    let requests = metrics(&successor, &REQUESTS)?;
     let (window, killed) = (Window::open(Some(&process))?, Instant::now());
     drop(std::mem::replace(owner, successor));
     let served = tenants::serve_all(owner, workspaces)?;
@@ -137,6 +138,10 @@ fn kill_owner(
     run.extra = vec![
         ("served_s", served_s),
         ("after_lease_s", served_s - cluster.lease.as_secs_f64()),
+        (
+            "requests_each",
+            (metrics(owner, &REQUESTS)? - requests) / workspaces.len() as f64,
+        ),
     ];
     Ok((busy, run))
 }
