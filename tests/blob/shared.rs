@@ -57,3 +57,18 @@ fn a_node_moves_only_the_uploads_of_its_own_workspaces() {
     };
     assert_eq!([1, 2].map(is_moved), [true, false]);
 }
+
+#[test]
+fn uploads_under_way_count_against_the_free_space() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, _] = two_on(&folder);
+    let free_bytes = drover_storage::folder::Space::of(folder.path())
+        .unwrap()
+        .free_bytes;
+    let bytes = free_bytes.saturating_sub(512 << 20) / 3 * 2;
+    let begin = |n| store.as_directory().unwrap().upload(&name(n), 0, bytes);
+    let first = begin(1).unwrap();
+    assert_eq!(begin(2).err().unwrap().kind(), std::io::ErrorKind::StorageFull);
+    drop(first);
+    begin(2).unwrap();
+}

@@ -91,6 +91,35 @@ async fn a_laxer_or_read_only_node_changes_nothing_for_the_clients_of_the_others
     assert!(team.put(&cluster[1].target, 2).await > seq);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn read_only_nodes_keep_their_slots_from_a_writer_that_they_cannot_reach() {
+    let Some(mut cluster) = Cluster::new(&[SHORT_LEASE]).await else {
+        return;
+    };
+    for _ in 0..2 {
+        cluster.add(&[("WEALD_RELAY_WRITE_MODE", "read_only")]).spawn();
+    }
+    let slots = |cluster: &Cluster| {
+        (0..2)
+            .map(|node| cluster[node].metric("drover_cluster_slots"))
+            .sum::<u64>()
+    };
+    until("they listen", || {
+        (0..2).all(|node| cluster[node].readiness().is_some())
+    });
+    until("they have all slots", || slots(&cluster) == 1024);
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let wrong = silent.local_addr().unwrap().to_string();
+    cluster.add(&[("DROVER_NODE_ADVERTISE", &wrong)]).spawn();
+    until("the writer is cut off", || {
+        cluster
+            .members()
+            .get(&wrong)
+            .is_some_and(|member| member["state"] == "cut_off")
+    });
+    until("the others serve everything", || slots(&cluster) == 1024);
+}
+
 /// `DROVER_TEST_OLD_CLUSTER_PROGRAM` names a build of 588bd21a, whose nodes report neither links nor policies.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_of_the_previous_release_is_upgraded_by_a_rolling_restart() {

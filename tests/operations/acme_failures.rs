@@ -161,3 +161,20 @@ fn a_renamed_relay_serves_each_name_with_its_key() {
         assert!(!relay.has_said("new key"), "{}", relay.log());
     }
 }
+
+#[test]
+fn a_lost_key_is_reported_and_not_replaced() {
+    let authority = Authority::start(|_, _| None);
+    let mut relay = authority.relay();
+    new_workspace(&relay, "team.example");
+    issued(&authority, &relay, "team.example");
+    let key = relay.data.path().join("acme/hosts/team.example/privkey.pem");
+    std::fs::remove_file(&key).unwrap();
+    relay.kill_and_restart();
+    until(|| {
+        certificate(&relay, "team.example")["error"]
+            .to_string()
+            .contains("privkey.pem is missing")
+    });
+    assert!(!key.exists());
+}

@@ -133,6 +133,37 @@ async fn a_months_bill_equals_what_the_clients_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_download_is_billed_while_it_is_open() {
+    const BYTES: usize = 40 << 20;
+    let relay = Relay::start(&[TOKEN]);
+    let team = found(&relay).await;
+    let mut connection = connect(&relay, &team).await.unwrap();
+    let (workspace, group, hash) = (&b""[..], team.0, Hash([1; 32]));
+    let put = Request::Put {
+        workspace,
+        group,
+        hash,
+        ciphertext_bytes: BYTES as u64,
+    };
+    let upload = url(&mut connection, put).await.unwrap();
+    assert_eq!(http(&relay.address(), "PUT", &upload, &"x".repeat(BYTES)).0, 200);
+    let download = url(
+        &mut connection,
+        Request::Get {
+            workspace,
+            group,
+            hash,
+        },
+    )
+    .await
+    .unwrap();
+    let mut open = http::send(relay.address(), &format!("GET {download}"), "", "").unwrap();
+    std::io::Read::read_exact(&mut open, &mut vec![0; 4 << 20]).unwrap();
+    until(|| show(&relay)["usage"]["bytes_out"].as_u64() >= Some(3 << 20));
+    assert!(show(&relay)["usage"]["bytes_out"].as_u64() < Some(BYTES as u64));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_part_of_an_unfinished_upload_is_billed() {
     let relay = Relay::start(&[TOKEN]);
     let team = found(&relay).await;
