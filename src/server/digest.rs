@@ -1,4 +1,4 @@
-//! The build digest (docs/operations.md). It is self-reported, so it reveals drift but proves nothing.
+//! The build digest. It is self-reported, so it reveals drift but proves nothing.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The last line of defence for logs (docs/operations.md): what looks like a secret in a finished line becomes `[redacted]`. The
+//! The last line of defence for logs: what looks like a secret in a finished line becomes `[redacted]`. The
 //! program is written so that nothing here should ever match.
 //!
 //! Four patterns are redacted: the password in a URL, the token after `Bearer`, the value after a name such as

@@ -78,7 +78,7 @@ settings! {
     BootstrapHandoffPubkey "WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY": Kind::Key32, None, Set,
         "An X25519 public key. Invites to new workspaces are encrypted to it instead of printed. Fetch them from the public listener with the operator token: `/handoff/ID` for the first workspace, `/handoff/ID/FINGERPRINT` for any. ID is the key's SHA-256 in base64url.";
     OperatorToken "WEALD_RELAY_OPERATOR_TOKEN": Kind::Text, None, Set,
-        "Bearer token for the operator routes and the full `/readyz` report. Without it those routes are disabled. Of a comma-separated list, [all are accepted](monitoring.md#rotating-a-token).";
+        "Bearer token for the operator routes and the full `/readyz` report. Without it, only the [routes](monitoring.md#routes) that also accept `operator.key` work. Of a comma-separated list, [all are accepted](monitoring.md#rotating-a-token).";
     Profile "WEALD_RELAY_PROFILE": Kind::Word(&["self_host", "hosted"]), Some("self_host"), Plain,
         "`hosted` requires an enforced access set, `mls` as minimum encryption, https for push, and no SMTP, group labels or `DROVER_LAB`.";
     Push "WEALD_RELAY_PUSH": ON_OFF, Some("off"), Plain,
