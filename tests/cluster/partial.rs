@@ -112,11 +112,9 @@ async fn read_only_nodes_keep_their_slots_from_a_writer_that_they_cannot_reach()
     let wrong = silent.local_addr().unwrap().to_string();
     cluster.add(&[("DROVER_NODE_ADVERTISE", &wrong)]).spawn();
     until("the writer is cut off", || {
-        cluster
-            .members()
-            .get(&wrong)
-            .is_some_and(|member| member["state"] == "cut_off")
+        cluster[0].command(&["node", "list"]).contains("cut_off")
     });
+    assert!(cluster[2].log().contains("DROVER_NODE_ADVERTISE"));
     until("the others serve everything", || slots(&cluster) == 1024);
 }
 

@@ -113,6 +113,7 @@ fn mistyped_and_incomplete_values_are_refused() {
         ("persistance.size=1Gi", "persistance"),
         ("cluster.enable=true", "enable"),
         ("persistence.size=20GB", "size"),
+        ("hostname=https://relay.example", "hostname"),
         ("tls.mode=files", "mode"),
         ("service.port=https", "port"),
         ("mounts.keys.secret=a,mounts.keys.claim=b", "keys"),
