@@ -58,7 +58,6 @@ use control::Control;
 use control::join::CodeAttempt;
 use drover_storage::RealmId;
 use drover_wire::id::{GroupId, PublicKey};
-use hashbrown::HashSet;
 use ids::{RealmIdx, Table};
 use log::Log;
 use metrics::{LimitMetrics, Metrics};
@@ -180,8 +179,6 @@ pub(crate) enum Waiter {
 /// The Weald state of one shard.
 pub struct Weald {
     env: Env,
-    /// Requests that were outstanding when a slot stopped, and still are.
-    unsettled: HashSet<Ticket>,
 
     sessions: Connections<Session>,
     /// The forwarded connections that speak the map form, for the error they get if their owner goes.
@@ -251,7 +248,6 @@ impl Weald {
                 refusals: RefusalLog::default(),
                 refused: RefCell::default(),
             },
-            unsettled: HashSet::new(),
 
             sessions: Connections::default(),
             forwarded_maps: Connections::default(),
@@ -294,14 +290,8 @@ impl Weald {
         for conn in conns {
             self.fail_over(conn, fx);
         }
-        self.count_refusals();
+        self.tenants.count_refusals(self.env.refused.get_mut());
         self.run(fx, Tenants::save_totals_if_draining);
-    }
-
-    fn count_refusals(&mut self) {
-        for (realm_idx, limit) in self.env.refused.get_mut().drain(..) {
-            self.tenants.meter(realm_idx).counted.refusals.count(limit);
-        }
     }
 }
 

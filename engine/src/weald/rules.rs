@@ -94,11 +94,17 @@ impl Rules for Weald {
     }
 
     fn is_settled(&self) -> bool {
-        self.unsettled.is_empty() && self.env.holds.are_served(&self.env.placement)
+        self.loads.unsettled.is_empty() && self.env.holds.are_served(&self.env.placement)
     }
 
     fn busy_slots(&self, slots: &mut SlotSet) {
-        slots.extend(self.connected_slots());
+        let is_connected = |realm| {
+            self.realms
+                .get(realm)
+                .is_some_and(|realm| !realm.registry.is_empty())
+        };
+        let connected = self.loads.io.iter().filter(|(realm, _)| is_connected(*realm));
+        slots.extend(connected.filter_map(|(_, io)| io.slot));
     }
 
     fn internal_call_slots(&self, now: Now, slots: &mut SlotSet) {
@@ -185,7 +191,7 @@ impl Rules for Weald {
         for realm in std::mem::take(&mut self.loads.preload) {
             self.load_realm(&realm, fx);
         }
-        self.count_refusals();
+        self.tenants.count_refusals(self.env.refused.get_mut());
         self.submit_batch(fx);
         self.realtime.hand_over_wakes(fx);
     }

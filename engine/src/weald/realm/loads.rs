@@ -1,10 +1,12 @@
 //! The progress of loading a shard's realms from the store.
 
 use super::ledger::Ledger;
+use crate::core::Ticket;
 use crate::weald::ids::{RealmIdx, Table};
 use bytes::Bytes;
 use drover_storage::cluster::Slot;
 use drover_storage::{Generation, RealmId, StoreError};
+use hashbrown::HashSet;
 
 /// The keys and values read from a control partition.
 type Records = Vec<(Vec<u8>, Bytes)>;
@@ -82,6 +84,8 @@ pub(crate) struct Loads {
     pub(crate) deferred: Vec<RealmIdx>,
     /// Loads in flight.
     pub(crate) running: usize,
+    /// Requests that were outstanding when a slot stopped, and still are.
+    pub(crate) unsettled: HashSet<Ticket>,
     /// Realms without groups, loaded at start so that a founder who reconnects is found. None on a shared store.
     pub(crate) preload: Vec<RealmId>,
 }
@@ -92,6 +96,7 @@ impl Loads {
             io: Table::default(),
             deferred: Vec::new(),
             running: 0,
+            unsettled: HashSet::new(),
             preload,
         }
     }

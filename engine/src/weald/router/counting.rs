@@ -4,9 +4,10 @@
 use crate::core::{Answer, Effects, Request};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::footprint::{Census, Sizes};
+use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::terms::State;
 use crate::weald::tenant::census::{Cursor, is_counted};
-use crate::weald::{Then, Weald};
+use crate::weald::{Then, Waiter, Weald};
 use drover_storage::StoreError;
 use drover_storage::control::Outcome;
 use std::collections::BTreeMap;
@@ -21,44 +22,48 @@ pub(super) struct Submitted {
     growth: u64,
 }
 
-impl Weald {
+impl Submitted {
     /// Sets room aside for a request that commits a workspace's records.
-    pub(super) fn note_request(&mut self, request: &Request) -> Option<Submitted> {
+    pub(super) fn note(request: &Request, realms: &mut RealmTable<Waiter>) -> Option<Self> {
         let Request::Commit(partition, _, batch) = request else {
             return None;
         };
-        let realm = self.realms.find(&partition.realm);
+        let realm = realms.find(&partition.realm);
         let realm = realm.filter(|_| is_counted(partition))?;
         let sizes = Sizes::of(partition, &batch.writes);
-        let growth = self.realms.get_mut(realm).map_or(0, |realm| {
+        let growth = realms.get_mut(realm).map_or(0, |realm| {
             let growth = realm.footprint.growth(&sizes);
             realm.footprint.pending_bytes += growth;
             growth
         });
-        Some(Submitted { realm, sizes, growth })
+        Some(Self { realm, sizes, growth })
     }
 
-    /// Notes how a commit has ended. Its realm may have been loaded anew meanwhile.
-    pub(super) fn note_answer(&mut self, commit: Submitted, answer: &Answer) {
-        let Some(realm) = self.realms.get_mut(commit.realm) else {
+    /// Notes how the commit has ended. Its realm may have been loaded anew meanwhile.
+    pub(super) fn end(self, answer: &Answer, realms: &mut RealmTable<Waiter>) {
+        let Some(realm) = realms.get_mut(self.realm) else {
             return;
         };
         let footprint = &mut realm.footprint;
-        footprint.pending_bytes = footprint.pending_bytes.saturating_sub(commit.growth);
+        footprint.pending_bytes = footprint.pending_bytes.saturating_sub(self.growth);
         match answer {
-            Answer::Commit(Ok(Outcome::Applied)) => footprint.committed(commit.sizes),
+            Answer::Commit(Ok(Outcome::Applied)) => footprint.committed(self.sizes),
             Answer::Commit(Ok(Outcome::Refused) | Err(StoreError::NotCommitted)) => {}
             _ => footprint.forget(),
         }
     }
+}
 
+impl<W> RealmTable<W> {
     /// Whether the realm is in memory, and its footprint is not known yet.
     pub(crate) fn needs_census(&self, realm_idx: RealmIdx) -> bool {
-        let realm = self.realms.get(realm_idx);
+        let realm = self.get(realm_idx);
         realm.is_some_and(|realm| realm.footprint.census != Census::Complete)
     }
+}
 
-    /// Takes the census of a realm that [needs](Self::needs_census) one, and tells `then` whether it has succeeded. One that
+impl Weald {
+    /// Takes the census of a realm that [needs](RealmTable::needs_census) one, and tells `then` whether it has succeeded. One that
     /// is being deleted has none.
     pub(crate) fn after_census(
         &mut self,
@@ -92,7 +97,7 @@ impl Weald {
             from,
             bytes_max,
         };
-        self.ask(request, fx, move |weald, answer, fx| {
+        self.pending.read(request, fx, move |weald, answer, fx| {
             let footprint = weald.realms.get_mut(realm_idx).map(|realm| &mut realm.footprint);
             let Some(footprint) = footprint.filter(|footprint| footprint.census == Census::Running) else {
                 // The realm was dropped, or what it had counted is void.

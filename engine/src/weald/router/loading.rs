@@ -8,7 +8,7 @@
 use super::remote;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
-use crate::core::{Answer, Mail, RealmState, Request, invariant};
+use crate::core::{Answer, Mail, RealmState, Request, Tickets, invariant};
 use crate::weald::control::wake;
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::LOADS_MAX;
@@ -16,6 +16,7 @@ use crate::weald::objects::collector::{Collector, collect_later};
 use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::loads::{PAGE_BYTES, Pages, RealmIo};
 use crate::weald::realm::meter::Meter;
+use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::terms::State;
 use crate::weald::realm::{Admission, Realm, Verdict};
 use crate::weald::tenant::{Refused, Tenant, Tenants};
@@ -26,6 +27,59 @@ use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::EntryHash;
 use drover_wire::weald::error::{Code, Refusal};
 use std::collections::VecDeque;
+
+impl<W> RealmTable<W> {
+    /// The state of a loaded realm.
+    #[inline]
+    pub(crate) fn state(&self, realm_idx: RealmIdx) -> Option<State> {
+        self.get(realm_idx).map(|realm| realm.terms.state)
+    }
+}
+
+/// The requests of a load. Their answers go to [`Weald::realm_read`].
+impl Tickets<Pending> {
+    fn load_page(&mut self, realm_idx: RealmIdx, id: &RealmId, mut pages: Pages, fx: &mut dyn Effects) {
+        let request = Request::Scan {
+            partition: Partition::main(id.clone()),
+            from: pages.from.clone(),
+            bytes_max: PAGE_BYTES,
+        };
+        self.read(request, fx, move |weald, answer, fx| {
+            let Answer::Load(page) = answer else {
+                return invariant::violated("an answer of another shape than its request");
+            };
+            let id = &weald.realms[realm_idx].id;
+            match page.and_then(|page| pages.add(page)) {
+                _ if pages.load != weald.loads.io[realm_idx].loads => {}
+                Ok(true) => weald.pending.load_page(realm_idx, id, pages, fx),
+                read => weald.realm_read(realm_idx, read.map(|_| (Some(pages), None)), fx),
+            }
+        });
+    }
+
+    /// Reads a realm's names from a shared store into the directory: first its groups, then its own entry.
+    fn load_groups(&mut self, realm_idx: RealmIdx, id: RealmId, load: u64, fx: &mut dyn Effects) {
+        let request = Request::Names(Names::GroupsOf(id.clone()));
+        self.read(request, fx, move |weald, answer, fx| {
+            if !weald.names_read(realm_idx, load, answer, fx) {
+                return;
+            }
+            if weald.env.directory.has_realm(&id) {
+                return weald.pending.load_usage(realm_idx, id, fx);
+            }
+            let request = Request::Lookup(vec![realm_key(&id)]);
+            weald.pending.read(request, fx, move |weald, answer, fx| {
+                if weald.names_read(realm_idx, load, answer, fx) {
+                    weald.pending.load_usage(realm_idx, id, fx);
+                }
+            });
+        });
+    }
+
+    fn load_usage(&mut self, realm_idx: RealmIdx, id: RealmId, fx: &mut dyn Effects) {
+        self.ask(Pending::Usage { realm: realm_idx }, Request::Usage(id), fx);
+    }
+}
 
 impl Weald {
     /// The index of a realm of this shard; begins to load it if it is served here and isn't in memory.
@@ -56,53 +110,24 @@ impl Weald {
         let is_shared = self.env.placement.is_shared();
         if io.is_committing
             || io.after_batch > self.log.ingest.done()
-            || (io.is_stopped && !self.unsettled.is_empty())
+            || (io.is_stopped && !self.loads.unsettled.is_empty())
             || (is_shared && self.loads.running >= LOADS_MAX)
         {
             return self.loads.deferred.push(realm_idx);
         }
         (io.requested, io.is_stopped) = (true, false);
         self.loads.running += 1;
-        let load = io.loads;
-        self.load_page(
-            realm_idx,
-            Pages {
-                load,
-                ..Pages::default()
-            },
-            fx,
-        );
+        let (load, id) = (io.loads, &self.realms[realm_idx].id);
+        let pages = Pages {
+            load,
+            ..Pages::default()
+        };
+        self.pending.load_page(realm_idx, id, pages, fx);
         if is_shared {
-            self.load_groups(realm_idx, load, fx);
+            self.pending.load_groups(realm_idx, id.clone(), load, fx);
         } else {
-            self.load_usage(realm_idx, fx);
+            self.pending.load_usage(realm_idx, id.clone(), fx);
         }
-    }
-
-    /// Reads a realm's names from a shared store into the directory: first its groups, then its own entry.
-    fn load_groups(&mut self, realm_idx: RealmIdx, load: u64, fx: &mut dyn Effects) {
-        let id = self.realms[realm_idx].id.clone();
-        self.ask(
-            Request::Names(Names::GroupsOf(id.clone())),
-            fx,
-            move |weald, answer, fx| {
-                if !weald.names_read(realm_idx, load, answer, fx) {
-                    return;
-                }
-                if weald.env.directory.has_realm(&id) {
-                    return weald.load_usage(realm_idx, fx);
-                }
-                weald.ask(
-                    Request::Lookup(vec![realm_key(&id)]),
-                    fx,
-                    move |weald, answer, fx| {
-                        if weald.names_read(realm_idx, load, answer, fx) {
-                            weald.load_usage(realm_idx, fx);
-                        }
-                    },
-                );
-            },
-        );
     }
 
     /// Adds the entries to the directory. Returns whether the load goes on.
@@ -122,35 +147,12 @@ impl Weald {
         load == self.loads.io[realm_idx].loads
     }
 
-    fn load_usage(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
-        let request = Request::Usage(self.realms[realm_idx].id.clone());
-        self.pending.ask(Pending::Usage { realm: realm_idx }, request, fx);
-    }
-
     /// Fails the load of a realm that has stopped, and what waits for it.
     pub(crate) fn abandon_load(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         self.loads.end(realm_idx);
         for waiter in self.realms.end_load(realm_idx, None) {
             self.serve(realm_idx, waiter, false, fx);
         }
-    }
-
-    fn load_page(&mut self, realm_idx: RealmIdx, mut pages: Pages, fx: &mut dyn Effects) {
-        let request = Request::Scan {
-            partition: Partition::main(self.realms[realm_idx].id.clone()),
-            from: pages.from.clone(),
-            bytes_max: PAGE_BYTES,
-        };
-        self.ask(request, fx, move |weald, answer, fx| {
-            let Answer::Load(page) = answer else {
-                return invariant::violated("an answer of another shape than its request");
-            };
-            match page.and_then(|page| pages.add(page)) {
-                _ if pages.load != weald.loads.io[realm_idx].loads => {}
-                Ok(true) => weald.load_page(realm_idx, pages, fx),
-                read => weald.realm_read(realm_idx, read.map(|_| (Some(pages), None)), fx),
-            }
-        });
     }
 
     pub(crate) fn load_deferred(&mut self, fx: &mut dyn Effects) {
@@ -191,7 +193,7 @@ impl Weald {
         part: Result<(Option<Pages>, Option<u64>), StoreError>,
         fx: &mut dyn Effects,
     ) {
-        let generation = self.generation(realm_idx);
+        let generation = self.loads.generation(realm_idx);
         let RealmIo {
             requested: true,
             records,
@@ -302,11 +304,11 @@ impl Weald {
                 }
             }
             Waiter::Wake(category) if self.env.is_elsewhere(&self.realms[realm_idx].id) => {
-                self.call_wake(&self.realms[realm_idx].id.clone(), category, fx);
+                self.pending.call_wake(&self.realms[realm_idx].id, category, fx);
             }
             Waiter::Wake(_) => {} // a failed read wakes nobody
             Waiter::Operator(request)
-                if is_there && request.shows_tenant() && self.needs_census(realm_idx) =>
+                if is_there && request.shows_tenant() && self.realms.needs_census(realm_idx) =>
             {
                 // The operator can act even if the census fails.
                 self.after_census(realm_idx, fx, move |weald, _, fx| {
@@ -336,7 +338,10 @@ impl Weald {
             ),
             Waiter::Sweep => {
                 let is_skipped = self.loads.io[realm_idx].is_gone
-                    || self.state(realm_idx).is_some_and(|state| state != State::Active);
+                    || self
+                        .realms
+                        .state(realm_idx)
+                        .is_some_and(|state| state != State::Active);
                 self.run(fx, |collector: &mut Collector, cx| match is_skipped {
                     true => collect_later(cx),
                     false => collector.sweep_realm(is_there.then_some(realm_idx), cx),
@@ -434,12 +439,6 @@ impl Weald {
         self.log.groups.reset_realms(is_dropped, self.env.now.mono_ms);
     }
 
-    /// The state of a loaded realm.
-    #[inline]
-    pub(crate) fn state(&self, realm_idx: RealmIdx) -> Option<State> {
-        self.realms.get(realm_idx).map(|realm| realm.terms.state)
-    }
-
     /// Forgets all that this node knows of a workspace that no longer exists.
     pub(crate) fn forget_removed(&mut self, realm_idx: RealmIdx) {
         *self.tenants.meter(realm_idx) = Meter::default();
@@ -456,13 +455,5 @@ impl Weald {
             self.tenants.add(id.clone());
             self.realms.add(id)
         })
-    }
-
-    pub(crate) fn unload_reported(&mut self, id: &RealmId) {
-        if let Some(realm_idx) = self.realms.find(id)
-            && !self.collector.unload_after_sweep(id)
-        {
-            self.unload_unused(realm_idx);
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! Builds Weald's mail, and hands it to the part that it is for.
 
+use super::rows::fill_row;
 use crate::core::effects::Effects;
 use crate::core::wake::WakeHandle;
 use crate::core::{Mail, shard_of};
@@ -138,9 +139,17 @@ impl Weald {
             Posted::Collector(note) => {
                 self.run(fx, |collector: &mut Collector, cx| collector.on_note(note, cx))
             }
-            Posted::Unload(realm) => self.unload_reported(&realm),
+            Posted::Unload(realm) => {
+                if let Some(realm_idx) = self.realms.find(&realm)
+                    && !self.collector.unload_after_sweep(&realm)
+                {
+                    self.unload_unused(realm_idx);
+                }
+            }
             Posted::Rows(mut rows, reply) => {
-                rows.iter_mut().for_each(|row| self.fill_row(row));
+                for row in &mut rows {
+                    fill_row(row, &self.realms, &self.loads, &mut self.tenants, &self.env);
+                }
                 reply(rows);
             }
             Posted::Blob(ticket, output) => self.run(fx, |objects: &mut Objects, cx| {

@@ -65,7 +65,7 @@ impl Weald {
         let id = self.multi_gets.begin(read);
         for (at, key) in keys.into_iter().enumerate() {
             let request = Request::Get(partition.clone(), key);
-            self.ask(request, fx, move |weald, answer, fx| {
+            self.pending.read(request, fx, move |weald, answer, fx| {
                 if let Some(read) = weald.multi_gets.record(id, at, answer) {
                     (read.then)(weald, read.values, fx);
                 }

@@ -1,18 +1,21 @@
 //! Runs each realm's [operations](crate::weald::context::operation) one at a time, and makes their commits.
 
 use super::parts::Routed;
-use crate::core::{Answer, ConnId, Effects, Request};
-use crate::weald::Weald;
+use crate::core::{Answer, ConnId, Effects, Request, Tickets};
 use crate::weald::connection::Waiting;
 use crate::weald::context::Operation;
+use crate::weald::context::env::Env;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::ids::RealmIdx;
 use crate::weald::objects::collector::Collector;
+use crate::weald::realm::Realm;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
+use crate::weald::realm::loads::Loads;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::terms::State;
+use crate::weald::{Pending, Waiter, Weald};
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, Outcome, Write};
 use drover_storage::{Partition, StoreError};
@@ -49,7 +52,8 @@ impl Weald {
         op: Box<dyn Operation<Part = P>>,
         fx: &mut dyn Effects,
     ) {
-        if matches!(self.state(realm_idx), None | Some(State::Deleting)) || self.env.is_lease_overdue() {
+        if matches!(self.realms.state(realm_idx), None | Some(State::Deleting)) || self.env.is_lease_overdue()
+        {
             return self.operation_failed(realm_idx, op.requester(), fx);
         }
         self.operations[realm_idx].push_back(Box::new(op));
@@ -80,7 +84,7 @@ impl Weald {
         let partition = commit.partition.clone().unwrap_or_else(|| main.clone());
         if let Some(purpose) = commit.purpose {
             let is_charged = self.realms.get(realm_idx).is_some_and(|realm| realm.is_charged);
-            if !is_charged && self.needs_census(realm_idx) {
+            if !is_charged && self.realms.needs_census(realm_idx) {
                 self.realms.set_busy(realm_idx, true);
                 return self.after_census(realm_idx, fx, move |weald, is_counted, fx| {
                     weald.resume(realm_idx, requester, fx, |weald, fx| match is_counted {
@@ -90,64 +94,47 @@ impl Weald {
                 });
             }
             let sizes = Sizes::of(&partition, &commit.batch.writes);
-            if let Err(refusal) = self.charge(realm_idx, &sizes, purpose) {
+            if let Err(refusal) = charge(self.realms.get_mut(realm_idx), &sizes, purpose, &self.env) {
                 return self.refuse_operation(requester, refusal, fx);
             }
         }
         if let Some(name) = commit.claim.take() {
             let request = Request::Claim(main.clone(), vec![name]);
-            return self.await_answer(
-                realm_idx,
-                requester,
-                request,
-                fx,
-                move |weald, claimed, fx| match (claimed, conflict) {
-                    (Answer::Claim(Ok(owners)), _) if owners.first() == Some(&main.realm) => {
-                        weald.commit(realm_idx, commit.exempt(), fx, answer)
-                    }
-                    (Answer::Claim(Ok(_)), Some(code)) => weald.refuse_operation(requester, code.into(), fx),
-                    _ => weald.operation_failed(realm_idx, requester, fx),
-                },
-            );
-        }
-        self.await_answer(
-            realm_idx,
-            requester,
-            Request::Commit(partition, self.generation(realm_idx), commit.batch),
-            fx,
-            move |weald, stored, fx| {
-                match (stored, conflict, requester) {
-                    (Answer::Commit(Ok(Outcome::Applied)), ..) => answer(weald, fx),
-                    (Answer::Commit(Ok(Outcome::Refused)), Some(code), _) => {
-                        weald.refuse_operation(requester, code.into(), fx)
-                    }
-                    (Answer::Commit(Err(StoreError::NotCommitted)), ..) => {
-                        weald.operation_failed(realm_idx, requester, fx)
-                    }
-                    // The outcome is unknown or unexpected, so the realm is dropped. The collector must see it already
-                    // dropped, while a client must get its error before the drop closes its connection.
-                    (.., Requester::Collector(_)) => {
-                        weald.drop_realm(realm_idx, fx);
-                        weald.operation_failed(realm_idx, requester, fx);
-                    }
-                    _ => {
-                        weald.operation_failed(realm_idx, requester, fx);
-                        weald.drop_realm(realm_idx, fx);
-                    }
+            let then = move |weald: &mut Self, claimed, fx: &mut dyn Effects| match (claimed, conflict) {
+                (Answer::Claim(Ok(owners)), _) if owners.first() == Some(&main.realm) => {
+                    weald.commit(realm_idx, commit.exempt(), fx, answer)
                 }
-            },
-        );
-    }
-
-    /// Charges a commit of the running operation. Only the first that adds something can be refused.
-    fn charge(&mut self, realm_idx: RealmIdx, commit: &Sizes, purpose: Purpose) -> Result<(), Refusal> {
-        let realm = self.realms.get_mut(realm_idx).ok_or(Code::Backpressure)?;
-        if !realm.is_charged {
-            self.env.require_control_room(realm, commit, purpose)?;
-            realm.is_charged = realm.footprint.growth(commit) > 0;
+                (Answer::Claim(Ok(_)), Some(code)) => weald.refuse_operation(requester, code.into(), fx),
+                _ => weald.operation_failed(realm_idx, requester, fx),
+            };
+            return self
+                .pending
+                .await_answer(&mut self.realms, realm_idx, requester, request, fx, then);
         }
-        self.env.charge_ingress(realm, commit);
-        Ok(())
+        let request = Request::Commit(partition, self.loads.generation(realm_idx), commit.batch);
+        let then = move |weald: &mut Self, stored, fx: &mut dyn Effects| {
+            match (stored, conflict, requester) {
+                (Answer::Commit(Ok(Outcome::Applied)), ..) => answer(weald, fx),
+                (Answer::Commit(Ok(Outcome::Refused)), Some(code), _) => {
+                    weald.refuse_operation(requester, code.into(), fx)
+                }
+                (Answer::Commit(Err(StoreError::NotCommitted)), ..) => {
+                    weald.operation_failed(realm_idx, requester, fx)
+                }
+                // The outcome is unknown or unexpected, so the realm is dropped. The collector must see it already
+                // dropped, while a client must get its error before the drop closes its connection.
+                (.., Requester::Collector(_)) => {
+                    weald.drop_realm(realm_idx, fx);
+                    weald.operation_failed(realm_idx, requester, fx);
+                }
+                _ => {
+                    weald.operation_failed(realm_idx, requester, fx);
+                    weald.drop_realm(realm_idx, fx);
+                }
+            }
+        };
+        self.pending
+            .await_answer(&mut self.realms, realm_idx, requester, request, fx, then);
     }
 
     fn refuse_operation(&mut self, requester: Requester, refusal: Refusal, fx: &mut dyn Effects) {
@@ -172,21 +159,6 @@ impl Weald {
                 Ok(values) => then(weald, values, fx),
                 Err(_) => weald.operation_failed(realm_idx, origin.into(), fx),
             });
-        });
-    }
-
-    /// Sends a store request for the running operation. The realm's other operations wait until it completes.
-    pub(crate) fn await_answer(
-        &mut self,
-        realm_idx: RealmIdx,
-        requester: Requester,
-        request: Request,
-        fx: &mut dyn Effects,
-        then: impl FnOnce(&mut Self, Answer, &mut dyn Effects) + Send + 'static,
-    ) {
-        self.realms.set_busy(realm_idx, true);
-        self.ask(request, fx, move |weald, answer, fx| {
-            weald.resume(realm_idx, requester, fx, |weald, fx| then(weald, answer, fx));
         });
     }
 
@@ -225,31 +197,59 @@ impl Weald {
             Requester::Background => {}
         }
     }
+}
+
+/// Charges a commit of the running operation. Only the first that adds something can be refused.
+fn charge(realm: Option<&mut Realm>, commit: &Sizes, purpose: Purpose, env: &Env) -> Result<(), Refusal> {
+    let realm = realm.ok_or(Code::Backpressure)?;
+    if !realm.is_charged {
+        env.require_control_room(realm, commit, purpose)?;
+        realm.is_charged = realm.footprint.growth(commit) > 0;
+    }
+    env.charge_ingress(realm, commit);
+    Ok(())
+}
+
+impl Tickets<Pending> {
+    /// Sends a store request for the running operation. The realm's other operations wait until it completes.
+    pub(crate) fn await_answer(
+        &mut self,
+        realms: &mut RealmTable<Waiter>,
+        realm_idx: RealmIdx,
+        requester: Requester,
+        request: Request,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Weald, Answer, &mut dyn Effects) + Send + 'static,
+    ) {
+        realms.set_busy(realm_idx, true);
+        self.submit(realms, request, fx, move |weald, answer, fx| {
+            weald.resume(realm_idx, requester, fx, |weald, fx| then(weald, answer, fx));
+        });
+    }
 
     /// Deletes unreferenced records in the background. A failure only wastes their space.
     pub(crate) fn discard(
         &mut self,
+        realms: &mut RealmTable<Waiter>,
+        loads: &Loads,
         realm_idx: RealmIdx,
         partition: Partition,
         writes: Vec<Write>,
         fx: &mut dyn Effects,
     ) {
-        if self.loads.io[realm_idx].is_stopped {
+        if loads.io[realm_idx].is_stopped {
             return;
         }
         let batch = ControlBatch {
             writes,
             ..ControlBatch::default()
         };
-        self.ask(
-            Request::Commit(partition, self.generation(realm_idx), batch),
-            fx,
-            |_, answer, _| {
-                if !matches!(answer, Answer::Commit(Ok(_))) {
-                    tracing::warn!("records that nobody needs any more could not be deleted from the store");
-                }
-            },
-        );
+        let request = Request::Commit(partition, loads.generation(realm_idx), batch);
+        self.submit(realms, request, fx, |_, answer, _| {
+            if !matches!(answer, Answer::Commit(Ok(_))) {
+                tracing::warn!("records that nobody needs any more could not be deleted from the store");
+            }
+        });
     }
 }
 

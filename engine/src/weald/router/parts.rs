@@ -64,9 +64,9 @@ impl Weald {
                 Step::Answer(conn, out) => self.answered(conn, out, fx),
                 Step::Refuse(conn, refusal) => self.answered_refusal(conn, refusal, fx),
                 Step::Respond(origin, response) => self.send_response(origin, response, fx),
-                Step::Ask(request, then) => self.ask(request, fx, on_part(then)),
+                Step::Ask(request, then) => self.pending.submit(&mut self.realms, request, fx, on_part(then)),
                 Step::MultiGet(partition, keys, then) => self.multi_get(&partition, keys, fx, on_part(then)),
-                Step::CallNode(to, call, then) => self.call_node(to, call, fx, on_part(then)),
+                Step::CallNode(to, call, then) => self.pending.call_node(to, call, fx, on_part(then)),
                 Step::Enqueue(realm_idx, op) => self.enqueue(realm_idx, op, fx),
                 Step::Commit(realm_idx, commit, then) => {
                     self.commit(realm_idx, commit, fx, move |weald, fx| {
@@ -74,14 +74,19 @@ impl Weald {
                     })
                 }
                 Step::AwaitAnswer(realm_idx, requester, request, then) => {
-                    self.await_answer(realm_idx, requester, request, fx, on_realm(realm_idx, then))
+                    let then = on_realm(realm_idx, then);
+                    self.pending
+                        .await_answer(&mut self.realms, realm_idx, requester, request, fx, then)
                 }
                 Step::ReadRecords(realm_idx, origin, partition, keys, then) => {
                     self.read_records(realm_idx, origin, &partition, keys, fx, on_realm(realm_idx, then))
                 }
                 Step::Afterwards(realm_idx, then) => on_realm(realm_idx, then)(self, (), fx),
                 Step::Fail(realm_idx, requester) => self.operation_failed(realm_idx, requester, fx),
-                Step::Discard(realm_idx, partition, writes) => self.discard(realm_idx, partition, writes, fx),
+                Step::Discard(realm_idx, partition, writes) => {
+                    self.pending
+                        .discard(&mut self.realms, &self.loads, realm_idx, partition, writes, fx)
+                }
             }
         }
     }

@@ -7,19 +7,14 @@
 
 use crate::core::{Answer, CloseReason, ConnId, Effects, Held, Placement, RealmState, Ticket};
 use crate::weald::connection::State;
-use crate::weald::ids::{RealmIdx, workspace_name};
+use crate::weald::ids::workspace_name;
 use crate::weald::{Pending, Weald};
 use drover_storage::cluster::{Owner, Slot, SlotSet};
-use drover_storage::{Generation, RealmId, StoreError};
+use drover_storage::{RealmId, StoreError};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
 
 impl Weald {
-    /// The generation under which the realm was last loaded. All its writes carry it.
-    pub(crate) fn generation(&self, realm: RealmIdx) -> Generation {
-        self.loads.generation(realm)
-    }
-
     /// Takes the new placement, and stops each realm that is no longer served here under the same generation.
     pub(crate) fn follow(&mut self, placement: &Placement, fx: &mut dyn Effects) {
         let before = std::mem::replace(&mut self.env.placement, placement.clone());
@@ -42,7 +37,7 @@ impl Weald {
         for realm in stopped {
             self.env
                 .directory
-                .forget_state(&self.realms[realm].id, self.generation(realm));
+                .forget_state(&self.realms[realm].id, self.loads.generation(realm));
             self.abandon_load(realm, fx);
             self.tenants.stop_meter(realm);
         }
@@ -54,19 +49,11 @@ impl Weald {
     /// again: nothing of their old generation can reach them any more.
     #[inline]
     pub(crate) fn request_ended(&mut self, ticket: Ticket, fx: &mut dyn Effects) {
-        if !self.unsettled.is_empty() && self.unsettled.remove(&ticket) && self.unsettled.is_empty() {
+        let unsettled = &mut self.loads.unsettled;
+        if !unsettled.is_empty() && unsettled.remove(&ticket) && unsettled.is_empty() {
             self.env.holds.settled();
             self.load_deferred(fx);
         }
-    }
-
-    /// The slots of the realms that have a connection.
-    pub(crate) fn connected_slots(&self) -> impl Iterator<Item = Slot> {
-        self.loads.io.iter().filter_map(|(realm, io)| {
-            let state = &self.realms[realm].state;
-            io.slot
-                .filter(|_| matches!(state, RealmState::Ready(realm) if !realm.registry.is_empty()))
-        })
     }
 
     /// Answers a frame on a lapsed node as in an outage of the store. Returns `false` for one that needs no realm.
@@ -110,7 +97,7 @@ impl Weald {
             self.env.directory.set_frozen_groups(&id, None);
             self.await_outstanding(fx);
         }
-        if self.unsettled.is_empty() {
+        if self.loads.unsettled.is_empty() {
             self.env.holds.settled();
         }
     }
@@ -141,8 +128,9 @@ impl Weald {
     fn await_outstanding(&mut self, fx: &mut dyn Effects) {
         let requests = self.pending.iter();
         let requests = requests.filter(|(_, pending)| !matches!(pending, Pending::Call(_)));
-        self.unsettled.extend(requests.map(|(ticket, _)| ticket));
-        self.unsettled
+        self.loads.unsettled.extend(requests.map(|(ticket, _)| ticket));
+        self.loads
+            .unsettled
             .extend(self.log.tickets.iter().map(|(ticket, _)| ticket));
         self.load_deferred(fx);
     }

@@ -7,7 +7,7 @@
 //! failure.
 
 use crate::core::wake::Category;
-use crate::core::{Caller, ConnId, Destination, Effects, codec};
+use crate::core::{Caller, ConnId, Destination, Effects, Tickets, codec};
 use crate::weald::context::call::{
     CALL_BYTES_MAX, Call, NAME_BYTES_MAX, decode_groups, decode_response, encode_groups,
 };
@@ -50,16 +50,16 @@ fn decode_verdict(reply: &[u8]) -> Option<Verdict> {
     Some(Verdict::Decided(reply.admission, EntryHash(*reply.entry)))
 }
 
-impl Weald {
+impl Tickets<Pending> {
     /// Calls another node. `then` gets the reply, or `None` if none came.
     pub(crate) fn call_node(
         &mut self,
         to: Destination,
         call: Bytes,
         fx: &mut dyn Effects,
-        then: impl FnOnce(&mut Self, Option<Bytes>, &mut dyn Effects) + Send + 'static,
+        then: impl FnOnce(&mut Weald, Option<Bytes>, &mut dyn Effects) + Send + 'static,
     ) {
-        let ticket = self.pending.issue(Pending::Call(Box::new(then)));
+        let ticket = self.issue(Pending::Call(Box::new(then)));
         fx.call(ticket, to, call);
     }
 
@@ -132,7 +132,9 @@ impl Weald {
         };
         self.call_node(Destination::owner(realm), codec::encode(&call), fx, |_, _, _| {});
     }
+}
 
+impl Weald {
     /// Serves a call. `None` if it is malformed or not for this shard; it has not been answered then.
     pub(crate) fn on_called(&mut self, caller: Caller, bytes: &Bytes, fx: &mut dyn Effects) -> Option<()> {
         let origin = Origin::of_call(caller);

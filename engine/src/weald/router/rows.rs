@@ -2,9 +2,13 @@
 
 use crate::core::Mail;
 use crate::weald::context::Reply;
+use crate::weald::context::env::Env;
 use crate::weald::realm::figures::{Contents, Version};
+use crate::weald::realm::loads::Loads;
+use crate::weald::realm::tables::RealmTable;
+use crate::weald::tenant::Tenants;
 use crate::weald::tenant::rows::{Row, Unlisted};
-use crate::weald::{Posted, Weald};
+use crate::weald::{Posted, Waiter};
 
 impl Row {
     /// The mail for the shard of these rows. It fills them all in one turn.
@@ -13,32 +17,35 @@ impl Row {
     }
 }
 
-impl Weald {
-    pub(crate) fn fill_row(&mut self, row: &mut Row) {
-        let Some(generation) = self.env.serving(&row.realm) else {
-            let is_held = self.env.holds.has(&row.realm);
-            row.unlisted = Some(if is_held {
-                Unlisted::Absent
-            } else {
-                Unlisted::Elsewhere
-            });
-            return;
-        };
-        let mut version = Version {
-            generation,
-            holds: 0,
-            loads: 0,
-        };
-        let Some(realm_idx) = self.realms.find(&row.realm) else {
-            return row.has_version(version);
-        };
-        let (io, realm) = (&self.loads.io[realm_idx], self.realms.get(realm_idx));
-        (version.holds, version.loads) = (io.holds, (io.loads as u32) << 1 | u32::from(realm.is_some()));
-        row.has_version(version);
-        if let Some(realm) = realm {
-            row.contents = Some(Contents::of(realm, self.env.directory.group_count(&realm.id)));
-        }
-        self.tenants
-            .fill(row, realm_idx, generation, self.env.now.mono_ms);
+pub(super) fn fill_row(
+    row: &mut Row,
+    realms: &RealmTable<Waiter>,
+    loads: &Loads,
+    tenants: &mut Tenants,
+    env: &Env,
+) {
+    let Some(generation) = env.serving(&row.realm) else {
+        let is_held = env.holds.has(&row.realm);
+        row.unlisted = Some(if is_held {
+            Unlisted::Absent
+        } else {
+            Unlisted::Elsewhere
+        });
+        return;
+    };
+    let mut version = Version {
+        generation,
+        holds: 0,
+        loads: 0,
+    };
+    let Some(realm_idx) = realms.find(&row.realm) else {
+        return row.has_version(version);
+    };
+    let (io, realm) = (&loads.io[realm_idx], realms.get(realm_idx));
+    (version.holds, version.loads) = (io.holds, (io.loads as u32) << 1 | u32::from(realm.is_some()));
+    row.has_version(version);
+    if let Some(realm) = realm {
+        row.contents = Some(Contents::of(realm, env.directory.group_count(&realm.id)));
     }
+    tenants.fill(row, realm_idx, generation, env.now.mono_ms);
 }

@@ -2,29 +2,45 @@
 //! do with its answer; calls to other nodes and code hashes use the same tickets. An answer with an unknown ticket is
 //! ignored.
 
+use super::counting::Submitted;
 use crate::core::effects::Effects;
 use crate::core::event::Ticket;
-use crate::core::{Answer, Request, invariant};
-use crate::weald::{Pending, Then, Weald};
+use crate::core::{Answer, Request, Tickets, invariant};
+use crate::weald::realm::tables::RealmTable;
+use crate::weald::{Pending, Then, Waiter, Weald};
 
-impl Weald {
-    /// Sends a request to the store and calls `then` with the answer.
-    pub(crate) fn ask(
+impl Tickets<Pending> {
+    /// Sends a request that commits nothing to the store, and calls `then` with the answer.
+    pub(crate) fn read(
         &mut self,
         request: Request,
         fx: &mut dyn Effects,
-        then: impl FnOnce(&mut Self, Answer, &mut dyn Effects) + Send + 'static,
+        then: impl FnOnce(&mut Weald, Answer, &mut dyn Effects) + Send + 'static,
     ) {
-        let then: Then<Answer> = match self.note_request(&request) {
+        debug_assert!(!matches!(request, Request::Commit(..)), "a commit is counted");
+        self.ask(Pending::Then(Box::new(then)), request, fx);
+    }
+
+    /// Like [`Self::read`], for any request. A commit is counted in its realm's footprint.
+    pub(crate) fn submit(
+        &mut self,
+        realms: &mut RealmTable<Waiter>,
+        request: Request,
+        fx: &mut dyn Effects,
+        then: impl FnOnce(&mut Weald, Answer, &mut dyn Effects) + Send + 'static,
+    ) {
+        let then: Then<Answer> = match Submitted::note(&request, realms) {
             None => Box::new(then),
             Some(commit) => Box::new(move |weald, answer, fx| {
-                weald.note_answer(commit, &answer);
+                commit.end(&answer, &mut weald.realms);
                 then(weald, answer, fx);
             }),
         };
-        self.pending.ask(Pending::Then(then), request, fx);
+        self.ask(Pending::Then(then), request, fx);
     }
+}
 
+impl Weald {
     pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         if ticket.is_of_second() {
             return self.log_stored(ticket, answer, fx);

@@ -191,7 +191,7 @@ impl Weald {
             let shard = shard_of(&realm, self.env.config.shards);
             let origin = self.env.origin(conn);
             if self.env.is_elsewhere(&realm) {
-                self.call_admission(conn, realm, device, fx);
+                self.pending.call_admission(conn, realm, device, fx);
             } else if shard == self.env.shard {
                 self.when_loaded(&realm, Waiter::AdmissionQuery { origin, device }, fx);
             } else {

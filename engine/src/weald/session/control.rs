@@ -37,7 +37,7 @@ impl Weald {
         let origin = self.env.origin(conn);
         let shard = shard_of(realm, self.env.config.shards);
         if self.env.is_elsewhere(realm) {
-            self.call_control(conn, realm, &request, fx);
+            self.pending.call_control(conn, realm, &request, fx);
         } else if shard == self.env.shard {
             self.when_loaded(realm, Waiter::Remote { origin, request }, fx);
         } else {
@@ -339,7 +339,7 @@ impl Weald {
     pub(crate) fn put_back(&mut self, taken: Arc<Taken>, fx: &mut dyn Effects) {
         let realm_idx = taken.realm;
         // Another owner may have deleted them since, because they were on no shelf.
-        if taken.generation == self.generation(realm_idx) {
+        if taken.generation == self.loads.generation(realm_idx) {
             self.enqueue(realm_idx, Box::new(Restore(taken)), fx);
         }
     }

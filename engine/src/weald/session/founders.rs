@@ -121,7 +121,7 @@ impl Weald {
             device: device.0.into(),
         };
         for peer in peers {
-            self.call_node(
+            self.pending.call_node(
                 Destination::Node(peer),
                 codec::encode(&call),
                 fx,
@@ -201,7 +201,8 @@ impl Weald {
                 unchecked: Vec::new(),
                 checking: 0,
             });
-            self.ask(Request::Names(Names::Realms), fx, Self::workspaces_listed);
+            self.pending
+                .read(Request::Names(Names::Realms), fx, Self::workspaces_listed);
         }
     }
 
@@ -251,13 +252,14 @@ impl Weald {
             };
             survey.checking += 1;
             let request = Request::Get(Partition::main(realm.clone()), records::HEAD.to_vec());
-            self.ask(request, fx, move |weald, answer, fx| match answer {
-                Answer::Get(Ok(None)) => {
-                    let shard = shard_of(&realm, weald.env.config.shards);
-                    post(shard, Note::Load(realm, generation), fx);
-                }
-                answer => weald.workspace_checked(slot, matches!(answer, Answer::Get(Ok(_))), fx),
-            });
+            self.pending
+                .read(request, fx, move |weald, answer, fx| match answer {
+                    Answer::Get(Ok(None)) => {
+                        let shard = shard_of(&realm, weald.env.config.shards);
+                        post(shard, Note::Load(realm, generation), fx);
+                    }
+                    answer => weald.workspace_checked(slot, matches!(answer, Answer::Get(Ok(_))), fx),
+                });
         }
         let Some(survey) = self.founders.survey.take_if(|survey| survey.checking == 0) else {
             return;

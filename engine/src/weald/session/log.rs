@@ -338,7 +338,7 @@ impl Weald {
     fn commit_anchors(&mut self, commit: AnchorCommit, fx: &mut dyn Effects) {
         let (ticket, group) = (commit.ticket, commit.group);
         let realm_idx = self.log.groups[group].realm;
-        if commit.adds && self.needs_census(realm_idx) {
+        if commit.adds && self.realms.needs_census(realm_idx) {
             return self.after_census(realm_idx, fx, move |weald, is_counted, fx| match is_counted {
                 true => weald.commit_anchors(commit, fx),
                 false => weald.drop_stored(ticket, group, Err(Code::Backpressure.into()), fx),
@@ -361,9 +361,10 @@ impl Weald {
             ..ControlBatch::default()
         };
         let request = Request::Commit(commit.partition, commit.generation, batch);
-        self.ask(request, fx, move |weald, answer, fx| {
-            weald.drop_stored(ticket, group, Ok(answer), fx)
-        });
+        self.pending
+            .submit(&mut self.realms, request, fx, move |weald, answer, fx| {
+                weald.drop_stored(ticket, group, Ok(answer), fx)
+            });
     }
 
     /// Makes the commits that DROPs have just asked for, answers those that have ended, and resumes those that have waited

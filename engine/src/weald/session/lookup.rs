@@ -103,17 +103,18 @@ impl Weald {
             Ok(charge) => charge,
             Err(refusal) => return then(self, Err(refusal), fx),
         };
-        self.ask(Request::Lookup(keys.clone()), fx, move |weald, answer, fx| {
-            weald.lookups.release(charge);
-            match answer {
-                Answer::Lookup(Ok(entries)) if entries.len() == keys.len() => {
-                    weald.env.directory.learn(entries.iter().flatten());
-                    let owners = entries.into_iter().map(|entry| Some(entry?.realm));
-                    then(weald, Ok(keys.into_iter().zip(owners).collect()), fx);
+        self.pending
+            .read(Request::Lookup(keys.clone()), fx, move |weald, answer, fx| {
+                weald.lookups.release(charge);
+                match answer {
+                    Answer::Lookup(Ok(entries)) if entries.len() == keys.len() => {
+                        weald.env.directory.learn(entries.iter().flatten());
+                        let owners = entries.into_iter().map(|entry| Some(entry?.realm));
+                        then(weald, Ok(keys.into_iter().zip(owners).collect()), fx);
+                    }
+                    _ => then(weald, Err(Code::Backpressure.into()), fx),
                 }
-                _ => then(weald, Err(Code::Backpressure.into()), fx),
-            }
-        });
+            });
     }
 
     /// Whether the owners of these names are known. If not, the frame waits for their lookup and is dispatched again, or is

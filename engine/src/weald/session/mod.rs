@@ -124,7 +124,7 @@ impl Weald {
     /// Whether the relay, or the connection's workspace, is read-only.
     #[inline]
     pub(crate) fn is_read_only(&self, conn: ConnId) -> bool {
-        let state = || self.state(self.sessions.get(conn)?.realm?);
+        let state = || self.realms.state(self.sessions.get(conn)?.realm?);
         self.env.config.read_only || state() == Some(terms::State::ReadOnly)
     }
 

@@ -9,6 +9,7 @@ use crate::core::{Answer, Destination, Request};
 use crate::weald::context::call::Call;
 use crate::weald::context::{Context, Reply};
 use crate::weald::ids::RealmIdx;
+use crate::weald::metrics::Limit;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::terms::State;
 use crate::weald::realm::{Realm, records};
@@ -42,6 +43,13 @@ pub(crate) struct Saves {
 }
 
 impl Tenants {
+    /// Moves the refusals at a limit into their workspaces' totals.
+    pub(crate) fn count_refusals(&mut self, refused: &mut Vec<(RealmIdx, Limit)>) {
+        for (realm_idx, limit) in refused.drain(..) {
+            self.meter(realm_idx).counted.refusals.count(limit);
+        }
+    }
+
     /// Calls `then` once the stored totals are known, or could not be read.
     pub(super) fn read_totals(
         &mut self,
