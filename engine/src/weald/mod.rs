@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `rules` | receives the shard's events |
 //! | `router` | runs the parts, routes mail, calls and store answers, and loads and stops realms |
-//! | `session` | CONNECT and AUTH, dispatch, replies, deadlines and forwarding |
+//! | `session` | the connections: CONNECT and AUTH, each frame's checks, replies, deadlines and forwarding |
 //! | [`tenant`] | the operator's requests: creation, state, limits, usage, removal, transfer and import |
 //! | `realtime` | CALL, MEDIA, LIVE and wakes |
 //! | `objects` | BLOB, retention and the collector |
@@ -48,10 +48,9 @@ use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Now};
 use crate::core::refusal_log::RefusalLog;
 use crate::core::wake::{Category, WakeHandle};
-use crate::core::{Answer, Connections, Placement, Ticket, Tickets, Timers, shard_of};
+use crate::core::{Answer, Placement, Ticket, Tickets, shard_of};
 use bytes::Bytes;
 use config::Config;
-use connection::Session;
 use context::env::{Env, Holds};
 use context::origin::{ControlResponse, Origin};
 use control::Control;
@@ -70,9 +69,7 @@ use realtime::Realtime;
 use router::counting::Censuses;
 use router::multi_get::MultiGets;
 use router::operations::Queued;
-use session::answers::Jitter;
-use session::founders::Founders;
-use session::lookup::Lookups;
+use session::Sessions;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -179,12 +176,7 @@ pub(crate) enum Waiter {
 /// The Weald state of one shard.
 pub struct Weald {
     env: Env,
-
-    sessions: Connections<Session>,
-    /// The forwarded connections that speak the map form, for the error they get if their owner goes.
-    forwarded_maps: Connections<()>,
-    lookups: Lookups,
-    founders: Founders,
+    sessions: Sessions,
     realms: RealmTable<Waiter>,
     /// Each realm's control operations that wait for the one in flight.
     operations: Table<RealmIdx, VecDeque<Box<dyn Queued>>>,
@@ -192,18 +184,12 @@ pub struct Weald {
     censuses: Censuses,
     log: Log,
     pending: Tickets<Pending>,
-
     multi_gets: MultiGets,
     control: Control,
-    /// Connections whose parked frame is ready to be dispatched again.
-    retry: Vec<ConnId>,
-    timers: Timers<ConnId>,
-
     collector: collector::Collector,
     objects: Objects,
     tenants: Tenants,
     realtime: Realtime,
-    jitter: Jitter,
     next_sweep_ms: u64,
 }
 
@@ -248,28 +234,19 @@ impl Weald {
                 refusals: RefusalLog::default(),
                 refused: RefCell::default(),
             },
-
-            sessions: Connections::default(),
-            forwarded_maps: Connections::default(),
-            lookups: Lookups::default(),
-            founders: Founders::default(),
+            sessions: Sessions::new(secret),
             realms: RealmTable::default(),
             operations: Table::default(),
             loads: Loads::new(preload),
             censuses: Censuses::default(),
             log: Log::new(),
             pending: Tickets::new(PROTOCOL),
-
             multi_gets: MultiGets::default(),
             control: Control::default(),
-            retry: Vec::new(),
-            timers: Timers::default(),
-
             collector: collector::Collector::default(),
             objects: Objects::default(),
             tenants: Tenants::default(),
             realtime,
-            jitter: Jitter(secret),
             next_sweep_ms: SWEEP_MS,
         }
     }
@@ -285,8 +262,9 @@ impl Weald {
         self.env.draining = true;
         self.log.abandon_drops();
         self.answer_drops(fx);
-        self.submit_batch(fx);
-        let conns: Vec<ConnId> = self.sessions.ids();
+        self.log
+            .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
+        let conns: Vec<ConnId> = self.sessions.table.ids();
         for conn in conns {
             self.fail_over(conn, fx);
         }

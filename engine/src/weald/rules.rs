@@ -10,6 +10,7 @@ use crate::core::{
 use crate::weald::connection::{Session, State, Waiting};
 use crate::weald::ids::PROTOCOL;
 use crate::weald::router::placement;
+use crate::weald::session::forward::forwarded_session;
 use crate::weald::tenant::Tenants;
 use crate::weald::{MEDIA_TAG, Pending, Weald};
 use bytes::Bytes;
@@ -28,8 +29,9 @@ impl Rules for Weald {
         let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
         let mut session = Session::new(opening.peer, opened_ms);
         session.answers_oversize = opening.target.is_empty();
-        self.sessions.insert(conn, session);
-        self.arm(conn, opened_ms + self.env.config.handshake_timeout_ms);
+        self.sessions.table.insert(conn, session);
+        self.sessions
+            .arm(conn, opened_ms + self.env.config.handshake_timeout_ms);
         if self.env.draining {
             self.fail_over(conn, fx);
         }
@@ -46,7 +48,7 @@ impl Rules for Weald {
 
     fn joined(&mut self, now: Now, conn: ConnId, session: Bytes, fx: &mut dyn Effects) {
         self.env.now = now;
-        match self.forwarded_session(&session) {
+        match forwarded_session(&session, &self.env) {
             Some(session) => self.adopt(conn, Box::new(session), fx),
             None => self.strand(conn, fx),
         }
@@ -156,7 +158,7 @@ impl Rules for Weald {
             None => message,
             Some(_) => match self.frame_read_ahead(conn, message, fx) {
                 Some(message) => message,
-                None => return self.flow(conn),
+                None => return self.sessions.flow(conn),
             },
         };
         match MediaFrame::parse(message.payload()) {
@@ -166,17 +168,17 @@ impl Rules for Weald {
             }
             _ => self.dispatch(conn, message.into_payload(), fx),
         }
-        if !self.retry.is_empty() || !self.log.broken.is_empty() {
+        if !self.sessions.retry.is_empty() || !self.log.broken.is_empty() {
             self.settle(fx);
         }
-        match self.flow(conn) {
-            Flow::Continue if self.session(conn).is_some_and(|session| session.refused) => Flow::Refused,
+        match self.sessions.flow(conn) {
+            Flow::Continue if self.sessions.get(conn).is_some_and(|session| session.refused) => Flow::Refused,
             flow => flow,
         }
     }
 
     fn preview(&mut self, conn: ConnId, messages: &[&[u8]]) {
-        if self.session(conn).is_some_and(|session| !session.refused) {
+        if self.sessions.get(conn).is_some_and(|session| !session.refused) {
             self.log.preview_sends(messages);
         }
     }
@@ -192,12 +194,13 @@ impl Rules for Weald {
             self.load_realm(&realm, fx);
         }
         self.tenants.count_refusals(self.env.refused.get_mut());
-        self.submit_batch(fx);
+        self.log
+            .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
         self.realtime.hand_over_wakes(fx);
     }
 
     fn next_wake_ms(&self) -> Option<u64> {
-        let timer = self.timers.next_ms();
+        let timer = self.sessions.timers.next_ms();
         // Without groups there is nothing to sweep, so an idle shard needs no wake-up.
         let sweep = (!self.log.groups.is_empty()).then_some(self.next_sweep_ms);
         [timer, sweep, self.collector.next_ms()]
@@ -224,7 +227,8 @@ impl Rules for Weald {
             cost: 0,
         };
         let Some(session) = self
-            .session(conn)
+            .sessions
+            .get_mut(conn)
             .filter(|session| session.state != State::Closed)
         else {
             return Flow::Pause;
@@ -236,12 +240,12 @@ impl Rules for Weald {
         if !is_sent {
             self.reply(conn, out, fx);
         }
-        self.flow(conn)
+        self.sessions.flow(conn)
     }
 
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
-        if let Some(session) = self.session(conn) {
+        if let Some(session) = self.sessions.get_mut(conn) {
             session.active_ms = now.mono_ms;
             session.probe_ms = None;
             // A stalled connection is not read, so activity means that its outbox is draining.
@@ -262,7 +266,11 @@ impl Rules for Weald {
 
     fn oversize(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
-        if self.session(conn).is_some_and(|session| session.answers_oversize) {
+        if self
+            .sessions
+            .get(conn)
+            .is_some_and(|session| session.answers_oversize)
+        {
             self.fail(conn, Code::EnvelopeTooLarge.into(), CloseReason::Protocol, fx);
         }
         self.settle(fx);
@@ -277,7 +285,7 @@ impl Rules for Weald {
     fn closed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
         self.detach(conn);
-        if let Some(session) = self.sessions.remove(conn) {
+        if let Some(session) = self.sessions.table.remove(conn) {
             self.undelivered(session.replies, fx);
         }
         self.settle(fx);

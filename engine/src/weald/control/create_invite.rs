@@ -6,7 +6,7 @@
 
 use super::Control;
 use super::bundles::{invites_partition, record_key};
-use super::invites::invite_answer;
+use super::invites::invite_frame;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
@@ -109,12 +109,11 @@ fn commit_invite(realm: &Realm, creation: Box<Creation>, cx: &mut Context<'_, Co
 fn created(realm: &mut Realm, creation: Creation, cx: &mut Context<'_, Control>) {
     realm.invites.insert(creation.token, creation.invite);
     cx.directory.claimed_token(creation.token, &realm.id);
-    invite_answer(
+    cx.answer(
         creation.origin.conn,
-        &Response::Created {
+        invite_frame(&Response::Created {
             token: &creation.token.0,
-        },
-        cx,
+        }),
     );
 }
 
@@ -131,12 +130,11 @@ fn recreated_read(
                 .first()
                 .is_some_and(|v| v.as_ref() == Some(&recreated.body)) =>
         {
-            invite_answer(
+            cx.answer(
                 conn,
-                &Response::Created {
+                invite_frame(&Response::Created {
                     token: &recreated.token.0,
-                },
-                cx,
+                }),
             );
         }
         Ok(_) => cx.refuse(conn, Code::MalformedHeader.into()),

@@ -1,8 +1,7 @@
 //! INVITE: the answers to invite administration, and the list of a workspace's invites (docs/protocol/invites.md).
 
-use super::Control;
-use crate::core::event::ConnId;
-use crate::weald::context::Context;
+use crate::core::outbox::Outbound;
+use crate::weald::context::env::Env;
 use crate::weald::message;
 use crate::weald::realm::Realm;
 use crate::weald::realm::records::{Invite, InviteState};
@@ -10,19 +9,19 @@ use drover_wire::id::Token;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::invite_admin::{RefreshAnswer, Response, State, Summary};
 
-pub(crate) fn invite_answer(conn: ConnId, response: &Response<'_>, cx: &mut Context<'_, Control>) {
+pub(crate) fn invite_frame(response: &Response<'_>) -> Outbound {
     let body = response.encode();
-    cx.answer(conn, message::frame(&Frame::Invite { body: &body }));
+    message::frame(&Frame::Invite { body: &body })
 }
 
-pub(crate) fn refresh_answer(conn: ConnId, answer: RefreshAnswer, cx: &mut Context<'_, Control>) {
-    let answer = if cx.directory.bare_refresh() {
+pub(crate) fn refresh_frame(answer: RefreshAnswer, env: &Env) -> Outbound {
+    let answer = if env.directory.bare_refresh() {
         RefreshAnswer::Bare
     } else {
         answer
     };
     let body = answer.encode();
-    cx.answer(conn, message::frame(&Frame::Invite { body: &body }));
+    message::frame(&Frame::Invite { body: &body })
 }
 
 /// Lists live, unexpired invites, oldest first, except the bootstrap invite.

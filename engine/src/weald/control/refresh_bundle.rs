@@ -5,7 +5,7 @@
 
 use super::Control;
 use super::bundles::{bundle_key, invites_partition};
-use super::invites::refresh_answer;
+use super::invites::refresh_frame;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
@@ -57,11 +57,11 @@ impl Operation for Refresh {
             Some((invite, scope))
         });
         let Some((invite, scope)) = found else {
-            return refresh_answer(origin.conn, RefreshAnswer::Refused, cx);
+            return cx.answer(origin.conn, refresh_frame(RefreshAnswer::Refused, cx.env));
         };
         // The bundle that came with the signed record is never overwritten.
         if invite.issued_epochs.get(scope) == Some(&epoch) {
-            return refresh_answer(origin.conn, RefreshAnswer::Accepted, cx);
+            return cx.answer(origin.conn, refresh_frame(RefreshAnswer::Accepted, cx.env));
         }
         let mut invite = invite.clone();
         invite
@@ -116,7 +116,7 @@ fn apply_refresh(realm: &mut Realm, refreshing: Refreshing, cx: &mut Context<'_,
         pruned,
     } = refreshing;
     realm.invites.insert(token, invite);
-    refresh_answer(origin.conn, RefreshAnswer::Accepted, cx);
+    cx.answer(origin.conn, refresh_frame(RefreshAnswer::Accepted, cx.env));
     if !pruned.is_empty() {
         let partition = invites_partition(&realm.id);
         let writes = pruned

@@ -3,7 +3,7 @@
 //! access set by now can connect again. Revoking twice succeeds and changes nothing.
 
 use super::bundles::delete_bundles;
-use super::invites::invite_answer;
+use super::invites::invite_frame;
 use super::{Control, Notice};
 use crate::core::event::ConnId;
 use crate::weald::context::operation::{Commit, Requester};
@@ -46,7 +46,7 @@ impl Operation for Revocation {
             .get(&token)
             .filter(|i| i.state != InviteState::Revoked)
         else {
-            invite_answer(origin.conn, &Response::Revoked { token: &token.0 }, cx);
+            cx.answer(origin.conn, invite_frame(&Response::Revoked { token: &token.0 }));
             return;
         };
         // Keep a tombstone without the code hash, the record and the bundles.
@@ -130,7 +130,7 @@ fn apply_revocation(realm: &mut Realm, revoked: Revoked, cx: &mut Context<'_, Co
         realm.grants.insert(hash, grant);
         evicted.extend(realm.registry.get(&hash).into_iter().flatten());
     }
-    invite_answer(origin.conn, &Response::Revoked { token: &token.0 }, cx);
+    cx.answer(origin.conn, invite_frame(&Response::Revoked { token: &token.0 }));
     if let Some(invite) = dead {
         delete_bundles(realm, &token, &invite, cx);
     }

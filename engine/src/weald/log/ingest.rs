@@ -27,10 +27,10 @@ use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits::{HANDSHAKE_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use crate::weald::message;
 use crate::weald::metrics::Limit;
-use crate::weald::realm::Realm;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::group::{Group, Loaded, RunItem, SealedRun};
-use crate::weald::realm::tables::{GroupTable, RealmTable};
+use crate::weald::realm::tables::GroupTable;
+use crate::weald::realm::{Device, Realm};
 use bytes::Bytes;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::Hash;
@@ -181,46 +181,28 @@ fn allow_checkpoint(
     Err(Refusal::number(Code::LogBudgetExhausted, limit))
 }
 
-impl<W> RealmTable<W> {
-    pub(crate) fn charge_device_frame(
-        &mut self,
-        bound: Option<RealmIdx>,
-        device: DeviceIdx,
-        config: &Config,
-        wall_ms: u64,
-    ) -> Result<(), Refusal> {
+impl Device {
+    pub(crate) fn charge_frame(&mut self, config: &Config, wall_ms: u64) -> Result<(), Refusal> {
         let frames = config.send_frames_per_minute;
-        if let Some(device) = bound
-            .and_then(|r| self.get_mut(r))
-            .and_then(|r| r.devices.get_mut(device))
-        {
-            if !device.frames.fits(wall_ms, 1, frames) {
-                return Err(Refusal::number(Code::RateLimited, frames).after(60));
-            }
-            device.frames.add(wall_ms, 1);
+        if !self.frames.fits(wall_ms, 1, frames) {
+            return Err(Refusal::number(Code::RateLimited, frames).after(60));
         }
+        self.frames.add(wall_ms, 1);
         Ok(())
     }
 
-    pub(crate) fn charge_device_bytes(
+    pub(crate) fn charge_bytes(
         &mut self,
-        bound: Option<RealmIdx>,
-        device: DeviceIdx,
         ct_bytes: u64,
         config: &Config,
         wall_ms: u64,
     ) -> Result<(), Refusal> {
         let limit = config.send_bytes_per_minute;
-        if let Some(device) = bound
-            .and_then(|r| self.get_mut(r))
-            .and_then(|r| r.devices.get_mut(device))
-        {
-            if !device.bytes.fits(wall_ms, ct_bytes, limit) {
-                device.frames.refund(wall_ms, 1); // a SEND over the byte limit is not charged
-                return Err(over_bytes(Code::RateLimited, limit, ct_bytes, 60));
-            }
-            device.bytes.add(wall_ms, ct_bytes);
+        if !self.bytes.fits(wall_ms, ct_bytes, limit) {
+            self.frames.refund(wall_ms, 1); // a SEND over the byte limit is not charged
+            return Err(over_bytes(Code::RateLimited, limit, ct_bytes, 60));
         }
+        self.bytes.add(wall_ms, ct_bytes);
         Ok(())
     }
 }

@@ -19,6 +19,7 @@ use crate::weald::realm::meter::Meter;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::terms::State;
 use crate::weald::realm::{Admission, Realm, Verdict};
+use crate::weald::session::founders::loaded_for_survey;
 use crate::weald::tenant::{Refused, Tenant, Tenants};
 use crate::weald::{Pending, Posted, Waiter, Weald, control};
 use drover_storage::cluster::Slot;
@@ -330,7 +331,12 @@ impl Weald {
                     self.tenants.take_over_totals(realm, totals);
                 }
             }
-            Waiter::Survey => self.loaded_for_survey(realm_idx, is_there, fx),
+            Waiter::Survey => loaded_for_survey(
+                &self.realms[realm_idx].id,
+                &self.loads.io[realm_idx],
+                is_there,
+                fx,
+            ),
             // By mail, because other waiters may follow this one.
             Waiter::Unload => fx.post(
                 self.env.shard,
@@ -399,6 +405,7 @@ impl Weald {
         let is_dropped = |realm_idx: RealmIdx| dropped.binary_search(&realm_idx).is_ok();
         let conns: Vec<ConnId> = self
             .sessions
+            .table
             .iter()
             .filter(|(_, s)| s.realm.is_some_and(is_dropped))
             .map(|(c, _)| c)
@@ -413,7 +420,8 @@ impl Weald {
             self.fail_waiting(conn, under_way, fx);
             self.detach(conn);
             self.refuse(conn, Code::Failover, fx);
-            self.close_when_flushed(conn, how, CloseReason::Shutdown, fx);
+            self.sessions
+                .close_when_flushed(conn, how, CloseReason::Shutdown, fx);
         }
         // Connections that have left their realm and only wait for replies also get a refusal for each discarded record.
         for conn in self.log.ingest.writers(is_dropped) {

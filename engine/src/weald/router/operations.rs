@@ -32,17 +32,17 @@ impl<W> RealmTable<W> {
 
 impl Weald {
     /// Queues a connection's operation. Its next frame waits for the answer.
-    pub(crate) fn begin_operation(
+    pub(crate) fn begin_operation<P: Routed>(
         &mut self,
         conn: ConnId,
         realm_idx: RealmIdx,
-        op: impl Operation<Part: Routed>,
+        op: Box<dyn Operation<Part = P>>,
         fx: &mut dyn Effects,
     ) {
-        if let Some(session) = self.session(conn) {
+        if let Some(session) = self.sessions.get_mut(conn) {
             session.waiting = Waiting::Working;
         }
-        self.enqueue(realm_idx, Box::new(op), fx);
+        self.enqueue(realm_idx, op, fx);
     }
 
     /// Queues an operation behind the realm's others.

@@ -1,6 +1,6 @@
 //! Runs a part on its own state, then carries out the steps that it has listed and passes on its notices.
 
-use crate::core::{ConnId, Effects, RealmState};
+use crate::core::{CloseReason, ConnId, Effects, RealmState};
 use crate::weald::context::env::Env;
 use crate::weald::context::{Context, Continuation, InRealm, Part, Step};
 use crate::weald::control::Control;
@@ -142,7 +142,7 @@ impl Routed for Objects {
             Notice::Downloaded(realm_idx, bytes) => {
                 weald.tenants.meter(realm_idx).counted.url_bytes_out += bytes
             }
-            Notice::ReadAhead(conn, job) => weald.begin_read_ahead(conn, job, fx),
+            Notice::ReadAhead(conn, job) => weald.sessions.begin_read_ahead(conn, job, fx),
             Notice::JobDone(job) => fx.post(weald.env.shard, Posted::Blob(job, Output::Done).into()),
             Notice::Collected(counts) => weald.collector.tally(&counts),
             Notice::Swept(realm_idx) => {
@@ -209,8 +209,10 @@ impl Routed for Tenants {
             Notice::TermsChanged(realm_idx) => {
                 if let Some(realm) = weald.realms.get_mut(realm_idx) {
                     realm.allowances.terms_changed();
+                    for (conn, refusal) in weald.sessions.excess(realm, &weald.env) {
+                        weald.fail(conn, refusal, CloseReason::Evicted, fx);
+                    }
                 }
-                weald.close_excess(realm_idx, fx);
             }
             Notice::Drop(realm_idx) => weald.drop_realm(realm_idx, fx),
             Notice::UnloadIfVisited(realm_idx) => weald.unload_if_visited(realm_idx, fx),

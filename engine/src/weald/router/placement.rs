@@ -5,14 +5,11 @@
 //! memory, close its connections and fail what waits for it. The shard is *settled*, and a stopped realm may be loaded
 //! again, once every store request that was outstanding at the stop has been answered.
 
-use crate::core::{Answer, CloseReason, ConnId, Effects, Held, Placement, RealmState, Ticket};
-use crate::weald::connection::State;
+use crate::core::{Answer, Effects, Held, Placement, RealmState, Ticket};
 use crate::weald::ids::workspace_name;
 use crate::weald::{Pending, Weald};
 use drover_storage::cluster::{Owner, Slot, SlotSet};
 use drover_storage::{RealmId, StoreError};
-use drover_wire::weald::error::Code;
-use drover_wire::weald::frame::{Frame, Wake};
 
 impl Weald {
     /// Takes the new placement, and stops each realm that is no longer served here under the same generation.
@@ -54,31 +51,6 @@ impl Weald {
             self.env.holds.settled();
             self.load_deferred(fx);
         }
-    }
-
-    /// Answers a frame on a lapsed node as in an outage of the store. Returns `false` for one that needs no realm.
-    #[cold]
-    pub(crate) fn refuse_without_lease(
-        &mut self,
-        conn: ConnId,
-        frame: &Frame<'_>,
-        fx: &mut dyn Effects,
-    ) -> bool {
-        let wall_ms = self.env.now.wall_ms;
-        match frame {
-            Frame::Connect { .. } | Frame::Bye { .. } | Frame::Wake(Wake::Query) => return false,
-            Frame::Auth { .. } => self.fail(conn, Code::Backpressure.into(), CloseReason::Protocol, fx),
-            Frame::Wake(_) => self.refuse(conn, Code::PushBackpressure, fx),
-            Frame::Media { .. } => {
-                let session = self.session(conn).filter(|session| session.state == State::Ready);
-                if session.is_some_and(|session| session.media.get_or_insert_default().may_complain(wall_ms))
-                {
-                    self.refuse(conn, Code::Backpressure, fx);
-                }
-            }
-            _ => self.refuse(conn, Code::Backpressure, fx),
-        }
-        true
     }
 
     /// Stops the realm as if its slot had gone.

@@ -155,7 +155,10 @@ impl Weald {
                 (realm, control(Request::Publish { body, groups }))
             }
             Call::Founding { device } => {
-                self.asked_who_founds(Asker::Node(caller), PublicKey(*device), fx);
+                let (asker, device) = (Asker::Node(caller), PublicKey(*device));
+                self.sessions
+                    .founders
+                    .asked(asker, device, &mut self.pending, &self.env, fx);
                 return Some(());
             }
             Call::Sweep { realm, depth } => {

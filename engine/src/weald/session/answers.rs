@@ -5,17 +5,20 @@
 //! progress it is closed as a slow reader. Short of that, a session that ends with an error, or whose peer has stopped
 //! sending, is closed only once this queue is empty.
 
+use super::Sessions;
 use crate::core::Replies;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::{ConnId, Flow};
 use crate::core::outbox::Outbound;
 use crate::core::streams::Lane;
-use crate::weald::connection::{Queued, State, Waiting, flow_of};
+use crate::weald::connection::{Queued, State, Taken, Waiting, flow_of};
+use crate::weald::context::env::Env;
 use crate::weald::control::keys::forget_packages;
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::STALL_MS;
 use crate::weald::{Weald, message};
 use drover_wire::weald::error::Refusal;
+use std::sync::Arc;
 
 /// Sends a reply on a group's stream, or on the connection itself if `group` is `None`.
 fn send(conn: ConnId, group: Option<GroupIdx>, out: &Outbound, fx: &mut dyn Effects) -> bool {
@@ -40,72 +43,34 @@ impl Jitter {
     }
 }
 
-impl Weald {
-    /// Sends a reply, or queues it behind earlier ones.
-    pub(crate) fn reply(&mut self, conn: ConnId, out: Outbound, fx: &mut dyn Effects) {
-        self.reply_on(conn, None, out, fx);
-    }
+/// What a flush has put into the outbox.
+struct Sent {
+    /// A reply that is due has found no room.
+    full: bool,
+    /// At least one reply was sent.
+    progress: bool,
+    /// Key packages, which are now to be deleted.
+    delivered: Vec<Arc<Taken>>,
+    /// The group of each HANDSHAKE that had been held.
+    released: Vec<GroupIdx>,
+}
 
-    fn reply_on(&mut self, conn: ConnId, group: Option<GroupIdx>, out: Outbound, fx: &mut dyn Effects) {
-        let out = self.env.metrics.check_sizes(out);
-        let Some(session) = self.session(conn) else { return };
-        if session.replies.is_empty() && send(conn, group, &out, fx) {
-            return;
-        }
-        session.replies.push(match group {
-            Some(group) => Queued::OfGroup { out, group },
-            None => Queued::Ready(out),
-        });
-        self.flush_replies(conn, fx);
+impl Sessions {
+    /// Counts an error, and encodes it for this connection.
+    fn error(&mut self, conn: ConnId, refusal: Refusal, env: &Env) -> Outbound {
+        let refusal = self.jitter.apply(refusal);
+        env.note_error(&refusal);
+        message::refusal(&refusal, self.get(conn).is_some_and(|s| s.map))
     }
 
     /// Returns whether the transport should keep reading the connection, and records that in `paused`.
     pub(crate) fn flow(&mut self, conn: ConnId) -> Flow {
-        let Some(session) = self.session(conn) else {
+        let Some(session) = self.get_mut(conn) else {
             return Flow::Pause;
         };
         let flow = flow_of(session);
         session.paused = flow == Flow::Pause;
         flow
-    }
-
-    pub(crate) fn refuse(&mut self, conn: ConnId, refusal: impl Into<Refusal>, fx: &mut dyn Effects) {
-        let refusal = self.jitter.apply(refusal.into());
-        self.env.note_error(&refusal);
-        let Some(session) = self.session(conn) else { return };
-        session.refused = true;
-        let map = session.map;
-        self.reply(conn, message::refusal(&refusal, map), fx);
-    }
-
-    /// Sends an ERROR, and closes the connection once it is flushed.
-    pub(crate) fn fail(&mut self, conn: ConnId, refusal: Refusal, reason: CloseReason, fx: &mut dyn Effects) {
-        let closed = self.session(conn).is_none_or(|s| s.state == State::Closed);
-        if closed {
-            return;
-        }
-        self.detach(conn);
-        self.refuse(conn, refusal, fx);
-        self.close_when_flushed(conn, CloseHow::Flush, reason, fx);
-    }
-
-    /// The peer has stopped sending but may still read. Sends all pending replies, including those that wait for a
-    /// commit, then closes.
-    pub(crate) fn on_left(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        let is_over = self.session(conn).is_none_or(|s| s.state == State::Closed);
-        if !is_over && !self.end_read_ahead(conn) {
-            self.detach(conn);
-            self.close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, fx);
-        }
-    }
-
-    /// Discards replies that were never sent. Key packages among them go back on their shelf.
-    pub(crate) fn undelivered(&mut self, mut replies: Replies<Queued>, fx: &mut dyn Effects) {
-        while let Some(owed) = replies.pop() {
-            if let Queued::Bundles { taken, .. } = owed {
-                self.put_back(taken, fx);
-            }
-        }
     }
 
     pub(crate) fn close_when_flushed(
@@ -115,7 +80,7 @@ impl Weald {
         reason: CloseReason,
         fx: &mut dyn Effects,
     ) {
-        if let Some(session) = self.session(conn) {
+        if let Some(session) = self.get_mut(conn) {
             if session.replies.is_empty() {
                 session.closing = None;
                 fx.close(conn, how, reason);
@@ -125,11 +90,21 @@ impl Weald {
         }
     }
 
-    /// Sends queued replies in order, until one waits for a commit or the outbox is full.
-    pub(crate) fn flush_replies(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        let done = self.log.ingest.done();
-        let now = self.env.now.mono_ms;
-        let Some(session) = self.session(conn) else { return };
+    /// Resumes reading a paused connection if nothing blocks it any more.
+    pub(crate) fn update_flow(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        if let Some(session) = self.get_mut(conn)
+            && session.paused
+            && flow_of(session) == Flow::Continue
+        {
+            session.paused = false;
+            fx.resume(conn);
+        }
+    }
+
+    /// Sends the replies that wait for no batch after `done`, as far as there is room.
+    #[inline]
+    fn send_due(&mut self, conn: ConnId, done: u64, now: u64, fx: &mut dyn Effects) -> Option<Sent> {
+        let session = self.get_mut(conn)?;
         let (mut full, mut progress) = (false, false);
         let (mut delivered, mut released) = (Vec::new(), Vec::new());
         loop {
@@ -178,14 +153,18 @@ impl Weald {
             }
             fx.watch_room(conn);
         }
-        for taken in delivered {
-            self.run_in(taken.realm, fx, |_, realm, cx| forget_packages(realm, &taken, cx));
-        }
-        self.release_live(conn, &released);
-        if full {
-            return;
-        }
-        let Some(session) = self.session(conn) else { return };
+        Some(Sent {
+            full,
+            progress,
+            delivered,
+            released,
+        })
+    }
+
+    /// Closes, continues or resumes a connection that has been sent all that was due.
+    #[inline]
+    fn after_flush(&mut self, conn: ConnId, progress: bool, fx: &mut dyn Effects) {
+        let Some(session) = self.get_mut(conn) else { return };
         // A replay that waits for room keeps its stall timeout running.
         if progress || !matches!(session.waiting, Waiting::Replay(_)) {
             session.stalled_ms = None;
@@ -203,15 +182,83 @@ impl Weald {
         }
         self.update_flow(conn, fx);
     }
+}
 
-    /// Resumes reading a paused connection if nothing blocks it any more.
-    pub(crate) fn update_flow(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        if let Some(session) = self.session(conn)
-            && session.paused
-            && flow_of(session) == Flow::Continue
-        {
-            session.paused = false;
-            fx.resume(conn);
+impl Weald {
+    /// Sends a reply, or queues it behind earlier ones.
+    pub(crate) fn reply(&mut self, conn: ConnId, out: Outbound, fx: &mut dyn Effects) {
+        self.reply_on(conn, None, out, fx);
+    }
+
+    fn reply_on(&mut self, conn: ConnId, group: Option<GroupIdx>, out: Outbound, fx: &mut dyn Effects) {
+        let out = self.env.metrics.check_sizes(out);
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
+        if session.replies.is_empty() && send(conn, group, &out, fx) {
+            return;
+        }
+        session.replies.push(match group {
+            Some(group) => Queued::OfGroup { out, group },
+            None => Queued::Ready(out),
+        });
+        self.flush_replies(conn, fx);
+    }
+
+    pub(crate) fn refuse(&mut self, conn: ConnId, refusal: impl Into<Refusal>, fx: &mut dyn Effects) {
+        let out = self.sessions.error(conn, refusal.into(), &self.env);
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
+        session.refused = true;
+        self.reply(conn, out, fx);
+    }
+
+    /// Sends an ERROR, and closes the connection once it is flushed.
+    pub(crate) fn fail(&mut self, conn: ConnId, refusal: Refusal, reason: CloseReason, fx: &mut dyn Effects) {
+        let closed = self.sessions.get(conn).is_none_or(|s| s.state == State::Closed);
+        if closed {
+            return;
+        }
+        self.detach(conn);
+        self.refuse(conn, refusal, fx);
+        self.sessions
+            .close_when_flushed(conn, CloseHow::Flush, reason, fx);
+    }
+
+    /// The peer has stopped sending but may still read. Sends all pending replies, including those that wait for a
+    /// commit, then closes.
+    pub(crate) fn on_left(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        let is_over = self.sessions.get(conn).is_none_or(|s| s.state == State::Closed);
+        if !is_over && !self.sessions.end_read_ahead(conn) {
+            self.detach(conn);
+            self.sessions
+                .close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, fx);
+        }
+    }
+
+    /// Discards replies that were never sent. Key packages among them go back on their shelf.
+    pub(crate) fn undelivered(&mut self, mut replies: Replies<Queued>, fx: &mut dyn Effects) {
+        while let Some(owed) = replies.pop() {
+            if let Queued::Bundles { taken, .. } = owed {
+                self.put_back(taken, fx);
+            }
+        }
+    }
+
+    /// Sends queued replies in order, until one waits for a commit or the outbox is full.
+    pub(crate) fn flush_replies(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        let (done, now) = (self.log.ingest.done(), self.env.now.mono_ms);
+        let Some(sent) = self.sessions.send_due(conn, done, now, fx) else {
+            return;
+        };
+        for taken in sent.delivered {
+            self.run_in(taken.realm, fx, |_, realm, cx| forget_packages(realm, &taken, cx));
+        }
+        self.sessions
+            .release_live(conn, &sent.released, &mut self.log.groups);
+        if !sent.full {
+            self.sessions.after_flush(conn, sent.progress, fx);
         }
     }
 
@@ -228,29 +275,30 @@ impl Weald {
         out: Outbound,
         fx: &mut dyn Effects,
     ) {
-        if let Some(session) = self.session(conn) {
+        if let Some(session) = self.sessions.get_mut(conn) {
             session.waiting = Waiting::No;
             self.reply_on(conn, group, out, fx);
-            self.serve_read_ahead(conn, fx);
+            if self.sessions.serve_read_ahead(conn) {
+                self.on_left(conn, fx);
+            }
             if self.env.draining {
                 return self.fail_over(conn, fx);
             }
-            self.update_flow(conn, fx);
+            self.sessions.update_flow(conn, fx);
         }
     }
 
     pub(crate) fn answered_refusal(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
-        let refusal = self.jitter.apply(refusal);
-        self.env.note_error(&refusal);
-        let map = self.session(conn).is_some_and(|s| s.map);
-        self.answered(conn, message::refusal(&refusal, map), fx);
+        let out = self.sessions.error(conn, refusal, &self.env);
+        self.answered(conn, out, fx);
     }
 
     /// The outbox has room again.
     pub(crate) fn on_room(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         self.flush_replies(conn, fx);
         let replaying = self
-            .session(conn)
+            .sessions
+            .get(conn)
             .is_some_and(|s| matches!(s.waiting, Waiting::Replay(_)));
         if replaying {
             self.advance_replay(conn, fx);

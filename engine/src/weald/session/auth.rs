@@ -9,16 +9,22 @@
 //! workspace's group limit. With access sets switched off, any valid signature is accepted, and the connection belongs to
 //! no workspace.
 
+use super::Sessions;
+use super::incoming::{Incoming, Unserved, is_read_only};
+use super::lookup::uncached;
 use crate::core::effects::{CloseReason, Effects};
 use crate::core::event::ConnId;
+use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Mail, Migration, Request, shard_of};
 use crate::weald::connection::{Admitting, Session, State, Waiting};
-use crate::weald::ids::{PROTOCOL, RealmIdx};
+use crate::weald::context::env::Env;
+use crate::weald::control::keys::shelf_of;
+use crate::weald::ids::PROTOCOL;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, PROVISIONAL_CHECK_MS};
 use crate::weald::realm::names::group_key;
 use crate::weald::realm::terms::too_many_connections;
-use crate::weald::realm::{Admission, Verdict};
+use crate::weald::realm::{Admission, Realm, Verdict};
 use crate::weald::{Pending, Posted, Waiter, Weald, message, metrics};
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Signature};
@@ -27,98 +33,101 @@ use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::{Frame, List32, PROTOCOL_VERSION};
 use drover_wire::weald::map::{AuthState, MapFrame, WriteMode};
 
-impl Weald {
-    pub(crate) fn connect(
-        &mut self,
-        conn: ConnId,
-        version: u16,
-        groups: List32<'_>,
-        map: bool,
-        fx: &mut dyn Effects,
-    ) {
-        if groups.len() > GROUPS_PER_CONNECTION {
-            self.env.log_limit("connection_groups", FIXED);
-            let refusal = Refusal::number(Code::RateLimited, GROUPS_PER_CONNECTION as u64);
-            return self.fail(conn, refusal, CloseReason::Protocol, fx);
-        }
-        let selected = version.min(PROTOCOL_VERSION);
-        let named: Box<[GroupId]> = groups.iter().map(|g| GroupId(*g)).collect();
-        let challenge = self.challenge(selected, &named);
-        let Some(session) = self.session(conn) else { return };
-        session.state = State::Challenged;
-        session.version = selected;
-        session.named = named;
-        session.challenge = Some(Box::new(challenge));
-        session.map = map;
-        let min_enc = u8::from(self.env.config.min_enc_mls);
-        if map {
-            let (groups, state) = (List32::default(), self.auth_state(conn, 0));
-            self.reply(
-                conn,
-                message::map_frame(
-                    &MapFrame::Connect {
-                        version: selected,
-                        groups,
-                    },
-                    0,
-                ),
-                fx,
-            );
-            let challenge = MapFrame::Auth {
-                key: &challenge,
+/// Handles CONNECT. Returns its acknowledgement and the challenge.
+pub(super) fn connect(
+    incoming: &mut Incoming<'_>,
+    version: u16,
+    groups: List32<'_>,
+    map: bool,
+) -> Result<[Outbound; 2], Unserved> {
+    let (session, env) = (&mut *incoming.session, incoming.env);
+    if groups.len() > GROUPS_PER_CONNECTION {
+        env.log_limit("connection_groups", FIXED);
+        let refusal = Refusal::number(Code::RateLimited, GROUPS_PER_CONNECTION as u64);
+        return Err(Unserved::Fatal(refusal));
+    }
+    let version = version.min(PROTOCOL_VERSION);
+    session.named = groups.iter().map(|g| GroupId(*g)).collect();
+    let challenge = &challenge(version, &session.named, env);
+    session.state = State::Challenged;
+    session.version = version;
+    session.challenge = Some(Box::new(*challenge));
+    session.map = map;
+    if map {
+        let (groups, state) = (List32::default(), auth_state(None, 0, env));
+        let frames = [
+            MapFrame::Connect { version, groups },
+            MapFrame::Auth {
+                key: challenge,
                 state,
-            };
-            return self.reply(conn, message::map_frame(&challenge, 0), fx);
-        }
-        let ack = Frame::ConnectAck {
-            version: selected,
-            server_time_ms: self.env.now.wall_ms,
-            min_enc,
-        };
-        self.reply(conn, message::frame(&ack), fx);
-        self.reply(
-            conn,
-            message::frame(&Frame::AuthChallenge {
-                challenge: &challenge,
-            }),
-            fx,
-        );
+            },
+        ];
+        return Ok(frames.map(|frame| message::map_frame(&frame, 0)));
     }
+    let ack = Frame::ConnectAck {
+        version,
+        server_time_ms: env.now.wall_ms,
+        min_enc: u8::from(env.config.min_enc_mls),
+    };
+    Ok([ack, Frame::AuthChallenge { challenge }].map(|frame| message::frame(&frame)))
+}
 
-    /// The relay and device state that the map form's AUTH carries, both as challenge and as acknowledgement.
-    fn auth_state(&self, conn: ConnId, key_packages_remaining: u32) -> AuthState<'static> {
-        let write_mode = if self.is_read_only(conn) {
-            WriteMode::ReadOnly {
-                reason: Some(Code::ServiceReadOnly.as_str()),
-            }
-        } else {
-            WriteMode::Full
-        };
-        AuthState {
-            relay_time_ms: self.env.now.wall_ms,
+/// The relay and device state that the map form's AUTH carries, both as challenge and as acknowledgement.
+fn auth_state(realm: Option<&Realm>, key_packages_remaining: u32, env: &Env) -> AuthState<'static> {
+    let write_mode = if is_read_only(realm, env) {
+        WriteMode::ReadOnly {
+            reason: Some(Code::ServiceReadOnly.as_str()),
+        }
+    } else {
+        WriteMode::Full
+    };
+    AuthState {
+        relay_time_ms: env.now.wall_ms,
+        key_packages_remaining,
+        write_mode,
+        min_enc: u8::from(env.config.min_enc_mls),
+    }
+}
+
+/// Derives a unique challenge. It also covers the selected version, which only the relay can verify.
+fn challenge(version: u16, groups: &[GroupId], env: &Env) -> [u8; 32] {
+    let (secret, nonce) = env.challenges.next();
+    let mut hasher = blake3::Hasher::new();
+    hasher
+        .update(b"weald relay challenge v1")
+        .update(secret)
+        .update(&nonce.to_be_bytes());
+    hasher
+        .update(&env.now.wall_ms.to_be_bytes())
+        .update(&version.to_be_bytes());
+    for group in groups {
+        hasher.update(&group.0);
+    }
+    *hasher.finalize().as_bytes()
+}
+
+/// The acknowledgement of AUTH, in the session's form.
+fn auth_ack(session: &Session, realm: Option<&Realm>, env: &Env) -> Outbound {
+    let shelf = realm
+        .zip(session.device)
+        .and_then(|(realm, device)| realm.shelves.get(&shelf_of(&device)));
+    let key_packages_remaining = shelf.map_or(0, |shelf| shelf.live(env.now.wall_ms) as u32);
+    match session.device.filter(|_| session.map) {
+        Some(PublicKey(ref key)) => {
+            let state = auth_state(realm, key_packages_remaining, env);
+            message::map_frame(&MapFrame::Auth { key, state }, 0)
+        }
+        None => message::frame(&Frame::AuthAck {
             key_packages_remaining,
-            write_mode,
-            min_enc: u8::from(self.env.config.min_enc_mls),
-        }
+            write_mode: u8::from(is_read_only(realm, env)),
+            build_digest: env.config.build_digest.as_bytes(),
+            access_set: u8::from(env.config.access_set),
+            min_enc: u8::from(env.config.min_enc_mls),
+        }),
     }
+}
 
-    /// Derives a unique challenge. It also covers the selected version, which only the relay can verify.
-    fn challenge(&self, version: u16, groups: &[GroupId]) -> [u8; 32] {
-        let (secret, nonce) = self.env.challenges.next();
-        let mut hasher = blake3::Hasher::new();
-        hasher
-            .update(b"weald relay challenge v1")
-            .update(secret)
-            .update(&nonce.to_be_bytes());
-        hasher
-            .update(&self.env.now.wall_ms.to_be_bytes())
-            .update(&version.to_be_bytes());
-        for group in groups {
-            hasher.update(&group.0);
-        }
-        *hasher.finalize().as_bytes()
-    }
-
+impl Weald {
     pub(crate) fn auth(
         &mut self,
         conn: ConnId,
@@ -126,7 +135,9 @@ impl Weald {
         signature: &Signature,
         fx: &mut dyn Effects,
     ) {
-        let Some(session) = self.session(conn) else { return };
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
         let challenge = session.challenge.take();
         let named = session.named.clone();
         if !challenge.is_some_and(|c| verify(&device, &c[..], signature)) {
@@ -135,26 +146,27 @@ impl Weald {
         session.device = Some(device);
         if !self.env.config.access_set {
             // Any key may connect, bound to no workspace.
-            if let Some(session) = self.session(conn) {
-                session.entry = Some(EntryHash(*blake3::hash(&device.0).as_bytes()));
-            }
+            session.entry = Some(EntryHash(*blake3::hash(&device.0).as_bytes()));
             return self.become_ready(conn, State::Ready, fx);
         }
-        if let Some(session) = self.session(conn) {
-            session.state = State::Admitting;
-            session.admitting = Some(Box::new(Admitting::new(device)));
-        }
-        self.look_up(conn, self.uncached(&named), fx, move |weald, looked_up, fx| {
-            let owners = looked_up.map(|_| weald.env.directory.owners(&named));
-            if !owners.as_ref().is_ok_and(Vec::is_empty) {
-                return weald.candidates_found(conn, owners, fx);
-            }
-            if weald.session(conn).is_some_and(|s| s.admitting.is_some()) {
-                weald.find_founding(conn, device, fx, move |weald, realm, fx| {
-                    weald.candidates_found(conn, realm.map(Vec::from_iter), fx);
-                });
-            }
-        });
+        session.state = State::Admitting;
+        session.admitting = Some(Box::new(Admitting::new(device)));
+        self.look_up(
+            conn,
+            uncached(&named, &self.env),
+            fx,
+            move |weald, looked_up, fx| {
+                let owners = looked_up.map(|_| weald.env.directory.owners(&named));
+                if !owners.as_ref().is_ok_and(Vec::is_empty) {
+                    return weald.candidates_found(conn, owners, fx);
+                }
+                if weald.sessions.get(conn).is_some_and(|s| s.admitting.is_some()) {
+                    weald.find_founding(conn, device, fx, move |weald, realm, fx| {
+                        weald.candidates_found(conn, realm.map(Vec::from_iter), fx);
+                    });
+                }
+            },
+        );
     }
 
     /// Starts to ask the realms that may admit the device: the owners of its groups, or else the one that it is founding.
@@ -164,7 +176,7 @@ impl Weald {
         realms: Result<Vec<RealmId>, Refusal>,
         fx: &mut dyn Effects,
     ) {
-        let Some(admitting) = self.session(conn).and_then(|s| s.admitting.as_mut()) else {
+        let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) else {
             return;
         };
         match realms {
@@ -183,7 +195,7 @@ impl Weald {
 
     /// Asks the next candidate realm, on whichever shard or node serves it, whether it admits the device.
     fn query_next_realm(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        let Some(admitting) = self.session(conn).and_then(|s| s.admitting.as_mut()) else {
+        let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) else {
             return;
         };
         let device = admitting.device;
@@ -219,7 +231,7 @@ impl Weald {
     }
 
     pub(crate) fn verdict(&mut self, conn: ConnId, realm: RealmId, verdict: Verdict, fx: &mut dyn Effects) {
-        let Some(admitting) = self.session(conn).and_then(|s| s.admitting.as_mut()) else {
+        let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) else {
             return;
         };
         match verdict {
@@ -242,22 +254,25 @@ impl Weald {
             return self.refuse_auth(conn, Code::Backpressure, fx);
         }
         if self.env.is_elsewhere(&realm) {
-            return self.forward(conn, &realm, entry, fx);
+            if let Err(code) = self.sessions.forward(conn, &realm, entry, &self.env, fx) {
+                self.refuse_auth(conn, code, fx);
+            }
+            return;
         }
         let shard = shard_of(&realm, self.env.config.shards);
-        if let Some(admitting) = self.session(conn).and_then(|s| s.admitting.as_mut()) {
+        if let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) {
             admitting.chosen = Some((realm, entry));
         }
         if shard == self.env.shard {
             self.finish_auth(conn, fx);
-        } else if let Some(session) = self.sessions.remove(conn) {
+        } else if let Some(session) = self.sessions.table.remove(conn) {
             fx.migrate(conn, shard, Migration::new(PROTOCOL, session));
         }
     }
 
     /// Takes over a session from another shard or node.
     pub(crate) fn adopt(&mut self, conn: ConnId, session: Box<Session>, fx: &mut dyn Effects) {
-        self.sessions.insert(conn, session);
+        self.sessions.table.insert(conn, session);
         self.deadline(conn, fx);
         if self.env.draining {
             self.fail_over(conn, fx);
@@ -269,7 +284,7 @@ impl Weald {
     /// Checks admission again and registers the connection, in one step on the realm's shard. A concurrent removal
     /// therefore either fails this check or finds the connection in the registry and closes it.
     pub(crate) fn finish_auth(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        let Some(admitting) = self.session(conn).and_then(|s| s.admitting.as_ref()) else {
+        let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_ref()) else {
             return;
         };
         let (device, claimed) = (admitting.device, admitting.claimed);
@@ -289,11 +304,17 @@ impl Weald {
         if entry != first_entry || admission == Admission::Refused {
             return self.refuse_auth(conn, Code::WriterNotInAccessSet, fx);
         }
-        if let Err(refusal) = self.make_room_for(realm_idx, &entry, fx) {
-            return self.fail(conn, refusal, CloseReason::Protocol, fx);
+        match self.sessions.make_room_for(realm, &entry, &self.env) {
+            Ok(None) => {}
+            Ok(Some((other, refusal))) => self.fail(other, refusal, CloseReason::Evicted, fx),
+            Err(refusal) => return self.fail(conn, refusal, CloseReason::Protocol, fx),
         }
+        let (Some(session), Some(realm)) = (self.sessions.get_mut(conn), self.realms.get_mut(realm_idx))
+        else {
+            return;
+        };
         if admission == Admission::InSet && !claimed {
-            let unknown = self.unknown_groups(conn, realm_idx);
+            let unknown = realm.unclaimed(&session.named, &self.env.directory, self.env.now.mono_ms);
             if !unknown.is_empty() {
                 let keys = unknown.iter().map(group_key).collect();
                 let ticket = self.pending.issue(Pending::Claim {
@@ -303,9 +324,6 @@ impl Weald {
                 return fx.request(ticket, Request::Claim(Partition::main(id), keys));
             }
         }
-        let Some(realm) = self.realms.get_mut(realm_idx) else {
-            return;
-        };
         let state = if admission == Admission::Founding {
             State::Bootstrapping
         } else {
@@ -314,23 +332,12 @@ impl Weald {
         let device_idx = realm.device_idx(&device);
         realm.registry.entry(entry).or_default().push(conn);
         self.tenants.meter(realm_idx).received(0, wall_ms);
-        if let Some(session) = self.session(conn) {
-            session.realm = Some(realm_idx);
-            session.entry = Some(entry);
-            session.provisional = admission == Admission::Provisional;
-            session.device_idx = device_idx;
-            session.admitting = None;
-        }
+        session.realm = Some(realm_idx);
+        session.entry = Some(entry);
+        session.provisional = admission == Admission::Provisional;
+        session.device_idx = device_idx;
+        session.admitting = None;
         self.become_ready(conn, state, fx);
-    }
-
-    /// The groups named in CONNECT that have no owner yet, up to the workspace's group limit.
-    pub(crate) fn unknown_groups(&mut self, conn: ConnId, realm_idx: RealmIdx) -> Vec<GroupId> {
-        let named = self.session(conn).map(|s| s.named.clone()).unwrap_or_default();
-        let realm = self.realms.get_mut(realm_idx);
-        realm.map_or_else(Vec::new, |realm| {
-            realm.unclaimed(&named, &self.env.directory, self.env.now.mono_ms)
-        })
     }
 
     pub(crate) fn groups_claimed(
@@ -345,7 +352,7 @@ impl Weald {
                 for (group, owner) in groups.iter().zip(&owners) {
                     self.env.directory.claimed_group(*group, owner);
                 }
-                if let Some(admitting) = self.session(conn).and_then(|s| s.admitting.as_mut()) {
+                if let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) {
                     admitting.claimed = true;
                     self.finish_auth(conn, fx);
                 }
@@ -355,81 +362,52 @@ impl Weald {
     }
 
     fn become_ready(&mut self, conn: ConnId, state: State, fx: &mut dyn Effects) {
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
         let now = self.env.now.mono_ms;
-        let wall_ms = self.env.now.wall_ms;
-        let Some(session) = self.session(conn) else { return };
         session.state = state;
         session.active_ms = now;
-        let provisional = session.provisional;
-        let shelf = session.realm.zip(session.device);
-        let key_packages_remaining = shelf
-            .and_then(|(realm_idx, device)| {
-                self.realms
-                    .get_mut(realm_idx)?
-                    .shelves
-                    .get(&crate::weald::control::keys::shelf_of(&device))
-            })
-            .map_or(0, |shelf| shelf.live(wall_ms) as u32);
+        let realm = session.realm.and_then(|realm_idx| self.realms.get(realm_idx));
+        let (ack, provisional) = (auth_ack(session, realm, &self.env), session.provisional);
         if state == State::Ready {
             self.env.metrics.ready.add(1);
         }
-        self.arm(conn, now + self.env.config.idle_timeout_ms);
+        self.sessions.arm(conn, now + self.env.config.idle_timeout_ms);
         if provisional {
-            self.arm(conn, now + PROVISIONAL_CHECK_MS);
+            self.sessions.arm(conn, now + PROVISIONAL_CHECK_MS);
         }
         fx.authenticated(conn);
-        let config = self.env.config.clone();
-        let ack = Frame::AuthAck {
-            key_packages_remaining,
-            write_mode: u8::from(self.is_read_only(conn)),
-            build_digest: config.build_digest.as_bytes(),
-            access_set: u8::from(config.access_set),
-            min_enc: u8::from(config.min_enc_mls),
-        };
-        let device = self.session(conn).filter(|s| s.map).and_then(|s| s.device);
-        let out = match device {
-            Some(device) => {
-                let state = self.auth_state(conn, key_packages_remaining);
-                message::map_frame(
-                    &MapFrame::Auth {
-                        key: &device.0,
-                        state,
-                    },
-                    0,
-                )
-            }
-            None => message::frame(&ack),
-        };
-        self.reply(conn, out, fx);
+        self.reply(conn, ack, fx);
         if self
-            .session(conn)
+            .sessions
+            .get(conn)
             .is_some_and(|s| matches!(s.waiting, Waiting::Parked(_)))
         {
-            self.retry.push(conn); // a frame arrived during the admission checks
+            self.sessions.retry.push(conn); // a frame arrived during the admission checks
         }
-        self.update_flow(conn, fx);
+        self.sessions.update_flow(conn, fx);
     }
+}
 
+impl Sessions {
     /// Checks that the realm's terms allow the device one more connection. At the limit, a device that has at least two more
-    /// than this one gives up its least recently active, so that none can keep the others out.
+    /// than this one gives up its least recently active, so that none can keep the others out. Returns that connection
+    /// and its error.
     fn make_room_for(
-        &mut self,
-        realm_idx: RealmIdx,
+        &self,
+        realm: &Realm,
         entry: &EntryHash,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
-        let realm = self.realms.get(realm_idx).ok_or(Code::Backpressure)?;
+        env: &Env,
+    ) -> Result<Option<(ConnId, Refusal)>, Refusal> {
         if let Some(refusal) = realm.terms.state.refusal(false) {
             return Err(refusal);
         }
-        let limit = realm
-            .terms
-            .connections
-            .or(self.env.directory.defaults().connections);
+        let limit = realm.terms.connections.or(env.directory.defaults().connections);
         let Some(limit) = limit.filter(|limit| realm.connections().count() as u64 >= *limit) else {
-            return Ok(());
+            return Ok(None);
         };
-        self.env.reached(realm_idx, metrics::Limit::WorkspaceConnections);
+        env.reached(realm.index, metrics::Limit::WorkspaceConnections);
         let (refusal, own) = (
             too_many_connections(limit),
             realm.registry.get(entry).map_or(0, Vec::len),
@@ -438,9 +416,8 @@ impl Weald {
             .filter(|(_, conns)| conns.len() >= own + 2)
             .max_by_key(|(entry, conns)| (conns.len(), **entry))
             .ok_or(refusal)?;
-        let last_active = |conn: &ConnId| self.sessions.get(*conn).map(|session| session.active_ms);
+        let last_active = |conn: &ConnId| self.get(*conn).map(|session| session.active_ms);
         let conn = conns.iter().copied().min_by_key(last_active).ok_or(refusal)?;
-        self.fail(conn, refusal, CloseReason::Evicted, fx);
-        Ok(())
+        Ok(Some((conn, refusal)))
     }
 }

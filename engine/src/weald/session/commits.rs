@@ -1,20 +1,17 @@
 //! Passes the end of a batch on: to subscribers, absent devices, running DROPs and the writers, in that order.
 
+use super::Sessions;
 use crate::core::{CloseHow, CloseReason, ConnId, Effects, invariant};
 use crate::weald::connection::Queued;
 use crate::weald::ids::GroupIdx;
 use crate::weald::log::fanout;
 use crate::weald::log::ingest::{Batch, NewHandshake};
+use crate::weald::realm::tables::GroupTable;
 use crate::weald::{Waiter, Weald, message};
 use drover_storage::StoreError;
 use drover_wire::weald::error::Code;
 
 impl Weald {
-    pub(crate) fn submit_batch(&mut self, fx: &mut dyn Effects) {
-        self.log
-            .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
-    }
-
     /// The store has answered the batch in flight, with one outcome for each realm.
     pub(crate) fn batch_done(&mut self, outcomes: &[Result<(), StoreError>], fx: &mut dyn Effects) {
         let durable_to = self.log.ingest.done();
@@ -36,7 +33,8 @@ impl Weald {
             self.drop_realm(realm, fx);
         }
         if end.retries_deletions {
-            self.submit_batch(fx);
+            self.log
+                .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
         }
         self.load_deferred(fx);
     }
@@ -52,7 +50,7 @@ impl Weald {
             meter.counted.envelopes += run.items.len() as u64;
             meter.sent(fanout::deliver(group, run, &self.env, fx));
         }
-        self.log.indexes_grew(records, &self.sessions, &self.env);
+        self.log.indexes_grew(records, &self.sessions.table, &self.env);
         // A realm that was dropped meanwhile is reloaded for its wakes.
         for (realm, category) in self.log.wakes_after(&batch, &self.env) {
             let id = self.realms[realm].id.clone();
@@ -76,7 +74,7 @@ impl Weald {
         for conn in
             fanout::deliver_handshake(self.tenants.meter(group.realm), group, handshake, &self.env, fx)
         {
-            let Some((mut member, log, _, env)) = self.member(conn) else {
+            let Some((mut member, log, env)) = self.member(conn) else {
                 continue;
             };
             if fanout::hold_live(&mut member, &mut log.groups[handshake.group], handshake, env) {
@@ -90,10 +88,11 @@ impl Weald {
 
     /// Replaces the connection's replies that wait for a batch after `durable_to` with `retry/backpressure`.
     pub(crate) fn fail_waiting(&mut self, conn: ConnId, durable_to: u64, fx: &mut dyn Effects) {
-        let refusal = self.jitter.apply(Code::Backpressure.into());
-        let map = self.session(conn).is_some_and(|s| s.map);
-        let Some(session) = self.session(conn) else { return };
-        let mut errors = 0;
+        let refusal = self.sessions.jitter.apply(Code::Backpressure.into());
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
+        let (map, mut errors) = (session.map, 0);
         session.replies.fail_after(durable_to, |_| {
             errors += 1;
             Queued::Ready(message::refusal(&refusal, map))
@@ -103,13 +102,15 @@ impl Weald {
         }
         self.flush_replies(conn, fx);
     }
+}
 
+impl Sessions {
     /// Called after held HANDSHAKEs of these groups were sent. Resumes live delivery for each group with none left.
-    pub(crate) fn release_live(&mut self, conn: ConnId, groups: &[GroupIdx]) {
-        for &group_idx in groups {
+    pub(crate) fn release_live(&self, conn: ConnId, released: &[GroupIdx], groups: &mut GroupTable) {
+        for &group_idx in released {
             let waits = |owed: &Queued| matches!(owed, Queued::Live { group, .. } if *group == group_idx);
-            let is_free = self.session(conn).is_some_and(|s| !s.replies.iter().any(waits));
-            if let Some(subscriber) = self.log.groups[group_idx].subscriber(conn).filter(|_| is_free) {
+            let is_free = self.get(conn).is_some_and(|s| !s.replies.iter().any(waits));
+            if let Some(subscriber) = groups[group_idx].subscriber(conn).filter(|_| is_free) {
                 subscriber.held = false;
             }
         }

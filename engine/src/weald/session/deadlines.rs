@@ -5,27 +5,33 @@
 //! admission, is checked every minute and evicted once that has ended, unless it is in the access set by then. The same
 //! tick starts the collector when it is due, and evicts index pages.
 
+use super::Sessions;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::weald::connection::{Session, State};
+use crate::weald::context::env::Env;
 use crate::weald::limits::{PROBE_MS, PROVISIONAL_CHECK_MS, STALL_MS};
 use crate::weald::objects::collector::Collector;
-use crate::weald::realm::Admission;
-use crate::weald::{SWEEP_MS, Weald};
+use crate::weald::realm::tables::RealmTable;
+use crate::weald::realm::{Admission, Realm};
+use crate::weald::{SWEEP_MS, Waiter, Weald};
 use drover_wire::weald::error::{Code, Refusal};
 
-impl Weald {
-    /// Schedules a check of the connection's deadlines for `at_ms` at the latest.
-    pub(crate) fn arm(&mut self, conn: ConnId, at_ms: u64) {
-        if let Some(session) = self.sessions.get_mut(conn) {
-            self.timers.arm(&mut session.armed_ms, at_ms, conn);
-        }
-    }
+/// Why a session has to end.
+enum Expired {
+    /// The deadline of its handshake, or of its idle probe.
+    Deadline(CloseReason),
+    /// The handshake's deadline of a peer that does not read. It is closed without an ERROR.
+    UnreadHandshake,
+    /// The grant that admitted its device.
+    Grant,
+}
 
+impl Weald {
     pub(crate) fn run_timers(&mut self, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
-        while let Some((at, conn)) = self.timers.pop_due(now) {
-            if let Some(session) = self.session(conn).filter(|s| s.armed_ms == Some(at)) {
+        while let Some((at, conn)) = self.sessions.timers.pop_due(now) {
+            if let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_ms == Some(at)) {
                 session.armed_ms = None;
                 self.deadline(conn, fx);
             }
@@ -34,7 +40,7 @@ impl Weald {
         if now >= self.next_sweep_ms {
             self.next_sweep_ms = now + SWEEP_MS;
             self.log.groups.evict_unused_pages(&self.log.drops, now);
-            self.log.evict_indexes(&self.sessions, &self.env);
+            self.log.evict_indexes(&self.sessions.table, &self.env);
             self.control.sweep_registered(now);
             self.env.limit_metrics.media_bytes.set(self.realms.media_bytes());
         }
@@ -43,36 +49,60 @@ impl Weald {
     /// Acts on the connection's expired deadlines, and arms the timer for the next one.
     pub(crate) fn deadline(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
-        let (handshake_ms, idle_ms) = (
-            self.env.config.handshake_timeout_ms,
-            self.env.config.idle_timeout_ms,
-        );
         let stalled = |s: &mut Session| s.stalled_ms;
         // This includes closed sessions, whose last frames may wait for a peer that has stopped reading.
-        if let Some(since) = self.session(conn).and_then(stalled)
+        if let Some(since) = self.sessions.get_mut(conn).and_then(stalled)
             && now >= since + STALL_MS
         {
             // The peer may have read too little for the transport to report room, so try once more.
             self.on_room(conn, fx);
-            if self.session(conn).and_then(stalled) == Some(since) {
+            if self.sessions.get_mut(conn).and_then(stalled) == Some(since) {
                 self.detach(conn);
                 fx.close(conn, CloseHow::Flush, CloseReason::SlowReader);
                 return;
             }
         }
-        let Some(session) = self.session(conn) else { return };
         let late = Refusal::plain(Code::RateLimited).after(5);
+        match self.sessions.check_deadlines(conn, &self.realms, &self.env, fx) {
+            Some(Expired::Deadline(reason)) => self.fail(conn, late, reason, fx),
+            Some(Expired::UnreadHandshake) => {
+                self.detach(conn);
+                fx.close(conn, CloseHow::Flush, CloseReason::HandshakeDeadline);
+            }
+            Some(Expired::Grant) => self.evict(conn, fx),
+            None => {}
+        }
+    }
+}
+
+impl Sessions {
+    /// Schedules a check of the connection's deadlines for `at_ms` at the latest.
+    pub(crate) fn arm(&mut self, conn: ConnId, at_ms: u64) {
+        if let Some(session) = self.table.get_mut(conn) {
+            self.timers.arm(&mut session.armed_ms, at_ms, conn);
+        }
+    }
+
+    /// Checks all deadlines but the stall timeout. If the session goes on, arms the timer for the next one.
+    fn check_deadlines(
+        &mut self,
+        conn: ConnId,
+        realms: &RealmTable<Waiter>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) -> Option<Expired> {
+        let now = env.now.mono_ms;
+        let (handshake_ms, idle_ms) = (env.config.handshake_timeout_ms, env.config.idle_timeout_ms);
+        let session = self.get_mut(conn)?;
         let mut next = session.stalled_ms.map_or(u64::MAX, |since| since + STALL_MS);
         match session.state {
             State::Closed => {}
             State::Fresh | State::Challenged | State::Admitting => {
                 if now >= session.opened_ms + handshake_ms {
                     if session.stalled_ms.is_some() {
-                        // An unauthenticated peer that does not read is closed without an ERROR.
-                        self.detach(conn);
-                        return fx.close(conn, CloseHow::Flush, CloseReason::HandshakeDeadline);
+                        return Some(Expired::UnreadHandshake);
                     }
-                    return self.fail(conn, late, CloseReason::HandshakeDeadline, fx);
+                    return Some(Expired::Deadline(CloseReason::HandshakeDeadline));
                 }
                 next = next.min(session.opened_ms + handshake_ms);
             }
@@ -83,7 +113,7 @@ impl Weald {
                 }
                 next = next.min(match session.probe_ms {
                     Some(sent) if now >= sent + PROBE_MS.min(idle_ms) => {
-                        return self.fail(conn, late, CloseReason::IdleDeadline, fx);
+                        return Some(Expired::Deadline(CloseReason::IdleDeadline));
                     }
                     Some(sent) => sent + PROBE_MS.min(idle_ms),
                     None if now >= session.active_ms + idle_ms => {
@@ -94,8 +124,9 @@ impl Weald {
                     None => session.active_ms + idle_ms,
                 });
                 if session.provisional {
-                    if self.is_grant_over(conn) {
-                        return self.evict(conn, fx);
+                    let realm = session.realm.and_then(|realm_idx| realms.get(realm_idx));
+                    if session.is_grant_over(realm, env.now.wall_ms) {
+                        return Some(Expired::Grant);
                     }
                     next = next.min(now + PROVISIONAL_CHECK_MS);
                 }
@@ -104,25 +135,20 @@ impl Weald {
         if next != u64::MAX {
             self.arm(conn, next);
         }
+        None
     }
+}
 
-    /// Whether the session was admitted by a grant that has since lapsed, and its device is not in the access set.
-    pub(crate) fn is_grant_over(&mut self, conn: ConnId) -> bool {
-        let wall_ms = self.env.now.wall_ms;
-        let Some(session) = self.session(conn).filter(|s| s.provisional) else {
+impl Session {
+    /// Whether it was admitted by a grant that has since lapsed, and its device is not in the access set of its realm.
+    #[inline]
+    pub(super) fn is_grant_over(&mut self, realm: Option<&Realm>, wall_ms: u64) -> bool {
+        let (true, Some(realm), Some(entry)) = (self.provisional, realm, &self.entry) else {
             return false;
         };
-        let (Some(realm_idx), Some(entry)) = (session.realm, session.entry) else {
-            return false;
-        };
-        let admission = self
-            .realms
-            .get_mut(realm_idx)
-            .map(|r| r.admits_entry(&entry, wall_ms));
-        if let Some(session) = self.session(conn) {
-            // Once the device is in the set, only its removal ends the session.
-            session.provisional = admission != Some(Admission::InSet);
-        }
-        admission == Some(Admission::Refused)
+        let admission = realm.admits_entry(entry, wall_ms);
+        // Once the device is in the set, only its removal ends the session.
+        self.provisional = admission != Admission::InSet;
+        admission == Admission::Refused
     }
 }

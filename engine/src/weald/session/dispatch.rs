@@ -5,22 +5,108 @@
 //! of frame. A frame that the session's state does not allow closes the connection. While a frame is parked, its
 //! connection is not read.
 
+use super::incoming::{Incoming, Unserved, is_read_only};
+use super::{auth, control, invites, log, objects, realtime};
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::refusal_log::FIXED;
 use crate::weald::connection::{Allowed, Budget, Gate, Waiting, allowed, gates};
+use crate::weald::context::env::Env;
+use crate::weald::log::ingest::Acknowledge;
 use crate::weald::realtime::calls;
 use crate::weald::{Weald, message};
 use bytes::Bytes;
 use drover_media::MediaFrame;
 use drover_wire::weald::error::{Code, Refusal};
-use drover_wire::weald::frame::{DecodeError, Frame};
+use drover_wire::weald::frame::{DecodeError, Frame, Wake};
+
+/// Counts a message that does not decode as a frame, in either form.
+pub(super) fn undecodable(error: DecodeError, env: &Env) -> Unserved {
+    env.metrics.frames_in[0].add(1);
+    match error.closes {
+        true => Unserved::Fatal(error.refusal),
+        false => Unserved::Refused(error.refusal),
+    }
+}
+
+impl Incoming<'_> {
+    /// Counts the frame, unless it has been dispatched before.
+    #[inline]
+    pub(super) fn count(&self, frame: &Frame<'_>) {
+        if !self.session.charged {
+            self.env.metrics.frames_in[usize::from(frame.tag())].add(1);
+        }
+    }
+
+    /// Checks the node's lease, and then the frame's [`gates`].
+    #[inline]
+    pub(super) fn pass_gates_of(&mut self, frame: &Frame<'_>) -> Result<(), Unserved> {
+        if self.env.is_lease_overdue() {
+            self.pass_without_lease(frame)?;
+        }
+        self.pass(gates(frame))
+    }
+
+    /// Answers as in an outage of the store, unless the frame needs no realm.
+    #[cold]
+    fn pass_without_lease(&mut self, frame: &Frame<'_>) -> Result<(), Unserved> {
+        let wall_ms = self.env.now.wall_ms;
+        match frame {
+            Frame::Connect { .. } | Frame::Bye { .. } | Frame::Wake(Wake::Query) => Ok(()),
+            Frame::Auth { .. } => Err(Unserved::Fatal(Code::Backpressure.into())),
+            Frame::Wake(_) => Err(Code::PushBackpressure.into()),
+            Frame::Media { .. } if !self.session.media.get_or_insert_default().may_complain(wall_ms) => {
+                Err(Unserved::Ignored)
+            }
+            _ => Err(Code::Backpressure.into()),
+        }
+    }
+
+    /// Checks these gates, in order.
+    pub(super) fn pass(&mut self, gates: &[Gate]) -> Result<(), Unserved> {
+        let wall_ms = self.env.now.wall_ms;
+        for gate in gates {
+            let realm = self.realm.as_deref();
+            let is_founded = || realm.is_some_and(|realm| realm.chain.head.is_some());
+            match *gate {
+                Gate::Writable if is_read_only(realm, self.env) => return Err(Code::ServiceReadOnly.into()),
+                Gate::RelayWritable if self.env.config.read_only => return Err(Code::ServiceReadOnly.into()),
+                Gate::Granted if self.session.is_grant_over(realm, wall_ms) => {
+                    return Err(Unserved::GrantOver);
+                }
+                Gate::GrantedIfFounded if is_founded() && self.session.is_grant_over(realm, wall_ms) => {
+                    return Err(Unserved::GrantOver);
+                }
+                Gate::Rate(budget, limit) => self.charge_frame(budget, limit)?,
+                Gate::InOrder if self.session.park_behind_replies(self.message) => {
+                    return Err(Unserved::Parked);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Charges a per-connection frame budget whose limit is fixed.
+    pub(super) fn charge_frame(&mut self, pick: Budget, limit: u32) -> Result<(), Refusal> {
+        self.charge_window(pick, limit)
+            .inspect_err(|_| self.env.log_limit("connection_frames", FIXED))
+    }
+
+    /// Charges a per-connection frame budget, and leaves the log line to the caller.
+    pub(super) fn charge_window(&mut self, pick: Budget, limit: u32) -> Result<(), Refusal> {
+        match self.session.charge(pick, self.env.now.wall_ms, limit) {
+            true => Ok(()),
+            false => Err(Refusal::number(Code::RateLimited, u64::from(limit)).after(60)),
+        }
+    }
+}
 
 impl Weald {
     /// Ends an event: dispatches the parked frames that are ready, and drops realms with a broken invariant.
     pub(crate) fn settle(&mut self, fx: &mut dyn Effects) {
-        while let Some(conn) = self.retry.pop() {
-            let Some(session) = self.session(conn) else {
+        while let Some(conn) = self.sessions.retry.pop() {
+            let Some(session) = self.sessions.get_mut(conn) else {
                 continue;
             };
             if let Waiting::Parked(_) = session.waiting
@@ -28,114 +114,112 @@ impl Weald {
             {
                 self.dispatch(conn, message, fx);
             }
-            self.update_flow(conn, fx);
+            self.sessions.update_flow(conn, fx);
         }
         while let Some(realm_idx) = self.log.broken.pop() {
             self.drop_realm(realm_idx, fx);
         }
     }
 
-    /// Refuses a message that does not decode as a frame, in either form.
-    pub(crate) fn undecodable(&mut self, conn: ConnId, error: DecodeError, fx: &mut dyn Effects) {
-        self.env.metrics.frames_in[0].add(1);
-        if error.closes {
-            self.fail(conn, error.refusal, CloseReason::Protocol, fx);
-        } else {
-            self.refuse(conn, error.refusal, fx);
-        }
-    }
-
     pub(crate) fn dispatch(&mut self, conn: ConnId, message: Bytes, fx: &mut dyn Effects) {
-        if drover_wire::weald::map::is_map(&message) {
-            return self.dispatch_map(conn, message, fx);
-        }
-        let frame = match Frame::decode(&message) {
-            Ok(frame) => frame,
-            Err(error) => return self.undecodable(conn, error, fx),
+        let served = match drover_wire::weald::map::is_map(&message) {
+            true => self.serve_map(conn, &message, fx),
+            false => self.serve_frame(conn, &message, fx),
         };
-        let Some(session) = self.session(conn) else { return };
-        let (state, first_time) = (session.state, !session.charged);
-        if first_time {
-            self.env.metrics.frames_in[usize::from(frame.tag())].add(1);
-        }
-        if allowed(state, &frame) == Allowed::No {
-            return self.fail(conn, Code::MalformedHeader.into(), CloseReason::Protocol, fx);
-        }
-        if self.env.is_lease_overdue() && self.refuse_without_lease(conn, &frame, fx) {
-            return;
-        }
-        if self.passes(conn, gates(&frame), &message, fx)
-            && let Err(refusal) = self.serve_frame(conn, frame, &message, fx)
-        {
-            self.refuse(conn, refusal, fx);
+        if let Err(why) = served {
+            self.unserved(conn, why, &message, fx);
         }
     }
 
-    /// Whether a frame passes these gates. If not, it has been refused or parked, or its device evicted.
-    pub(crate) fn passes(
-        &mut self,
-        conn: ConnId,
-        gates: &[Gate],
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> bool {
-        for gate in gates {
-            match *gate {
-                Gate::Writable if self.is_read_only(conn) => self.refuse(conn, Code::ServiceReadOnly, fx),
-                Gate::RelayWritable if self.env.config.read_only => {
-                    self.refuse(conn, Code::ServiceReadOnly, fx)
-                }
-                Gate::Granted if self.is_grant_over(conn) => self.evict(conn, fx),
-                Gate::GrantedIfFounded if self.is_founded(conn) && self.is_grant_over(conn) => {
-                    self.evict(conn, fx)
-                }
-                Gate::Rate(budget, limit) => match self.charge_frame(conn, budget, limit) {
-                    Ok(()) => continue,
-                    Err(refusal) => self.refuse(conn, refusal, fx),
-                },
-                Gate::InOrder if self.session(conn).is_some_and(|s| s.park_behind_replies(message)) => {}
-                _ => continue,
-            }
-            return false;
+    /// Acts on the reason why a frame was not served.
+    pub(super) fn unserved(&mut self, conn: ConnId, why: Unserved, message: &Bytes, fx: &mut dyn Effects) {
+        match why {
+            Unserved::Refused(refusal) => self.refuse(conn, refusal, fx),
+            Unserved::Fatal(refusal) => self.fail(conn, refusal, CloseReason::Protocol, fx),
+            Unserved::GrantOver => self.evict(conn, fx),
+            Unserved::Lookup(keys) => self.await_names(conn, keys, message, fx),
+            Unserved::Parked | Unserved::Ignored => {}
         }
-        true
     }
 
-    fn serve_frame(
-        &mut self,
-        conn: ConnId,
-        frame: Frame<'_>,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
+    fn serve_frame(&mut self, conn: ConnId, message: &Bytes, fx: &mut dyn Effects) -> Result<(), Unserved> {
+        let frame = Frame::decode(message).map_err(|error| undecodable(error, &self.env))?;
+        let (realms, tenants, log) = (&mut self.realms, &mut self.tenants, &mut self.log);
+        let incoming = &mut self
+            .sessions
+            .incoming(conn, message, realms, tenants, &self.env)?;
+        incoming.count(&frame);
+        if allowed(incoming.session.state, &frame) == Allowed::No {
+            return Err(Unserved::Fatal(Code::MalformedHeader.into()));
+        }
+        incoming.pass_gates_of(&frame)?;
         match frame {
-            Frame::Send { envelope } => self.send(conn, envelope, message, fx)?,
-            Frame::Connect { version, groups, .. } => self.connect(conn, version, groups, false, fx),
+            Frame::Send { envelope } => {
+                if log::send(incoming, log, envelope, fx)? == Acknowledge::Now {
+                    self.flush_replies(conn, fx);
+                }
+            }
+            Frame::Connect { version, groups, .. } => {
+                for out in auth::connect(incoming, version, groups, false)? {
+                    self.reply(conn, out, fx);
+                }
+            }
             Frame::Auth {
                 device_key,
                 signature,
             } => self.auth(conn, device_key, &signature, fx),
-            Frame::Sub { group, from_seq } => {
-                _ = self.begin_sub(conn, group, from_seq, false, message, fx)?
+            Frame::Sub { group, from_seq } => self.begin_sub(conn, group, from_seq, false, message, fx)?,
+            Frame::Recon { group, payload } => {
+                let reconciled = log::recon(incoming, log, group, payload, fx)?;
+                self.reconciled(conn, reconciled, fx);
             }
-            Frame::Recon { group, payload } => self.recon(conn, group, payload, message, fx),
             Frame::Handshake {
                 group, message: body, ..
-            } => self.handshake(conn, group, body, message, fx)?,
-            Frame::Live { group, ct, .. } => self.live(conn, group, ct, message, fx)?,
-            Frame::Access { body } => self.access(conn, body, message, fx)?,
-            Frame::Join { body } => self.join(conn, body, message, fx)?,
-            Frame::Invite { body } => self.invite(conn, body, message, fx)?,
-            Frame::Wrap { body } => self.wrap(conn, body, message, fx)?,
-            Frame::Blob { payload } => self.blob(conn, payload, message, fx)?,
-            Frame::Drop { payload } => self.drop_below(conn, payload, message, fx)?,
-            Frame::Keys(keys) => self.keys(conn, &keys, message, fx)?,
+            } => {
+                if log::handshake(incoming, log, group, body, fx)? == Acknowledge::Now {
+                    self.flush_replies(conn, fx);
+                }
+            }
+            Frame::Live { group, ct, .. } => realtime::live(incoming, &mut log.groups, group, ct, fx)?,
+            Frame::Access { body } => {
+                let next = control::access(incoming, body)?;
+                self.follow_up(conn, next, fx);
+            }
+            Frame::Join { body } => {
+                let next = control::join(incoming, body)?;
+                self.follow_up(conn, next, fx);
+            }
+            Frame::Invite { body } => {
+                let next = invites::invite(incoming, body)?;
+                self.follow_up(conn, next, fx);
+            }
+            Frame::Keys(keys) => {
+                let next = control::keys(incoming, &keys)?;
+                self.follow_up(conn, next, fx);
+            }
+            Frame::Wrap { body } => {
+                let next = control::wrap(incoming, &mut log.groups, body)?;
+                self.follow_up(conn, next, fx);
+            }
+            Frame::Blob { payload } => {
+                let (realm_idx, op) = objects::blob(incoming, &mut log.groups, payload)?;
+                self.begin_operation(conn, realm_idx, op, fx);
+            }
+            Frame::Drop { payload } => {
+                if let Some(out) = log::drop_below(incoming, log, payload, fx)? {
+                    self.reply(conn, out, fx);
+                }
+            }
             Frame::Bye { .. } => {
                 self.reply(conn, message::frame(&Frame::Bye { reason: &[] }), fx);
                 self.detach(conn);
-                self.close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, fx);
+                self.sessions
+                    .close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, fx);
             }
-            Frame::Wake(wake) => self.wake(conn, &wake, message, fx)?,
+            Frame::Wake(wake) => {
+                let next = control::wake(incoming, &mut self.control, &wake)?;
+                self.follow_up(conn, next, fx);
+            }
             Frame::Call {
                 call_id,
                 group,
@@ -150,7 +234,7 @@ impl Weald {
                     kind,
                     body_bytes,
                 };
-                self.call(conn, &call, message, fx)?;
+                realtime::call(incoming, &mut self.realtime, &mut log.groups, &call, fx)?;
             }
             // A MEDIA that missed the fast path: it is oversized, or was parked during AUTH.
             Frame::Media {
@@ -174,24 +258,5 @@ impl Weald {
             | Frame::Error { .. } => {}
         }
         Ok(())
-    }
-
-    /// Charges a per-connection frame budget whose limit is fixed.
-    pub(crate) fn charge_frame(&mut self, conn: ConnId, pick: Budget, limit: u32) -> Result<(), Refusal> {
-        self.charge_window(conn, pick, limit)
-            .inspect_err(|_| self.env.log_limit("connection_frames", FIXED))
-    }
-
-    /// Charges a per-connection frame budget, and leaves the log line to the caller.
-    pub(crate) fn charge_window(&mut self, conn: ConnId, pick: Budget, limit: u32) -> Result<(), Refusal> {
-        let wall_ms = self.env.now.wall_ms;
-        if self
-            .session(conn)
-            .is_none_or(|session| session.charge(pick, wall_ms, limit))
-        {
-            Ok(())
-        } else {
-            Err(Refusal::number(Code::RateLimited, u64::from(limit)).after(60))
-        }
     }
 }

@@ -4,9 +4,11 @@
 //! handshake deadline and JOIN budget still running. A connection that cannot be served there, or loses its owner, is
 //! *stranded*: it gets `retry/failover` and is closed.
 
+use super::Sessions;
 use crate::core::{CloseHow, CloseReason, ConnId, Destination, Effects, Peer, codec};
 use crate::weald::connection::{Admitting, Session, State, Waiting};
 use crate::weald::context::call::{NAME_BYTES_MAX, decode_groups, encode_groups};
+use crate::weald::context::env::Env;
 use crate::weald::limits::JOIN_PER_MINUTE;
 use crate::weald::{Weald, message};
 use drover_storage::RealmId;
@@ -48,17 +50,22 @@ struct Forwarded<'a> {
     joins: u32,
 }
 
-impl Weald {
+impl Sessions {
     /// Hands the connection to the realm's owner, which checks its admission again.
-    pub(crate) fn forward(&mut self, conn: ConnId, realm: &RealmId, entry: EntryHash, fx: &mut dyn Effects) {
-        let Some(session) = self.sessions.get(conn) else {
-            return;
+    pub(crate) fn forward(
+        &mut self,
+        conn: ConnId,
+        realm: &RealmId,
+        entry: EntryHash,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) -> Result<(), Code> {
+        let Some(session) = self.get(conn) else {
+            return Ok(());
         };
         // Queued frames do not travel. There are some only if the client has stopped reading.
         let is_idle = session.replies.is_empty() && matches!(session.waiting, Waiting::No);
-        let Some(device) = session.device.filter(|_| is_idle) else {
-            return self.fail(conn, Code::Backpressure.into(), CloseReason::Protocol, fx);
-        };
+        let device = session.device.filter(|_| is_idle).ok_or(Code::Backpressure)?;
         let budgets = session.budgets.as_ref();
         let encoded = codec::encode(&Forwarded {
             realm: &realm.0,
@@ -69,49 +76,49 @@ impl Weald {
             map: session.map,
             answers_oversize: session.answers_oversize,
             groups: encode_groups(&session.named)[..].into(),
-            age_ms: self.env.now.mono_ms.saturating_sub(session.opened_ms),
-            joins: budgets.map_or(0, |budgets| budgets.join.used(self.env.now.wall_ms)),
+            age_ms: env.now.mono_ms.saturating_sub(session.opened_ms),
+            joins: budgets.map_or(0, |budgets| budgets.join.used(env.now.wall_ms)),
         });
         if session.map {
             self.forwarded_maps.insert(conn, ());
         }
-        self.sessions.remove(conn);
+        self.table.remove(conn);
         fx.forward(conn, Destination::owner(realm), encoded);
+        Ok(())
     }
+}
 
-    /// The session that another node has forwarded. `None` if it is malformed, or its realm is not served here.
-    pub(crate) fn forwarded_session(&self, bytes: &[u8]) -> Option<Session> {
-        let forwarded: Forwarded<'_> = codec::decode(bytes, SESSION_BYTES_MAX)?;
-        if forwarded.version > PROTOCOL_VERSION || forwarded.source.len() > NAME_BYTES_MAX {
-            return None;
-        }
-        let source = forwarded.source.into();
-        let mut session = Session::new(
-            Peer { source },
-            self.env.now.mono_ms.saturating_sub(forwarded.age_ms),
-        );
-        let device = PublicKey(*forwarded.device);
-        session.admitting = Some(Box::new(Admitting {
-            chosen: Some((self.env.own_realm(forwarded.realm)?, EntryHash(*forwarded.entry))),
-            ..Admitting::new(device)
-        }));
-        session.state = State::Admitting;
-        session.device = Some(device);
-        session.version = forwarded.version;
-        session.map = forwarded.map;
-        session.answers_oversize = forwarded.answers_oversize;
-        session.named = decode_groups(forwarded.groups)?;
-        session.paused = true;
-        for _ in 0..forwarded.joins.min(JOIN_PER_MINUTE) {
-            let budgets = session.budgets.get_or_insert_default();
-            budgets.join.charge(self.env.now.wall_ms, JOIN_PER_MINUTE);
-        }
-        Some(session)
+/// The session that another node has forwarded. `None` if it is malformed, or its realm is not served here.
+pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
+    let forwarded: Forwarded<'_> = codec::decode(bytes, SESSION_BYTES_MAX)?;
+    if forwarded.version > PROTOCOL_VERSION || forwarded.source.len() > NAME_BYTES_MAX {
+        return None;
     }
+    let source = forwarded.source.into();
+    let mut session = Session::new(Peer { source }, env.now.mono_ms.saturating_sub(forwarded.age_ms));
+    let device = PublicKey(*forwarded.device);
+    session.admitting = Some(Box::new(Admitting {
+        chosen: Some((env.own_realm(forwarded.realm)?, EntryHash(*forwarded.entry))),
+        ..Admitting::new(device)
+    }));
+    session.state = State::Admitting;
+    session.device = Some(device);
+    session.version = forwarded.version;
+    session.map = forwarded.map;
+    session.answers_oversize = forwarded.answers_oversize;
+    session.named = decode_groups(forwarded.groups)?;
+    session.paused = true;
+    for _ in 0..forwarded.joins.min(JOIN_PER_MINUTE) {
+        let budgets = session.budgets.get_or_insert_default();
+        budgets.join.charge(env.now.wall_ms, JOIN_PER_MINUTE);
+    }
+    Some(session)
+}
 
+impl Weald {
     /// Sends `retry/failover` and closes at once: the connection has lost its owner, or this node gives up its clients.
     pub(crate) fn strand(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        match self.session(conn).map(|session| session.state) {
+        match self.sessions.get_mut(conn).map(|session| session.state) {
             Some(state) => {
                 self.detach(conn);
                 self.fail_waiting(conn, self.log.ingest.done(), fx);
@@ -121,8 +128,8 @@ impl Weald {
                 }
             }
             None => {
-                let map = self.forwarded_maps.remove(conn).is_some();
-                let refusal = self.jitter.apply(Code::Failover.into());
+                let map = self.sessions.forwarded_maps.remove(conn).is_some();
+                let refusal = self.sessions.jitter.apply(Code::Failover.into());
                 self.env.metrics.count_error(refusal.code);
                 fx.send(conn, message::refusal(&refusal, map));
             }

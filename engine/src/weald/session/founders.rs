@@ -7,11 +7,12 @@
 //! is founding only if the answers cover every slot; otherwise the client gets `retry/failover`.
 
 use super::lookup::Charge;
-use crate::core::{Answer, Caller, ConnId, Destination, Effects, Request, codec, shard_of};
+use crate::core::{Answer, Caller, ConnId, Destination, Effects, Request, Tickets, codec, shard_of};
 use crate::weald::context::call::{Call, NAME_BYTES_MAX};
-use crate::weald::ids::RealmIdx;
+use crate::weald::context::env::Env;
+use crate::weald::realm::loads::RealmIo;
 use crate::weald::realm::records;
-use crate::weald::{Posted, Then, Waiter, Weald};
+use crate::weald::{Pending, Posted, Then, Waiter, Weald};
 use drover_storage::cluster::{Owner, SLOTS, Slot, SlotSet};
 use drover_storage::control::Names;
 use drover_storage::{Generation, Partition, RealmId};
@@ -99,19 +100,19 @@ impl Weald {
             return then(self, Ok(here), fx);
         }
         let peers: Vec<_> = self.env.placement.peers().collect();
-        let charge = match self.charge_lookup(conn, peers.len() + 1) {
+        let charge = match self.sessions.charge_lookup(conn, peers.len() + 1, &self.env) {
             Ok(charge) => charge,
             Err(refusal) => return then(self, Err(refusal), fx),
         };
-        let number = self.founders.next_question;
-        self.founders.next_question += 1;
+        let number = self.sessions.founders.next_question;
+        self.sessions.founders.next_question += 1;
         let question = Question {
             unanswered: peers.len() + 1,
             covered: SlotSet::default(),
             charge,
             then: Some(Box::new(then)),
         };
-        self.founders.questions.insert(number, question);
+        self.sessions.founders.questions.insert(number, question);
         post(
             SURVEYOR,
             Note::Ask(Asker::Shard(self.env.shard, number), device),
@@ -134,19 +135,20 @@ impl Weald {
     }
 
     pub(crate) fn on_founders_note(&mut self, note: Note, fx: &mut dyn Effects) {
+        let (founders, pending, env) = (&mut self.sessions.founders, &mut self.pending, &self.env);
         match note {
-            Note::Ask(asker, device) => self.asked_who_founds(asker, device, fx),
+            Note::Ask(asker, device) => founders.asked(asker, device, pending, env, fx),
             Note::Answer(number, founding) => self.node_answered(number, *founding, fx),
-            Note::Load(realm, generation) if self.env.serving(&realm) == Some(generation) => {
+            Note::Load(realm, generation) if env.serving(&realm) == Some(generation) => {
                 self.when_loaded(&realm, Waiter::Survey, fx);
             }
             Note::Load(realm, _) => post(SURVEYOR, Note::Loaded(Slot::of(&realm), false), fx),
-            Note::Loaded(slot, is_known) => self.workspace_checked(slot, is_known, fx),
+            Note::Loaded(slot, is_known) => founders.workspace_checked(slot, is_known, pending, env, fx),
         }
     }
 
     fn node_answered(&mut self, number: u64, founding: Founding, fx: &mut dyn Effects) {
-        let Some(question) = self.founders.questions.get_mut(&number) else {
+        let Some(question) = self.sessions.founders.questions.get_mut(&number) else {
             return;
         };
         question.unanswered -= 1;
@@ -154,8 +156,8 @@ impl Weald {
         let is_certain = founding.realm.is_some() || question.covered.iter().count() == SLOTS;
         let is_last = question.unanswered == 0;
         let then = question.then.take_if(|_| is_certain || is_last);
-        if is_last && let Some(question) = self.founders.questions.remove(&number) {
-            self.lookups.release(question.charge);
+        if is_last && let Some(question) = self.sessions.founders.questions.remove(&number) {
+            self.sessions.lookups.release(question.charge);
         }
         match then {
             Some(then) if is_certain => then(self, Ok(founding.realm), fx),
@@ -163,12 +165,14 @@ impl Weald {
             None => {}
         }
     }
+}
 
+impl Founders {
     /// The slots that are served here, each with its generation and whether it has been surveyed under that.
-    fn served_slots(&self) -> impl Iterator<Item = (Slot, Generation, bool)> {
-        Slot::all().filter_map(|slot| match self.env.placement.owner_of(|| slot) {
-            Owner::Here(generation) if !self.env.is_lease_overdue() => {
-                let is_surveyed = self.founders.surveyed.get(&slot) == Some(&generation);
+    fn served_slots(&self, env: &Env) -> impl Iterator<Item = (Slot, Generation, bool)> {
+        Slot::all().filter_map(|slot| match env.placement.owner_of(|| slot) {
+            Owner::Here(generation) if !env.is_lease_overdue() => {
+                let is_surveyed = self.surveyed.get(&slot) == Some(&generation);
                 Some((slot, generation, is_surveyed))
             }
             _ => None,
@@ -176,42 +180,46 @@ impl Weald {
     }
 
     /// Answers for this node, after a survey if one is needed.
-    pub(crate) fn asked_who_founds(&mut self, asker: Asker, device: PublicKey, fx: &mut dyn Effects) {
+    pub(crate) fn asked(
+        &mut self,
+        asker: Asker,
+        device: PublicKey,
+        pending: &mut Tickets<Pending>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
         let slots: HashMap<_, _> = self
-            .served_slots()
+            .served_slots(env)
             .filter_map(|(slot, generation, is_surveyed)| (!is_surveyed).then_some((slot, generation)))
             .collect();
         if slots.is_empty()
-            || self.env.shard != SURVEYOR
-            || self.env.now.mono_ms < self.founders.paused_until_ms
-            || self.founders.waiting.len() >= WAITING_MAX
-            || self
-                .env
-                .directory
-                .founding(&device, self.env.now.wall_ms)
-                .is_some()
+            || env.shard != SURVEYOR
+            || env.now.mono_ms < self.paused_until_ms
+            || self.waiting.len() >= WAITING_MAX
+            || env.directory.founding(&device, env.now.wall_ms).is_some()
         {
-            return self.tell_who_founds(asker, &device, fx);
+            return self.tell_who_founds(asker, &device, env, fx);
         }
-        self.founders.waiting.push((asker, device));
-        if self.founders.survey.is_none() {
-            self.founders.survey = Some(Survey {
+        self.waiting.push((asker, device));
+        if self.survey.is_none() {
+            self.survey = Some(Survey {
                 slots,
                 has_failed: false,
                 unchecked: Vec::new(),
                 checking: 0,
             });
-            self.pending
-                .read(Request::Names(Names::Realms), fx, Self::workspaces_listed);
+            pending.read(Request::Names(Names::Realms), fx, |weald, answer, fx| {
+                let founders = &mut weald.sessions.founders;
+                founders.workspaces_listed(answer, &mut weald.pending, &weald.env, fx)
+            });
         }
     }
 
-    fn tell_who_founds(&mut self, asker: Asker, device: &PublicKey, fx: &mut dyn Effects) {
+    fn tell_who_founds(&self, asker: Asker, device: &PublicKey, env: &Env, fx: &mut dyn Effects) {
         // In this order, so that a founder who has just been forgotten is not denied.
-        let realm = self.env.directory.founding(device, self.env.now.wall_ms);
-        let surveyed = self.served_slots().filter(|(_, _, is_surveyed)| *is_surveyed);
-        let slots = self
-            .env
+        let realm = env.directory.founding(device, env.now.wall_ms);
+        let surveyed = self.served_slots(env).filter(|(_, _, is_surveyed)| *is_surveyed);
+        let slots = env
             .directory
             .intact(surveyed.map(|(slot, generation, _)| (slot, generation)));
         let founding = Founding { realm, slots };
@@ -221,12 +229,18 @@ impl Weald {
         }
     }
 
-    fn workspaces_listed(&mut self, answer: Answer, fx: &mut dyn Effects) {
-        let Some(survey) = &mut self.founders.survey else {
+    fn workspaces_listed(
+        &mut self,
+        answer: Answer,
+        pending: &mut Tickets<Pending>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        let Some(survey) = &mut self.survey else {
             return;
         };
         if let Answer::Names(Ok(entries)) = answer {
-            self.env.directory.learn(&entries);
+            env.directory.learn(&entries);
             let realms = entries.into_iter().map(|entry| entry.realm);
             survey.unchecked = realms
                 .filter(|realm| survey.slots.contains_key(&Slot::of(realm)))
@@ -235,16 +249,16 @@ impl Weald {
             survey.slots.clear();
             survey.has_failed = true;
         }
-        self.continue_survey(fx);
+        self.continue_survey(pending, env, fx);
     }
 
     /// Examines further workspaces. After the last, answers the questions that have waited.
-    fn continue_survey(&mut self, fx: &mut dyn Effects) {
-        while let Some(survey) = self.founders.survey.as_mut().filter(|s| s.checking < CHECKS_MAX)
+    fn continue_survey(&mut self, pending: &mut Tickets<Pending>, env: &Env, fx: &mut dyn Effects) {
+        while let Some(survey) = self.survey.as_mut().filter(|s| s.checking < CHECKS_MAX)
             && let Some(realm) = survey.unchecked.pop()
         {
             let slot = Slot::of(&realm);
-            if self.env.draining {
+            if env.draining {
                 survey.slots.remove(&slot);
             }
             let Some(&generation) = survey.slots.get(&slot) else {
@@ -252,44 +266,53 @@ impl Weald {
             };
             survey.checking += 1;
             let request = Request::Get(Partition::main(realm.clone()), records::HEAD.to_vec());
-            self.pending
-                .read(request, fx, move |weald, answer, fx| match answer {
-                    Answer::Get(Ok(None)) => {
-                        let shard = shard_of(&realm, weald.env.config.shards);
-                        post(shard, Note::Load(realm, generation), fx);
-                    }
-                    answer => weald.workspace_checked(slot, matches!(answer, Answer::Get(Ok(_))), fx),
-                });
+            pending.read(request, fx, move |weald, answer, fx| match answer {
+                Answer::Get(Ok(None)) => {
+                    let shard = shard_of(&realm, weald.env.config.shards);
+                    post(shard, Note::Load(realm, generation), fx);
+                }
+                answer => {
+                    let (founders, is_known) =
+                        (&mut weald.sessions.founders, matches!(answer, Answer::Get(Ok(_))));
+                    founders.workspace_checked(slot, is_known, &mut weald.pending, &weald.env, fx)
+                }
+            });
         }
-        let Some(survey) = self.founders.survey.take_if(|survey| survey.checking == 0) else {
+        let Some(survey) = self.survey.take_if(|survey| survey.checking == 0) else {
             return;
         };
-        self.founders.surveyed.extend(survey.slots);
+        self.surveyed.extend(survey.slots);
         if survey.has_failed {
-            self.founders.paused_until_ms = self.env.now.mono_ms + PAUSE_MS;
+            self.paused_until_ms = env.now.mono_ms + PAUSE_MS;
         }
-        for (asker, device) in std::mem::take(&mut self.founders.waiting) {
-            self.tell_who_founds(asker, &device, fx);
+        for (asker, device) in std::mem::take(&mut self.waiting) {
+            self.tell_who_founds(asker, &device, env, fx);
         }
     }
 
-    /// Reports the end of a load to the survey. A damaged workspace admits nobody, so it has no founder either.
-    pub(crate) fn loaded_for_survey(&mut self, realm: RealmIdx, is_there: bool, fx: &mut dyn Effects) {
-        let is_known = is_there || self.loads.io[realm].is_damaged;
-        let slot = Slot::of(&self.realms[realm].id);
-        post(SURVEYOR, Note::Loaded(slot, is_known), fx);
-    }
-
-    fn workspace_checked(&mut self, slot: Slot, is_known: bool, fx: &mut dyn Effects) {
-        if let Some(survey) = &mut self.founders.survey {
+    fn workspace_checked(
+        &mut self,
+        slot: Slot,
+        is_known: bool,
+        pending: &mut Tickets<Pending>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        if let Some(survey) = &mut self.survey {
             survey.checking -= 1;
             if !is_known {
                 survey.slots.remove(&slot);
                 survey.has_failed = true;
             }
         }
-        self.continue_survey(fx);
+        self.continue_survey(pending, env, fx);
     }
+}
+
+/// Reports the end of a load to the survey. A damaged workspace admits nobody, so it has no founder either.
+pub(crate) fn loaded_for_survey(realm: &RealmId, io: &RealmIo, is_there: bool, fx: &mut dyn Effects) {
+    let is_known = is_there || io.is_damaged;
+    post(SURVEYOR, Note::Loaded(Slot::of(realm), is_known), fx);
 }
 
 fn post(shard: usize, note: Note, fx: &mut dyn Effects) {

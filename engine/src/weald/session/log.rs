@@ -1,16 +1,18 @@
-//! Checks SEND, HANDSHAKE, SUB, RECON and DROP against their session, hands them to the [`Log`](crate::weald::log::Log), and acts on what it
+//! Checks SEND, HANDSHAKE, SUB, RECON and DROP against their session, hands them to the [`Log`], and acts on what it
 //! returns.
 
+use super::incoming::{Incoming, Unserved};
+use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Answer, ConnId, Effects, Request, Ticket};
 use crate::weald::connection::{Computation, Waiting};
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE};
-use crate::weald::log::drops;
 use crate::weald::log::drops::{AnchorCommit, Ended};
 use crate::weald::log::ingest::Acknowledge;
 use crate::weald::log::reconcile::Reconciled;
 use crate::weald::log::replay::Replayed;
+use crate::weald::log::{Log, drops};
 use crate::weald::metrics::Limit;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
@@ -27,86 +29,132 @@ use drover_wire::weald::map::{ListAnswering, Span};
 use drover_wire::weald::recon::Answering;
 use drover_wire::weald::{drop, recon};
 
+/// Handles SEND. The order of the checks, here and in `accept_envelope`, determines which error is returned.
+pub(super) fn send(
+    incoming: &mut Incoming<'_>,
+    log: &mut Log,
+    bytes: &[u8],
+    fx: &mut dyn Effects,
+) -> Result<Acknowledge, Unserved> {
+    let seen_before = charge_send(incoming)?;
+    let envelope = Envelope::decode(bytes).map_err(|e| e.refusal)?;
+    accept_envelope(incoming, log, &envelope, seen_before, fx)
+}
+
+/// Charges the device one frame, before the envelope is decoded. Returns whether the frame was charged earlier and
+/// has been parked since.
+pub(super) fn charge_send(incoming: &mut Incoming<'_>) -> Result<bool, Refusal> {
+    let (bound, env) = (incoming.session.realm, incoming.env);
+    let seen_before = std::mem::replace(&mut incoming.session.charged, true);
+    if !seen_before && let Some(device) = incoming.device() {
+        let charged = device.charge_frame(&env.config, env.now.wall_ms);
+        charged.inspect_err(|_| env.reached(bound, Limit::SendFrames))?;
+    }
+    Ok(seen_before)
+}
+
+/// Charges the device for a decoded envelope of either form, and adds that to the open batch.
+pub(super) fn accept_envelope(
+    incoming: &mut Incoming<'_>,
+    log: &mut Log,
+    envelope: &Envelope<'_>,
+    seen_before: bool,
+    fx: &mut dyn Effects,
+) -> Result<Acknowledge, Unserved> {
+    let (bound, message, env) = (incoming.session.realm, incoming.message, incoming.env);
+    if !seen_before && let Some(device) = incoming.device() {
+        let charged = device.charge_bytes(envelope.ct.len() as u64, &env.config, env.now.wall_ms);
+        charged.inspect_err(|_| env.reached(bound, Limit::SendBytes))?;
+    }
+    let group = incoming.authorize_or_wait(&envelope.group, &mut log.groups)?;
+    Ok(log.accept_envelope(&mut incoming.member()?, group, envelope, message, env, fx)?)
+}
+
+pub(super) fn handshake(
+    incoming: &mut Incoming<'_>,
+    log: &mut Log,
+    group: GroupId,
+    body: &[u8],
+    fx: &mut dyn Effects,
+) -> Result<Acknowledge, Unserved> {
+    let (message, env) = (incoming.message, incoming.env);
+    let group = incoming.authorize_or_wait(&group, &mut log.groups)?;
+    Ok(log.handshake(&mut incoming.member()?, group, body, message, env, fx)?)
+}
+
+/// Checks a SUB. It waits until the group's owner and heads are in memory.
+fn check_sub(
+    incoming: &mut Incoming<'_>,
+    log: &mut Log,
+    group: GroupId,
+    fx: &mut dyn Effects,
+) -> Result<GroupIdx, Unserved> {
+    let (message, env) = (incoming.message, incoming.env);
+    let (known, subscribed) = (log.groups.find(&group), &incoming.session.subscribed);
+    if subscribed.len() >= GROUPS_PER_CONNECTION
+        && known.is_none_or(|group_idx| !subscribed.contains(&group_idx))
+    {
+        env.log_limit("connection_groups", FIXED);
+        return Err(Refusal::number(Code::RateLimited, GROUPS_PER_CONNECTION as u64).into());
+    }
+    incoming.charge_frame(|b| &mut b.sub, SUB_PER_MINUTE)?;
+    if env.is_lease_overdue() {
+        return Err(Code::Backpressure.into());
+    }
+    let group_idx = incoming.authorize_or_wait(&group, &mut log.groups)?;
+    let member = &mut incoming.member()?;
+    if !log.has_head(member, group_idx, Kind::ENVELOPES, message, env, fx)
+        || !log.has_head(member, group_idx, Kind::HANDSHAKES, message, env, fx)
+    {
+        return Err(Unserved::Parked);
+    }
+    Ok(group_idx)
+}
+
+pub(super) fn recon(
+    incoming: &mut Incoming<'_>,
+    log: &mut Log,
+    group: GroupId,
+    payload: &[u8],
+    fx: &mut dyn Effects,
+) -> Result<Reconciled, Unserved> {
+    let (message, env) = (incoming.message, incoming.env);
+    let group = incoming.authorize_or_wait(&group, &mut log.groups)?;
+    let ranges = recon::decode(payload)?;
+    let begin = |head, sends| Computation::Payload(Answering::up_to(head, ranges, sends));
+    Ok(log.begin_recon(&mut incoming.member()?, group, message, env, fx, begin))
+}
+
+/// RECON with a list of fingerprints, which only the map form has (docs/map-form.md).
+pub(super) fn recon_list(
+    incoming: &mut Incoming<'_>,
+    log: &mut Log,
+    group: GroupId,
+    spans: Vec<Span>,
+    fx: &mut dyn Effects,
+) -> Result<Reconciled, Unserved> {
+    let (message, env) = (incoming.message, incoming.env);
+    let group = incoming.authorize_or_wait(&group, &mut log.groups)?;
+    let begin = |head, sends| Computation::List(ListAnswering::up_to(head, spans, sends));
+    Ok(log.begin_recon(&mut incoming.member()?, group, message, env, fx, begin))
+}
+
+/// Handles DROP. Returns the reply if it is decided at once.
+pub(super) fn drop_below(
+    incoming: &mut Incoming<'_>,
+    log: &mut Log,
+    payload: &[u8],
+    fx: &mut dyn Effects,
+) -> Result<Option<Outbound>, Unserved> {
+    let (message, env) = (incoming.message, incoming.env);
+    let request = drop::Request::decode(payload)?;
+    let group = incoming.authorize_or_wait(&request.group, &mut log.groups)?;
+    let verdict = log.drop_below(&mut incoming.member()?, group, &request, message, env, fx)?;
+    Ok(verdict.map(|verdict| drops::frame(&drop::Response::Against(verdict))))
+}
+
 impl Weald {
-    /// Handles SEND. The order of the checks, here and in `accept_envelope`, determines which error is returned.
-    pub(crate) fn send(
-        &mut self,
-        conn: ConnId,
-        bytes: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
-        let seen_before = self.charge_send(conn)?;
-        let envelope = Envelope::decode(bytes).map_err(|e| e.refusal)?;
-        self.accept_envelope(conn, &envelope, seen_before, message, fx)
-    }
-
-    /// Charges the device one frame, before the envelope is decoded. Returns whether the frame was charged earlier and
-    /// has been parked since.
-    pub(crate) fn charge_send(&mut self, conn: ConnId) -> Result<bool, Refusal> {
-        let session = self.session(conn).ok_or(Code::Backpressure)?;
-        let (bound, device, seen_before) = (session.realm, session.device_idx, session.charged);
-        session.charged = true;
-        if !seen_before {
-            self.realms
-                .charge_device_frame(bound, device, &self.env.config, self.env.now.wall_ms)
-                .inspect_err(|_| self.env.reached(bound, Limit::SendFrames))?;
-        }
-        Ok(seen_before)
-    }
-
-    /// Charges the device for a decoded envelope of either form, and adds that to the open batch.
-    pub(super) fn accept_envelope(
-        &mut self,
-        conn: ConnId,
-        envelope: &Envelope<'_>,
-        seen_before: bool,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
-        let session = self.session(conn).ok_or(Code::Backpressure)?;
-        let (bound, device) = (session.realm, session.device_idx);
-        if !seen_before {
-            self.realms
-                .charge_device_bytes(
-                    bound,
-                    device,
-                    envelope.ct.len() as u64,
-                    &self.env.config,
-                    self.env.now.wall_ms,
-                )
-                .inspect_err(|_| self.env.reached(bound, Limit::SendBytes))?;
-        }
-        let Some(group) = self.authorize_or_wait(conn, &envelope.group, message, fx)? else {
-            return Ok(());
-        };
-        let (mut member, log, _, env) = self.member(conn).ok_or(Code::Backpressure)?;
-        if log.accept_envelope(&mut member, group, envelope, message, env, fx)? == Acknowledge::Now {
-            self.flush_replies(conn, fx);
-        }
-        Ok(())
-    }
-
-    pub(super) fn handshake(
-        &mut self,
-        conn: ConnId,
-        group: GroupId,
-        body: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
-        let Some(group) = self.authorize_or_wait(conn, &group, message, fx)? else {
-            return Ok(());
-        };
-        let (mut member, log, _, env) = self.member(conn).ok_or(Code::Backpressure)?;
-        if log.handshake(&mut member, group, body, message, env, fx)? == Acknowledge::Now {
-            self.flush_replies(conn, fx);
-        }
-        Ok(())
-    }
-
-    /// Subscribes and starts the replay. Returns `false` if the frame was parked until the group's owner and heads are in
-    /// memory.
+    /// Subscribes and starts the replay.
     pub(super) fn begin_sub(
         &mut self,
         conn: ConnId,
@@ -115,43 +163,27 @@ impl Weald {
         no_backfill: bool,
         message: &Bytes,
         fx: &mut dyn Effects,
-    ) -> Result<bool, Refusal> {
-        let known = self.log.groups.find(&group);
-        if let Some(session) = self.session(conn)
-            && session.subscribed.len() >= GROUPS_PER_CONNECTION
-            && known.is_none_or(|group_idx| !session.subscribed.contains(&group_idx))
-        {
-            self.env.log_limit("connection_groups", FIXED);
-            return Err(Refusal::number(Code::RateLimited, GROUPS_PER_CONNECTION as u64));
-        }
-        self.charge_frame(conn, |b| &mut b.sub, SUB_PER_MINUTE)?;
-        if self.env.is_lease_overdue() {
-            return Err(Code::Backpressure.into());
-        }
-        let Some(group_idx) = self.authorize_or_wait(conn, &group, message, fx)? else {
-            return Ok(false);
-        };
-        let (mut member, log, _, env) = self.member(conn).ok_or(Code::Backpressure)?;
-        if !log.has_head(&mut member, group_idx, Kind::ENVELOPES, message, env, fx)
-            || !log.has_head(&mut member, group_idx, Kind::HANDSHAKES, message, env, fx)
-        {
-            return Ok(false);
-        }
-        if !member.session.map {
+    ) -> Result<(), Unserved> {
+        let (realms, tenants, log) = (&mut self.realms, &mut self.tenants, &mut self.log);
+        let incoming = &mut self
+            .sessions
+            .incoming(conn, message, realms, tenants, &self.env)?;
+        let group_idx = check_sub(incoming, log, group, fx)?;
+        if !incoming.session.map {
             let ack = message::sub_ack(group, log.groups[group_idx].head().max(from_seq));
             fx.open_stream(conn, group_idx.stream_number(), group.0, ack.clone());
             self.reply(conn, ack, fx);
         }
-        if let Some((mut member, log, ..)) = self.member(conn) {
+        if let Some((mut member, log, _)) = self.member(conn) {
             log.subscribe(&mut member, group_idx, from_seq, no_backfill);
         }
         self.advance_replay(conn, fx);
-        Ok(true)
+        Ok(())
     }
 
     /// Called when a replay begins, and when the outbox has room.
     pub(crate) fn advance_replay(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        if let Some((mut member, log, _, env)) = self.member(conn) {
+        if let Some((mut member, log, env)) = self.member(conn) {
             let replayed = log.advance_replay(&mut member, env, fx);
             self.replayed(conn, replayed, fx);
         }
@@ -163,7 +195,7 @@ impl Weald {
         result: Result<Vec<Record>, StoreError>,
         fx: &mut dyn Effects,
     ) {
-        if let Some((mut member, log, _, env)) = self.member(conn) {
+        if let Some((mut member, log, env)) = self.member(conn) {
             let replayed = log.replay_read(&mut member, result, env, fx);
             self.replayed(conn, replayed, fx);
         }
@@ -172,75 +204,24 @@ impl Weald {
     fn replayed(&mut self, conn: ConnId, replayed: Replayed, fx: &mut dyn Effects) {
         let (group, needs_recon) = match replayed {
             Replayed::Waiting => return,
-            Replayed::Stalled => return self.arm(conn, self.env.now.mono_ms + STALL_MS),
+            Replayed::Stalled => return self.sessions.arm(conn, self.env.now.mono_ms + STALL_MS),
             Replayed::Ended { group, needs_recon } => (group, needs_recon),
             Replayed::Failed(group) => {
                 self.refuse(conn, Code::Backpressure, fx);
                 (group, false)
             }
         };
-        if let Some((mut member, log, _, env)) = self.member(conn) {
+        if let Some((mut member, log, env)) = self.member(conn) {
             log.end_replay(&mut member, group, needs_recon, env, fx);
         }
         self.next_sub(conn, &Bytes::new(), fx);
-        self.update_flow(conn, fx);
-    }
-
-    pub(crate) fn recon(
-        &mut self,
-        conn: ConnId,
-        group: GroupId,
-        payload: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) {
-        let Some(admitted) = self.authorize_or_wait(conn, &group, message, fx).transpose() else {
-            return;
-        };
-        match admitted.and_then(|group_idx| Ok((group_idx, recon::decode(payload)?))) {
-            Ok((group_idx, incoming)) => self.begin_recon(conn, group_idx, message, fx, |head, sends| {
-                Computation::Payload(Answering::up_to(head, incoming, sends))
-            }),
-            Err(refusal) => self.refuse(conn, refusal, fx),
-        }
-    }
-
-    /// RECON with a list of fingerprints, which only the map form has (docs/map-form.md).
-    pub(crate) fn recon_list(
-        &mut self,
-        conn: ConnId,
-        group: GroupId,
-        spans: Vec<Span>,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) {
-        match self.authorize_or_wait(conn, &group, message, fx) {
-            Ok(None) => {}
-            Ok(Some(group_idx)) => self.begin_recon(conn, group_idx, message, fx, |head, sends| {
-                Computation::List(ListAnswering::up_to(head, spans, sends))
-            }),
-            Err(refusal) => self.refuse(conn, refusal, fx),
-        }
-    }
-
-    fn begin_recon(
-        &mut self,
-        conn: ConnId,
-        group: GroupIdx,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-        begin: impl FnOnce(u64, usize) -> Computation,
-    ) {
-        if let Some((mut member, log, _, env)) = self.member(conn) {
-            let reconciled = log.begin_recon(&mut member, group, message, env, fx, begin);
-            self.reconciled(conn, reconciled, fx);
-        }
+        self.sessions.update_flow(conn, fx);
     }
 
     /// Computes one step of the answer at the front of the queue.
     pub(crate) fn continue_recon(&mut self, fx: &mut dyn Effects) {
         while let Some(conn) = self.log.answering.pop_front() {
-            let Some((mut member, log, _, env)) = self.member(conn) else {
+            let Some((mut member, log, env)) = self.member(conn) else {
                 continue;
             };
             match std::mem::take(&mut member.session.waiting) {
@@ -259,13 +240,13 @@ impl Weald {
         result: Result<Vec<Record>, StoreError>,
         fx: &mut dyn Effects,
     ) {
-        if let Some((mut member, log, _, env)) = self.member(conn) {
+        if let Some((mut member, log, env)) = self.member(conn) {
             let reconciled = log.recon_read(&mut member, result, env, fx);
             self.reconciled(conn, reconciled, fx);
         }
     }
 
-    fn reconciled(&mut self, conn: ConnId, reconciled: Reconciled, fx: &mut dyn Effects) {
+    pub(super) fn reconciled(&mut self, conn: ConnId, reconciled: Reconciled, fx: &mut dyn Effects) {
         match reconciled {
             Reconciled::Waiting => {}
             Reconciled::Answer(group, out) => self.answered_on(conn, Some(group), out, fx),
@@ -282,7 +263,8 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         if let Answer::Index(Ok(entries)) = &answer {
-            self.log.indexes_grew(entries.len(), &self.sessions, &self.env);
+            self.log
+                .indexes_grew(entries.len(), &self.sessions.table, &self.env);
         }
         let realm = self.realms.get(self.log.groups[group].realm);
         let restored_seq = realm.map_or(0, |realm| realm.first_seq);
@@ -294,7 +276,7 @@ impl Weald {
         };
         for conn in waiters {
             match self.sessions.get(conn).map(|session| &session.waiting) {
-                Some(Waiting::Parked(_)) if is_read => self.retry.push(conn),
+                Some(Waiting::Parked(_)) if is_read => self.sessions.retry.push(conn),
                 Some(Waiting::ReconJob(_)) if is_read => self.log.answering.push_back(conn),
                 Some(Waiting::Parked(_) | Waiting::ReconJob(_)) => {
                     self.answered_refusal(conn, Code::Backpressure.into(), fx)
@@ -302,24 +284,6 @@ impl Weald {
                 _ => {}
             }
         }
-    }
-
-    pub(super) fn drop_below(
-        &mut self,
-        conn: ConnId,
-        payload: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
-        let request = drop::Request::decode(payload)?;
-        let Some(group) = self.authorize_or_wait(conn, &request.group, message, fx)? else {
-            return Ok(());
-        };
-        let (mut member, log, _, env) = self.member(conn).ok_or(Code::Backpressure)?;
-        if let Some(verdict) = log.drop_below(&mut member, group, &request, message, env, fx)? {
-            self.reply(conn, drops::frame(&drop::Response::Against(verdict)), fx);
-        }
-        Ok(())
     }
 
     /// Passes the answer to a DROP's request on.
@@ -374,7 +338,7 @@ impl Weald {
             self.commit_anchors(commit, fx);
         }
         while let Some(Ended { waiting, answer }) = self.log.drops.ended.pop_front() {
-            self.retry.extend(waiting);
+            self.sessions.retry.extend(waiting);
             match answer {
                 Some((conn, Ok(response))) => self.answered(conn, drops::frame(&response), fx),
                 Some((conn, Err(refusal))) => self.answered_refusal(conn, refusal, fx),

@@ -5,11 +5,12 @@
 //! since a token can be released. Lookups for *strangers*, connections that belong to no workspace, are limited per
 //! source and per shard.
 
+use super::Sessions;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Answer, ConnId, Effects, Request};
 use crate::weald::Weald;
 use crate::weald::connection::Waiting;
-use crate::weald::ids::GroupIdx;
+use crate::weald::context::env::Env;
 use crate::weald::limits::{LOOKUPS_MAX, LOOKUPS_PER_SOURCE};
 use crate::weald::realm::names::{group_key, token_key};
 use bytes::Bytes;
@@ -39,6 +40,18 @@ pub(crate) struct Charge {
 }
 
 impl Lookups {
+    pub(super) fn is_fresh(&self, key: &DirectoryKey) -> bool {
+        self.fresh.contains_key(key)
+    }
+
+    /// The workspace of an invite token, once the frame has required its name.
+    pub(crate) fn token_owner(&self, token: &Token, env: &Env) -> Option<RealmId> {
+        match self.fresh.get(&token_key(token)) {
+            Some(owner) => owner.clone(),
+            None => env.directory.token(token),
+        }
+    }
+
     fn charge(&mut self, source: &str, requests: usize) -> Option<Charge> {
         let of_source = self.by_source.get(source).copied().unwrap_or_default() + requests;
         if of_source > LOOKUPS_PER_SOURCE || self.in_flight + requests > LOOKUPS_MAX {
@@ -62,32 +75,39 @@ impl Lookups {
     }
 }
 
-impl Weald {
+/// The keys of those groups that only the store can tell the owner of.
+pub(crate) fn uncached<'a>(groups: impl IntoIterator<Item = &'a GroupId>, env: &Env) -> Vec<DirectoryKey> {
+    if !env.placement.is_shared() {
+        return Vec::new();
+    }
+    let unknown = |group: &&GroupId| env.directory.group(group).is_none();
+    let mut keys: Vec<_> = groups.into_iter().filter(unknown).map(group_key).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    keys
+}
+
+impl Sessions {
     /// Counts requests to the store or to other nodes against the limits on strangers. A member's are free: they are
     /// bounded by its frame budgets.
-    pub(crate) fn charge_lookup(&mut self, conn: ConnId, requests: usize) -> Result<Option<Charge>, Refusal> {
-        let Some(session) = self.sessions.get(conn).filter(|session| session.realm.is_none()) else {
+    pub(crate) fn charge_lookup(
+        &mut self,
+        conn: ConnId,
+        requests: usize,
+        env: &Env,
+    ) -> Result<Option<Charge>, Refusal> {
+        let Some(session) = self.table.get(conn).filter(|session| session.realm.is_none()) else {
             return Ok(None);
         };
         let charge = self.lookups.charge(&session.peer.source, requests);
         charge.map(Some).ok_or_else(|| {
-            self.env.log_limit("lookups", FIXED);
+            env.log_limit("lookups", FIXED);
             Code::Backpressure.into()
         })
     }
+}
 
-    /// The keys of those groups that only the store can tell the owner of.
-    pub(crate) fn uncached<'a>(&self, groups: impl IntoIterator<Item = &'a GroupId>) -> Vec<DirectoryKey> {
-        if !self.env.placement.is_shared() {
-            return Vec::new();
-        }
-        let unknown = |group: &&GroupId| self.env.directory.group(group).is_none();
-        let mut keys: Vec<_> = groups.into_iter().filter(unknown).map(group_key).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        keys
-    }
-
+impl Weald {
     /// Looks the names up for a connection. The groups among them that have an owner are cached before `then` is called.
     pub(crate) fn look_up(
         &mut self,
@@ -99,13 +119,13 @@ impl Weald {
         if keys.is_empty() {
             return then(self, Ok(Owners::new()), fx);
         }
-        let charge = match self.charge_lookup(conn, keys.len()) {
+        let charge = match self.sessions.charge_lookup(conn, keys.len(), &self.env) {
             Ok(charge) => charge,
             Err(refusal) => return then(self, Err(refusal), fx),
         };
         self.pending
             .read(Request::Lookup(keys.clone()), fx, move |weald, answer, fx| {
-                weald.lookups.release(charge);
+                weald.sessions.lookups.release(charge);
                 match answer {
                     Answer::Lookup(Ok(entries)) if entries.len() == keys.len() => {
                         weald.env.directory.learn(entries.iter().flatten());
@@ -117,65 +137,35 @@ impl Weald {
             });
     }
 
-    /// Whether the owners of these names are known. If not, the frame waits for their lookup and is dispatched again, or is
-    /// refused.
-    pub(crate) fn has_names(
+    /// Has a frame wait for the lookup of these names. It is then dispatched again, or refused.
+    pub(super) fn await_names(
         &mut self,
         conn: ConnId,
-        mut keys: Vec<DirectoryKey>,
+        keys: Vec<DirectoryKey>,
         message: &Bytes,
         fx: &mut dyn Effects,
-    ) -> bool {
-        keys.retain(|key| self.env.placement.is_shared() && !self.lookups.fresh.contains_key(key));
-        if keys.is_empty() {
-            return true;
-        }
-        if let Some(session) = self.session(conn) {
+    ) {
+        if let Some(session) = self.sessions.get_mut(conn) {
             session.waiting = Waiting::Lookup(message.clone());
             session.charged = true;
         }
         self.look_up(conn, keys, fx, move |weald, owners, fx| {
-            let Some(Waiting::Lookup(message)) = weald.session(conn).map(|s| std::mem::take(&mut s.waiting))
+            let Some(Waiting::Lookup(message)) = weald
+                .sessions
+                .get_mut(conn)
+                .map(|s| std::mem::take(&mut s.waiting))
             else {
                 return; // the session has ended
             };
             match owners {
                 Ok(owners) => {
-                    weald.lookups.fresh = owners;
+                    weald.sessions.lookups.fresh = owners;
                     weald.dispatch(conn, message, fx);
-                    weald.lookups.fresh = Owners::new();
-                    weald.update_flow(conn, fx);
+                    weald.sessions.lookups.fresh = Owners::new();
+                    weald.sessions.update_flow(conn, fx);
                 }
                 Err(refusal) => weald.answered_refusal(conn, refusal, fx),
             }
         });
-        false
-    }
-
-    /// The workspace of an invite token, after [`Self::has_names`].
-    pub(crate) fn token_owner(&self, token: &Token) -> Option<RealmId> {
-        match self.lookups.fresh.get(&token_key(token)) {
-            Some(owner) => owner.clone(),
-            None => self.env.directory.token(token),
-        }
-    }
-
-    /// [`Self::authorize`] for a frame that can wait. `None` if it waits for the group's lookup.
-    #[inline]
-    pub(crate) fn authorize_or_wait(
-        &mut self,
-        conn: ConnId,
-        group: &GroupId,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<Option<GroupIdx>, Refusal> {
-        match self.authorize(conn, group) {
-            Ok(group_idx) => Ok(Some(group_idx)),
-            Err(refusal) if refusal.code != Code::GroupUnknown => Err(refusal),
-            Err(refusal) => match self.has_names(conn, vec![group_key(group)], message, fx) {
-                true => Err(refusal),
-                false => Ok(None),
-            },
-        }
     }
 }

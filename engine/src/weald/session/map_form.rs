@@ -3,36 +3,43 @@
 //! that have one. One SUB may name several groups, which are replayed one after another without SUB_ACK, and a SEND is
 //! acknowledged with the stored envelope, so a duplicate's original may have to be read back.
 
-use crate::core::effects::{CloseReason, Effects};
+use super::dispatch::undecodable;
+use super::incoming::Unserved;
+use super::{auth, log};
+use crate::core::effects::Effects;
 use crate::core::event::ConnId;
-use crate::weald::connection::{Allowed, State, Waiting, allowed, gates};
+use crate::weald::connection::{Allowed, State, Waiting, allowed};
+use crate::weald::log::ingest::Acknowledge;
 use crate::weald::{Weald, message};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::Record;
 use drover_wire::id::GroupId;
-use drover_wire::weald::envelope::Envelope;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, List32Buf};
 use drover_wire::weald::map::MapFrame;
 use std::collections::VecDeque;
 
 impl Weald {
-    pub(crate) fn dispatch_map(&mut self, conn: ConnId, message: Bytes, fx: &mut dyn Effects) {
+    pub(super) fn serve_map(
+        &mut self,
+        conn: ConnId,
+        message: &Bytes,
+        fx: &mut dyn Effects,
+    ) -> Result<(), Unserved> {
         if !self.env.config.map_dialect {
             self.env.metrics.frames_in[0].add(1);
-            return self.refuse(conn, Code::NoncanonicalCbor, fx);
+            return Err(Code::NoncanonicalCbor.into());
         }
-        if let Some(session) = self.session(conn)
-            && session.state == State::Fresh
-        {
+        let (realms, tenants, log) = (&mut self.realms, &mut self.tenants, &mut self.log);
+        let incoming = &mut self
+            .sessions
+            .incoming(conn, message, realms, tenants, &self.env)?;
+        if incoming.session.state == State::Fresh {
             // Set now, so that a refused CONNECT is also answered in the map form.
-            session.map = drover_wire::weald::map::is_connect(&message);
+            incoming.session.map = drover_wire::weald::map::is_connect(message);
         }
-        let frame = match MapFrame::decode(&message) {
-            Ok(frame) => frame,
-            Err(error) => return self.undecodable(conn, error, fx),
-        };
+        let frame = MapFrame::decode(message).map_err(|error| undecodable(error, incoming.env))?;
         // The state check and the gates are those of the frame's counterpart in the array form.
         let counterpart = match &frame {
             MapFrame::Sub { groups, .. } => {
@@ -46,22 +53,18 @@ impl Weald {
             }),
             other => other.to_frame(),
         };
-        let Some(session) = self.session(conn) else { return };
-        let (state, first_time) = (session.state, !session.charged);
-        let Some(counterpart) = counterpart.filter(|f| allowed(state, f) == Allowed::Yes) else {
-            return self.fail(conn, Code::MalformedHeader.into(), CloseReason::Protocol, fx);
+        let Some(counterpart) = counterpart.filter(|f| allowed(incoming.session.state, f) == Allowed::Yes)
+        else {
+            return Err(Unserved::Fatal(Code::MalformedHeader.into()));
         };
-        if first_time {
-            self.env.metrics.frames_in[usize::from(counterpart.tag())].add(1);
-        }
-        if self.env.is_lease_overdue() && self.refuse_without_lease(conn, &counterpart, fx) {
-            return;
-        }
-        if !self.passes(conn, gates(&counterpart), &message, fx) {
-            return;
-        }
+        incoming.count(&counterpart);
+        incoming.pass_gates_of(&counterpart)?;
         match frame {
-            MapFrame::Connect { version, groups } => self.connect(conn, version, groups, true, fx),
+            MapFrame::Connect { version, groups } => {
+                for out in auth::connect(incoming, version, groups, true)? {
+                    self.reply(conn, out, fx);
+                }
+            }
             MapFrame::Proof {
                 device_key,
                 signature,
@@ -72,60 +75,49 @@ impl Weald {
                 no_backfill,
             } => {
                 let (from, none) = (from_seq.unwrap_or(0), no_backfill.unwrap_or(false));
-                if let Some(session) = self.session(conn) {
-                    session.subs = groups.iter().map(|g| (GroupId(*g), from, none)).collect();
-                }
-                self.next_sub(conn, &message, fx);
+                incoming.session.subs = groups.iter().map(|g| (GroupId(*g), from, none)).collect();
+                self.next_sub(conn, message, fx);
             }
             MapFrame::Recon { group, payload } => {
-                self.recon(conn, group, payload, &message, fx);
+                let reconciled = log::recon(incoming, log, group, payload, fx)?;
+                self.reconciled(conn, reconciled, fx);
             }
             MapFrame::ReconList { group, spans } => {
-                self.recon_list(conn, group, spans, &message, fx);
+                let reconciled = log::recon_list(incoming, log, group, spans, fx)?;
+                self.reconciled(conn, reconciled, fx);
             }
             MapFrame::Send(envelope) => {
-                if let Err(refusal) = self.send_map(conn, &envelope, &message, fx) {
-                    self.refuse(conn, refusal, fx);
+                let seen_before = log::charge_send(incoming)?;
+                if log::accept_envelope(incoming, log, &envelope, seen_before, fx)? == Acknowledge::Now {
+                    self.flush_replies(conn, fx);
                 }
             }
             MapFrame::Auth { .. } | MapFrame::Push(_) | MapFrame::Error { .. } => {}
         }
-    }
-
-    fn send_map(
-        &mut self,
-        conn: ConnId,
-        envelope: &Envelope<'_>,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
-        let seen_before = self.charge_send(conn)?;
-        self.accept_envelope(conn, envelope, seen_before, message, fx)
+        Ok(())
     }
 
     /// Subscribes to the remaining groups of a map SUB, one at a time. A refused group does not stop the others.
     pub(crate) fn next_sub(&mut self, conn: ConnId, message: &Bytes, fx: &mut dyn Effects) {
-        while let Some(session) = self.session(conn)
+        while let Some(session) = self.sessions.get_mut(conn)
             && matches!(session.waiting, Waiting::No)
             && let Some(next) = session.subs.pop_front()
         {
             let (group, from_seq, no_backfill) = next;
             match self.begin_sub(conn, group, from_seq, no_backfill, message, fx) {
+                // If its replay has already ended, `end_replay` has gone on with the other groups.
+                Ok(()) => {}
+                Err(Unserved::Refused(refusal)) => self.refuse(conn, refusal, fx),
                 // The group's owner or heads are not in memory yet. Park a SUB for only the remaining groups.
-                Ok(false) => {
-                    let mut rest = self
-                        .session(conn)
-                        .map(|s| std::mem::take(&mut s.subs))
-                        .unwrap_or_default();
-                    rest.push_front(next);
-                    if let Some(session) = self.session(conn) {
+                Err(why) => {
+                    self.unserved(conn, why, message, fx);
+                    if let Some(session) = self.sessions.get_mut(conn) {
+                        let mut rest = std::mem::take(&mut session.subs);
+                        rest.push_front(next);
                         session.park(&Bytes::from(remaining_sub(&rest)));
                     }
                     return;
                 }
-                // If its replay has already ended, `end_replay` has gone on with the other groups.
-                Ok(true) => {}
-                Err(refusal) => self.refuse(conn, refusal, fx),
             }
         }
     }

@@ -1,41 +1,51 @@
 //! Checks CALL, MEDIA and LIVE against their session, and hands them to [`realtime`](crate::weald::realtime).
 
+use super::incoming::{Incoming, Unserved};
 use crate::core::{ConnId, Effects, Inbound};
 use crate::weald::Weald;
 use crate::weald::limits::CALL_PER_MINUTE;
+use crate::weald::realm::tables::GroupTable;
 use crate::weald::realtime::calls::Call;
-use crate::weald::realtime::live;
-use bytes::Bytes;
+use crate::weald::realtime::{Realtime, live};
 use drover_media::MediaFrame;
 use drover_wire::id::GroupId;
-use drover_wire::weald::error::{Code, Refusal};
+
+pub(super) fn call(
+    incoming: &mut Incoming<'_>,
+    realtime: &mut Realtime,
+    groups: &mut GroupTable,
+    call: &Call,
+    fx: &mut dyn Effects,
+) -> Result<(), Unserved> {
+    let (message, env) = (incoming.message, incoming.env);
+    let calls_max = call.check(&env.config)?;
+    incoming.charge_frame(|b| &mut b.call, CALL_PER_MINUTE)?;
+    let group = incoming.authorize_or_wait(&call.group, groups)?;
+    let member = &mut incoming.member()?;
+    realtime.call(member, call, calls_max, env)?;
+    realtime.forward_call(member, (group, &mut groups[group]), call, message, env, fx);
+    Ok(())
+}
+
+pub(super) fn live(
+    incoming: &mut Incoming<'_>,
+    groups: &mut GroupTable,
+    group: GroupId,
+    ct: &[u8],
+    fx: &mut dyn Effects,
+) -> Result<(), Unserved> {
+    let (message, env) = (incoming.message, incoming.env);
+    live::check(ct, &env.config)?;
+    incoming
+        .charge_window(|b| &mut b.live, env.config.live_frames_per_minute)
+        .inspect_err(|_| env.log_limit("live_frames", "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE"))?;
+    let group = incoming.authorize_or_wait(&group, groups)?;
+    let member = &mut incoming.member()?;
+    live::forward(member, (group, &mut groups[group]), ct.len(), message, env, fx);
+    Ok(())
+}
 
 impl Weald {
-    pub(super) fn call(
-        &mut self,
-        conn: ConnId,
-        call: &Call,
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
-        let calls_max = call.check(&self.env.config)?;
-        self.charge_frame(conn, |b| &mut b.call, CALL_PER_MINUTE)?;
-        let Some(group) = self.authorize_or_wait(conn, &call.group, message, fx)? else {
-            return Ok(());
-        };
-        let (mut member, log, realtime, env) = self.member(conn).ok_or(Code::Backpressure)?;
-        realtime.call(&mut member, call, calls_max, env)?;
-        realtime.forward_call(
-            &mut member,
-            (group, &mut log.groups[group]),
-            call,
-            message,
-            env,
-            fx,
-        );
-        Ok(())
-    }
-
     #[inline]
     pub(crate) fn media(&mut self, conn: ConnId, frame: &MediaFrame, message: Inbound, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn) else {
@@ -49,34 +59,5 @@ impl Weald {
             (Ok(_), None) => {}
             (Err(refusal), _) => self.refuse(conn, refusal, fx),
         }
-    }
-
-    pub(super) fn live(
-        &mut self,
-        conn: ConnId,
-        group: GroupId,
-        ct: &[u8],
-        message: &Bytes,
-        fx: &mut dyn Effects,
-    ) -> Result<(), Refusal> {
-        live::check(ct, &self.env.config)?;
-        self.charge_window(conn, |b| &mut b.live, self.env.config.live_frames_per_minute)
-            .inspect_err(|_| {
-                self.env
-                    .log_limit("live_frames", "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE")
-            })?;
-        let Some(group) = self.authorize_or_wait(conn, &group, message, fx)? else {
-            return Ok(());
-        };
-        let (mut member, log, _, env) = self.member(conn).ok_or(Code::Backpressure)?;
-        live::forward(
-            &mut member,
-            (group, &mut log.groups[group]),
-            ct.len(),
-            message,
-            env,
-            fx,
-        );
-        Ok(())
     }
 }

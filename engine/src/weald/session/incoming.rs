@@ -1,0 +1,149 @@
+//! What the handler of a frame is given, and why it may not serve the frame.
+
+use super::Sessions;
+use super::lookup::Lookups;
+use crate::core::ConnId;
+use crate::weald::Waiter;
+use crate::weald::connection::{Member, Session};
+use crate::weald::context::env::Env;
+use crate::weald::context::origin::Origin;
+use crate::weald::ids::GroupIdx;
+use crate::weald::realm::group::Group;
+use crate::weald::realm::meter::Meter;
+use crate::weald::realm::names::group_key;
+use crate::weald::realm::tables::{GroupTable, RealmTable};
+use crate::weald::realm::{Device, Realm, terms};
+use crate::weald::tenant::Tenants;
+use bytes::Bytes;
+use drover_storage::control::DirectoryKey;
+use drover_wire::id::GroupId;
+use drover_wire::weald::error::{Code, Refusal};
+
+/// A frame that is being handled, with its session and the realm that this is bound to, if any.
+pub(super) struct Incoming<'a> {
+    pub(super) conn: ConnId,
+    pub(super) message: &'a Bytes,
+    pub(super) session: &'a mut Session,
+    pub(super) realm: Option<&'a mut Realm>,
+    meter: Option<&'a mut Meter>,
+    pub(super) lookups: &'a Lookups,
+    pub(super) env: &'a Env,
+}
+
+/// Why a frame was not served.
+pub(super) enum Unserved {
+    /// It is answered with this error.
+    Refused(Refusal),
+    /// It is answered with this error, and the connection is closed.
+    Fatal(Refusal),
+    /// The device's grant has ended, so it is evicted.
+    GrantOver,
+    /// It is dispatched again once the store has looked up these names.
+    Lookup(Vec<DirectoryKey>),
+    /// It has been parked.
+    Parked,
+    /// It gets no answer.
+    Ignored,
+}
+
+impl<T: Into<Refusal>> From<T> for Unserved {
+    fn from(refusal: T) -> Self {
+        Self::Refused(refusal.into())
+    }
+}
+
+/// Whether the relay, or a connection's workspace, is read-only.
+#[inline]
+pub(super) fn is_read_only(realm: Option<&Realm>, env: &Env) -> bool {
+    env.config.read_only || realm.is_some_and(|realm| realm.terms.state == terms::State::ReadOnly)
+}
+
+impl Sessions {
+    /// Picks out what a connection's frame may touch.
+    #[inline]
+    pub(super) fn incoming<'a>(
+        &'a mut self,
+        conn: ConnId,
+        message: &'a Bytes,
+        realms: &'a mut RealmTable<Waiter>,
+        tenants: &'a mut Tenants,
+        env: &'a Env,
+    ) -> Result<Incoming<'a>, Unserved> {
+        let Some(session) = self.table.get_mut(conn) else {
+            return Err(Unserved::Ignored);
+        };
+        let realm = session.realm.and_then(|realm_idx| realms.get_mut(realm_idx));
+        let meter = session.realm.map(|realm_idx| tenants.meter(realm_idx));
+        Ok(Incoming {
+            conn,
+            message,
+            session,
+            realm,
+            meter,
+            lookups: &self.lookups,
+            env,
+        })
+    }
+}
+
+impl Incoming<'_> {
+    pub(super) fn origin(&self) -> Origin {
+        self.env.origin(self.conn)
+    }
+
+    #[inline]
+    pub(super) fn member(&mut self) -> Result<Member<'_>, Refusal> {
+        Ok(Member {
+            conn: self.conn,
+            session: self.session,
+            realm: self.realm.as_deref_mut().ok_or(Code::Backpressure)?,
+            meter: self.meter.as_deref_mut().ok_or(Code::Backpressure)?,
+        })
+    }
+
+    /// The device's budgets in its realm.
+    #[inline]
+    pub(super) fn device(&mut self) -> Option<&mut Device> {
+        self.realm.as_mut()?.devices.get_mut(self.session.device_idx)
+    }
+
+    /// Checks that the owners of these names are known.
+    pub(super) fn require_names(&self, mut keys: Vec<DirectoryKey>) -> Result<(), Unserved> {
+        keys.retain(|key| self.env.placement.is_shared() && !self.lookups.is_fresh(key));
+        match keys.is_empty() {
+            true => Ok(()),
+            false => Err(Unserved::Lookup(keys)),
+        }
+    }
+
+    /// [`Self::authorize`], which has an unknown group looked up.
+    #[inline]
+    pub(super) fn authorize_or_wait(
+        &self,
+        group: &GroupId,
+        groups: &mut GroupTable,
+    ) -> Result<GroupIdx, Unserved> {
+        self.authorize(group, groups).or_else(|refusal| {
+            if refusal.code == Code::GroupUnknown {
+                self.require_names(vec![group_key(group)])?;
+            }
+            Err(refusal.into())
+        })
+    }
+
+    /// Checks that the session may use the group, and returns the group's index. It knows only the names in memory.
+    pub(super) fn authorize(&self, group: &GroupId, groups: &mut GroupTable) -> Result<GroupIdx, Refusal> {
+        let bound = self.realm.as_deref().ok_or(Code::WriterNotInAccessSet)?;
+        if let Some(group_idx) = groups.find(group) {
+            return match groups[group_idx].realm == bound.index {
+                true => Ok(group_idx),
+                false => Err(Code::WriterNotInAccessSet.into()),
+            };
+        }
+        let owner = self.env.directory.group(group).ok_or(Code::GroupUnknown)?;
+        if bound.id != owner {
+            return Err(Code::WriterNotInAccessSet.into());
+        }
+        Ok(groups.add(Group::new(*group, bound.index, self.env.now.mono_ms)))
+    }
+}
