@@ -1,7 +1,9 @@
 //! A shard's realms and groups, found by id and then addressed by typed index ([`crate::weald::ids`]).
 
 use super::Realm;
+use super::footprint::Census;
 use super::group::Group;
+use super::terms::State;
 use crate::core::{RealmSlot, Realms};
 use crate::weald::ids::{GroupIdx, RealmIdx, Table};
 use drover_storage::RealmId;
@@ -41,6 +43,16 @@ impl<W> RealmTable<W> {
         self.realms.get_mut(realm_idx.to_core())
     }
 
+    /// The state of a loaded realm.
+    #[inline]
+    pub(crate) fn state(&self, realm_idx: RealmIdx) -> Option<State> {
+        self.get(realm_idx).map(|realm| realm.terms.state)
+    }
+    /// Whether the realm is in memory, and its footprint is not known yet.
+    pub(crate) fn needs_census(&self, realm_idx: RealmIdx) -> bool {
+        let realm = self.get(realm_idx);
+        realm.is_some_and(|realm| realm.footprint.census != Census::Complete)
+    }
     /// The claimed and reserved media bytes of all realms in memory.
     pub(crate) fn media_bytes(&self) -> u64 {
         self.realms.iter().map(|(_, realm)| realm.ledger.bytes()).sum()

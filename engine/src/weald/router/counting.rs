@@ -54,14 +54,6 @@ impl Submitted {
     }
 }
 
-impl<W> RealmTable<W> {
-    /// Whether the realm is in memory, and its footprint is not known yet.
-    pub(crate) fn needs_census(&self, realm_idx: RealmIdx) -> bool {
-        let realm = self.get(realm_idx);
-        realm.is_some_and(|realm| realm.footprint.census != Census::Complete)
-    }
-}
-
 impl Weald {
     /// Takes the census of a realm that [needs](RealmTable::needs_census) one, and tells `then` whether it has succeeded. One that
     /// is being deleted has none.

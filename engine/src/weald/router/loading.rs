@@ -16,7 +16,6 @@ use crate::weald::objects::collector::{Collector, collect_later};
 use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::loads::{PAGE_BYTES, Pages, RealmIo};
 use crate::weald::realm::meter::Meter;
-use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::terms::State;
 use crate::weald::realm::{Admission, Realm, Verdict};
 use crate::weald::session::founders::loaded_for_survey;
@@ -28,14 +27,6 @@ use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::EntryHash;
 use drover_wire::weald::error::{Code, Refusal};
 use std::collections::VecDeque;
-
-impl<W> RealmTable<W> {
-    /// The state of a loaded realm.
-    #[inline]
-    pub(crate) fn state(&self, realm_idx: RealmIdx) -> Option<State> {
-        self.get(realm_idx).map(|realm| realm.terms.state)
-    }
-}
 
 /// The requests of a load. Their answers go to [`Weald::realm_read`].
 impl Tickets<Pending> {
