@@ -5,21 +5,13 @@
 //! memory, close its connections and fail what waits for it. The shard is *settled*, and a stopped realm may be loaded
 //! again, once every store request that was outstanding at the stop has been answered.
 
-use crate::core::{Answer, CloseReason, ConnId, Effects, Held, Placement, RealmState, Ticket};
-use crate::weald::connection::State;
-use crate::weald::ids::{RealmIdx, workspace_name};
+use crate::core::{Answer, Effects, Held, Placement, RealmState, Ticket};
+use crate::weald::ids::workspace_name;
 use crate::weald::{Pending, Weald};
 use drover_storage::cluster::{Owner, Slot, SlotSet};
-use drover_storage::{Generation, RealmId, StoreError};
-use drover_wire::weald::error::Code;
-use drover_wire::weald::frame::{Frame, Wake};
+use drover_storage::{RealmId, StoreError};
 
 impl Weald {
-    /// The generation under which the realm was last loaded. All its writes carry it.
-    pub(crate) fn generation(&self, realm: RealmIdx) -> Generation {
-        self.loads.generation(realm)
-    }
-
     /// Takes the new placement, and stops each realm that is no longer served here under the same generation.
     pub(crate) fn follow(&mut self, placement: &Placement, fx: &mut dyn Effects) {
         let before = std::mem::replace(&mut self.env.placement, placement.clone());
@@ -42,7 +34,7 @@ impl Weald {
         for realm in stopped {
             self.env
                 .directory
-                .forget_state(&self.realms[realm].id, self.generation(realm));
+                .forget_state(&self.realms[realm].id, self.loads.generation(realm));
             self.abandon_load(realm, fx);
             self.tenants.stop_meter(realm);
         }
@@ -54,44 +46,11 @@ impl Weald {
     /// again: nothing of their old generation can reach them any more.
     #[inline]
     pub(crate) fn request_ended(&mut self, ticket: Ticket, fx: &mut dyn Effects) {
-        if !self.unsettled.is_empty() && self.unsettled.remove(&ticket) && self.unsettled.is_empty() {
+        let unsettled = &mut self.loads.unsettled;
+        if !unsettled.is_empty() && unsettled.remove(&ticket) && unsettled.is_empty() {
             self.env.holds.settled();
             self.load_deferred(fx);
         }
-    }
-
-    /// The slots of the realms that have a connection.
-    pub(crate) fn connected_slots(&self) -> impl Iterator<Item = Slot> {
-        self.loads.io.iter().filter_map(|(realm, io)| {
-            let state = &self.realms[realm].state;
-            io.slot
-                .filter(|_| matches!(state, RealmState::Ready(realm) if !realm.registry.is_empty()))
-        })
-    }
-
-    /// Answers a frame on a lapsed node as in an outage of the store. Returns `false` for one that needs no realm.
-    #[cold]
-    pub(crate) fn refuse_without_lease(
-        &mut self,
-        conn: ConnId,
-        frame: &Frame<'_>,
-        fx: &mut dyn Effects,
-    ) -> bool {
-        let wall_ms = self.env.now.wall_ms;
-        match frame {
-            Frame::Connect { .. } | Frame::Bye { .. } | Frame::Wake(Wake::Query) => return false,
-            Frame::Auth { .. } => self.fail(conn, Code::Backpressure.into(), CloseReason::Protocol, fx),
-            Frame::Wake(_) => self.refuse(conn, Code::PushBackpressure, fx),
-            Frame::Media { .. } => {
-                let session = self.session(conn).filter(|session| session.state == State::Ready);
-                if session.is_some_and(|session| session.media.get_or_insert_default().may_complain(wall_ms))
-                {
-                    self.refuse(conn, Code::Backpressure, fx);
-                }
-            }
-            _ => self.refuse(conn, Code::Backpressure, fx),
-        }
-        true
     }
 
     /// Stops the realm as if its slot had gone.
@@ -110,7 +69,7 @@ impl Weald {
             self.env.directory.set_frozen_groups(&id, None);
             self.await_outstanding(fx);
         }
-        if self.unsettled.is_empty() {
+        if self.loads.unsettled.is_empty() {
             self.env.holds.settled();
         }
     }
@@ -141,8 +100,9 @@ impl Weald {
     fn await_outstanding(&mut self, fx: &mut dyn Effects) {
         let requests = self.pending.iter();
         let requests = requests.filter(|(_, pending)| !matches!(pending, Pending::Call(_)));
-        self.unsettled.extend(requests.map(|(ticket, _)| ticket));
-        self.unsettled
+        self.loads.unsettled.extend(requests.map(|(ticket, _)| ticket));
+        self.loads
+            .unsettled
             .extend(self.log.tickets.iter().map(|(ticket, _)| ticket));
         self.load_deferred(fx);
     }
