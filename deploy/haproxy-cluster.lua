@@ -54,12 +54,17 @@ local function follow(server, host, port)
             -- Bounds the work while workspaces are created one after another.
             core.msleep(100)
         elseif status ~= "304" then
-            if not problem then
+            if problem ~= (status or "no answer") then
                 problem = status or "no answer"
                 core.Warning(("cannot get the hostnames of %s: %s"):format(server, problem))
             end
             tag = nil
-            replace(server, "")
+            if status then
+                -- The node is alive and keeps its hostnames, so its clients have no move to wait for.
+                served[server], moving[server] = {}, {}
+            else
+                replace(server, "")
+            end
             core.msleep(500)
         end
     end
