@@ -8,7 +8,7 @@ use super::session::{Access, Fault};
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
 use scylla::cluster::{ClusterState, NodeRef};
-use scylla::errors::ExecutionError;
+use scylla::errors::{DbError, ExecutionError, RequestAttemptError};
 use scylla::policies::load_balancing::{DefaultPolicy, FallbackPlan, LoadBalancingPolicy, RoutingInfo};
 use scylla::routing::Shard;
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ const LATENCIES: u32 = 4;
 const PROBE_EVERY: Duration = Duration::from_secs(2);
 /// How many nodes of the driver's plan are considered. Replicas come first.
 const CANDIDATES: usize = 8;
+/// How often a request is sent again to a node that does not know its statement.
+const UNPREPARED_REPEATS: usize = 4;
 
 /// A node's host id.
 type Id = u128;
@@ -95,8 +97,8 @@ impl Coordinators {
     {
         // The driver's futures are large, and would be part of every waiting request.
         let start = |route: Arc<Route>| {
-            let began = Instant::now();
-            Box::pin(attempt(route.clone())).inspect(move |result| route.note(result.as_ref().err(), began))
+            let (began, sent) = (Instant::now(), while_unprepared(&attempt, route.clone()));
+            Box::pin(sent).inspect(move |result| route.note(result.as_ref().err(), began))
         };
         let route = self.route(access, None);
         let mut first = start(route.clone());
@@ -129,6 +131,27 @@ impl Coordinators {
             second
         } else {
             Err(ExecutionError::RequestTimeout(self.timeout))
+        }
+    }
+}
+
+/// Repeats an attempt that the node has refused because it does not know the statement, and so has not carried out. The driver
+/// prepares it again once, but Cassandra can evict a statement right after preparing it.
+async fn while_unprepared<T, F>(
+    attempt: impl Fn(Arc<Route>) -> F,
+    route: Arc<Route>,
+) -> Result<T, ExecutionError>
+where
+    F: Future<Output = Result<T, ExecutionError>>,
+{
+    let mut repeats = 0;
+    loop {
+        match attempt(route.clone()).await {
+            Err(ExecutionError::LastAttemptError(RequestAttemptError::DbError(
+                DbError::Unprepared { .. },
+                _,
+            ))) if repeats < UNPREPARED_REPEATS => repeats += 1,
+            result => return result,
         }
     }
 }
@@ -254,6 +277,27 @@ mod tests {
         sleep(PROBE_EVERY).await;
         assert_eq!(asked(Access::Read, well).await, [0]);
         assert_eq!(asked(Access::Conditional, well).await, [0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_statement_that_the_node_has_forgotten_is_sent_again_but_not_for_ever() {
+        for (refusals, is_applied) in [(UNPREPARED_REPEATS, true), (usize::MAX, false)] {
+            let sent = &std::cell::Cell::new(0);
+            let attempt = |_| async move {
+                let unknown = DbError::Unprepared {
+                    statement_id: bytes::Bytes::new(),
+                };
+                match sent.replace(sent.get() + 1) < refusals {
+                    true => Err(RequestAttemptError::DbError(unknown, String::new()).into()),
+                    false => Ok(true),
+                }
+            };
+            let coordinators = Coordinators::new(None, TIMEOUT);
+            let result = coordinators
+                .send(Access::Conditional, attempt, |it| *it, || false)
+                .await;
+            assert_eq!((result.is_ok(), sent.get()), (is_applied, UNPREPARED_REPEATS + 1));
+        }
     }
 
     #[tokio::test(start_paused = true)]
