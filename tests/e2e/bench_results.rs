@@ -77,6 +77,7 @@ fn an_interrupted_bench_reports_what_it_has_measured() {
     let (code, report) = disturbed(CALL, |bench| kill_process(bench, Signal::INT).unwrap());
     assert_eq!(code, Some(130));
     assert_kept(&report, "media");
+    assert!(rows(&report, "media")[0]["median"]["lost_percent"].is_null());
     assert!(report["answer"].as_str().unwrap().contains("signal"));
 }
 
@@ -144,6 +145,11 @@ fn a_shared_bottleneck_shows_both_flows_and_the_senders_state_in_every_form() {
         assert!(
             figure(row, "down_competing_kbit_per_s") > 0.0 && figure(row, "down_share_percent") < 100.0,
             "{row:#}"
+        );
+        let answer = report["answer"].as_str().unwrap();
+        assert!(
+            row["valid"] == false || answer.contains("share of the downlink"),
+            "{answer}"
         );
         for way in ["up", "down"] {
             assert!(

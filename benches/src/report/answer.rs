@@ -167,6 +167,7 @@ pub(super) fn sentence(document: &Document) -> String {
         }
         ([(row, _), ..], _) => single(row),
     };
+    answer.extend(shares(document, &valid));
     answer.extend(drops(document, &valid));
     if alike.len() < results.len() && !document.must_reach.is_empty() {
         let met = document.must_reach.iter().filter(|judged| judged.met).count();
@@ -295,6 +296,24 @@ fn ties(rows: &[(&RowDocument, String)], end: &RowDocument, figure: &Figure) -> 
         few if few.len() <= LISTED_MAX => few.join(" or "),
         many => format!("{} variants that are within each other's spread", many.len()),
     }
+}
+
+/// What the measured connections got of a bottleneck that they shared with a competing flow.
+fn shares(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
+    let is_shared = |way: &&Direction| rows.iter().any(|(row, _)| row.median(way.share.name).is_some());
+    let way = Direction::busy(&document.rows).find(is_shared)?;
+    let each = rows.iter().filter_map(|(row, label)| {
+        let with = if rows.len() > 1 {
+            format!(" with {label}")
+        } else {
+            String::new()
+        };
+        Some(format!("{:.0}%{with}", row.median(way.share.name)?))
+    });
+    let (each, way) = (Vec::from_iter(each).join("; "), way.title.to_lowercase());
+    Some(format!(
+        " Beside the competing flow, the share of the {way} was {each}."
+    ))
 }
 
 /// The drops at a bottleneck, if they are high. A rate alone does not show what it cost the network.

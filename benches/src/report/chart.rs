@@ -257,6 +257,13 @@ pub(super) fn lines(
             stroke(xml, &[(1.0, below + 12.0), (27.0, below + 12.0)], pen, 2.5);
             below = paragraph(xml, (34.0, below), width, &one.label) + 2.0;
         }
+        if series.iter().any(|one| !one.failed.is_empty()) {
+            let crosses = match bound {
+                Some(_) => "Crosses mark runs that exceeded the dashed bound, lost frames or were invalid.",
+                None => "Crosses mark invalid rows.",
+            };
+            below = paragraph(xml, (1.0, below), width, crosses);
+        }
         below + 4.0
     });
 }

@@ -258,7 +258,7 @@ pub(super) struct Direction {
     pub(super) capacity: Figure,
     pub(super) competing: Figure,
     used: Figure,
-    share: Figure,
+    pub(super) share: Figure,
     pub(super) queue: Figure,
     pub(super) dropped: Figure,
     pub(super) retransmitted: Figure,

@@ -199,9 +199,6 @@ impl Shown<'_> {
             for part in series.chunks(LINES_MAX) {
                 chart::lines(xml, [&sweep.title, title], axes, part, None);
             }
-            if series.iter().any(|one| !one.failed.is_empty()) {
-                xml.words("p", &[("class", &"note")], "Crosses mark invalid rows.");
-            }
             return;
         }
         xml.words("h2", &[], title);
@@ -395,8 +392,7 @@ impl Shown<'_> {
                 &series,
                 bound,
             );
-            let legend = "The dashed line is the bound. Crosses mark runs that exceeded it, lost frames or were invalid.";
-            xml.words("p", &[("class", &"note")], legend);
+            xml.words("p", &[("class", &"note")], "The dashed line is the bound.");
         }
     }
 }

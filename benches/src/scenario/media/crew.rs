@@ -189,6 +189,12 @@ impl Crew {
             let p99_ms = load.replayer.value_at_quantile(0.99) as f64 / 1e6;
             run.extra.push(("replayer_p99_ms", p99_ms));
         }
+        if run.cut_short.is_some() {
+            // Frames that were still on their way cannot be told from lost ones.
+            run.extra
+                .retain(|(name, _)| !["lost", "lost_percent"].contains(name));
+            return run;
+        }
         let heard: Vec<Heard> = outcomes
             .iter()
             .flat_map(|outcome| &outcome.heard)
