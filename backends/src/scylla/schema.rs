@@ -291,9 +291,12 @@ impl Schema<'_> {
         let began = Instant::now();
         loop {
             match attempt().await {
-                Err(_) if began.elapsed() < VERSION_PATIENCE => sleep(RETRY_EVERY).await,
+                // A busy replica can take as long to learn of a new table as its creation may.
+                Err(ConnectError::Unavailable(_)) if initialize && began.elapsed() < DDL_TIMEOUT => {}
+                Err(_) if began.elapsed() < VERSION_PATIENCE => {}
                 version => return version,
             }
+            sleep(RETRY_EVERY).await;
         }
     }
 
