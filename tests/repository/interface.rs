@@ -31,7 +31,10 @@ fn listing(json: &Path) -> String {
         let trait_impl = line.split_once(" for ").filter(|_| line.starts_with("impl"));
         trait_impls.extend(trait_impl.map(|_| item.id()));
         match trait_impl.map(|(head, subject)| (head.rsplit(' ').next().unwrap(), subject)) {
-            _ if is_implied || line.contains("::internal") => {}
+            // Only a private type's path begins with `crate`, and no other crate can use an `impl` that names one.
+            _ if is_implied
+                || line.contains("::internal")
+                || line.starts_with("impl") && line.contains("<crate::") => {}
             Some((name, subject)) if name.contains("core::") && !name.contains('>') => {
                 let names = plain_traits.entry(subject.split(" where ").next().unwrap().into());
                 let short = name.rsplit("::").next().filter(|_| !name.starts_with('!'));
