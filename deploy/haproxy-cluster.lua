@@ -47,7 +47,7 @@ end
 local function follow(server, host, port)
     local tag, problem
     while true do
-        local _, status, new_tag, list = pcall(ask, host, port, tag)
+        local has_run, status, new_tag, list = pcall(ask, host, port, tag)
         if status == "200" then
             tag, problem = new_tag, nil
             replace(server, list)
@@ -59,7 +59,7 @@ local function follow(server, host, port)
                 core.Warning(("cannot get the hostnames of %s: %s"):format(server, problem))
             end
             tag = nil
-            if status then
+            if has_run and status then
                 -- The node is alive and keeps its hostnames, so its clients have no move to wait for.
                 served[server], moving[server] = {}, {}
             else
