@@ -48,11 +48,13 @@ impl<W> RealmTable<W> {
     pub(crate) fn state(&self, realm_idx: RealmIdx) -> Option<State> {
         self.get(realm_idx).map(|realm| realm.terms.state)
     }
+
     /// Whether the realm is in memory, and its footprint is not known yet.
     pub(crate) fn needs_census(&self, realm_idx: RealmIdx) -> bool {
         let realm = self.get(realm_idx);
         realm.is_some_and(|realm| realm.footprint.census != Census::Complete)
     }
+
     /// The claimed and reserved media bytes of all realms in memory.
     pub(crate) fn media_bytes(&self) -> u64 {
         self.realms.iter().map(|(_, realm)| realm.ledger.bytes()).sum()
