@@ -78,6 +78,9 @@ async fn a_laxer_or_read_only_node_changes_nothing_for_the_clients_of_the_others
     until("the other limit is logged", || {
         cluster[1].log().contains("WEALD_RELAY_MAX_LOG_GB differs")
     });
+    until("the read-only node says that writes go on", || {
+        cluster[0].log().contains("another is writable")
+    });
     let team = Team::found(&cluster[1]).await;
     assert_eq!(cluster[1].metric("drover_cluster_settings_differing"), 1);
     assert_eq!(cluster[1].metric("drover_cluster_slots"), 1024);

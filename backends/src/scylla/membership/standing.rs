@@ -94,7 +94,13 @@ impl Standing {
             tracing::info!("this node takes slots and clients again");
         }
 
-        self.yields_to_writers = has_writer && node.policy.load().is_read_only;
+        let yields_to_writers = has_writer && node.policy.load().is_read_only;
+        if yields_to_writers && !self.yields_to_writers {
+            tracing::warn!(
+                "this node is read-only, but another is writable and accepts the writes of its clients: set WEALD_RELAY_WRITE_MODE on all nodes"
+            );
+        }
+        self.yields_to_writers = yields_to_writers;
         let awaits_slots = members.iter().any(|it| it.0.id == me && is_writer(it))
             && members.iter().any(|it| it.is_read_only() && slots(it) > 0);
         node.progress
