@@ -71,19 +71,21 @@ fn nothing_is_created_a_second_time() {
 
 #[test]
 fn the_data_folder_shows_where_the_relay_runs() {
-    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let [etc, data, other] = folders.each_ref().map(|folder| folder.path());
-    fs::write(
-        etc.join("relay.toml"),
-        format!("[relay]\ndata_dir = {data:?}\n{SETTINGS}"),
-    )
-    .unwrap();
-    assert_ends(&mut drover(etc, data, "trueseal pubkey"), 0, "");
-    assert_ends(
-        &mut drover(etc, other, "trueseal pubkey"),
-        78,
-        &format!("{:?} does.", data.join("ts.key")),
-    );
+    for (name, is_refused) in [(".", true), ("drover-data", true), ("another-relay", false)] {
+        let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [etc, home, other] = folders.each_ref().map(|folder| folder.path());
+        fs::write(
+            etc.join("relay.toml"),
+            format!("[relay]\ndata_dir = {:?}\n{SETTINGS}", home.join(name)),
+        )
+        .unwrap();
+        assert_ends(&mut drover(etc, home, "trueseal pubkey"), 0, "");
+        let (code, mention) = match is_refused {
+            true => (78, format!("{:?} does.", home.join("ts.key"))),
+            false => (0, "creating a new one".into()),
+        };
+        assert_ends(&mut drover(etc, other, "trueseal pubkey"), code, &mention);
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Relative paths start at the working directory. In the wrong one, a key or a store seems to be missing, and creating
 //! it would give the relay a second identity. So before a missing relative path is created, it is looked for beside the
-//! file that `--config` names and in the data folder. If it is there, the command fails.
+//! file that `--config` names, and in and beside the data folder. If it is there, the command fails.
 
 use super::{Config, ConfigError, Key};
 use std::path::{self, Path, PathBuf};
@@ -17,11 +17,15 @@ impl Config {
         Some(path::absolute(self.file.as_ref()?).ok()?.parent()?.to_owned())
     }
 
-    /// Where a missing path exists instead: beside the settings file, or in the data folder.
+    /// Where a missing path exists instead: beside the settings file, or in or beside the data folder.
     pub(super) fn found_elsewhere(&self, key: Key) -> Option<PathBuf> {
         let missing = self.missing(key)?;
-        let folders = self.file_folder().into_iter().chain([self.data_dir()]);
-        let found = folders
+        let data = self.data_dir();
+        // Only a data folder of the default name shows where the relay runs. Beside another, the key may be another relay's.
+        let home = data.parent().filter(|_| data.ends_with("drover-data"));
+        let found = [self.file_folder().as_deref(), Some(&data), home]
+            .into_iter()
+            .flatten()
             .map(|folder| folder.join(missing))
             .find(|path| path.exists())?;
         Some(found.components().collect())
