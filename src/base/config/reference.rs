@@ -39,7 +39,8 @@ An unknown name or a bad value exits with 78 and a line that names the setting. 
   bytes, or the unit in the setting's name. A setting in `MB` or `MIB` rounds up to that unit.
 - A list is separated by commas. In `relay.toml` it may be an array.
 - A relative path starts at the working directory, not at `relay.toml`. If a key or data folder is missing there but exists beside
-  `relay.toml` or in the data folder, Drover refuses to create a second one.
+  `relay.toml`, in the data folder, or beside a data folder named `drover-data`, Drover refuses to create a second one.
+  It cannot find one anywhere else, so write full paths if you run commands from other folders.
 - Key files may belong to root with mode 0440, as a Kubernetes Secret with `fsGroup` and `defaultMode: 0440` does.
 - Surrounding quotes, blanks and carriage returns are removed, and so is a trailing `#` or `;` comment. After an unquoted path
   or token a comment is ambiguous, and is refused. So is a comment in place of a value.
