@@ -22,7 +22,8 @@ impl Config {
         let missing = self.missing(key)?;
         let data = self.data_dir();
         // Only a data folder of the default name shows where the relay runs. Beside another, the key may be another relay's.
-        let home = data.parent().filter(|_| data.ends_with("drover-data"));
+        let default = Path::new(Key::DataDir.default.unwrap_or_default());
+        let home = data.parent().filter(|_| data.file_name() == default.file_name());
         let found = [self.file_folder().as_deref(), Some(&data), home]
             .into_iter()
             .flatten()
