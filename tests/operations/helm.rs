@@ -12,6 +12,10 @@ pub(crate) const CLUSTER: &str = "cluster.enabled=true,cluster.databaseUrl=scyll
 /// The other protocols, mounts of each kind and the backup. They need TLS.
 pub(crate) const FEATURES: &str = "trueseal.enabled=true,hub.enabled=true,hub.secret=hub,mounts.keys.secret=keys,\
     mounts.ca.configMap=ca,mounts.backups.claim=backups,backup.place=/mnt/backups";
+/// The values that charts usually have.
+pub(crate) const USUAL: &str = "serviceAccount.create=true,serviceAccount.annotations.role=relay,commonLabels.team=chat,\
+    podLabels.tier=edge,podSecurityContext.runAsUser=1000680000,podSecurityContext.fsGroup=,\
+    affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=zone";
 
 fn helm(command: &str, values: &str) -> Command {
     let mut helm = Command::new("helm");
@@ -115,6 +119,8 @@ fn mistyped_and_incomplete_values_are_refused() {
         ("persistence.size=20GB", "size"),
         ("hostname=https://relay.example", "hostname"),
         ("tls.mode=files", "mode"),
+        ("podSecurityContext.runAsUser=drover", "runAsUser"),
+        ("affinity.nodeAfinity.a=b", "nodeAfinity"),
         ("service.port=https", "port"),
         ("mounts.keys.secret=a,mounts.keys.claim=b", "keys"),
         ("backup.place=/data/backups", "place"),
@@ -124,6 +130,51 @@ fn mistyped_and_incomplete_values_are_refused() {
     ] {
         assert_ends(&mut helm("template", &format!("{BASE},{values}")), 1, mention);
     }
+}
+
+#[test]
+fn the_usual_values_reach_the_pod_and_labels_stay_out_of_selectors() {
+    if lacks(&["helm"]) {
+        return;
+    }
+    let values = format!("{BASE},{CLUSTER},backup.place=s3://backups,{USUAL}");
+    let rendered = output(&mut helm("template", &values));
+    for object in rendered.split("\n---\n") {
+        assert!(
+            object.contains("\n  labels:\n") && object.contains("\n    team: chat\n"),
+            "{object}"
+        );
+        for selector in ["  selector:\n    app", "  matchLabels:\n"] {
+            for labels in object.split(selector).skip(1) {
+                assert!(
+                    !labels.lines().nth(2).unwrap_or_default().contains("team"),
+                    "{object}"
+                );
+            }
+        }
+    }
+
+    let template = |name: &str| {
+        let command = format!("template drover --show-only templates/{name}.yaml");
+        output(&mut helm(&command, &values))
+    };
+    let pod = template("statefulset");
+    for text in [
+        "serviceAccountName: \"drover\"",
+        "tier: edge",
+        "topologyKey: zone",
+        "runAsUser: 1000680000",
+        "runAsGroup: 65532",
+    ] {
+        assert!(pod.contains(text), "{text} in {pod}");
+    }
+    assert!(!pod.contains("fsGroup:"), "{pod}");
+    assert!(template("service-account").contains("role: relay"));
+    let job = template("backup");
+    assert!(
+        job.contains("runAsUser: 1000680000") && !job.contains("affinity"),
+        "{job}"
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The chart against a Kubernetes API server without nodes: upgrades, rollbacks and refusals. No pod runs.
 
-use crate::helm::{BASE, CHART, CLUSTER, FEATURES};
+use crate::helm::{BASE, CHART, CLUSTER, FEATURES, USUAL};
 use crate::{Process, assert_ends, block, lacks, output, released, until};
 use drover_test_support::relay::free_address;
 use serde_json::{Value, json};
@@ -189,7 +189,10 @@ fn every_upgrade_ends_as_a_fresh_install_and_rolls_back() {
         CLUSTER.into(),
         format!("{CLUSTER},{FILE}"),
     ];
-    let all = earlier.iter().cloned().chain([format!("{FILE},{FEATURES}")]);
+    let all = earlier
+        .iter()
+        .cloned()
+        .chain([format!("{FILE},{FEATURES},{USUAL}")]);
     let targets = Vec::from_iter(all.map(|values| {
         kubernetes.sh(&helm("install", CHART, &values));
         let fresh = kubernetes.state();
@@ -227,6 +230,7 @@ fn a_refused_upgrade_changes_nothing_and_the_manual_has_the_way() {
         ("persistence.size=40Gi", "--cascade=orphan"),
         ("persistence.storageClass=fast", "storageClass is"),
         ("service.sharedPort=true", "delete service drover"),
+        ("podLabels.tier=a/b", "valid label"),
         ("resources.limits.memory=1Mi", "memory limit"),
         ("trueseal.enabled=true,trueseal.pushPort=443", "Duplicate value"),
         ("backup.place=s3://backups,backup.schedule=often", "spec.schedule"),

@@ -2,7 +2,7 @@
 hostname: ""
 
 image:
-  # An image built from deploy/Containerfile. Required.
+  # An image built from deploy/Containerfile. Required, except in the published chart, which names the release's image.
   repository: ""
   # Empty: the chart's appVersion.
   tag: ""
@@ -89,4 +89,20 @@ resources:
     memory: 1Gi
 nodeSelector: {}
 tolerations: []
+affinity: {}
 podAnnotations: {}
+
+# Labels for every object and pod, and further ones for the relay's pods.
+commonLabels: {}
+podLabels: {}
+
+serviceAccount:
+  # true: the chart creates the account. The relay does not use the Kubernetes API, so it gets no role and no token.
+  create: false
+  # Empty: the release's name if it is created, and otherwise the namespace's default account.
+  name: ""
+  annotations: {}
+
+# Fields of the pod's security context, such as {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}. These three are 65532
+# unless you set them. Set one to "" to leave it to the platform, as OpenShift requires.
+podSecurityContext: {}

@@ -2,9 +2,38 @@
 {{- ternary .Release.Name (printf "%s-drover" .Release.Name) (contains "drover" .Release.Name) | trunc 44 | trimSuffix "-" -}}
 {{- end }}
 
-{{- define "drover.labels" -}}
+{{/* The labels that select the relay's pods. A StatefulSet cannot change them, so no value adds to them. */}}
+{{- define "drover.selector" -}}
 app.kubernetes.io/name: drover
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "drover.labels" -}}
+{{ merge (include "drover.selector" . | fromYaml) (.Values.commonLabels | default dict) | toYaml }}
+{{- end }}
+
+{{- define "drover.podLabels" -}}
+{{ merge (include "drover.selector" . | fromYaml) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml }}
+{{- end }}
+
+{{/* The name of the relay's service account. It is empty for the namespace's default one. */}}
+{{- define "drover.serviceAccount" -}}
+{{- $account := .Values.serviceAccount | default dict }}
+{{- if $account.name }}{{ $account.name }}
+{{- else if $account.create }}{{ include "drover.name" . }}{{ end -}}
+{{- end }}
+
+{{/* The pod's security context: the image's user, unless podSecurityContext replaces a field or removes it with "". */}}
+{{- define "drover.podSecurityContext" -}}
+{{- $context := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 "fsGroupChangePolicy" "OnRootMismatch" }}
+{{- range $field, $value := .Values.podSecurityContext }}
+  {{- if or (kindIs "invalid" $value) (eq (toString $value) "") }}
+    {{- $_ := unset $context $field }}
+  {{- else }}
+    {{- $_ := set $context $field $value }}
+  {{- end }}
+{{- end }}
+{{- toYaml $context }}
 {{- end }}
 
 {{/* YAML reads a bare on or off as a boolean, and a large number as a float that prints with an exponent. */}}

@@ -22,18 +22,19 @@ spec:
         metadata:
           # The Services must not select this pod.
           labels:
-            app.kubernetes.io/name: drover-backup
-            app.kubernetes.io/instance: {{ .Release.Name | quote }}
+            {{- set (include "drover.labels" . | fromYaml) "app.kubernetes.io/name" "drover-backup" | toYaml | nindent 12 }}
         spec:
           restartPolicy: Never
           serviceAccountName: {{ $name }}-backup
           securityContext:
-            runAsNonRoot: true
-            runAsUser: 65532
-            runAsGroup: 65532
+            {{- range $field, $value := pick (include "drover.podSecurityContext" . | fromYaml) "runAsNonRoot" "runAsUser" "runAsGroup" }}
+            {{ $field }}: {{ toJson $value }}
+            {{- end }}
             seccompProfile:
               type: RuntimeDefault
-          {{- range $field, $value := dict "imagePullSecrets" .Values.image.pullSecrets "nodeSelector" .Values.nodeSelector "tolerations" .Values.tolerations }}
+          {{- /* A rule that keeps the relay's pods apart could leave no node for this one. */}}
+          {{- $affinity := pick (.Values.affinity | default dict) "nodeAffinity" }}
+          {{- range $field, $value := dict "affinity" $affinity "imagePullSecrets" .Values.image.pullSecrets "nodeSelector" .Values.nodeSelector "tolerations" .Values.tolerations }}
           {{- if $value }}
           {{ $field }}: {{ toJson $value }}
           {{- end }}

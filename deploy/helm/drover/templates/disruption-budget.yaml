@@ -9,5 +9,5 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "drover.labels" . | nindent 6 }}
+      {{- include "drover.selector" . | nindent 6 }}
 {{- end }}

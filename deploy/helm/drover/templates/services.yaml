@@ -16,7 +16,7 @@ spec:
   externalTrafficPolicy: Local
   {{- end }}
   selector:
-    {{- include "drover.labels" . | nindent 4 }}
+    {{- include "drover.selector" . | nindent 4 }}
   ports:
     - name: clients
       port: {{ .Values.service.port }}
@@ -51,7 +51,7 @@ spec:
   externalTrafficPolicy: Local
   {{- end }}
   selector:
-    {{- include "drover.labels" . | nindent 4 }}
+    {{- include "drover.selector" . | nindent 4 }}
   ports:
     - name: quic
       port: {{ .Values.service.port }}
@@ -70,7 +70,7 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    {{- include "drover.labels" . | nindent 4 }}
+    {{- include "drover.selector" . | nindent 4 }}
   ports:
     - name: private
       port: 9090

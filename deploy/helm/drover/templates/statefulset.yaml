@@ -13,11 +13,11 @@ spec:
   podManagementPolicy: Parallel
   selector:
     matchLabels:
-      {{- include "drover.labels" . | nindent 6 }}
+      {{- include "drover.selector" . | nindent 6 }}
   template:
     metadata:
       labels:
-        {{- include "drover.labels" . | nindent 8 }}
+        {{- include "drover.podLabels" . | nindent 8 }}
       annotations:
         checksum/settings: {{ include (print .Template.BasePath "/settings.yaml") . | sha256sum | quote }}
         {{- with .Values.podAnnotations }}
@@ -30,17 +30,20 @@ spec:
       # After SIGTERM, handing over, draining and leaving take up to 20 s.
       terminationGracePeriodSeconds: {{ add .Values.drainDelaySeconds 25 }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
+        {{- include "drover.podSecurityContext" . | nindent 8 }}
+      {{- with include "drover.serviceAccount" . }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.affinity }}
+      affinity:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with .Values.tolerations }}
@@ -54,7 +57,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
-              {{- include "drover.labels" . | nindent 14 }}
+              {{- include "drover.selector" . | nindent 14 }}
       {{- end }}
       containers:
         - name: drover

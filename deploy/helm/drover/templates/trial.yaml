@@ -9,9 +9,10 @@ upgrade ends there. They are deleted at once; after a refusal, Helm leaves the e
   {{- $_ := include (printf "%s/%s.yaml" $.Template.BasePath $file) $ | splitList "\n---\n" | first | fromYaml | set $first $file }}
 {{- end }}
 {{- $labels := dict "app.kubernetes.io/name" (printf "%s-trial" $name) }}
+{{- $labels = merge $labels (.Values.commonLabels | default dict) }}
 
 {{- $pod := $first.statefulset.spec.template }}
-{{- $_ := set $pod.metadata "labels" $labels }}
+{{- $_ := set $pod.metadata "labels" (merge (dict) $labels $pod.metadata.labels) }}
 {{- if not .Values.cluster.enabled }}
   {{- $_ := set $pod.spec "volumes" (append $pod.spec.volumes (dict "name" "data" "emptyDir" dict)) }}
 {{- end }}
