@@ -2,7 +2,9 @@
 #
 #   docker compose -f deploy/compose.scylla.yaml up
 #
-# The relay prints its first invite to the log.
+# The relay prints its first invite to the log. Its certificate is self-signed; to get it for `--ca`:
+#
+#   docker compose -f deploy/compose.scylla.yaml cp relay:/data/dev-cert.pem .
 name: drover
 services:
   scylla:
@@ -20,9 +22,10 @@ services:
       context: ..
       dockerfile: deploy/Containerfile
     environment:
-      WEALD_RELAY_HOSTNAME: localhost
+      WEALD_RELAY_HOSTNAME: localhost:8443
+      WEALD_RELAY_TLS: dev
       WEALD_RELAY_DATABASE_URL: scylla://scylla/drover
-    ports: ["127.0.0.1:8443:8443"]
+    ports: ["127.0.0.1:8443:8443", "127.0.0.1:8443:8443/udp"]
     volumes: [relay:/data]
     depends_on:
       scylla:

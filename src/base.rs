@@ -16,6 +16,7 @@
 //! | [`member`] | the relay as a member of a cluster |
 //! | [`folder`] | creating and probing data folders |
 //! | [`owner`] | file owners in error messages |
+//! | [`sandbox`] | paths that systemd hides, in error messages |
 //! | [`handoff_key`] | the public key to which invites are sealed |
 //! | [`http`] | HTTP listeners outside the shards |
 //! | [`private_client`] | the HTTP client for the private listener |
@@ -36,6 +37,7 @@ pub(crate) mod priority;
 pub(crate) mod private_client;
 pub(crate) mod push_client;
 pub(crate) mod runtime;
+pub(crate) mod sandbox;
 pub(crate) mod signals;
 pub(crate) mod size;
 pub(crate) mod syscall_filter;

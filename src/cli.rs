@@ -11,6 +11,7 @@
 //! | [`workspace`] | `drover workspace` |
 //! | [`top`] | `drover top` |
 //! | [`node`] | `drover node` |
+//! | [`certificate`] | `drover certificate` |
 //! | [`health`] | `healthcheck` and `status` |
 //! | [`store`] | `migrate`, `verify`, `snapshot` and `repair`, with [`store_check`] |
 //! | [`archive`] | `export` and `import` |
@@ -18,6 +19,8 @@
 //! | [`tools`] | `bench`, [`demo`] and [`conform`] |
 //! | [`bench_quic`] | the QUIC settings of the bench's clients |
 //! | [`completions`] | `drover completions` |
+//! | [`manual`] | the man pages |
+//! | `reference` | generates docs/commands.md (in tests only) |
 //! | [`trueseal`] | `drover trueseal` |
 //! | [`federation`] | `drover federation`, with the edge gateway |
 
@@ -25,6 +28,7 @@ mod archive;
 #[cfg(feature = "bench")]
 mod bench_quic;
 mod blob;
+mod certificate;
 mod completions;
 #[cfg(feature = "conform")]
 mod conform;
@@ -33,8 +37,11 @@ mod demo;
 mod federation;
 mod health;
 mod listener;
+mod manual;
 mod node;
 mod progress;
+#[cfg(all(test, feature = "bench", feature = "conform"))]
+mod reference;
 mod remote;
 mod store;
 mod store_check;
@@ -84,6 +91,7 @@ commands! {
     Workspace(workspace::Command),
     Top(top::Command),
     Node(node::Command),
+    Certificate(certificate::Command),
     Tools(tools::Command),
     Health(health::Command),
     Store(store::Command),
@@ -92,6 +100,7 @@ commands! {
     Archive(archive::Command),
     Blob(blob::Command),
     Completions(completions::Command),
+    Manual(manual::Command),
 }
 
 /// A relay server for sealed (end-to-end encrypted) traffic.

@@ -37,6 +37,6 @@ pub(crate) mod services;
 pub(crate) mod snapshot;
 mod systemd;
 mod tenants;
-mod tls;
+pub(crate) mod tls;
 mod traffic;
 pub(crate) mod transfer;

@@ -299,13 +299,36 @@ impl Config {
 
     /// Reads relay.toml and the files of secrets again, with the same environment. Returns the settings, and those that have changed.
     pub(crate) fn reload(&self) -> Result<(Self, Vec<Key>), ConfigError> {
-        let new = Self::resolve(&self.environment, file::read(self.file.as_deref())?)?;
+        let mut new = Self::resolve(&self.environment, file::read(self.file.as_deref())?)?;
+        if !self.is_stated(Key::Listen) {
+            // An address that systemd's socket has supplied is no change.
+            new.listen_by_default(self.address(Key::Listen).clone());
+        }
         let changed = table::keys()
             .filter(|key| {
                 self.value(*key) != new.value(*key) || !self.overrides(*key).eq(new.overrides(*key))
             })
             .collect();
         Ok((new, changed))
+    }
+
+    /// Replaces the default of the clients' address. An address that the operator has stated stays.
+    pub(crate) fn listen_by_default(&mut self, address: HostPort) {
+        if !self.is_stated(Key::Listen) {
+            let value = (Value::HostPort(address), Source::Default);
+            self.values.insert(Key::Listen.name, value);
+        }
+    }
+
+    /// Whether a listener other than the clients' is set to this port.
+    pub(crate) fn is_other_port(&self, port: u16) -> bool {
+        let served = SECTIONS.iter().filter(|section| self.serves(section));
+        let mut others = served.flat_map(|section| section.keys).filter(|key| {
+            // QUIC may share the clients' port number, since it uses UDP.
+            ![Key::Listen, Key::QuicListen].contains(key)
+        });
+        let is_skalds = self.on(Key::Skald) && self.variable("PORT") == Some(&port.to_string());
+        is_skalds || others.any(|key| matches!(self.value(*key), Value::HostPort(it) if it.port == port))
     }
 
     /// These settings, with the values that `new` has for `keys`.

@@ -13,9 +13,10 @@ pub(crate) fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
     made.map_err(|error| {
         let what = format!(
-            "{}: {} can't be used as a folder: {error}",
+            "{}: {} can't be used as a folder: {error}{}",
             key.name(),
-            folder.display()
+            folder.display(),
+            super::sandbox::hint(folder).unwrap_or_default()
         );
         match error.kind() {
             ErrorKind::AlreadyExists

@@ -4,8 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// A suffix for a "permission denied" message that names our user and the owner of the file, or of its nearest visible
-/// parent. Empty for other errors.
+/// parent. Empty for other errors. If systemd hides the path, the suffix says that instead.
 pub(crate) fn owner_hint(path: &Path, error: &std::io::Error) -> String {
+    if let Some(hint) = super::sandbox::hint(path) {
+        return hint;
+    }
+
     let visible = path
         .ancestors()
         .find_map(|path| Some((path, path.metadata().ok()?.uid())));

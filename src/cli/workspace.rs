@@ -158,6 +158,7 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
             }
             let hostname = link_hostname(config, &realm);
             let minted = workspace::mint_stopped(&*store, &realm, &hostname, config.handoff_key());
+            let minted = minted.map(|banner| Some(banner?.with_advice(config)));
             minted.map_err(|error| {
                 let error = error.downcast().map_or_else(
                     |other| other.to_string(),

@@ -49,9 +49,10 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
         && let Err(error) = access(folder.join("."), Access::WRITE_OK)
     {
         warnings.push(format!(
-            "{}: the relay will not start until {} is a writable folder: {error}",
+            "{}: the relay will not start until {} is a writable folder: {error}{}",
             Key::StorageUrl.name(),
-            folder.display()
+            folder.display(),
+            owner_hint(&folder, &error.into())
         ));
     }
     let blobs = match config.storage() {

@@ -249,7 +249,7 @@ impl Running {
             workspace::mint(&id, workspace::now_ms(), first, &linked, handoff.as_ref())
         });
         let minted = minted.await??;
-        let banner = Banner::fresh(&hostname, &minted.banner, is_sealed);
+        let banner = Banner::fresh(&hostname, &minted.banner, is_sealed).with_advice(&self.config);
         Ok((minted, banner))
     }
 

@@ -19,9 +19,11 @@ use crate::base::folder::{make_private, probe_folder};
 use crate::base::http::listener::{self, listen_http};
 use crate::base::limits;
 use crate::base::logging::{self, Safe};
+use crate::base::owner::owner_hint;
 use crate::base::runtime::runtime;
 use crate::base::signals::Signals;
 use crate::protocols::service::{Service, Setup, bind_failure};
+use crate::protocols::weald::gap;
 use crate::protocols::weald::handoff::HandoffPage;
 use crate::protocols::weald::ringer::{Posting, Ringer};
 use crate::server::digest::build_digest;
@@ -65,8 +67,11 @@ pub(crate) fn alone(config: Config, switch: Key) -> Result<(), Failure> {
     run(config, Some(switch), &mut io::sink())
 }
 
-fn run(config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Failure> {
+fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<(), Failure> {
     let sockets = systemd::Sockets::take()?;
+    if alone.is_none() {
+        sockets.supply_address(&mut config);
+    }
     logging::install(&config);
     limits::raise_open_files(limits::connections(&config, alone), config.shards())?;
     limits::avoid_huge_pages();
@@ -268,6 +273,7 @@ impl Server {
         if alone.is_some() {
             tracing::info!(observability_listen = %Safe(private), "drover listening");
         } else {
+            gap::log(&running.config);
             first_workspace(&running, out).await;
             announce(&running, public, private);
         }
@@ -379,8 +385,9 @@ fn open_blobs(config: &Config) -> Result<(), Failure> {
     let probed = probe_folder(&folder);
     probed.map_err(|error| {
         Failure::unavailable(format!(
-            "the blob folder {} can't be written: {error}",
-            folder.display()
+            "the blob folder {} can't be written: {error}{}",
+            folder.display(),
+            owner_hint(&folder, &error)
         ))
         .writing(&error)
     })

@@ -1,13 +1,14 @@
 //! Running under systemd (docs/install.md): the sockets that it passes, and the notices of readiness and shutdown. Without
 //! systemd there are no such sockets, and the notices go nowhere.
 
-use crate::base::config::HostPort;
+use crate::base::config::{Config, HostPort, Key};
 use crate::base::failure::Failure;
 use crate::server::running::Running;
 use drover_transport::{InheritedSockets, Relay};
 use sd_notify::NotifyState;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{FromRawFd as _, OwnedFd};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -34,19 +35,42 @@ impl Sockets {
         Ok(Self(Some(InheritedSockets::new(sockets).map_err(failed)?)))
     }
 
-    /// The address to listen on for `wanted`. systemd's socket for a bare port is `[::]`, with IPv4 too, so it stands in
-    /// for `0.0.0.0`.
+    fn unused(&self) -> Vec<SocketAddr> {
+        self.0.iter().flat_map(|sockets| sockets.unused()).collect()
+    }
+
+    /// Has clients served on systemd's socket if the settings name no address, so that changing the socket is enough.
+    pub(super) fn supply_address(&self, config: &mut Config) {
+        let mut sockets = self.unused();
+        let usual = self.address(config.address(Key::Listen));
+        if sockets.iter().any(|socket| socket.to_string() == usual) {
+            return;
+        }
+
+        sockets.retain(|socket| !config.is_other_port(socket.port()));
+        let Some(socket) = sockets.first() else { return };
+        let host = match socket.ip() {
+            IpAddr::V4(address) => address.to_string(),
+            IpAddr::V6(address) => format!("[{address}]"),
+        };
+        let port = socket.port();
+        config.listen_by_default(HostPort { host, port });
+    }
+
+    /// The address to listen on for `wanted`. systemd's socket for a bare port is `[::]`, with IPv4 too, or `0.0.0.0` on a
+    /// machine without IPv6. Either stands in for the other.
     pub(super) fn address(&self, wanted: &HostPort) -> String {
-        let unused = self
-            .0
-            .as_ref()
-            .map(|sockets| sockets.unused())
-            .unwrap_or_default();
-        let [ipv4, both] =
-            [IpAddr::from([0u8; 4]), IpAddr::from([0u8; 16])].map(|ip| SocketAddr::new(ip, wanted.port));
-        match wanted.host == "0.0.0.0" && !unused.contains(&ipv4) && unused.contains(&both) {
-            true => both.to_string(),
-            false => wanted.to_string(),
+        let unused = self.unused();
+        let ipv4 = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), wanted.port);
+        let both = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), wanted.port);
+        let lacks_ipv6 = || !Path::new("/proc/net/if_inet6").exists();
+
+        if wanted.host == "0.0.0.0" && !unused.contains(&ipv4) && unused.contains(&both) {
+            both.to_string()
+        } else if wanted.host == "[::]" && unused.contains(&ipv4) && lacks_ipv6() {
+            ipv4.to_string()
+        } else {
+            wanted.to_string()
         }
     }
 
@@ -61,10 +85,10 @@ impl Sockets {
     }
 
     fn refuse(&self, is_wrong: impl Fn(&SocketAddr) -> bool) -> Result<(), Failure> {
-        match self.0.iter().flat_map(|sockets| sockets.unused()).find(is_wrong) {
+        match self.unused().into_iter().find(is_wrong) {
             Some(address) => Err(Failure::config(format!(
-                "systemd listens on {address}, and the relay is not set to: give ListenStream= in drover.socket \
-                 the address in WEALD_RELAY_LISTEN"
+                "systemd listens on {address}, and the relay is not set to: drover-listen.service has not moved \
+                 drover.socket to the address in WEALD_RELAY_LISTEN, or a ListenStream= there is one too many"
             ))),
             None => Ok(()),
         }

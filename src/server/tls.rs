@@ -12,7 +12,10 @@ use drover_engine::Directory;
 use drover_transport::{Certificates, TlsError, TlsSource};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
+
+/// The longest time for which a request to renew waits for the outcome. An order usually takes a few seconds.
+pub(crate) const RENEWAL_WAIT: Duration = Duration::from_secs(60);
 
 fn now_s() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
@@ -47,7 +50,9 @@ pub(super) fn attach(
     directory: &Arc<Directory>,
 ) -> Result<Box<dyn Service>, Failure> {
     if let (Some(certificates), Some(folder)) = (&certificates, config.text(Key::TlsCertDir)) {
-        certificates.add_folder(folder.as_ref()).map_err(folder_failure)?;
+        certificates
+            .add_folder(folder.as_ref())
+            .map_err(|error| folder_failure(folder, error))?;
     }
     Ok(Box::new(Arc::new(coverage::Coverage {
         #[cfg(feature = "acme")]
@@ -69,11 +74,13 @@ pub(super) fn inspect(config: &Config) -> Result<Vec<String>, Failure> {
         warnings.extend(inspected.map_err(|error| bind_failure(error.into()))?);
     }
     if let Some(folder) = config.text(Key::TlsCertDir) {
-        warnings.extend(Certificates::inspect_folder(folder.as_ref()).map_err(folder_failure)?);
+        let inspected = Certificates::inspect_folder(folder.as_ref());
+        warnings.extend(inspected.map_err(|error| folder_failure(folder, error))?);
     }
     Ok(warnings)
 }
 
-fn folder_failure(error: TlsError) -> Failure {
-    Failure::config(format!("{}: {error}", Key::TlsCertDir.name()))
+fn folder_failure(folder: &str, error: TlsError) -> Failure {
+    let hint = crate::base::sandbox::hint(folder.as_ref()).unwrap_or_default();
+    Failure::config(format!("{}: {error}{hint}", Key::TlsCertDir.name()))
 }

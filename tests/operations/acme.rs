@@ -4,6 +4,7 @@
 use crate::hostnames::{connect, new_workspace, request, served};
 use crate::{Process, assert_ends, lacks, until};
 use drover_client::Tls;
+use drover_test_support::http;
 use drover_test_support::relay::{Relay, free_address};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -26,6 +27,8 @@ struct Authority {
 /// Pebble and its name server, which answers every name with 127.0.0.1. Each run has a new root and no accounts.
 struct Pebble {
     root: Tls,
+    /// The address at which the name server is managed.
+    dns_control: String,
     _servers: [Process; 2],
 }
 
@@ -80,19 +83,27 @@ impl Authority {
             PROGRAMS[1],
             &format!("-dns01={dns} -management={dns_control} {off}"),
         );
-        until(|| TcpStream::connect(&dns).is_ok());
+        until(|| TcpStream::connect(&dns).is_ok() && TcpStream::connect(&dns_control).is_ok());
         let pebble = spawn(PROGRAMS[0], &format!("-config=pebble.json -dnsserver={dns}"));
         let trust = Tls::ca_pem(&fs::read(here.join("cert.pem")).unwrap()).unwrap();
         let stream = until(|| connect(&control, "127.0.0.1", &trust));
         let response = request(stream, "GET /roots/0", "");
         Pebble {
             root: Tls::ca_pem(&response.as_bytes()[response.find("-----BEGIN").unwrap()..]).unwrap(),
+            dns_control,
             _servers: [pebble, names],
         }
     }
 }
 
 impl Pebble {
+    /// Has every name lead to this address.
+    fn point_names_at(&self, address: &str) {
+        let body = serde_json::json!({ "ip": address }).to_string();
+        let answer = http::ask(&self.dns_control, "POST /set-default-ipv4", "", &body);
+        assert_eq!(answer.unwrap().status, 200);
+    }
+
     /// Waits until the relay serves a valid certificate of this authority for `host`, other than `old`.
     fn issued(&self, relay: &Relay, host: &str, old: Option<&CertificateDer<'_>>) -> CertificateDer<'static> {
         let mut found = None;
@@ -178,6 +189,33 @@ fn workspaces_get_keys_of_their_own_and_a_restart_orders_nothing_again() {
     assert!(other.has_said("urn:ietf:params:acme:error:"), "{}", other.log());
     stored_and_served(&other);
     assert!(!other.has_said("[redacted]"), "{}", other.log());
+}
+
+#[test]
+fn after_a_failed_validation_a_restart_brings_the_certificate_and_the_command_needs_no_token() {
+    if lacks(PROGRAMS) {
+        return;
+    }
+    let authority = Authority::new();
+    let mut relay = authority.relay();
+    relay.kill();
+    let renew = ["certificate", "renew"];
+    assert_ends(&mut relay.prepare(&renew), 69, "needs a running relay");
+
+    let pebble = authority.run(&relay, 90 * 86_400);
+    pebble.point_names_at("127.0.0.9");
+    relay.restart();
+    until(|| relay.has_said(r#""retry_s":120"#));
+    assert_ends(&mut relay.prepare(&renew), 69, "127.0.0.9");
+
+    pebble.point_names_at("127.0.0.1");
+    relay.kill_and_restart();
+    until(|| relay.metric("drover_acme_certificates_total") == 1);
+    let first = pebble.issued(&relay, OWN, None);
+
+    assert_eq!(relay.command(&renew), "relay.example has a new certificate\n");
+    assert_ne!(served(&relay, OWN, &pebble.root).unwrap(), first);
+    assert_ends(relay.prepare(&renew).arg("other.example"), 78, "does not order");
 }
 
 #[test]

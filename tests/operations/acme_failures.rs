@@ -84,6 +84,7 @@ fn a_limited_name_waits_alone_and_says_why_also_after_a_restart() {
         1
     );
     assert_eq!(certificate(&relay, OWN), before);
+    until(|| relay.has_said("waiting before the next attempt") && relay.has_said(REASON));
     until(|| relay.metric("drover_acme_names_failing") == 1);
 }
 

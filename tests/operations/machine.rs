@@ -13,15 +13,16 @@ const UNITS: &str = "drover.service drover.socket drover-backup.timer";
 const IPV4: &str = "curl -s http://127.0.0.1:8443/healthz";
 const IPV6: &str = "curl -s http://[::1]:8443/healthz";
 
-struct Machine {
+pub(crate) struct Machine {
     script: Child,
     systemd: String,
-    dist: TempDir,
+    /// The machine's `/dist`.
+    pub(crate) dist: TempDir,
 }
 
 impl Machine {
     /// Boots a machine that has this checkout's release in `/dist/new`.
-    fn boot() -> Option<Self> {
+    pub(crate) fn boot() -> Option<Self> {
         let Some(root) = std::env::var_os("DROVER_TEST_SYSTEMD_ROOT") else {
             return skip("DROVER_TEST_SYSTEMD_ROOT is not set");
         };
@@ -54,7 +55,7 @@ impl Machine {
         output(release.arg(self.dist.path().join(name)));
     }
 
-    fn command(&self, script: &str) -> Command {
+    pub(crate) fn command(&self, script: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args([
             "--target",
@@ -76,11 +77,11 @@ impl Machine {
     }
 
     #[track_caller]
-    fn sh(&self, script: &str) -> String {
+    pub(crate) fn sh(&self, script: &str) -> String {
         output(&mut self.command(script)).trim().to_owned()
     }
 
-    fn succeeds(&self, script: &str) -> bool {
+    pub(crate) fn succeeds(&self, script: &str) -> bool {
         self.command(script).output().unwrap().status.success()
     }
 
@@ -95,7 +96,7 @@ impl Machine {
         assert_eq!(states, [state; 3].join("\n"));
     }
 
-    fn has_logged(&self, priority: &str, pattern: &str) -> bool {
+    pub(crate) fn has_logged(&self, priority: &str, pattern: &str) -> bool {
         self.succeeds(&format!(
             "journalctl -u drover -o cat -p {priority}..{priority} | grep '{pattern}'"
         ))

@@ -37,6 +37,32 @@ fn quick_start(bin: &Path) {
     assert!(said.contains(&blocks("text\n")), "{said}");
 }
 
+/// Expects a man page for each command of the reference, and the notices of crates and of the C code that they bundle.
+fn assert_documented(root: &Path) {
+    let unpacked = |path: &str| output(Command::new("zcat").arg(root.join("usr/share").join(path)));
+    let reference = fs::read_to_string(format!("{ROOT}/docs/commands.md")).unwrap();
+    let headings = reference.lines().filter(|line| line.starts_with("##"));
+    for command in headings.chain(["drover-admin"]) {
+        let name = command.trim_start_matches(['#', ' ']).replace(' ', "-");
+        assert!(
+            root.join(format!("usr/share/man/man1/{name}.1.gz")).exists(),
+            "{name}"
+        );
+    }
+    assert!(unpacked("man/man1/drover-workspace-delete.1.gz").contains(r"\-\-yes"));
+
+    let notices = unpacked("doc/drover/THIRD-PARTY-NOTICES.gz");
+    for text in [
+        "\n== tokio-1",
+        "Tokio Contributors",
+        "Microsoft Corporation, Daan Leijen",
+    ] {
+        assert!(notices.contains(text), "{text}");
+    }
+    // Only the tests use this crate.
+    assert!(!notices.contains("\nproptest-"));
+}
+
 #[test]
 fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
     if lacks(&["dpkg", "dpkg-deb", "strip", "objdump", "openssl"]) {
@@ -60,6 +86,9 @@ fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
         "completions/drover.bash",
         "completions/_drover",
         "systemd/drover.socket",
+        "systemd/drover-listen.service",
+        "man/drover.1",
+        "THIRD-PARTY-NOTICES",
     ] {
         assert!(listing.contains(&format!("/{name}\n")), "{listing}");
     }
@@ -87,6 +116,7 @@ fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
     assert!(!sections.contains(".debug_info") && !sections.contains(".debug_line"));
     assert!(symbols.lines().count() < 10);
     quick_start(&root.join("usr/bin"));
+    assert_documented(&root);
 
     let complete = r#"source "$0"; COMP_WORDS=(drover works) COMP_CWORD=1; _drover drover works drover; echo "${COMPREPLY[@]}""#;
     let script = root.join("usr/share/bash-completion/completions/drover");
@@ -96,7 +126,7 @@ fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
     );
 
     if !lacks(&["systemd-analyze"]) {
-        let units = ["drover.service", "drover.socket"].map(|name| {
+        let units = ["drover.service", "drover.socket", "drover-listen.service"].map(|name| {
             let unit = fs::read_to_string(root.join("usr/lib/systemd/system").join(name)).unwrap();
             // It checks that the programs exist. The package's dependency `procps` has `kill`.
             let unit = unit.replace("=/usr/bin/", &format!("={}/usr/bin/", root.display()));

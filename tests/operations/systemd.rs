@@ -100,6 +100,28 @@ fn a_socket_that_no_listener_would_use_is_refused() {
 }
 
 #[test]
+fn without_an_address_in_the_settings_the_relay_takes_the_socket_s() {
+    let data = tempfile::tempdir().unwrap();
+    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    let log = data.path().join("log");
+    let mut command = activated(socket, &address, data.path());
+    command.env_remove("WEALD_RELAY_LISTEN");
+    let relay = Process(
+        command
+            .stdout(std::fs::File::create(&log).unwrap())
+            .spawn()
+            .unwrap(),
+    );
+    assert_upgraded(&upgrade(&address));
+
+    kill_process(Pid::from_child(&relay.0), Signal::HUP).unwrap();
+    let read = || std::fs::read_to_string(&log).unwrap();
+    until(|| read().contains("SIGHUP: reloaded"));
+    assert!(!read().contains("has changed"), "{}", read());
+}
+
+#[test]
 fn a_socket_for_both_address_families_serves_the_default_address() {
     let Ok(socket) = TcpListener::bind("[::]:0") else {
         return skip("this machine has no IPv6").unwrap_or_default();

@@ -19,7 +19,7 @@ max_connections = 2000
 ```
 
 Set each value in `relay.toml` or in the environment, which overrides the file. The file is read from the working directory, or from
-`--config PATH`.
+`--config PATH`. Most relays need only [a dozen settings](public-server.md#settings-for-a-small-team).
 
 In the file, a setting belongs under `[relay]` unless its section below names another table. Write its name in lower case, without the prefix
 and the table's name: `DROVER_SKALD_LISTEN` is `listen` under `[skald]`, and `DROVER_SKALD` is `enabled`. Full names work above the first table.
@@ -29,7 +29,7 @@ setting have different values, the file is refused. In the environment, the firs
 
 `drover --check-config` checks the settings and the certificate, and prints each value and its source, without secrets.
 It checks what `drover serve` would start: for a hub or TrueSeal that runs alone, set its switch to `on` for the check.
-Run it as the relay's user. What may differ where the service runs, such as an address that cannot be bound, is only a warning.
+Run it as the relay's user, or under systemd as `sudo drover-admin --check-config`. What may differ where the service runs, such as an address that cannot be bound, is only a warning.
 An unknown name or a bad value exits with 78 and a line that names the setting. Settings of a feature that is off get a warning.
 
 - Words are case-sensitive, except `unlimited` and the values of a switch that is marked (any case). Such a switch also accepts

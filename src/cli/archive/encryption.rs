@@ -41,7 +41,10 @@ impl BackupKey {
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes))
-            .map_err(|error| unusable(&format!("cannot be read: {error}")))?;
+            .map_err(|error| {
+                let hint = crate::base::owner::owner_hint(path.as_ref(), &error);
+                unusable(&format!("cannot be read: {error}{hint}"))
+            })?;
         Self::parse(&drover_wire::text_file::decode(&bytes))
             .ok_or_else(|| unusable("must hold age identities, which `age-keygen` makes"))
     }

@@ -5,6 +5,7 @@
 //! to that key and stored, and the banner shows neither. This file also has the rules for workspace names; a workspace's
 //! id is `ws:` and its name.
 
+use crate::base::config::Config;
 use crate::base::handoff_key::{HandoffKey, SealError};
 use drover_engine::internal::workspace_id;
 use drover_engine::weald::bootstrap::{self, Handoff, Minted};
@@ -24,6 +25,8 @@ pub(crate) struct Banner {
     pub(crate) invite: Shown,
     /// The genesis key's fingerprint.
     pub(crate) fingerprint: String,
+    /// What has to stand in front of the relay, if the link does not lead to it otherwise.
+    pub(crate) advice: Option<String>,
 }
 
 /// What is shown of the invite.
@@ -59,7 +62,11 @@ impl fmt::Display for Banner {
             }
             Shown::Sealed { hostname } => writeln!(f, "weald:   hostname     {hostname}")?,
         }
-        writeln!(f, "weald:   genesis key  {}", self.fingerprint)
+        writeln!(f, "weald:   genesis key  {}", self.fingerprint)?;
+        for line in self.advice.iter().flat_map(|advice| advice.lines()) {
+            writeln!(f, "weald:   note: {line}")?;
+        }
+        Ok(())
     }
 }
 
@@ -78,15 +85,28 @@ impl Banner {
         Self {
             invite,
             fingerprint: hex(&minted.fingerprint.0),
+            advice: None,
         }
+    }
+
+    /// Adds the advice that the link needs with these settings. A sealed invite shows no link, and gets none.
+    pub(crate) fn with_advice(mut self, config: &Config) -> Self {
+        if matches!(self.invite, Shown::Open { .. }) {
+            self.advice = super::gap::link_advice(config);
+        }
+        self
     }
 
     /// The banner as the private listener returns it.
     pub(crate) fn to_json(&self) -> Value {
-        match &self.invite {
+        let mut document = match &self.invite {
             Shown::Open { link, code } => json!({ "link": link, "code": code, "genesis": self.fingerprint }),
             Shown::Sealed { hostname } => json!({ "hostname": hostname, "genesis": self.fingerprint }),
+        };
+        if let Some(advice) = &self.advice {
+            document["advice"] = advice.as_str().into();
         }
+        document
     }
 
     /// The inverse of [`Self::to_json`].
@@ -102,6 +122,7 @@ impl Banner {
         Some(Self {
             invite,
             fingerprint: text("genesis")?,
+            advice: text("advice"),
         })
     }
 }
@@ -226,6 +247,7 @@ mod tests {
         let banner = |invite| Banner {
             invite,
             fingerprint: "ff".into(),
+            advice: None,
         };
         let open = |code: Option<&str>| {
             banner(Shown::Open {

@@ -4,6 +4,7 @@
 
 use crate::base::config::sections::tls::link_hostname;
 use crate::base::logging::{self, Safe};
+use crate::protocols::weald::gap;
 use crate::protocols::weald::workspace::{self, Banner, Shown};
 use crate::server::running::{Mint, Running};
 use drover_engine::weald::inspect::invite_has_expired;
@@ -94,6 +95,7 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
             code: None,
         },
         fingerprint: workspace::hex(&fingerprint.0),
+        advice: gap::link_advice(config),
     });
     let fingerprint = banner
         .as_ref()

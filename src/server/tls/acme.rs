@@ -18,7 +18,7 @@ mod plan;
 mod rename;
 mod renewer;
 
-use super::now_s;
+use super::{RENEWAL_WAIT, now_s};
 use crate::base::config::sections::tls::{dns_name, is_in_folder, own_host};
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
@@ -35,7 +35,11 @@ use renewer::Renewer;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
+
+/// How often a request that waits for a renewal looks for the outcome.
+const OUTCOME_CHECK: Duration = Duration::from_millis(100);
 
 fn unusable(error: anyhow::Error) -> Failure {
     Failure::config(format!("WEALD_RELAY_TLS=acme: {error:#}")).writing(&*error)
@@ -148,6 +152,29 @@ impl Acme {
         let saved = saved.and(self.plans.update(host, Plan::force));
         self.forced.notify_one();
         saved.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}\n")))
+    }
+
+    /// As [`Self::force`], and then waits until the attempt has ended, at most for [`RENEWAL_WAIT`]. Returns whether a new
+    /// certificate is served. Blocks.
+    pub(super) fn renew(&self, host: &str) -> Result<bool, Refusal> {
+        let issued_before = self.issued.load(Relaxed);
+        let deadline = Instant::now() + RENEWAL_WAIT;
+        self.force(host)?;
+
+        while Instant::now() < deadline {
+            // The count rises last, when the certificate is in use.
+            if !self.plans.read(host, Plan::is_forced) && self.issued.load(Relaxed) > issued_before {
+                return Ok(true);
+            }
+            // An open order goes on after a short pause, so only a pause without one is the outcome.
+            let has_order = self.plans.read(host, |plan| plan.order.is_some());
+            let is_paused = |name| self.plans.read(name, |plan| plan.pause_end_s(now_s()) > 0);
+            if !has_order && (is_paused(host) || is_paused(ALL_NAMES)) {
+                break;
+            }
+            std::thread::sleep(OUTCOME_CHECK);
+        }
+        Ok(false)
     }
 
     /// The certificates obtained, the failed attempts, and the names that are failing.

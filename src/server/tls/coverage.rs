@@ -80,12 +80,18 @@ impl Coverage {
         hosts.filter(|host| host.map_or(own_lacks, lacks)).count()
     }
 
-    /// Blocks.
+    /// Has the certificate renewed, and returns its document. With `waits`, that also tells the outcome. Blocks.
     #[cfg_attr(not(feature = "acme"), expect(unused_variables, reason = "only ACME renews"))]
-    fn force(&self, host: &str) -> Result<Value, Refusal> {
+    fn force(&self, host: &str, waits: bool) -> Result<Value, Refusal> {
         #[cfg(feature = "acme")]
         if let Some(acme) = &self.acme {
-            return acme.force(host).map(|()| self.document(host));
+            if !waits {
+                return acme.force(host).map(|()| self.document(host));
+            }
+            let is_renewed = acme.renew(host)?;
+            let mut document = self.document(host);
+            document["renewed"] = is_renewed.into();
+            return Ok(document);
         }
         Err((
             StatusCode::CONFLICT,
@@ -99,9 +105,10 @@ async fn renew(
     State(coverage): State<Arc<Coverage>>,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Refusal> {
-    let body = Body::strict(&body, &["hostname"])?;
+    let body = Body::strict(&body, &["hostname", "wait"])?;
     let host: String = body.required("hostname", "a string")?;
-    let forced = tokio::task::spawn_blocking(move || coverage.force(&host.to_ascii_lowercase())).await;
+    let waits = body.optional("wait", "true or false")?.unwrap_or(false);
+    let forced = tokio::task::spawn_blocking(move || coverage.force(&host.to_ascii_lowercase(), waits)).await;
     let forced = forced.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
     Ok((StatusCode::ACCEPTED, body.reply(forced?)))
 }

@@ -34,7 +34,7 @@ settings! {
     RedisUrl "WEALD_RELAY_REDIS_URL": Kind::Text, None, SetNotPrinted,
         "Never contacted. It declares that several processes share the store, so it is refused with the embedded store.";
     Listen "WEALD_RELAY_LISTEN": Kind::HostPort, Some("0.0.0.0:8443"), Plain,
-        "Address that clients connect to. A host name listens on all its addresses.";
+        "Address that clients connect to. A host name listens on all its addresses. Under systemd, [the socket follows it](install.md#the-port).";
     ObservabilityListen "WEALD_RELAY_OBSERVABILITY_LISTEN": Kind::HostPort, Some("127.0.0.1:9090"), Plain,
         "Address of the private listener: readiness, metrics and operator routes. Do not expose it to the internet.";
     Tls "WEALD_RELAY_TLS": Kind::Word(&["off", "file", "dev", "acme"]), Some("off"), Plain,

@@ -69,6 +69,15 @@ pub(crate) fn own_host(config: &Config) -> String {
     split_port(config).0.to_ascii_lowercase()
 }
 
+/// The port that links name. `None` if the one in `WEALD_RELAY_HOSTNAME` is invalid.
+pub(crate) fn link_port(config: &Config) -> Option<u16> {
+    const HTTPS_PORT: u16 = 443;
+    match split_port(config).1.strip_prefix(':') {
+        Some(port) => port.parse().ok(),
+        None => Some(HTTPS_PORT),
+    }
+}
+
 /// The workspace's name, if that is a DNS name other than the relay's.
 pub(crate) fn dns_name<'a>(config: &Config, realm: &'a RealmId) -> Option<&'a str> {
     let name = workspace_name(&realm.0)?;

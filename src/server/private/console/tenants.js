@@ -91,11 +91,11 @@ $('#create').onsubmit = async (event) => {
   const name = $('#new-name').value.trim();
   $('#create button').disabled = true;
   await reporting('#creation', async () => {
-    const { existed, link, code, hostname, genesis } = await ask('POST', 'workspaces', { name });
+    const { existed, link, code, hostname, genesis, advice: note } = await ask('POST', 'workspaces', { name });
     if (existed) throw new Error('A tenant of that name exists.');
     const advice = code ? 'Give the link and the code to its founder. The code is shown only now.' : 'Its invite is sealed to the handoff key.';
     $('#invite p').textContent = `${name} was created. ${advice}`;
-    const parts = [['Invite link', link], ['Invite code', code], ['Hostname', hostname], ['Genesis key', genesis]];
+    const parts = [['Invite link', link], ['Invite code', code], ['Hostname', hostname], ['Genesis key', genesis], ['Note', note]];
     facts($('#invite dl'), parts.filter(([, text]) => text));
     $('#create').hidden = true;
     $('#invite').hidden = false;

@@ -19,6 +19,10 @@ const ISSUED_MAX: usize = 3;
 const OUTAGE_PAUSE_S: [u64; 2] = [1, 600];
 /// The same after a refusal.
 const REFUSAL_PAUSE_S: [u64; 2] = [120, 6 * HOUR_S];
+/// The time after which the authority forgives one failed validation.
+const VALIDATION_REFILL_S: u64 = HOUR_S / 5;
+/// A start repeats a failed validation only while at most this many are not forgiven yet, so a crash loop leaves one spare.
+const RESTART_VALIDATIONS_MAX: u64 = 3;
 /// The pauses after the first, the second and any further lost order, each of which may have used up a certificate.
 const LOST_PAUSE_S: [u64; 3] = [1, HOUR_S, REFILL_S];
 /// The shortest, the usual and the longest time between two requests for renewal information.
@@ -96,6 +100,10 @@ pub(super) struct Plan {
     outages: u32,
     refusals: u32,
     lost_orders: usize,
+    /// Whether the back-off is the one after a failed validation.
+    has_failed_validation: bool,
+    /// Until the authority has forgiven all failed validations.
+    unforgiven: Pause,
     /// When the last [`ISSUED_MAX`] certificates were obtained.
     issued_s: Vec<u64>,
     timing: Timing,
@@ -176,6 +184,11 @@ impl Plan {
         self.timing.inquiry = Pause::new(now_s, pause_s.max(fault.asked_s.unwrap_or(0).min(longest_s)));
     }
 
+    /// Whether an operator has asked for a certificate that has not come yet.
+    pub(super) fn is_forced(&self) -> bool {
+        self.is_forced
+    }
+
     pub(super) fn is_resting(&self, now_s: u64) -> bool {
         self.rest.end_s(now_s) > 0
     }
@@ -202,6 +215,15 @@ impl Plan {
 
     pub(super) fn end_back_off(&mut self) {
         (self.back_off, self.rest) = (Pause::default(), Pause::default());
+    }
+
+    /// Ends the back-off after a failed validation, because an operator who has corrected DNS or the firewall restarts
+    /// the relay and expects another try.
+    pub(super) fn restarted(&mut self, now_s: u64) {
+        let unforgiven_s = self.unforgiven.end_s(now_s).saturating_sub(now_s);
+        if self.has_failed_validation && unforgiven_s <= RESTART_VALIDATIONS_MAX * VALIDATION_REFILL_S {
+            self.end_back_off();
+        }
     }
 
     pub(super) fn force(&mut self) {
@@ -247,6 +269,13 @@ impl Plan {
             Kind::Refused => order.begun_s.abs_diff(now_s) >= REFILL_S,
             Kind::Unavailable | Kind::Waiting | Kind::Limited => false,
         });
+
+        self.has_failed_validation = matches!(fault.kind, Kind::Invalid | Kind::Interrupted);
+        if self.has_failed_validation {
+            let unforgiven_s = self.unforgiven.end_s(now_s).saturating_sub(now_s);
+            self.unforgiven = Pause::new(now_s, unforgiven_s + VALIDATION_REFILL_S);
+        }
+
         // No limit lasts longer than a week. The clock's second has begun already, so one more is added.
         let asked_s = fault.asked_s.map(|asked_s| asked_s.min(WEEK_S));
         self.asked = asked_s.map_or(Pause::default(), |asked_s| Pause::new(now_s, asked_s + 1));
@@ -419,6 +448,37 @@ mod tests {
         );
         plan.observe(&issued(START_S - 1));
         assert!(plan.attempt_s(Some(&issued(START_S - 1)), now_s) < now_s);
+    }
+
+    #[test]
+    fn a_restart_repeats_a_failed_validation_however_late_it_comes() {
+        let mut plan = Plan::default();
+        let mut now_s = START_S;
+        for _ in 0..12 {
+            let pause_s = plan.failed(&Fault::new(Kind::Invalid, ""), now_s);
+            let mut saved: Plan = serde_json::from_value(serde_json::json!(plan)).unwrap();
+            saved.restarted(now_s);
+            assert_eq!(saved.pause_end_s(now_s), 0);
+            now_s += pause_s;
+        }
+
+        plan.failed(&Fault::new(Kind::Limited, ""), now_s);
+        plan.restarted(now_s);
+        assert!(plan.pause_end_s(now_s) > now_s);
+    }
+
+    #[test]
+    fn a_crash_loop_stays_within_the_limit_on_failed_validations() {
+        let mut plan = Plan::default();
+        let mut failures = 0;
+        for now_s in (START_S..START_S + DAY_S).step_by(5) {
+            plan.restarted(now_s);
+            if plan.attempt_s(None, now_s) <= now_s {
+                plan.failed(&Fault::new(Kind::Invalid, ""), now_s);
+                failures += 1;
+            }
+            assert!(failures < 5 + (now_s - START_S) / VALIDATION_REFILL_S);
+        }
     }
 
     #[test]

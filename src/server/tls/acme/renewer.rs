@@ -50,6 +50,10 @@ impl Renewer {
     pub(super) async fn run(mut self) {
         let acme = self.acme.clone();
         acme.started.notified().await;
+        // Only the relay's own name is tried again, since a host may have thousands of workspaces whose names fail.
+        self.note(&acme.own, |plan| plan.restarted(now_s()));
+        block_in_place(|| self.log_pauses());
+
         loop {
             let hosts = acme.workspace_hosts();
             block_in_place(|| self.retire_all_but(&hosts));
@@ -60,6 +64,23 @@ impl Renewer {
                 self.attend(&acme.own).await;
             }
             let _ = timeout(CHECK, acme.forced.notified()).await;
+        }
+    }
+
+    /// Tells of the pauses that an earlier run has begun. Otherwise this run's log would not say why nothing happens.
+    fn log_pauses(&self) {
+        let acme = &self.acme;
+        let hosts = acme.workspace_hosts();
+        for host in hosts.iter().chain([&acme.own]) {
+            let has_certificate = host != &acme.own || !acme.serves_stand_in(host);
+            let Some((cause, retry_at_s)) = acme.trouble(host, has_certificate) else {
+                continue;
+            };
+            let retry_s = retry_at_s.saturating_sub(now_s());
+            if retry_s > 0 {
+                tracing::warn!(host = %Safe(host), cause = %Safe(cause), retry_s,
+                    "waiting before the next attempt to obtain a certificate; once the cause is gone, run: drover certificate renew HOST");
+            }
         }
     }
 
