@@ -28,6 +28,7 @@ mod cases {
     mod recovery;
     mod retention;
     mod sending;
+    mod shares;
     mod slow;
     mod states;
     mod subscribing;

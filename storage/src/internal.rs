@@ -4,6 +4,7 @@ pub mod formats;
 pub mod frames;
 pub mod pace;
 pub mod priority;
+pub mod shares;
 pub mod workspaces;
 
 /// The most threads that [`threads_for`] gives.

@@ -16,8 +16,13 @@ use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, Device, Frame, Sealed, Status, proto};
 
 /// Senders pause while the open batch holds this much.
+///
+/// Only a sender that has added to the batch is paused, and nothing is refused, so a busy namespace cannot keep another
+/// out.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// While this much waits for the sockets of a shard, a recipient is disconnected beyond its allowance.
+///
+/// A recipient within its allowance stays, whatever others hold.
 const BACKED_UP_BYTES_MAX: usize = 64 << 20;
 const BACKED_UP_BYTES_ALLOWED: usize = 1 << 20;
 /// Deletions wait this long for a batch with messages, to share its sync.

@@ -19,6 +19,8 @@ const WINDOW_REPLIES: usize = 256;
 /// or has this many bytes of pushes without an outcome.
 const WINDOW_BYTES: usize = 2 << 20;
 /// With this much outstanding on a shard, a session's window is one push. At twice as much, pushes are refused.
+///
+/// Senders are anonymous, so the shares are those of sessions: the ones with many outstanding pushes wait first.
 pub(super) const SHARD_WINDOW_BYTES: usize = 64 << 20;
 /// How often progress is checked within the write stall limit.
 const STALL_CHECKS: u64 = 16;

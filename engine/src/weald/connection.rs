@@ -236,10 +236,12 @@ pub(crate) struct Replay {
     pub(crate) phase: Phase,
     /// Handshakes read and not yet queued.
     pub(crate) read: VecDeque<Record>,
-    /// Which of the group's streams in the store is being read; `None` if no read is in flight.
+    /// Which of the group's streams in the store is being read; `None` if no read waits or is in flight.
     pub(crate) reading: Option<Kind>,
-    /// The byte limit of that read, if less memory was free than it asked for. A backfill then takes several pages.
+    /// The byte limit of that read, if it was granted less than it asked for. A backfill then takes several pages.
     pub(crate) page_bytes: Option<usize>,
+    /// The last read has reached that limit.
+    pub(crate) was_page_full: bool,
     /// What is left of the backfill's bound after its earlier pages.
     pub(crate) allowance: Option<crate::core::outbox::Room>,
 }
@@ -262,10 +264,16 @@ pub(crate) struct Recon {
     pub(crate) round: Round,
     /// The sequence numbers that the client lacks, in sending order. Not index positions, which a DROP may shift.
     pub(crate) missing: Vec<u64>,
-    /// How many of them were requested from the store.
+    /// How many of them this round may push.
     pub(crate) requested: usize,
-    /// The byte limit of that read.
-    pub(crate) bytes_max: usize,
+    /// How many of those are dealt with: sent, or absent from the store.
+    pub(crate) settled: usize,
+    /// What is left of the round's bound after its earlier pages.
+    pub(crate) allowance: Option<crate::core::outbox::Room>,
+    /// The byte limit of the page that is being read.
+    pub(crate) page_bytes: usize,
+    /// The round ends with that page, because memory or room is short.
+    pub(crate) is_last_page: bool,
 }
 
 /// A computed RECON answer, by kind of request.

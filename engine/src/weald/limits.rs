@@ -93,16 +93,23 @@ pub(crate) const SWEPT_BYTES_PER_COMMIT: usize = 4 << 20;
 /// Replies that may wait for a commit or for outbox room before the connection is paused. Local: it bounds the memory
 /// that a pipelining client can claim.
 pub(crate) const ANSWERS_WAITING_MAX: usize = 1024;
-/// Bytes in a shard's open batch at which SEND and HANDSHAKE get `retry/backpressure`. Local.
+/// Bytes in a shard's open batch at which the workspaces that hold most of it get `retry/backpressure` for SEND and
+/// HANDSHAKE. Local.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
+/// What the other workspaces may add beyond that. Local.
+pub(crate) const UNCOMMITTED_RESERVE_BYTES: usize = 16 << 20;
 /// Undelivered envelopes tracked per group for the backlog budget; beyond this the oldest no longer count. Local.
 pub(crate) const BACKLOG_ENTRIES_MAX: usize = 65_536;
 /// Minutes in which a full backlog is forgiven.
 pub(crate) const BACKLOG_MINUTES: u64 = 10;
 /// Realms that a shard loads from a shared store at once. Local: after a takeover, all their clients return together.
+///
+/// A workspace holds at most one of these places, and the others wait in the order they came.
 pub(crate) const LOADS_MAX: usize = 64;
 /// Names to look up and questions to nodes that a shard has in flight for connections without a workspace. Beyond this
 /// they get `retry/backpressure`. Local.
+///
+/// Members' lookups do not count here, and the others have no workspace yet, so the shares are those of sources.
 pub(crate) const LOOKUPS_MAX: usize = 4 * LOOKUPS_PER_SOURCE;
 /// One source's share of [`LOOKUPS_MAX`]. Local.
 pub(crate) const LOOKUPS_PER_SOURCE: usize = 4 * GROUPS_PER_CONNECTION;

@@ -3,6 +3,7 @@
 pub use crate::core::Counter;
 
 use crate::core::outbox::Outbound;
+use crate::core::refusal_log::FIXED;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use drover_wire::ws;
@@ -24,6 +25,10 @@ pub enum Limit {
     LogBytes,
     MediaBytes,
     ControlBytes,
+    UncommittedBytes,
+    InviteCodes,
+    Transfers,
+    ObjectJobs,
 }
 
 impl Limit {
@@ -40,6 +45,10 @@ impl Limit {
         (Self::LogBytes, "log_bytes"),
         (Self::MediaBytes, "media_bytes"),
         (Self::ControlBytes, "control_bytes"),
+        (Self::UncommittedBytes, "uncommitted_bytes"),
+        (Self::InviteCodes, "invite_codes"),
+        (Self::Transfers, "transfers"),
+        (Self::ObjectJobs, "object_jobs"),
     ];
 
     /// What the operator changes to raise it.
@@ -58,6 +67,7 @@ impl Limit {
             Self::WorkspaceCalls => "DROVER_WORKSPACE_CALLS or the workspace's own limit",
             Self::WorkspaceConnections => "DROVER_WORKSPACE_CONNECTIONS or the workspace's own limit",
             Self::ControlBytes => "the workspace's log limit, or without one DROVER_WORKSPACE_CONTROL_BYTES",
+            Self::UncommittedBytes | Self::InviteCodes | Self::Transfers | Self::ObjectJobs => FIXED,
         }
     }
 }

@@ -59,13 +59,14 @@ use drover_storage::RealmId;
 use drover_wire::id::{GroupId, PublicKey};
 use ids::{RealmIdx, Table};
 use log::Log;
-use metrics::{LimitMetrics, Metrics};
+use metrics::{Limit, LimitMetrics, Metrics};
 use objects::blob::task::Objects;
 use realm::Verdict;
 use realm::directory::Directory;
 use realm::loads::Loads;
 use realm::tables::RealmTable;
 use realtime::Realtime;
+use router::codes::Codes;
 use router::counting::Censuses;
 use router::multi_get::MultiGets;
 use router::operations::Queued;
@@ -139,6 +140,8 @@ pub(crate) enum Posted {
     Reconfigure(Arc<Config>),
     /// A step of finding the workspace that a device is founding.
     Founders(session::founders::Note),
+    /// A limit outside the shards has refused a client, of this workspace if that is known.
+    Refused(Option<RealmId>, Limit),
     /// To each shard: save the totals that have changed, and tell whether that has worked.
     SaveTotals(Option<Reply<bool>>),
     /// What a workspace has used outside the shards, on this node.
@@ -185,6 +188,7 @@ pub struct Weald {
     log: Log,
     pending: Tickets<Pending>,
     multi_gets: MultiGets,
+    codes: Codes,
     control: Control,
     collector: collector::Collector,
     objects: Objects,
@@ -242,6 +246,7 @@ impl Weald {
             log: Log::new(),
             pending: Tickets::new(PROTOCOL),
             multi_gets: MultiGets::default(),
+            codes: Codes::default(),
             control: Control::default(),
             collector: collector::Collector::default(),
             objects: Objects::default(),

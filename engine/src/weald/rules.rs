@@ -168,7 +168,7 @@ impl Rules for Weald {
             }
             _ => self.dispatch(conn, message.into_payload(), fx),
         }
-        if !self.sessions.retry.is_empty() || !self.log.broken.is_empty() {
+        if !self.sessions.retry.is_empty() || !self.log.broken.is_empty() || !self.log.history.is_empty() {
             self.settle(fx);
         }
         match self.sessions.flow(conn) {
@@ -310,9 +310,7 @@ impl Rules for Weald {
 
     fn offloaded(&mut self, now: Now, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {
         self.env.now = now;
-        if let Some(Pending::Code { realm, check }) = self.pending.redeem(ticket) {
-            self.run(fx, |_, cx| check.checked(realm, matches, cx));
-        }
+        self.code_checked(ticket, matches, fx);
         self.request_ended(ticket, fx);
         self.settle(fx);
     }

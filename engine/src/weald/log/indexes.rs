@@ -10,14 +10,15 @@ use crate::core::index::{Evicted, Index};
 use crate::core::{Answer, ConnId, Connections, Effects, Request, Ticket};
 use crate::weald::connection::{Member, Session, Waiting};
 use crate::weald::context::env::Env;
-use crate::weald::ids::GroupIdx;
+use crate::weald::ids::{GroupIdx, RealmIdx};
 use crate::weald::realm::Realm;
 use crate::weald::realm::group::{Group, IndexRead, Loaded, Need};
 use crate::weald::realm::tables::GroupTable;
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::stream::{Kind, Stream};
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the pages that a DROP has asked for, and the filter used last, are exempt from eviction.
 const PINNED_MS: u64 = 10_000;
@@ -48,6 +49,20 @@ impl Group {
 }
 
 impl GroupTable {
+    /// Orders groups, which are sorted by their last use, for eviction. Those that nobody has used lately stay first. Of
+    /// the others, those of the workspace with the most index memory go first, so that its scans do not evict a neighbour.
+    fn sort_by_share(&self, by_age: &mut [(u64, GroupIdx)], now_ms: u64) {
+        let unused = by_age.partition_point(|(used_ms, _)| used_ms + CACHED_MS <= now_ms);
+        let in_use = &mut by_age[unused..];
+
+        let mut held: BTreeMap<RealmIdx, usize> = BTreeMap::new();
+        for (_, group_idx) in &*in_use {
+            let group = &self[*group_idx];
+            *held.entry(group.realm).or_default() += group.index_bytes();
+        }
+        in_use.sort_by_cached_key(|(_, group_idx)| Reverse(held[&self[*group_idx].realm]));
+    }
+
     /// Evicts the pages that nobody has needed lately. New envelopes need only the filter.
     pub(crate) fn evict_unused_pages(&mut self, drops: &Drops, now_ms: u64) {
         for (group_idx, group) in self.iter_mut() {
@@ -295,7 +310,8 @@ impl Log {
         }
     }
 
-    /// Evicts pages, then whole indexes, least recently used first. A subscription needs only the head, which stays.
+    /// Evicts pages, then whole indexes, in the order of [`GroupTable::sort_by_share`]. A subscription needs only the
+    /// head, which stays.
     ///
     /// A filter stays while a request uses it. So does the one used last, for `PINNED_MS`, or a group that alone exceeds
     /// the budget would be read again for every SEND.
@@ -313,6 +329,7 @@ impl Log {
             by_age.sort_unstable();
         }
         let last_used_ms = by_age.last().map_or(0, |(used_ms, _)| *used_ms);
+        self.groups.sort_by_share(&mut by_age, now_ms);
         let answering = self
             .answering
             .iter()

@@ -5,8 +5,8 @@
 //! stored or in a batch is a duplicate, and is acknowledged with the original's number; it still counts against the rate
 //! limits. SEND is limited per minute by device, by device and group, and by workspace, and by the sender's undelivered
 //! backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's ingress and log limits, and get
-//! `retry/backpressure` while the open batch holds 64 MiB. A *map session* is one that uses the encoding of
-//! docs/map-form.md.
+//! `retry/backpressure` while the open batch holds 64 MiB, unless their workspace has only a small part of that. A *map
+//! session* is one that uses the encoding of docs/map-form.md.
 
 pub(crate) mod commit;
 
@@ -16,7 +16,6 @@ use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::index::Index;
 use crate::core::outbox::{Outbound, cost};
-use crate::core::refusal_log::FIXED;
 use crate::core::wake::Category;
 use crate::core::{Commits, Request};
 use crate::weald::config::Config;
@@ -24,7 +23,7 @@ use crate::weald::connection::{Member, Queued, Waiting};
 use crate::weald::context::charges::over_bytes;
 use crate::weald::context::env::Env;
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
-use crate::weald::limits::{HANDSHAKE_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
+use crate::weald::limits::{HANDSHAKE_BYTES_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_RESERVE_BYTES};
 use crate::weald::message;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::allowance::Purpose;
@@ -97,6 +96,22 @@ impl Batch {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.groups.is_empty() && self.handshakes.is_empty()
+    }
+
+    /// Whether the batch takes no further record of this realm. A full one still takes those of the realms that hold less
+    /// than the average, until its reserve is used up too.
+    #[inline]
+    fn is_full_for(&self, realm: RealmIdx) -> bool {
+        if self.bytes < UNCOMMITTED_BYTES_MAX {
+            return false;
+        }
+        if self.bytes >= UNCOMMITTED_BYTES_MAX + UNCOMMITTED_RESERVE_BYTES {
+            return true;
+        }
+
+        let total: u64 = self.usage.iter().map(|(_, bytes)| bytes).sum();
+        let own = self.usage.iter().find(|(holder, _)| *holder == realm);
+        own.is_some_and(|(_, bytes)| bytes * self.usage.len() as u64 >= total)
     }
 }
 
@@ -296,8 +311,8 @@ impl Log {
         if let Some(refusal) = frozen {
             return Err(refusal);
         }
-        if self.ingest.open.bytes >= UNCOMMITTED_BYTES_MAX {
-            env.log_limit("uncommitted_bytes", FIXED);
+        if self.ingest.open.is_full_for(member.realm.index) {
+            env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Code::Backpressure.into());
         }
         let limit = env.config.max_log_bytes;
@@ -468,8 +483,8 @@ impl Log {
             let batch = if durable { 0 } else { open };
             return Ok(self.reply_after(member, batch, Queued::Ready(delivery(seq))));
         }
-        if self.ingest.open.bytes >= UNCOMMITTED_BYTES_MAX {
-            env.log_limit("uncommitted_bytes", FIXED);
+        if self.ingest.open.is_full_for(member.realm.index) {
+            env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Code::Backpressure.into());
         }
         let (realm, bytes) = (&mut *member.realm, body.len() as u64);

@@ -2,6 +2,7 @@
 
 pub(crate) mod drops;
 pub(crate) mod fanout;
+pub(crate) mod history;
 pub(crate) mod indexes;
 pub(crate) mod ingest;
 pub(crate) mod parts;
@@ -14,11 +15,12 @@ use crate::core::{ConnId, Tickets, invariant};
 use crate::weald::ids::{GroupIdx, PROTOCOL, RealmIdx};
 use crate::weald::realm::tables::GroupTable;
 use drops::Drops;
+use drover_storage::internal::shares::Shares;
 use drover_wire::weald::envelope_hashes::EnvelopeHashes;
 use drover_wire::weald::error::{Code, Refusal};
+use history::{Charge, PageRequest};
 use indexes::IndexMemory;
 use ingest::Ingest;
-use std::collections::VecDeque;
 
 /// A shard's groups, with the batches, index reads, RECON answers and DROPs that are in progress on them.
 pub(crate) struct Log {
@@ -26,8 +28,10 @@ pub(crate) struct Log {
     pub(crate) ingest: Ingest,
     pub(crate) drops: Drops,
     pub(crate) tickets: Tickets<Pending>,
-    /// Connections whose RECON answer is being computed, served round-robin.
-    pub(crate) answering: VecDeque<ConnId>,
+    /// Connections whose RECON answer is being computed. Workspaces take turns, and so do the connections of each.
+    pub(crate) answering: Shares<RealmIdx, ConnId>,
+    /// The pages of history that replays and RECONs wait for, and the bytes that each workspace has in flight.
+    pub(crate) history: Shares<RealmIdx, PageRequest>,
     /// Realms to drop after the current event, because their memory cannot be trusted.
     pub(crate) broken: Vec<RealmIdx>,
     /// Of the SENDs that were last previewed.
@@ -44,9 +48,9 @@ pub(crate) enum Pending {
     /// A group's index.
     Index { group: GroupIdx },
     /// A page of a connection's replay.
-    Replay { conn: ConnId },
-    /// The envelopes of a connection's RECON.
-    Recon { conn: ConnId },
+    Replay { conn: ConnId, charge: Charge },
+    /// A page of the envelopes of a connection's RECON.
+    Recon { conn: ConnId, charge: Charge },
     /// The original envelope, read to acknowledge a duplicate in a map session.
     Duplicate { conn: ConnId },
     /// A stage of a group's DROP.
@@ -60,7 +64,8 @@ impl Log {
             ingest: Ingest::default(),
             drops: Drops::default(),
             tickets: Tickets::second(PROTOCOL),
-            answering: VecDeque::new(),
+            answering: Shares::default(),
+            history: Shares::default(),
             broken: Vec::new(),
             hashes: EnvelopeHashes::default(),
             index_memory: IndexMemory::default(),

@@ -4,11 +4,11 @@
 //! The client describes the envelopes that it has of one group, by ranges and their fingerprints, and the relay compares
 //! them with its index. It pushes those that the client lacks, as many as fit in the outbox but at most 255, and then
 //! answers; the client continues with another round. Unfinished answers take steps in turn, and one that meets an evicted
-//! page of the index waits until that is read.
+//! page of the index waits until that is read. The envelopes are read in [pages](super::history).
 
-use super::replay::{batch_len, batch_room, note_outbox_filled};
-use super::{Log, Pending};
-use crate::core::Request;
+use super::Log;
+use super::history::{PageRequest, Selection};
+use super::replay::{batch_len, batch_room, left_after, note_outbox_filled, within};
 use crate::core::effects::Effects;
 use crate::core::index::{Evicted, Index};
 use crate::core::outbox::Outbound;
@@ -124,7 +124,7 @@ impl Log {
         }
         match items.evicted {
             Some(page) => self.wait_for(member, job.group, Kind::ENVELOPES, Need::Page(page), env, fx),
-            None => self.answering.push_back(member.conn),
+            None => self.answering.push(member.realm.index, member.conn),
         }
         member.session.waiting = Waiting::ReconJob(job);
         Reconciled::Waiting
@@ -140,35 +140,47 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> Reconciled {
         let (round, missing) = answer;
-        let (frames, bytes) = batch_room(fx.room_on(member.conn, group_idx.stream_number()));
-        // When memory is short the round is smaller, down to one envelope.
-        let bytes = if missing.is_empty() {
-            bytes
-        } else {
-            fx.reserve(member.conn, bytes).max(1).min(bytes)
-        };
-        let round = Recon {
+        let (frames, _) = batch_room(fx.room_on(member.conn, group_idx.stream_number()));
+        let round = Box::new(Recon {
             group: group_idx,
             round,
             requested: missing.len().min(frames),
             missing,
-            bytes_max: bytes,
-        };
-        if round.requested == 0 || bytes == 0 {
-            return self.finish_recon(member, round, &[], env, fx);
+            settled: 0,
+            allowance: None,
+            page_bytes: 0,
+            is_last_page: false,
+        });
+        self.continue_round(member, round, env, fx)
+    }
+
+    /// Queues the request for the round's next page, or answers if there is nothing more to push or no room for it.
+    fn continue_round(
+        &mut self,
+        member: &mut Member<'_>,
+        round: Box<Recon>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) -> Reconciled {
+        let room = fx.room_on(member.conn, round.group.stream_number());
+        let (frames, bytes_max) = batch_room(within(room, round.allowance));
+        let seqs = &round.missing[round.settled..round.requested];
+        if seqs.is_empty() || frames == 0 || bytes_max == 0 || round.is_last_page {
+            return self.finish_recon(member, *round, env, fx);
         }
-        let stream = Stream {
-            kind: Kind::ENVELOPES,
-            key: self.groups[group_idx].id.0,
+
+        let request = PageRequest {
+            conn: member.conn,
+            stream: Stream {
+                kind: Kind::ENVELOPES,
+                key: self.groups[round.group].id.0,
+            },
+            records: Selection::Exactly(seqs.to_vec()),
+            bytes_max,
+            follows_full_page: round.settled > 0,
         };
-        let request = Request::ReadSeqs {
-            stream,
-            seqs: round.missing[..round.requested].to_vec(),
-            bytes_max: bytes,
-        };
-        member.session.waiting = Waiting::Recon(Box::new(round));
-        self.tickets
-            .ask(Pending::Recon { conn: member.conn }, request, fx);
+        self.history.push(member.realm.index, request);
+        member.session.waiting = Waiting::Recon(round);
         Reconciled::Waiting
     }
 
@@ -186,29 +198,25 @@ impl Log {
                 return Reconciled::Waiting;
             }
         };
+        fx.reserve(member.conn, 0);
         match result {
-            Ok(records) => self.finish_recon(member, *round, &records, env, fx),
-            Err(_) => {
-                fx.reserve(member.conn, 0);
-                Reconciled::Failed
-            }
+            Ok(records) => self.push_page(member, round, &records, env, fx),
+            Err(_) => Reconciled::Failed,
         }
     }
 
-    /// Pushes the envelopes that still fit (room may have shrunk during the read), then answers. Ranges with unsent
-    /// envelopes are reopened.
-    fn finish_recon(
+    /// Pushes the envelopes of a page that still fit. Room may have shrunk during the read.
+    fn push_page(
         &mut self,
         member: &mut Member<'_>,
-        mut round: Recon,
+        mut round: Box<Recon>,
         records: &[Record],
         env: &Env,
         fx: &mut dyn Effects,
     ) -> Reconciled {
         let group_idx = round.group;
-        fx.reserve(member.conn, 0);
-        let fits = batch_len(records.iter(), fx.room_on(member.conn, group_idx.stream_number()));
-        let sent = &records[..fits];
+        let room = fx.room_on(member.conn, group_idx.stream_number());
+        let sent = &records[..batch_len(records, room, round.allowance)];
         let map = member.session.map;
         let pushes = |sent: &[Record]| {
             let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), map);
@@ -221,26 +229,48 @@ impl Log {
                 member.meter.sent(record.bytes.len());
             }
         }
-        note_outbox_filled(member, group_idx, env, fx);
+
         // Every number up to the last one sent is settled: sent, or absent from the store. If the read stayed below its
         // byte limit and all of it fitted, so is every number requested.
-        let read: usize = records.iter().map(|r| r.bytes.len()).sum();
-        let settled = if fits == records.len() && read < round.bytes_max {
-            round.requested
+        let asked = &round.missing[round.settled..round.requested];
+        let read_bytes: usize = records.iter().map(|r| r.bytes.len()).sum();
+        let has_fitted = sent.len() == records.len();
+        let settled = if has_fitted && read_bytes < round.page_bytes {
+            asked.len()
         } else {
             sent.last()
-                .and_then(|last| round.missing.iter().position(|&seq| seq == last.seq))
+                .and_then(|last| asked.iter().position(|&seq| seq == last.seq))
                 .map_or(0, |at| at + 1)
         };
-        if self.is_unreadable(group_idx, &round.missing[..settled], sent) {
+        if self.is_unreadable(group_idx, &asked[..settled], sent) {
             // The client has the readable envelopes, but must not conclude that it is in sync.
+            note_outbox_filled(member, group_idx, env, fx);
             self.distrust_index(group_idx, Kind::ENVELOPES, env);
             return Reconciled::Failed;
         }
+
+        round.settled += settled;
+        round.allowance = Some(left_after(round.allowance.unwrap_or(room), sent));
+        round.is_last_page |= !has_fitted || settled == 0;
+        self.continue_round(member, round, env, fx)
+    }
+
+    /// Encodes the round's answer. Ranges with unsent envelopes are reopened.
+    fn finish_recon(
+        &mut self,
+        member: &mut Member<'_>,
+        mut round: Recon,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) -> Reconciled {
+        let group_idx = round.group;
+        note_outbox_filled(member, group_idx, env, fx);
+
+        let map = member.session.map;
         let id = self.groups[group_idx].id;
         let out = match &mut round.round {
             Round::Payload(answer) => {
-                answer.reopen(settled);
+                answer.reopen(round.settled);
                 let mut payload = Vec::new();
                 recon::encode(&answer.ranges, &mut payload);
                 message::recon(id, &payload, map)

@@ -6,10 +6,11 @@
 //! many as fit in one batch (at most 255, and about 7 MiB); the client fetches the rest with RECON. Handshakes are never
 //! skipped, so the replay waits for room for them. If there is no room for what was committed meanwhile, the subscriber
 //! is *downgraded*: it is told to reconcile. A failed read ends the replay with `retry/backpressure`, but the
-//! subscription stays. The connection's next frame waits until the replay ends.
+//! subscription stays. The connection's next frame waits until the replay ends. The store is read in
+//! [pages](super::history).
 
-use super::{Log, Pending};
-use crate::core::Request;
+use super::Log;
+use super::history::{PageRequest, Selection};
 use crate::core::effects::Effects;
 use crate::core::outbox::{COST_MAX, Room, cost};
 use crate::core::streams::Lane;
@@ -41,21 +42,41 @@ pub(crate) fn batch_room(room: Room) -> (usize, usize) {
     (frames, bytes)
 }
 
-/// How many of these records fit in a batch. If there is any room, the first one counts whatever its size.
-pub(crate) fn batch_len<'a>(records: impl Iterator<Item = &'a Record>, room: Room) -> usize {
-    let (frames, bytes) = batch_room(room);
+/// The room that a batch may still use, if `allowance` is what its earlier pages have left.
+pub(super) fn within(room: Room, allowance: Option<Room>) -> Room {
+    let left = allowance.unwrap_or(room);
+    Room {
+        messages: room.messages.min(left.messages),
+        cost: room.cost.min(left.cost),
+    }
+}
+
+/// How many of a page's records fit in a batch. If there is any room, the first record of the whole batch counts
+/// whatever its size.
+pub(super) fn batch_len(records: &[Record], room: Room, allowance: Option<Room>) -> usize {
+    let (frames, bytes) = batch_room(within(room, allowance));
     if bytes == 0 {
         return 0;
     }
     let mut total = 0;
     records
+        .iter()
         .take(frames)
         .enumerate()
         .take_while(|(i, record)| {
             total += cost(record.bytes.len());
-            *i == 0 || total <= bytes
+            (*i == 0 && allowance.is_none()) || total <= bytes
         })
         .count()
+}
+
+/// What is left of a batch's allowance once these records are sent.
+pub(super) fn left_after(allowance: Room, sent: &[Record]) -> Room {
+    let sent_cost = sent.iter().map(|record| cost(record.bytes.len())).sum();
+    Room {
+        messages: allowance.messages - sent.len(),
+        cost: allowance.cost.saturating_sub(sent_cost),
+    }
 }
 
 impl Group {
@@ -105,6 +126,7 @@ impl Log {
             read: VecDeque::new(),
             reading: None,
             page_bytes: None,
+            was_page_full: false,
             allowance: None,
         }));
         if !member.session.subscribed.contains(&group_idx) {
@@ -185,7 +207,6 @@ impl Log {
                     Kind::HANDSHAKES,
                     next_handshake,
                     (PAGE_RECORDS, PAGE_BYTES),
-                    fx,
                 );
                 return Replayed::Waiting;
             }
@@ -231,49 +252,51 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> bool {
         let room = fx.room_on(member.conn, group_idx.stream_number());
-        let (frames, bytes) = batch_room(room);
+        let allowance = member
+            .session
+            .replay()
+            .and_then(|replay| replay.backfill_allowance());
+        let (frames, bytes) = batch_room(within(room, allowance));
         if frames == 0 || bytes == 0 {
             return false;
         }
         // The SUB_ACK and the handshakes are still queued, but normally written by the time that the store answers.
-        let frames = if room.is_half() { BACKFILL_FRAMES } else { frames };
-        self.read_for_replay(member, Kind::ENVELOPES, from, (frames, bytes), fx);
+        let frames = if allowance.is_none() && room.is_half() {
+            BACKFILL_FRAMES
+        } else {
+            frames
+        };
+        self.read_for_replay(member, Kind::ENVELOPES, from, (frames, bytes));
         true
     }
 
-    /// Reads as much of a batch as there is memory for. If there is none, the replay resumes when its queue is written.
+    /// Queues the request for the next page of a batch.
     fn read_for_replay(
         &mut self,
         member: &mut Member<'_>,
         kind: Kind,
         from: u64,
-        (records_max, bytes): (usize, usize),
-        fx: &mut dyn Effects,
+        (records_max, bytes_max): (usize, usize),
     ) {
         let Some(replay) = member.session.replay() else {
             return;
         };
-        let bytes_max = fx.reserve(member.conn, bytes);
-        if bytes_max == 0 {
-            return fx.watch_written(member.conn);
-        }
         replay.reading = Some(kind);
-        replay.page_bytes = (bytes_max < bytes).then_some(bytes_max);
-        let group_idx = replay.group;
-        let stream = Stream {
-            kind,
-            key: self.groups[group_idx].id.0,
-        };
-        self.tickets.ask(
-            Pending::Replay { conn: member.conn },
-            Request::Read {
-                stream,
-                from,
-                records_max,
-                bytes_max,
+
+        let request = PageRequest {
+            conn: member.conn,
+            stream: Stream {
+                kind,
+                key: self.groups[replay.group].id.0,
             },
-            fx,
-        );
+            records: Selection::From {
+                seq: from,
+                records_max,
+            },
+            bytes_max,
+            follows_full_page: replay.was_page_full,
+        };
+        self.history.push(member.realm.index, request);
     }
 
     pub(crate) fn replay_read(
@@ -287,13 +310,17 @@ impl Log {
             return Replayed::Waiting;
         };
         let kind = replay.reading.take();
-        let (page_bytes, allowance) = (replay.page_bytes, replay.allowance);
+        let allowance = replay.backfill_allowance();
         fx.reserve(member.conn, 0);
         let (group_idx, phase) = (replay.group, replay.phase);
         let Ok(mut records) = result else {
             // The subscription stays live; the client reconciles or asks again.
             return Replayed::Failed(group_idx);
         };
+        let read_bytes: usize = records.iter().map(|record| record.bytes.len()).sum();
+        let is_full_page = replay.page_bytes.is_some_and(|page| read_bytes >= page);
+        replay.was_page_full = is_full_page;
+
         // A read can return records whose commit is not acknowledged yet. Those are delivered after it is.
         match kind {
             Some(Kind::HANDSHAKES) => {
@@ -316,21 +343,8 @@ impl Log {
             Phase::CatchUp { above } => above,
             Phase::Handshakes { .. } => return Replayed::Waiting,
         };
-        let mut room = fx.room_on(member.conn, group_idx.stream_number());
-        if let (Phase::Backfill { .. }, Some(left)) = (phase, allowance) {
-            room = Room {
-                messages: room.messages.min(left.messages),
-                cost: room.cost.min(left.cost),
-            };
-            // Only the first record of the whole backfill may exceed its bound.
-            if records
-                .first()
-                .is_some_and(|first| cost(first.bytes.len()) > batch_room(room).1)
-            {
-                room = Room::NONE;
-            }
-        }
-        let fits = batch_len(records.iter(), room);
+        let room = fx.room_on(member.conn, group_idx.stream_number());
+        let fits = batch_len(&records, room, allowance);
         let sent = &records[..fits];
         if let (Some(first), Some(last)) = (sent.first(), sent.last()) {
             let map = member.session.map;
@@ -348,16 +362,11 @@ impl Log {
             }
         }
         let last = sent.last().map(|r| r.seq);
-        let bytes: usize = sent.iter().map(|record| record.bytes.len()).sum();
-        let is_full_page = page_bytes.is_some_and(|page| bytes >= page);
+        let may_continue = is_full_page && fits > 0 && fits == records.len();
         match phase {
-            Phase::Backfill { head, .. } if is_full_page && last < Some(head) => {
+            Phase::Backfill { head, .. } if may_continue && last < Some(head) => {
                 if let (Some(replay), Some(last)) = (member.session.replay(), last) {
-                    let left = allowance.unwrap_or(room);
-                    replay.allowance = Some(Room {
-                        messages: left.messages - fits,
-                        cost: left.cost.saturating_sub(bytes + fits * cost(0)),
-                    });
+                    replay.allowance = Some(left_after(allowance.unwrap_or(room), sent));
                     replay.phase = Phase::Backfill {
                         from_seq: last + 1,
                         head,
@@ -417,6 +426,16 @@ impl Log {
         member.session.waiting = Waiting::No;
         member.session.stalled_ms = None;
         note_outbox_filled(member, group_idx, env, fx);
+    }
+}
+
+impl Replay {
+    /// What the earlier pages of the backfill have left of its bound. `None` for its first page, and after it has ended.
+    fn backfill_allowance(&self) -> Option<Room> {
+        match self.phase {
+            Phase::Backfill { .. } => self.allowance,
+            _ => None,
+        }
     }
 }
 

@@ -96,6 +96,9 @@ impl Realtime {
     }
 
     /// Refuses to open a call beyond the workspace's limit. An open one can always be joined.
+    ///
+    /// This limit is what keeps one workspace from holding all the calls of the relay, because an open call is never
+    /// ended to make room for another.
     fn require_room_for_call(&self, member: &Member<'_>, call_id: CallId, env: &Env) -> Result<(), Refusal> {
         let meter = &member.meter;
         match member.realm.terms.calls.or(env.directory.defaults().calls) {

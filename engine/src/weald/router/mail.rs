@@ -7,6 +7,7 @@ use crate::core::{Mail, shard_of};
 use crate::weald::config::Config;
 use crate::weald::context::Reply;
 use crate::weald::ids::PROTOCOL;
+use crate::weald::metrics::Limit;
 use crate::weald::objects::blob::operator::commit_restore_marker;
 use crate::weald::objects::blob::task::Objects;
 use crate::weald::objects::collector;
@@ -86,6 +87,13 @@ impl Mail {
         (shard_of(&realm, shards), Posted::Used(realm, used).into())
     }
 
+    /// Counts and logs a refusal outside the shards like those within. Returns the shard to post it to, and the mail.
+    #[doc(hidden)]
+    pub fn internal_refused(realm: Option<RealmId>, limit: Limit, shards: usize) -> (usize, Self) {
+        let shard = realm.as_ref().map_or(0, |realm| shard_of(realm, shards));
+        (shard, Posted::Refused(realm, limit).into())
+    }
+
     /// An order about a workspace, with the shard to post it to. If its commit fails, `reply` is dropped without a call.
     pub fn tenant(
         realm: RealmId,
@@ -163,6 +171,15 @@ impl Weald {
             }
 
             Posted::Founders(note) => self.on_founders_note(note, fx),
+            Posted::Refused(realm, limit) => {
+                // The workspace may be another node's, so its count takes the way of other usage.
+                self.env.reached(None, limit);
+                if let Some(realm) = realm {
+                    let mut used = Totals::default();
+                    used.refusals.count(limit);
+                    self.on_mail(Posted::Used(realm, used), fx);
+                }
+            }
             Posted::SaveTotals(reply) => {
                 self.run(fx, |tenants: &mut Tenants, cx| tenants.save_totals_for(reply, cx))
             }

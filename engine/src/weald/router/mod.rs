@@ -1,5 +1,6 @@
 //! What [`Weald`](crate::weald::Weald) does itself: it hands store answers, mail and calls to its parts, and loads and stops realms.
 
+pub(crate) mod codes;
 pub(crate) mod counting;
 pub(crate) mod loading;
 pub(crate) mod mail;

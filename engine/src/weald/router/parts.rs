@@ -15,7 +15,7 @@ use crate::weald::realm::Realm;
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::tenant::Tenants;
-use crate::weald::{Pending, Posted, Waiter, Weald, control, tenant};
+use crate::weald::{Posted, Waiter, Weald, control, tenant};
 use drover_media::Calls;
 use drover_storage::blob::Output;
 
@@ -114,16 +114,7 @@ impl Routed for Control {
             Notice::Evict(conn, origin) => weald.evict_after_response(conn, origin, fx),
             Notice::Packages(conn, out, taken) => weald.queue_bundles(conn, out, taken, fx),
             Notice::Unread(taken) => weald.put_back(taken, fx),
-            Notice::CheckCode(realm, attempt, check) => {
-                let ticket = weald.pending.issue(Pending::Code {
-                    realm,
-                    check: attempt.clone(),
-                });
-                if !fx.offload(ticket, check) {
-                    weald.pending.redeem(ticket);
-                    weald.run(fx, |_, cx| attempt.unchecked(realm, cx));
-                }
-            }
+            Notice::CheckCode(realm, attempt, check) => weald.check_code(realm, attempt, check, fx),
         }
     }
 }

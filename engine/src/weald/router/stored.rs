@@ -63,8 +63,14 @@ impl Weald {
         match (self.log.tickets.redeem(ticket), answer) {
             (Some(Pending::Batch), Answer::Append(result)) => self.batch_done(&result, fx),
             (Some(Pending::Index { group }), answer) => self.index_read(ticket, group, answer, fx),
-            (Some(Pending::Replay { conn }), Answer::Read(result)) => self.replay_read(conn, result, fx),
-            (Some(Pending::Recon { conn }), Answer::Read(result)) => self.recon_read(conn, result, fx),
+            (Some(Pending::Replay { conn, charge }), Answer::Read(result)) => {
+                self.log.page_read(charge);
+                self.replay_read(conn, result, fx)
+            }
+            (Some(Pending::Recon { conn, charge }), Answer::Read(result)) => {
+                self.log.page_read(charge);
+                self.recon_read(conn, result, fx)
+            }
             (Some(Pending::Duplicate { conn }), Answer::Read(result)) => {
                 self.duplicate_read(conn, result, fx)
             }

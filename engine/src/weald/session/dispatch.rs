@@ -103,7 +103,8 @@ impl Incoming<'_> {
 }
 
 impl Weald {
-    /// Ends an event: dispatches the parked frames that are ready, and drops realms with a broken invariant.
+    /// Ends an event: dispatches the parked frames that are ready, drops realms with a broken invariant, and reads the
+    /// history whose turn it is.
     pub(crate) fn settle(&mut self, fx: &mut dyn Effects) {
         while let Some(conn) = self.sessions.retry.pop() {
             let Some(session) = self.sessions.get_mut(conn) else {
@@ -118,6 +119,9 @@ impl Weald {
         }
         while let Some(realm_idx) = self.log.broken.pop() {
             self.drop_realm(realm_idx, fx);
+        }
+        if !self.log.history.is_empty() {
+            self.log.read_pages(&mut self.sessions.table, &self.env, fx);
         }
     }
 

@@ -27,6 +27,8 @@ const SURVEYOR: usize = 0;
 /// Workspaces that a survey examines at once.
 const CHECKS_MAX: usize = 32;
 /// Questions that wait for a survey. Further ones are answered without it.
+///
+/// Their askers have no workspace yet, and count against their source's share of lookups.
 const WAITING_MAX: usize = 4096;
 /// The pause after a survey that has failed, so that strangers cannot keep the store listing.
 const PAUSE_MS: u64 = 1000;

@@ -220,7 +220,7 @@ impl Weald {
 
     /// Computes one step of the answer at the front of the queue.
     pub(crate) fn continue_recon(&mut self, fx: &mut dyn Effects) {
-        while let Some(conn) = self.log.answering.pop_front() {
+        while let Some((_, conn)) = self.log.answering.pop() {
             let Some((mut member, log, env)) = self.member(conn) else {
                 continue;
             };
@@ -266,7 +266,8 @@ impl Weald {
             self.log
                 .indexes_grew(entries.len(), &self.sessions.table, &self.env);
         }
-        let realm = self.realms.get(self.log.groups[group].realm);
+        let realm_idx = self.log.groups[group].realm;
+        let realm = self.realms.get(realm_idx);
         let restored_seq = realm.map_or(0, |realm| realm.first_seq);
         let Some((waiters, is_read)) =
             self.log
@@ -277,7 +278,7 @@ impl Weald {
         for conn in waiters {
             match self.sessions.get(conn).map(|session| &session.waiting) {
                 Some(Waiting::Parked(_)) if is_read => self.sessions.retry.push(conn),
-                Some(Waiting::ReconJob(_)) if is_read => self.log.answering.push_back(conn),
+                Some(Waiting::ReconJob(_)) if is_read => self.log.answering.push(realm_idx, conn),
                 Some(Waiting::Parked(_) | Waiting::ReconJob(_)) => {
                     self.answered_refusal(conn, Code::Backpressure.into(), fx)
                 }

@@ -20,6 +20,8 @@ use drover_storage::internal::workspaces::TOTALS_PART;
 use drover_storage::{Generation, Partition, RealmId};
 
 /// Workspaces that a shard saves at once.
+///
+/// A round saves each workspace once, so none can hold more than one of these places.
 const SAVES_MAX: usize = 16;
 
 pub(crate) fn totals_partition(realm: &RealmId) -> Partition {

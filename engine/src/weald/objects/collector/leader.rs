@@ -16,6 +16,8 @@ use drover_storage::RealmId;
 use drover_storage::control::Names;
 
 /// Workspaces that are being swept at once, in the whole cluster.
+///
+/// A pass sweeps each workspace once, so none can hold more than one of these places.
 const IN_FLIGHT_MAX: usize = 16;
 /// The pauses before each further attempt at the workspaces whose owner was not reached, or lost them in mid-sweep. Together
 /// they outlast a failover with the default lease.

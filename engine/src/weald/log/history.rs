@@ -1,0 +1,154 @@
+//! Shares the reading of history between workspaces.
+//!
+//! A small SUB or RECON buys megabytes, which the store has to read and the shard has to frame and write. So history is
+//! read in *pages*, and a shard has only a few of them at the store at a time. That bounds what one turn sends, and what
+//! waits in the store's queue ahead of a neighbour's request. The next page goes to the workspace with the fewest bytes
+//! in flight, and a workspace's connections take turns. Nothing is refused here: each connection waits for one page at most.
+
+use super::{Log, Pending};
+use crate::core::{ConnId, Connections, Effects, Request};
+use crate::weald::connection::{Session, Waiting};
+use crate::weald::context::env::Env;
+use crate::weald::ids::RealmIdx;
+use drover_storage::internal::shares::Bounds;
+use drover_storage::stream::Stream;
+
+/// A page takes about a third of a millisecond to read and send. It ends with the record that exceeds this size.
+const PAGE_BYTES: usize = 256 << 10;
+/// Most requests are for a few envelopes, so their first page is small, and many of them can be read at once.
+const FIRST_PAGE_BYTES: usize = 32 << 10;
+/// The page of a shard's only reader, which saves it round trips. It holds a whole batch of envelopes of 1 KiB.
+const SOLE_PAGE_BYTES: usize = 512 << 10;
+/// Bytes in flight. With two pages, the store reads one of a workspace while the shard sends the other.
+const IN_FLIGHT_BYTES: Bounds = Bounds {
+    total: 4 * PAGE_BYTES,
+    tenant: 2 * PAGE_BYTES,
+};
+/// A database answers later than a local disk, so it needs this many times as much in flight to stay busy.
+const DATABASE_FACTOR: usize = 4;
+
+/// A connection's request for its next page.
+pub(crate) struct PageRequest {
+    pub(super) conn: ConnId,
+    pub(super) stream: Stream,
+    pub(super) records: Selection,
+    /// The most that the connection can use.
+    pub(super) bytes_max: usize,
+    /// Set if the previous page was full, which shows that there is much to read.
+    pub(super) follows_full_page: bool,
+}
+
+/// The records that a page begins with.
+pub(super) enum Selection {
+    From { seq: u64, records_max: usize },
+    Exactly(Vec<u64>),
+}
+
+/// What a page in flight holds of its workspace's share, until [`Log::page_read`].
+pub(crate) struct Charge {
+    realm: RealmIdx,
+    bytes: usize,
+}
+
+impl PageRequest {
+    fn into_read(self, bytes_max: usize) -> Request {
+        let stream = self.stream;
+        match self.records {
+            Selection::From { seq, records_max } => Request::Read {
+                stream,
+                from: seq,
+                records_max,
+                bytes_max,
+            },
+            Selection::Exactly(seqs) => Request::ReadSeqs {
+                stream,
+                seqs,
+                bytes_max,
+            },
+        }
+    }
+}
+
+impl Log {
+    /// Asks the store for the pages whose turn it is. It must follow every event that has queued a request or ended a read.
+    pub(crate) fn read_pages(
+        &mut self,
+        sessions: &mut Connections<Session>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        let factor = if env.placement.is_shared() {
+            DATABASE_FACTOR
+        } else {
+            1
+        };
+        let bounds = Bounds {
+            total: factor * IN_FLIGHT_BYTES.total,
+            tenant: factor * IN_FLIGHT_BYTES.tenant,
+        };
+
+        while let Some((realm, request)) = self.history.pop_within(bounds) {
+            let Some(session) = sessions.get_mut(request.conn) else {
+                continue;
+            };
+
+            let page_bytes = if self.history.is_empty() && self.history.held() == 0 {
+                factor * SOLE_PAGE_BYTES
+            } else if request.follows_full_page {
+                PAGE_BYTES
+            } else {
+                FIRST_PAGE_BYTES
+            };
+            self.read_page(realm, session, request, page_bytes, fx);
+        }
+    }
+
+    /// Reads as much of a page as there is outbound memory for.
+    fn read_page(
+        &mut self,
+        realm: RealmIdx,
+        session: &mut Session,
+        request: PageRequest,
+        page_bytes: usize,
+        fx: &mut dyn Effects,
+    ) {
+        let conn = request.conn;
+        let wanted = page_bytes.min(request.bytes_max);
+        // A sole reader's larger page counts like any other, so that it does not hold up the workspace's next reader.
+        let charge = Charge {
+            realm,
+            bytes: wanted.clamp(FIRST_PAGE_BYTES, PAGE_BYTES),
+        };
+        let charged_bytes = charge.bytes;
+
+        let (pending, bytes_max) = match &mut session.waiting {
+            Waiting::Replay(replay) => {
+                let granted = fx.reserve(conn, wanted);
+                if granted == 0 {
+                    // The replay asks again once its queue is written.
+                    replay.reading = None;
+                    return fx.watch_written(conn);
+                }
+                replay.page_bytes = (granted < request.bytes_max).then_some(granted);
+                (Pending::Replay { conn, charge }, granted)
+            }
+            Waiting::Recon(round) => {
+                // When memory is short the round is smaller, down to one envelope.
+                let granted = fx.reserve(conn, wanted);
+                round.is_last_page = granted < wanted;
+                round.page_bytes = granted.max(1);
+                (Pending::Recon { conn, charge }, round.page_bytes)
+            }
+            // The session has ended while it waited.
+            _ => return,
+        };
+
+        self.history.take(&realm, charged_bytes);
+        self.tickets.ask(pending, request.into_read(bytes_max), fx);
+    }
+
+    /// Frees the share of a page that the store has answered.
+    pub(crate) fn page_read(&mut self, charge: Charge) {
+        self.history.release(&charge.realm, charge.bytes);
+    }
+}

@@ -1,0 +1,70 @@
+//! Hands invite codes to the process's small pool for hashing.
+//!
+//! A workspace has one code in the pool at a time, and its others wait here. So a workspace with many joiners delays a
+//! neighbour's by one hash, and the pool's queue fills only when as many different workspaces use it at once.
+
+use crate::core::effects::CodeCheck;
+use crate::core::{Effects, Ticket};
+use crate::weald::control::join::CodeAttempt;
+use crate::weald::ids::RealmIdx;
+use crate::weald::metrics::Limit;
+use crate::weald::{Pending, Weald};
+use drover_storage::internal::shares::{Bounds, Shares};
+
+/// Codes of one workspace that wait. With the one in the pool, eight devices can redeem an invite at once.
+const WAITING_MAX: usize = 7;
+/// The pool limits the total by itself.
+const IN_POOL: Bounds = Bounds {
+    total: usize::MAX,
+    tenant: 1,
+};
+
+/// The codes that wait, each with the ticket of its [`Pending::Code`].
+pub(crate) type Codes = Shares<RealmIdx, (Ticket, CodeCheck)>;
+
+impl Weald {
+    /// Has a code hashed in its workspace's turn, or tells the client to try again.
+    pub(crate) fn check_code(
+        &mut self,
+        realm: RealmIdx,
+        attempt: CodeAttempt,
+        check: CodeCheck,
+        fx: &mut dyn Effects,
+    ) {
+        if self.codes.len_of(&realm) >= WAITING_MAX {
+            return self.refuse_code(realm, attempt, fx);
+        }
+
+        let ticket = self.pending.issue(Pending::Code {
+            realm,
+            check: attempt,
+        });
+        self.codes.push(realm, (ticket, check));
+        self.offload_codes(fx);
+    }
+
+    /// Continues the JOIN whose code was hashed, and gives the pool its workspace's next code.
+    pub(crate) fn code_checked(&mut self, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {
+        if let Some(Pending::Code { realm, check }) = self.pending.redeem(ticket) {
+            self.codes.release(&realm, 1);
+            self.run(fx, |_, cx| check.checked(realm, matches, cx));
+            self.offload_codes(fx);
+        }
+    }
+
+    fn offload_codes(&mut self, fx: &mut dyn Effects) {
+        while let Some((realm, (ticket, check))) = self.codes.pop_within(IN_POOL) {
+            if fx.offload(ticket, check) {
+                self.codes.take(&realm, 1);
+            } else if let Some(Pending::Code { check: attempt, .. }) = self.pending.redeem(ticket) {
+                self.refuse_code(realm, attempt, fx);
+                self.request_ended(ticket, fx);
+            }
+        }
+    }
+
+    fn refuse_code(&mut self, realm: RealmIdx, attempt: CodeAttempt, fx: &mut dyn Effects) {
+        self.env.reached(realm, Limit::InviteCodes);
+        self.run(fx, |_, cx| attempt.unchecked(realm, cx));
+    }
+}

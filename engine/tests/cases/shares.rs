@@ -1,0 +1,220 @@
+//! When something that workspaces share runs short, the one that holds most of it waits or loses first (docs/shares.md).
+
+use crate::world::*;
+use drover_engine::Config;
+use drover_engine::core::Mail;
+use drover_engine::weald::tenant::Order;
+use drover_storage::RealmId;
+use drover_wire::weald::error::Code;
+use drover_wire::weald::recon;
+use std::sync::mpsc;
+
+/// One shard with a busy workspace, which has the groups 1 to 9, and a quiet one with group 90.
+struct Neighbours {
+    w: World,
+    busy: Workspace,
+    quiet: Workspace,
+}
+
+impl Neighbours {
+    fn new(change: impl FnOnce(&mut Config)) -> Self {
+        let mut w = World::with(config(|c| {
+            c.send_bytes_per_minute = u64::MAX;
+            c.group_ingress_bytes_per_minute = None;
+            c.workspace_ingress_bytes_per_minute = None;
+            c.group_backlog_bytes = None;
+            change(c);
+        }));
+        let busy = w.found("ws:busy", &[], &Vec::from_iter((1..=9).map(group)));
+        let quiet = w.found_by("ws:quiet", &Device::new(3), &Device::new(4), &[], &[group(90)]);
+        Self { w, busy, quiet }
+    }
+
+    fn busy_device(&mut self) -> C {
+        self.w.login(&self.busy.founder, &[group(1)])
+    }
+
+    fn quiet_device(&mut self) -> C {
+        self.w.login(&self.quiet.founder, &[group(90)])
+    }
+
+    /// The refusals in a workspace's document, without the limits that have refused nothing.
+    fn refusals(&mut self, realm: &str) -> Vec<(&'static str, u64)> {
+        let (sender, receiver) = mpsc::channel();
+        let reply = Box::new(move |answer| drop(sender.send(answer)));
+        let (shard, mail) = Mail::tenant(RealmId(realm.into()), Order::Show, reply, 1);
+        self.w.post(shard, mail);
+        self.w.pump();
+
+        let totals = receiver.try_recv().unwrap().unwrap().totals;
+        totals
+            .internal_refusals()
+            .filter(|(_, count)| *count > 0)
+            .collect()
+    }
+}
+
+fn ciphertext(number: usize, bytes: usize) -> Vec<u8> {
+    let mut ciphertext = distinct(number);
+    ciphertext.resize(bytes, 0);
+    ciphertext
+}
+
+fn pushed(got: &[Got]) -> Vec<u64> {
+    got.iter().filter_map(Got::push_seq).collect()
+}
+
+#[test]
+fn a_neighbour_reads_its_history_ahead_of_a_crowd_which_still_gets_whole_batches() {
+    let by_sub = (Kind::Read, sub(group(1), 0));
+    let by_recon = (Kind::ReadSeqs, recon(group(1), &recon::opening(&[])));
+    for (kind, request) in [by_sub, by_recon] {
+        let mut n = Neighbours::new(|_| {});
+        let crowd = Vec::from_iter((0..24).map(|_| n.busy_device()));
+        let quiet = n.quiet_device();
+        let w = &mut n.w;
+        for number in 0..260 {
+            w.push(crowd[0], send(group(1), &ciphertext(number, 3000)));
+        }
+        w.got(crowd[0]);
+        w.stored(quiet, group(90), b"news");
+
+        w.hold(kind);
+        for &c in &crowd {
+            w.say(c, request.clone());
+        }
+        let in_flight = w.waiting(kind);
+        assert!((2..=16).contains(&in_flight), "{in_flight} pages");
+
+        // The neighbour's read goes to the store at once, while the crowd's queue stands still.
+        w.say(quiet, sub(group(90), 0));
+        if kind == Kind::Read {
+            assert_eq!(w.waiting(kind), in_flight + 1);
+        }
+
+        w.release(kind);
+        assert_eq!(pushed(&w.got(quiet)), [1]);
+        for &c in &crowd {
+            assert_eq!(pushed(&w.got(c)), Vec::from_iter(1..=255), "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn readers_that_leave_or_fail_free_their_share() {
+    let mut n = Neighbours::new(|_| {});
+    let crowd = Vec::from_iter((0..24).map(|_| n.busy_device()));
+    let w = &mut n.w;
+    w.stored(crowd[0], group(1), b"news");
+
+    w.hold(Kind::Read);
+    for &c in &crowd {
+        w.say(c, sub(group(1), 0));
+    }
+    w.fail_one(Kind::Read, Fault::NotCommitted);
+    let (last, others) = crowd.split_last().unwrap();
+    for &c in others {
+        w.hang_up(c);
+    }
+
+    w.release(Kind::Read);
+    assert_eq!(pushed(&w.got(*last)), [1]);
+}
+
+#[test]
+fn a_neighbours_recon_takes_every_other_step() {
+    let mut n = Neighbours::new(|c| c.recon_piece_items = 8);
+    let crowd = Vec::from_iter((0..20).map(|_| n.busy_device()));
+    let quiet = n.quiet_device();
+    let w = &mut n.w;
+    w.fill(crowd[0], group(1), 200);
+    w.fill(quiet, group(90), 1);
+
+    for &c in &crowd {
+        w.push(c, recon(group(1), &recon::opening(&[])));
+    }
+    w.push(quiet, recon(group(90), &recon::opening(&[])));
+    for _ in 0..8 {
+        w.turn();
+    }
+    assert_eq!(w.take_all(quiet).len(), 2, "its envelope and its answer");
+    assert!(w.take_all(crowd[19]).is_empty());
+}
+
+#[test]
+fn a_full_batch_refuses_the_workspace_that_has_filled_it() {
+    let mut n = Neighbours::new(|_| {});
+    let (busy, quiet) = (n.busy_device(), n.quiet_device());
+    let w = &mut n.w;
+    w.stored(busy, group(1), b"loads the index");
+    w.stored(quiet, group(90), b"loads the index");
+
+    w.hold(Kind::Append);
+    w.say(busy, send(group(1), b"in flight"));
+    for number in 0..66 {
+        w.say(busy, send(group(1), &ciphertext(number, 1 << 20)));
+    }
+    w.say(quiet, send(group(90), b"one"));
+    w.say(quiet, send(group(90), b"two"));
+    w.release(Kind::Append);
+
+    assert!(matches!(w.got(quiet)[..], [Got::Ack(..), Got::Ack(..)]));
+    let codes = Vec::from_iter(w.got(busy).iter().filter_map(Got::code));
+    assert_eq!(codes, [Code::Backpressure; 2]);
+    assert_eq!(n.refusals("ws:busy"), [("uncommitted_bytes", 2)]);
+    assert_eq!(n.refusals("ws:quiet"), []);
+}
+
+#[test]
+fn a_workspace_has_one_invite_code_hashed_at_a_time() {
+    let mut n = Neighbours::new(|_| {});
+    let (busy, quiet) = (n.busy_device(), n.quiet_device());
+    let w = &mut n.w;
+    let crowded = w.issue(busy, &n.busy, &record(&n.busy, 7, 1, &[group(1)]));
+    let other = w.issue(quiet, &n.quiet, &record(&n.quiet, 8, 1, &[group(90)]));
+    w.code_verdict = Some(true);
+    let join = |w: &mut World, invite: &Minted, number: u8| {
+        let c = w.open_on(0, &format!("source {number}"));
+        w.say(
+            c,
+            reserve(invite, CODE, [number; 16], &Device::new(number.into())),
+        );
+        c
+    };
+
+    w.hold(Kind::Code);
+    let crowd = Vec::from_iter((10..20).map(|number| join(w, &crowded, number)));
+    let neighbour = join(w, &other, 20);
+    assert_eq!(w.waiting(Kind::Code), 2);
+    w.release_one(Kind::Code);
+    w.release_one(Kind::Code);
+    assert!(matches!(w.got(neighbour)[..], [Got::Join(_)]));
+
+    w.release(Kind::Code);
+    let answers = Vec::from_iter(crowd.iter().map(|&c| only(w.got(c))));
+    let refused = answers
+        .iter()
+        .filter(|got| got.code() == Some(Code::Backpressure));
+    assert_eq!(refused.count(), 2);
+    assert_eq!(n.refusals("ws:busy"), [("invite_codes", 2)]);
+    assert_eq!(n.refusals("ws:quiet"), []);
+}
+
+#[test]
+fn a_workspace_with_large_indexes_does_not_evict_its_neighbours() {
+    let mut n = Neighbours::new(|c| c.index_bytes_max = 32 << 10);
+    let (busy, quiet) = (n.busy_device(), n.quiet_device());
+    let w = &mut n.w;
+    w.fill(quiet, group(90), 10);
+    w.advance(1);
+    for number in 1..=9 {
+        w.fill(busy, group(number), 500);
+    }
+    w.advance(30_000);
+
+    let reads = w.store.calls(Kind::Index);
+    w.stored(quiet, group(90), b"used longest ago");
+    assert_eq!(w.store.calls(Kind::Index), reads);
+    w.stored(busy, group(1), b"evicted instead");
+    assert!(w.store.calls(Kind::Index) > reads);
+}

@@ -1,0 +1,194 @@
+//! The queue in front of something that tenants share: the tenant that holds least of it goes first (docs/shares.md).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// How much of a pool may be held before requests wait. The last request that is let in may exceed either bound.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    /// By all tenants together.
+    pub total: usize,
+    /// By one tenant. What it leaves of `total` lets a neighbour start without waiting for a slow request.
+    pub tenant: usize,
+}
+
+/// Requests of type `T` that wait, and how much each tenant `K` holds.
+///
+/// Tenants that hold equally much take turns, and each tenant's requests keep their order. A caller that never
+/// [takes](Self::take) anything therefore gets a round robin between tenants. A tenant that neither holds nor awaits
+/// anything uses no memory.
+pub struct Shares<K, T> {
+    tenants: BTreeMap<K, Tenant<T>>,
+    /// The tenants with waiting requests, in the order in which they are served.
+    order: BTreeSet<(Rank, K)>,
+    held: usize,
+    waiting: usize,
+    next_turn: u64,
+}
+
+/// A tenant's position in the order. The fields are compared from the top.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    held: usize,
+    /// When the tenant began to wait, or was last served.
+    turn: u64,
+}
+
+struct Tenant<T> {
+    rank: Rank,
+    requests: VecDeque<T>,
+}
+
+impl<K, T> Default for Shares<K, T> {
+    fn default() -> Self {
+        Self {
+            tenants: BTreeMap::new(),
+            order: BTreeSet::new(),
+            held: 0,
+            waiting: 0,
+            next_turn: 0,
+        }
+    }
+}
+
+impl<K: Ord + Clone, T> Shares<K, T> {
+    /// Queues a request behind the tenant's others.
+    pub fn push(&mut self, tenant: K, request: T) {
+        let turn = self.new_turn();
+        self.waiting += 1;
+        self.change(&tenant, |tenant| {
+            if tenant.requests.is_empty() {
+                tenant.rank.turn = turn;
+            }
+            tenant.requests.push_back(request);
+        });
+    }
+
+    /// Removes the request whose turn it is.
+    pub fn pop(&mut self) -> Option<(K, T)> {
+        let (_, key) = self.order.first()?.clone();
+        let turn = self.new_turn();
+        self.waiting -= 1;
+        let request = self.change(&key, |tenant| {
+            tenant.rank.turn = turn;
+            tenant.requests.pop_front()
+        });
+        Some((key, request?))
+    }
+
+    /// Like [`Self::pop`], but `None` while the pool is full, or while every waiting tenant has reached its bound.
+    pub fn pop_within(&mut self, bounds: Bounds) -> Option<(K, T)> {
+        let (least, _) = self.order.first()?;
+        if self.held >= bounds.total || least.held >= bounds.tenant {
+            return None;
+        }
+        self.pop()
+    }
+
+    /// Records that the tenant holds `amount` more, until [`Self::release`].
+    pub fn take(&mut self, tenant: &K, amount: usize) {
+        self.held += amount;
+        self.change(tenant, |tenant| tenant.rank.held += amount);
+    }
+
+    /// Gives back what [`Self::take`] has recorded.
+    pub fn release(&mut self, tenant: &K, amount: usize) {
+        self.held -= amount;
+        self.change(tenant, |tenant| tenant.rank.held -= amount);
+    }
+
+    /// What all tenants hold together.
+    pub fn held(&self) -> usize {
+        self.held
+    }
+
+    /// The number of waiting requests.
+    pub fn len(&self) -> usize {
+        self.waiting
+    }
+
+    /// Whether no request waits.
+    pub fn is_empty(&self) -> bool {
+        self.waiting == 0
+    }
+
+    /// The number of one tenant's waiting requests.
+    pub fn len_of(&self, tenant: &K) -> usize {
+        self.tenants.get(tenant).map_or(0, |tenant| tenant.requests.len())
+    }
+
+    /// The waiting requests, tenant by tenant.
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.tenants.values().flat_map(|tenant| &tenant.requests)
+    }
+
+    fn new_turn(&mut self) -> u64 {
+        self.next_turn += 1;
+        self.next_turn
+    }
+
+    /// Changes a tenant, and keeps `order` in step with it.
+    fn change<R>(&mut self, key: &K, change: impl FnOnce(&mut Tenant<T>) -> R) -> R {
+        let tenant = self.tenants.entry(key.clone()).or_insert_with(|| Tenant {
+            rank: Rank::default(),
+            requests: VecDeque::new(),
+        });
+        self.order.remove(&(tenant.rank, key.clone()));
+
+        let result = change(tenant);
+
+        if !tenant.requests.is_empty() {
+            self.order.insert((tenant.rank, key.clone()));
+        } else if tenant.rank.held == 0 {
+            self.tenants.remove(key);
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn queued(tenants: &str) -> Shares<char, usize> {
+        let mut shares = Shares::default();
+        for (number, tenant) in tenants.chars().enumerate() {
+            shares.push(tenant, number);
+        }
+        shares
+    }
+
+    #[test]
+    fn tenants_take_turns_and_each_keeps_its_order() {
+        let mut shares = queued("bbbbaca");
+        assert_eq!((shares.len(), shares.len_of(&'a')), (7, 2));
+
+        let served = std::iter::from_fn(|| shares.pop()).map(|(_, number)| number);
+        assert_eq!(Vec::from_iter(served), [0, 4, 5, 1, 6, 2, 3]);
+        assert!(shares.is_empty() && shares.tenants.is_empty());
+    }
+
+    #[test]
+    fn what_is_freed_goes_to_the_tenant_that_holds_least() {
+        const BOUNDS: Bounds = Bounds { total: 3, tenant: 2 };
+        let admit = |shares: &mut Shares<char, usize>| {
+            let mut admitted = String::new();
+            while let Some((tenant, _)) = shares.pop_within(BOUNDS) {
+                shares.take(&tenant, 1);
+                admitted.push(tenant);
+            }
+            admitted
+        };
+
+        let mut shares = queued("aaaa");
+        assert_eq!(admit(&mut shares), "aa");
+        shares.push('b', 0);
+        shares.push('c', 0);
+        assert_eq!(admit(&mut shares), "b");
+
+        shares.release(&'a', 1);
+        assert_eq!(admit(&mut shares), "c");
+        shares.release(&'b', 1);
+        assert_eq!(admit(&mut shares), "a");
+        assert_eq!((shares.held(), shares.len()), (3, 1));
+    }
+}
