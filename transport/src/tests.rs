@@ -2,6 +2,7 @@
 
 mod front_ends;
 mod media;
+mod output;
 mod policy;
 mod tls;
 

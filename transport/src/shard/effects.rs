@@ -17,6 +17,7 @@ use crate::shard::connection::{Conn, Migrating, Phase};
 use crate::shard::forward::PeerEffect;
 use crate::shard::hold::MediaHold;
 use crate::shard::mailbox::ShardEvent;
+use crate::shard::output::LargeOutputs;
 use crate::shard::shared::Shared;
 use crate::shard::slab::Slab;
 use crate::shard::sockets::{Socket, Sockets};
@@ -43,6 +44,8 @@ use std::time::Instant;
 const PREAUTH_ALLOWANCE_BYTES: usize = 64 << 10;
 /// Limit on what all unauthenticated connections of a shard buffer beyond that allowance. A 1 MiB message is parsed
 /// before AUTH too, so that it gets the proper response, but not for hundreds of connections at once.
+///
+/// Only a connection beyond its allowance is closed at this limit, so it cannot keep a workspace's devices out.
 const PREAUTH_BYTES_MAX: usize = 16 << 20;
 
 /// The engine's `Effects` over real sockets and stores.
@@ -72,6 +75,7 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) flushed_forwarded: Vec<ConnId>,
     /// Connections to flush at the end of the turn.
     pub(crate) dirty: Vec<ConnId>,
+    pub(crate) large_outputs: LargeOutputs,
     /// Connections whose close has yet to be reported to the engine.
     pub(crate) closed: VecDeque<ConnId>,
     /// Connections to report to the engine as having room in their outbox.
@@ -120,6 +124,7 @@ impl<D: Driver> ShardIo<D> {
             peer_effects: VecDeque::new(),
             flushed_forwarded: Vec::new(),
             dirty: Vec::new(),
+            large_outputs: LargeOutputs::default(),
             closed: VecDeque::new(),
             has_room: VecDeque::new(),
             written: VecDeque::new(),
@@ -194,7 +199,7 @@ impl<D: Driver> ShardIo<D> {
         self.flush_each(&mut flushes);
     }
 
-    /// Flushes every connection that is marked dirty.
+    /// Flushes every connection that is marked dirty, or queues it among the [large outputs](super::output).
     pub(crate) fn flush_dirty(&mut self) {
         let mut flushes = mem::take(&mut self.flushes);
         let mut dirty = mem::take(&mut self.dirty);
@@ -203,7 +208,9 @@ impl<D: Driver> ShardIo<D> {
             self.release_media(id);
             if let Some(conn) = self.conns.get_mut(id) {
                 conn.dirty = false;
-                flushes.extend(self.begin_flush(id));
+                if !self.large_outputs.postpone(id, conn) {
+                    flushes.extend(self.begin_flush(id));
+                }
             }
         }
         // Restored first: a flush may mark connections dirty again, for the next turn.
@@ -236,7 +243,7 @@ impl<D: Driver> ShardIo<D> {
     }
 
     /// Writes in rounds until all are flushed. Each round writes once to every connection that still has output.
-    fn flush_each(&mut self, flushes: &mut Vec<Flush>) {
+    pub(super) fn flush_each(&mut self, flushes: &mut Vec<Flush>) {
         while !flushes.is_empty() {
             let mut rest = &mut flushes[..];
             while !rest.is_empty() {
@@ -273,7 +280,13 @@ impl<D: Driver> ShardIo<D> {
         }
         self.meters.sent(flush.id, bytes, self.now.mono_ms);
         if !conn.blocked && conn.can_write() {
-            return false;
+            if flush.bytes_left > 0 {
+                return false;
+            }
+            // The rest waits for a later turn. It says nothing about the reader, so it is not counted as a backlog.
+            self.note_flush(flush.id, flush.has_written);
+            self.mark_dirty(flush.id);
+            return true;
         }
         let moved = flush.has_written || conn.outbox.is_empty();
         self.note_flush(flush.id, flush.has_written);
@@ -442,13 +455,17 @@ impl<D: Driver> ShardIo<D> {
     }
 }
 
+fn fits(out: &Outbound, room: Room) -> bool {
+    out.messages as usize <= room.messages && out.cost as usize <= room.cost
+}
+
 impl<D: Driver> Effects for ShardIo<D> {
     fn room(&mut self, id: ConnId) -> Room {
         let Some(conn) = self.accepting(id) else {
             return Room::NONE;
         };
         let room = conn.outbox.room();
-        if conn.blocked || room.is_half() {
+        if conn.blocked || (room.is_half() && !conn.is_output_postponed()) {
             return room;
         }
         self.flush(id);
@@ -459,6 +476,11 @@ impl<D: Driver> Effects for ShardIo<D> {
         let Some(conn) = self.accepting(id) else {
             return false;
         };
+        if conn.is_output_postponed() && !fits(&out, conn.outbox.room()) {
+            // The flush leaves the outbox empty or the socket blocked, so this call does not get here again.
+            self.flush(id);
+            return self.send(id, out);
+        }
         let messages = u64::from(out.messages);
         if !conn.outbox.push(out) {
             return false;

@@ -110,6 +110,13 @@ impl Shard {
                     fx.media(conn, &framed(word.as_bytes()).bytes);
                 }
             }
+            // Sends a message of this size to every connection.
+            ("toall", bytes) => {
+                let out = framed(&vec![7; bytes.parse().unwrap()]);
+                for recipient in self.sessions.keys() {
+                    fx.send(*recipient, out.clone());
+                }
+            }
             ("noop", _) => {}
             ("refuse", _) => return Flow::Refused,
             ("activity", _) => {

@@ -13,6 +13,8 @@ use std::mem;
 /// Sampling interval of that rate: long enough that one key frame for a large call does not count as load.
 const WINDOW_MS: u64 = 100;
 /// Frames held for one recipient. More would save little, and each keeps a read buffer alive.
+///
+/// The limit is per recipient, so one call cannot use up another's room.
 const FRAMES_MAX: usize = 8;
 /// Recipients that are released before the shard reads input again. The frames that arrive during a long turn get one
 /// deadline, which makes another long turn; without a limit, a busy shard's turns grow to several milliseconds.

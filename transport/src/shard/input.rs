@@ -71,7 +71,7 @@ impl<D: Driver> Turn<D> {
                     self.schedule.postpone(id, &mut conn.account);
                 } else {
                     conn.account.backlogged = true;
-                    self.schedule.enqueue(Class::Fresh, id, &mut conn.account);
+                    self.schedule.enqueue(Class::Fresh, None, id, &mut conn.account);
                 }
             }
         }
@@ -79,7 +79,9 @@ impl<D: Driver> Turn<D> {
             && conn.is_open()
             && !conn.paused
             && conn.account.is_long(conn.framer.buffered_bytes())
-            && self.schedule.enqueue(Class::Long, id, &mut conn.account)
+            && self
+                .schedule
+                .enqueue(Class::Long, self.shard.realm_of(id), id, &mut conn.account)
         {
             self.io.sockets.pause(conn.socket);
             Class::Long.deferred(&self.io.metrics).add(1);
@@ -145,7 +147,10 @@ impl<D: Driver> Turn<D> {
         let Some(class) = conn.account.class() else {
             return self.share(id);
         };
-        if self.schedule.enqueue(class, id, &mut conn.account) {
+        if self
+            .schedule
+            .enqueue(class, self.shard.realm_of(id), id, &mut conn.account)
+        {
             class.deferred(&self.io.metrics).add(1);
         }
     }

@@ -28,6 +28,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Capacity of the queue. Further events go to the overflow list.
+///
+/// Nothing is refused or lost here, so workspaces need no shares of it.
 const EVENTS_MAX: usize = 1024;
 
 /// What can be posted to a shard.

@@ -3,7 +3,7 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | [`turn`], [`schedule`], [`timers`] | one turn of the loop; fairness between connections; deadlines |
+//! | [`turn`], [`schedule`], [`output`], [`timers`] | one turn of the loop; fairness in reading, and in writing; deadlines |
 //! | [`accept`], [`input`], [`write`](mod@write) | from a new socket to an open connection; from socket to engine; from outbox to socket |
 //! | [`effects`], [`liveness`] | the engine's effects on connections and the store; finding dead peers |
 //! | [`media`], [`hold`] | a MEDIA frame's way to its recipient; which frames wait for others under load |
@@ -28,6 +28,7 @@ pub(crate) mod mailbox;
 mod media;
 pub(crate) mod migration;
 pub(crate) mod offload;
+pub(crate) mod output;
 pub(crate) mod schedule;
 pub(crate) mod shared;
 pub(crate) mod slab;

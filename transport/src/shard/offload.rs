@@ -7,6 +7,8 @@ use std::thread;
 
 /// Capacity of the job queue. With one thread and its running job, eight devices can redeem an invite at once, the last
 /// after about 150 ms. A hash takes about 20 ms and 19 MiB. When the queue is full, clients are told to retry.
+///
+/// The engine gives the pool one code of each workspace at a time, so no workspace holds more of it than another.
 const QUEUED_MAX: usize = 7;
 
 type Job = Box<dyn FnOnce() + Send>;

@@ -3,7 +3,10 @@
 //! 1. In each turn a connection gets one *share*: at most [`FRAMES_MAX`] frames, about [`BYTES_MAX`] bytes and
 //!    [`RECEIVES_MAX`] receives. The rest is its *backlog*, served first in the next turn; until then it is not read.
 //! 2. A connection that is expensive to serve waits in the [`FairQueue`] of its [`Class`]. Each class has one time budget
-//!    per turn, however many connections are in it.
+//!    per turn, however many connections are in it. Within a class, tenants take turns.
+//!
+//! Ordinary input needs no queue by tenant: a share of it takes microseconds, and a tenant that sends more than its rate
+//! limits allow is refused, which makes its connections [`Class::Unproductive`]. Writing has [its own budget](super::output).
 
 mod fair_queue;
 
@@ -11,6 +14,7 @@ use crate::front_end::framing::{Item, MESSAGE_BYTES_MAX};
 use crate::metrics::Metrics;
 use drover_engine::ConnId;
 use drover_engine::core::Counter;
+use drover_storage::RealmId;
 pub(crate) use fair_queue::FairQueue;
 use std::mem;
 use std::time::Duration;
@@ -36,6 +40,10 @@ const UNPRODUCTIVE_FRAMES: usize = 32;
 const REFUSED_BYTES: usize = BYTES_MAX / UNPRODUCTIVE_FRAMES;
 /// Shorter fragments are unproductive. Clients that fragment do so by the KiB.
 const FRAGMENT_BYTES: usize = 64;
+
+/// The workspace of a connection. All connections without one count as one tenant: those that have not authenticated,
+/// those that another node serves, and those of other protocols.
+pub(crate) type Tenant = Option<RealmId>;
 
 /// Why a connection is expensive to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +127,8 @@ pub(crate) struct Account {
     pub(crate) backlogged: bool,
     /// It is in one of the fair queues.
     pub(crate) queued: bool,
+    /// It is in the queue of [large outputs](super::output).
+    pub(crate) awaits_write: bool,
     /// The turn that `receives` and `used` are about.
     turn: u64,
     receives: u32,
@@ -202,10 +212,16 @@ impl Schedule {
     }
 
     /// Queues a connection. `false` if it is in a queue already.
-    pub(crate) fn enqueue(&mut self, class: Class, id: ConnId, account: &mut Account) -> bool {
+    pub(crate) fn enqueue(
+        &mut self,
+        class: Class,
+        tenant: Tenant,
+        id: ConnId,
+        account: &mut Account,
+    ) -> bool {
         let is_new = !mem::replace(&mut account.queued, true);
         if is_new {
-            self.queue(class).join(id);
+            self.queue(class).join(tenant, id);
         }
         is_new
     }
@@ -304,8 +320,8 @@ mod tests {
         assert!(!account.receive(1) && !account.is_long(LONG_BYTES));
         assert_eq!(schedule.take_backlog(), [ID]);
         assert_eq!(schedule.due_in(false), None);
-        assert!(schedule.enqueue(Class::Slow, ID, &mut account));
-        assert!(!schedule.enqueue(Class::Long, ID, &mut account));
+        assert!(schedule.enqueue(Class::Slow, None, ID, &mut account));
+        assert!(!schedule.enqueue(Class::Long, None, ID, &mut account));
         assert_eq!(schedule.due_in(false), Some(Duration::ZERO));
     }
 }

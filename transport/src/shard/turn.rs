@@ -219,6 +219,7 @@ impl<D: Driver> Turn<D> {
                 .any(|multiplexer| multiplexer.has_pending_work())
             || io.hold.next_ms().is_some_and(|due_ms| due_ms <= io.now.mono_ms)
             || !io.dirty.is_empty()
+            || !io.large_outputs.is_empty()
             || !io.peer_effects.is_empty()
             || lists.iter().any(|list| !list.is_empty())
     }
@@ -282,6 +283,7 @@ impl<D: Driver> Turn<D> {
         self.shard.end_of_turn(self.io.now, &mut self.io);
         self.run_deferred();
         self.io.flush_dirty();
+        self.write_large_outputs();
         self.flush_forwarder();
         let (context, sockets, _) = self.io.split();
         for multiplexer in &mut sockets.multiplexers {

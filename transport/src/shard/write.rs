@@ -45,15 +45,23 @@ pub(crate) struct Flush {
     pub(crate) id: ConnId,
     /// Whether any bytes were written so far.
     pub(crate) has_written: bool,
+    /// How much more it may write before other connections have their turn.
+    pub(crate) bytes_left: usize,
     /// The result of the last write.
     pub(crate) taken: Result<usize, Lost>,
 }
 
 impl Flush {
     pub(crate) fn of(id: ConnId) -> Self {
+        Self::at_most(id, usize::MAX)
+    }
+
+    /// A flush that ends after about this many bytes.
+    pub(crate) fn at_most(id: ConnId, bytes: usize) -> Self {
         Self {
             id,
             has_written: false,
+            bytes_left: bytes,
             taken: Ok(0),
         }
     }
@@ -103,7 +111,7 @@ pub(crate) fn write<D: Driver>(
         };
         let from = slices.len();
         if conn.tls.is_none() && conn.framer.is_verbatim() {
-            let pieces = portion(conn.outbox.pieces(), conn.portion_bytes());
+            let pieces = portion(conn.outbox.pieces(), conn.portion_bytes().min(flush.bytes_left));
             slices.extend(pieces.take(SLICES_MAX).map(IoSlice::new));
             copied += coalesce_small(&mut slices, from, copy_below, buffer);
         } else if let converted @ [_, ..] = converted(&scratch.cipher, &scratch.parts[place], buffer) {
@@ -138,6 +146,7 @@ pub(crate) fn write<D: Driver>(
                 Some(tls) => tls.put_unsent(&converted[taken..]),
             }
             flush.has_written |= taken > 0;
+            flush.bytes_left = flush.bytes_left.saturating_sub(taken);
         }
         flush.taken = outcome.map_err(|_| Lost);
         buffer.clear();

@@ -1,13 +1,14 @@
-//! A FIFO queue for connections that used too much of a turn. Together they get a bounded time per turn, followed by a
-//! pause.
+//! A queue for connections that used too much of a turn. Together they get a bounded time per turn, followed by a pause.
+//! Tenants take turns, and each one's connections are served in the order they came.
 
+use super::Tenant;
 use drover_engine::ConnId;
-use std::collections::VecDeque;
+use drover_storage::internal::shares::Shares;
 use std::time::{Duration, Instant};
 
 /// A queue of connections with a shared time budget.
 pub(crate) struct FairQueue {
-    waiting: VecDeque<ConnId>,
+    waiting: Shares<Tenant, ConnId>,
     /// End of the current pause.
     from: Instant,
     /// Time budget per turn for the whole queue. At least one connection is served, even if it exceeds the budget.
@@ -19,15 +20,15 @@ pub(crate) struct FairQueue {
 impl FairQueue {
     pub(crate) fn new(turn: Duration, pause_factor: u32) -> Self {
         Self {
-            waiting: VecDeque::new(),
+            waiting: Shares::default(),
             from: Instant::now(),
             turn,
             pause_factor,
         }
     }
 
-    pub(crate) fn join(&mut self, id: ConnId) {
-        self.waiting.push_back(id);
+    pub(crate) fn join(&mut self, tenant: Tenant, id: ConnId) {
+        self.waiting.push(tenant, id);
     }
 
     /// The number of waiting connections.
@@ -64,7 +65,7 @@ impl FairQueue {
         if round.left > 0 && (had < self.turn || !round.served) {
             round.left -= 1;
             round.served = true;
-            return self.waiting.pop_front();
+            return self.waiting.pop().map(|(_, id)| id);
         }
         self.from = ended + had * self.pause_factor;
         None
@@ -99,12 +100,12 @@ mod tests {
         assert!(queue.open(false).is_none());
         assert_eq!(queue.opens_in(false), None);
         for slot in 0..3 {
-            queue.join(conn(slot));
+            queue.join(None, conn(slot));
         }
         let mut round = queue.open(false).expect("three wait");
         for slot in 0..3 {
             assert_eq!(queue.next(&mut round), Some(conn(slot)));
-            queue.join(conn(slot));
+            queue.join(None, conn(slot));
         }
         assert_eq!(queue.next(&mut round), None);
         assert!(queue.open(false).is_some(), "the three came back");
@@ -114,8 +115,8 @@ mod tests {
     #[test]
     fn a_rest_follows() {
         let mut queue = FairQueue::new(Duration::from_nanos(1), u32::MAX);
-        queue.join(conn(0));
-        queue.join(conn(1));
+        queue.join(None, conn(0));
+        queue.join(None, conn(1));
         let mut round = queue.open(false).expect("two wait");
         assert_eq!(queue.next(&mut round), Some(conn(0)));
         assert_eq!(queue.next(&mut round), None);
@@ -127,7 +128,7 @@ mod tests {
     #[test]
     fn other_work_counts() {
         let mut queue = FairQueue::new(Duration::from_nanos(1), u32::MAX);
-        queue.join(conn(0));
+        queue.join(None, conn(0));
         let mut round = queue.open(true).expect("there is work");
         assert!(queue.has_time(&mut round));
         while round.began.elapsed() < queue.turn {}
