@@ -1,6 +1,7 @@
 //! The object store: a directory or an S3-compatible bucket. Its methods block; shards use [`BlobStore::submit`].
 
 mod directory;
+mod permits;
 mod s3;
 mod worker;
 
@@ -13,14 +14,14 @@ use drover_storage::blob::{
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use object_store::path::Path as Location;
 use object_store::{ObjectStore, ObjectStoreExt as _};
+use permits::Permits;
 use s3::fault::{Fault, to_io_error};
 use s3::{Found, METADATA_TIMEOUT};
 use std::cell::Cell;
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::Semaphore;
 
 /// Requests that one call keeps in flight.
 const CONCURRENCY: usize = 16;
@@ -61,7 +62,8 @@ enum Backend {
 pub struct BlobStore {
     objects: Arc<dyn ObjectStore>,
     backend: Backend,
-    workers: Semaphore,
+    workers: Arc<Permits>,
+    on_no_worker: OnceLock<worker::NoWorker>,
     on_failure: Reporter,
 }
 
@@ -95,7 +97,8 @@ impl BlobStore {
         Self {
             objects,
             backend,
-            workers: Semaphore::new(worker::WORKERS_MAX),
+            workers: Permits::new(worker::WORKERS_MAX),
+            on_no_worker: OnceLock::new(),
             on_failure: Box::new(|cause| tracing::warn!(cause, "an object store request failed")),
         }
     }

@@ -7,6 +7,7 @@ mod crash;
 mod double;
 mod incoming;
 mod names;
+mod places;
 mod providers;
 mod s3;
 mod shared;

@@ -1,48 +1,71 @@
 //! Running [`Job`]s.
 
+use super::permits::{Permit, Tenant};
 use super::s3::Bucket;
 use super::{Backend, BlobStore, Found, Job, METADATA_TIMEOUT, Object, ObjectName, Output, RUNTIME};
+use drover_storage::RealmId;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Jobs that run at a time.
+/// Jobs that run at a time. Workspaces share them as [`Permits`](super::permits::Permits).
 pub(super) const WORKERS_MAX: usize = 64;
 /// How long a prompt job waits for moves. Most are done by then, so downloads rarely need the upload.
 const MOVE_WAIT: Duration = Duration::from_millis(250);
 
+/// Is told the workspace of a job that has failed because no worker became free for it.
+pub(super) type NoWorker = Box<dyn Fn(Tenant) + Send + Sync>;
+
 impl BlobStore {
+    /// Sets the function that counts the jobs for which no worker became free. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn internal_on_no_worker(&self, count: impl Fn(Option<RealmId>) + Send + Sync + 'static) {
+        self.on_no_worker.get_or_init(|| Box::new(count));
+    }
+
     /// Runs a job on a worker thread and calls `done` exactly once, on another thread than the caller's.
     pub fn submit(self: &Arc<Self>, job: Job, done: impl FnOnce(Output) + Send + 'static) {
+        self.internal_submit_for(None, job, done);
+    }
+
+    /// As [`BlobStore::submit`], within a workspace's share of the workers.
+    #[doc(hidden)]
+    pub fn internal_submit_for(
+        self: &Arc<Self>,
+        tenant: Option<RealmId>,
+        job: Job,
+        done: impl FnOnce(Output) + Send + 'static,
+    ) {
         let store = self.clone();
         RUNTIME.spawn(async move {
             done(match (job, store.as_bucket()) {
                 // Waiting for a move must not take a worker from other jobs.
                 (Job::Lengths(names), Some(bucket)) => {
-                    let lengths = async { Found::moved(&store.find(bucket, names).await?).await };
+                    let lengths = async { Found::moved(&store.find(tenant, bucket, names).await?).await };
                     store.reported(lengths.await.map(Output::Lengths))
                 }
-                (job, _) => store.run_on_worker(job).await,
+                (job, _) => store.run_on_worker(tenant, job).await,
             });
         });
     }
 
-    /// As [`BlobStore::submit`], but [`Job::Lengths`] also reports uploads whose move is slow or fails. These can be
+    /// As [`BlobStore::internal_submit_for`], but [`Job::Lengths`] also reports uploads whose move is slow or fails. These can be
     /// downloaded. `done` is told if there are any, because their upload URLs can still replace them.
     #[doc(hidden)]
     pub fn internal_submit_prompt(
         self: &Arc<Self>,
+        tenant: Option<RealmId>,
         job: Job,
         done: impl FnOnce(Output, bool) + Send + 'static,
     ) {
         let (names, bucket) = match (job, self.as_bucket()) {
             (Job::Lengths(names), Some(bucket)) => (names, bucket.clone()),
-            (job, _) => return self.submit(job, |output| done(output, false)),
+            (job, _) => return self.internal_submit_for(tenant, job, |output| done(output, false)),
         };
         let store = self.clone();
         RUNTIME.spawn(async move {
-            let all = match store.find(&bucket, names).await {
+            let all = match store.find(tenant, &bucket, names).await {
                 Ok(all) => all,
                 Err(error) => return done(store.reported(Err(error)), false),
             };
@@ -55,13 +78,29 @@ impl BlobStore {
         });
     }
 
-    async fn find(&self, bucket: &Arc<Bucket>, names: Vec<ObjectName>) -> io::Result<Vec<Found>> {
-        let _permit = timeout(METADATA_TIMEOUT, self.workers.acquire()).await?;
+    /// Waits for a worker. A wait that times out is counted against the job's workspace.
+    async fn worker(&self, tenant: Tenant) -> io::Result<Permit> {
+        let waited = timeout(METADATA_TIMEOUT, self.workers.acquire(tenant.clone())).await;
+        if waited.is_err()
+            && let Some(count) = self.on_no_worker.get()
+        {
+            count(tenant);
+        }
+        waited?.map_err(io::Error::other)
+    }
+
+    async fn find(
+        &self,
+        tenant: Tenant,
+        bucket: &Arc<Bucket>,
+        names: Vec<ObjectName>,
+    ) -> io::Result<Vec<Found>> {
+        let _permit = self.worker(tenant).await?;
         bucket.find_all(names).await
     }
 
-    async fn run_on_worker(self: &Arc<Self>, job: Job) -> Output {
-        let Ok(_permit) = timeout(METADATA_TIMEOUT, self.workers.acquire()).await else {
+    async fn run_on_worker(self: &Arc<Self>, tenant: Tenant, job: Job) -> Output {
+        let Ok(_permit) = self.worker(tenant).await else {
             return Output::Failed;
         };
         let store = self.clone();

@@ -8,6 +8,7 @@
 mod http;
 mod moved;
 pub(crate) mod orphans;
+mod places;
 mod reach;
 pub(crate) mod removal;
 pub(crate) mod routes;
@@ -20,6 +21,7 @@ use drover_backends::objects::{BlobStore, cause};
 use drover_engine::Directory;
 use drover_engine::core::Mail;
 use drover_engine::weald::blob::{Blobs, References};
+use drover_engine::weald::metrics::Limit;
 use drover_storage::blob::{Job, ObjectName, Output, UrlSigner};
 use drover_storage::{RealmId, Store};
 use drover_transport::{Relay, TlsSource};
@@ -206,6 +208,12 @@ impl Media {
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
         });
+        let counter = Arc::downgrade(&media);
+        objects.internal_on_no_worker(move |realm| {
+            if let Some(media) = counter.upgrade() {
+                media.count_refusal(realm, Limit::ObjectJobs);
+            }
+        });
         if let Some(served) = objects.as_directory() {
             if let Err(error) = served.check_durable() {
                 tracing::error!(storage = %crate::base::logging::Safe(config.storage()),
@@ -243,6 +251,7 @@ impl Media {
         let media = self.clone();
         let mut blobs = Blobs::new(move |job, completion| {
             let poster = media.clone();
+            let tenant = completion.realm().cloned();
             // A copy of a running relay's store knows nothing of the objects that were uploaded or claimed since.
             let job = match job {
                 Job::Delete(_) | Job::DeleteIdleParts(_) if !may_delete => {
@@ -252,7 +261,7 @@ impl Media {
                 job if completion.internal_is_prompt() => {
                     return media
                         .objects
-                        .internal_submit_prompt(job, move |output, has_unmoved| {
+                        .internal_submit_prompt(tenant, job, move |output, has_unmoved| {
                             poster.post(match has_unmoved {
                                 true => completion.internal_mail_unmoved(output),
                                 false => completion.mail(output),
@@ -261,7 +270,7 @@ impl Media {
                 }
                 job => job,
             };
-            media.objects.submit(job, move |mut output| {
+            media.objects.internal_submit_for(tenant, job, move |mut output| {
                 if let (Output::Url(url), Some(realm)) = (&mut output, completion.realm()) {
                     poster.use_own_hostname(url, realm);
                 }
@@ -303,6 +312,11 @@ impl Media {
     /// Bytes of objects that this node has received, and that it has sent.
     pub(crate) fn moved(&self) -> (u64, u64) {
         (self.bytes_in.load(Relaxed), self.bytes_out.load(Relaxed))
+    }
+
+    /// Counts a refusal in the metrics and in the workspace's document, and logs it.
+    fn count_refusal(&self, realm: Option<RealmId>, limit: Limit) {
+        self.post(Mail::internal_refused(realm, limit, self.shards));
     }
 
     fn post(&self, (shard, mail): (usize, Mail)) {

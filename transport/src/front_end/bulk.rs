@@ -14,8 +14,9 @@ pub(crate) use pacer::Pacer;
 use crate::front_end::accept::{Detached, TakeOver};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write as _};
+use std::net::Shutdown;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use stream::Stream;
 
 /// Longest line in a chunked body.
@@ -114,6 +115,24 @@ impl HttpExchange {
         self.stream.get_ref().pacer.is_limiting()
     }
 
+    /// While the rate of transfers is limited, all that are given the same `turn` get one share of it together.
+    #[doc(hidden)]
+    pub fn internal_pace_in(&mut self, turn: Arc<Mutex<()>>) {
+        self.stream.get_mut().pacing_turn = turn;
+    }
+
+    /// A function with which another thread can break the connection. Reads then end, and writes fail.
+    #[doc(hidden)]
+    pub fn internal_interrupter(&self) -> impl FnOnce() + Send + use<> {
+        let socket = Arc::downgrade(&self.stream.get_ref().socket);
+        move || {
+            if let Some(socket) = socket.upgrade() {
+                // This fails only if the connection is broken already.
+                let _ = socket.shutdown(Shutdown::Both);
+            }
+        }
+    }
+
     /// Sends the head of the response. Each line of `headers` ends with CRLF.
     ///
     /// # Errors
@@ -170,7 +189,7 @@ impl Read for HttpExchange {
         let most = self.stream.get_ref().piece(*left);
         let read = (&mut self.stream).take(most as u64).read(buffer)?;
         // Uploaded bytes count twice, since they occupy the disk too.
-        self.stream.get_ref().pacer.pace(2 * read);
+        self.stream.get_ref().pace(2 * read);
         if read == 0 && *left > 0 && !buffer.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
         }

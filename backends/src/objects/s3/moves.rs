@@ -6,14 +6,16 @@
 use super::Bucket;
 use super::fault::Fault;
 use super::incoming::{is_placed, upload_key};
+use crate::objects::permits::Permits;
 use crate::objects::{CONCURRENCY, ObjectName, RUNTIME};
+use drover_storage::RealmId;
 use futures_util::future::try_join;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// The moves of one process.
 pub(super) struct Moves {
@@ -21,7 +23,7 @@ pub(super) struct Moves {
     uploads: Mutex<HashMap<ObjectName, Upload>>,
     /// How many moves have put their object in its place.
     placed: AtomicU64,
-    permits: Semaphore,
+    permits: Arc<Permits>,
 }
 
 struct Upload {
@@ -97,7 +99,7 @@ impl Moves {
         Self {
             uploads: Mutex::default(),
             placed: AtomicU64::new(0),
-            permits: Semaphore::new(CONCURRENCY),
+            permits: Permits::new(CONCURRENCY),
         }
     }
 
@@ -202,7 +204,9 @@ impl Bucket {
         name: &ObjectName,
         progress: &watch::Sender<Progress>,
     ) -> io::Result<Option<u64>> {
-        let _permit = self.moves.permits.acquire().await;
+        // The first component of a name stands for its workspace.
+        let tenant = name.split().map(|(prefix, ..)| RealmId(prefix.into()));
+        let _permit = self.moves.permits.acquire(tenant).await;
         let _lock = self.lock(name).await;
         let (key, source) = (name.as_str(), upload_key(name));
         let (mut stored, upload) = try_join(self.head(key), self.meta(&source)).await?;

@@ -3,13 +3,16 @@
 //! The URL fixes the object, the direction, the expiry and an upload's length; `/blob-part/…` is one part of a
 //! multipart upload. A download may ask for one byte range. An interrupted upload can be resumed: a PUT with
 //! `Content-Range: bytes */TOTAL` asks how much has arrived, and another sends the rest. A body declared as over 64 MiB
-//! gets 413. Too many transfers at once, or an upload to a read-only relay, get 503. A URL is refused with 403 while the
-//! state of its workspace does not allow the transfer.
+//! gets 413. A transfer without a [place](super::places), or an upload to a read-only relay, gets 503. A URL is refused with
+//! 403 while the state of its workspace does not allow the transfer.
 
 use super::Media;
 use super::moved::Moved;
+use super::places::{Place, Places, Workspace};
 use crate::protocols::weald::workspace::now_ms;
 use drover_backends::objects::{BlobStore, Directory};
+use drover_engine::weald::blob::References;
+use drover_engine::weald::metrics::Limit;
 use drover_engine::weald::tenant::allows_transfer;
 use drover_storage::Store;
 use drover_storage::blob::{Access, Grant, ObjectName, PART_BYTES, UrlSigner};
@@ -21,7 +24,6 @@ use std::io::{self, ErrorKind, Read as _};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
 
 /// Maximum concurrent transfers, or a sixteenth of the open-file limit if that is fewer. This is half of the smallest
 /// limit on half-open connections, which they count against.
@@ -44,6 +46,7 @@ const CONTENT: &str = "Content-Type: application/octet-stream\r\nX-Content-Type-
 
 const OK: &str = "200 OK";
 const BAD_REQUEST: &str = "400 Bad Request";
+const FORBIDDEN: &str = "403 Forbidden";
 const CONFLICT: &str = "409 Conflict";
 const TOO_LARGE: &str = "413 Content Too Large";
 
@@ -106,7 +109,7 @@ pub(super) struct Endpoints {
     read_only: bool,
     /// The embedded store answers reads also while it has a problem, such as a full disk.
     is_embedded: bool,
-    transfers: Semaphore,
+    places: Places,
 }
 
 impl Endpoints {
@@ -127,21 +130,50 @@ impl Endpoints {
             signers: keys.iter().copied().map(UrlSigner::new).collect(),
             read_only,
             is_embedded,
-            transfers: Semaphore::new(TRANSFERS_MAX.min(descriptors / 16) as usize),
+            places: Places::new(TRANSFERS_MAX.min(descriptors / 16) as usize),
         }
     }
 
-    /// Whether the workspace's state is known to forbid it. Transfers go on while the database is down.
-    fn is_barred(&self, name: &ObjectName, is_upload: bool) -> bool {
-        (self.is_embedded || self.records.health().problem().is_none())
-            && allows_transfer(&*self.records, name, is_upload) == Ok(false)
+    /// Whether the store can be asked. Transfers go on while the database is down.
+    fn has_records(&self) -> bool {
+        self.is_embedded || self.records.health().problem().is_none()
     }
 
-    fn respond(
-        &self,
+    /// Whether the workspace's state is known to forbid it.
+    fn is_barred(&self, name: &ObjectName, is_upload: bool) -> bool {
+        self.has_records() && allows_transfer(&*self.records, name, is_upload) == Ok(false)
+    }
+
+    fn workspace_of(&self, name: &ObjectName) -> Workspace {
+        // Only a part of an upload, or a name with a hashed workspace, has to be looked up in the store.
+        let is_spelled_out = name
+            .split()
+            .is_some_and(|(prefix, ..)| ObjectName::realm_hash(prefix).is_none());
+        if !is_spelled_out && !self.has_records() {
+            return None;
+        }
+        References(&*self.records).internal_user_of(name).ok().flatten()
+    }
+
+    /// Takes a place for the transfer, and counts the loss if that costs it or another transfer its place.
+    fn take_place(&self, media: &Media, name: &ObjectName, exchange: &mut HttpExchange) -> Option<Place<'_>> {
+        let count_loss = |loser| media.count_refusal(loser, Limit::Transfers);
+        let place = self.places.take(
+            self.workspace_of(name),
+            exchange.internal_interrupter(),
+            count_loss,
+        )?;
+        exchange.internal_pace_in(place.pacing_turn.clone());
+        Some(place)
+    }
+
+    /// The transfer's place is put into `place`, which the caller keeps until the response is sent.
+    fn respond<'a>(
+        &'a self,
         media: &Media,
         head: &RequestHead,
         exchange: &mut HttpExchange,
+        place: &mut Option<Place<'a>>,
     ) -> Result<Response, Response> {
         match head.method.as_str() {
             "GET" | "HEAD" | "PUT" => {}
@@ -156,8 +188,19 @@ impl Endpoints {
         let directory = self.store.as_directory().ok_or_else(Response::unavailable)?;
         let (grant, signature) = parse_target(&head.target, head.method == "PUT").ok_or(BAD_REQUEST)?;
         let accepts = |signer: &UrlSigner| signer.verify(&grant, signature, now_ms() / 1000);
-        if !self.signers.iter().any(accepts) || self.is_barred(&grant.name, head.method == "PUT") {
-            return Err("403 Forbidden".into());
+        if !self.signers.iter().any(accepts) {
+            return Err(FORBIDDEN.into());
+        }
+
+        // Only the signature proves whose transfer this is. The place comes next, so that it limits the reads of the state.
+        *place = self.take_place(media, &grant.name, exchange);
+        let workspace = place
+            .as_ref()
+            .ok_or_else(Response::unavailable)?
+            .workspace
+            .clone();
+        if self.is_barred(&grant.name, head.method == "PUT") {
+            return Err(FORBIDDEN.into());
         }
         match grant.access {
             Access::Get => download(directory, &grant.name, head),
@@ -168,7 +211,7 @@ impl Endpoints {
                 total,
                 head,
                 exchange,
-                Moved::new(media, &grant.name),
+                Moved::new(media, &grant.name, workspace),
             ),
         }
     }
@@ -185,18 +228,17 @@ impl BulkService for Endpoints {
 
     fn serve(&self, head: &RequestHead, exchange: &mut HttpExchange) -> io::Result<()> {
         let media = self.media.upgrade().ok_or(ErrorKind::NotConnected)?;
-        let permit = self.transfers.try_acquire();
-        let (Ok(response) | Err(response)) = match permit {
-            Ok(_) => self.respond(&media, head, exchange),
-            Err(_) => Err(Response::unavailable()),
-        };
+        let mut place = None;
+        let (Ok(response) | Err(response)) = self.respond(&media, head, exchange, &mut place);
         let bytes = response
             .body
             .as_ref()
             .map_or(0, |(.., range)| range.end - range.start);
         exchange.respond(response.status, &(response.headers + CORS), bytes)?;
         if let Some((name, file, range)) = response.body.filter(|_| head.method == "GET") {
-            let (mut moved, mut checked) = (Moved::new(&media, &name), Instant::now());
+            let workspace = place.as_ref().and_then(|place| place.workspace.clone());
+            let mut moved = Moved::new(&media, &name, workspace);
+            let mut checked = Instant::now();
             for start in range.clone().step_by(PIECE_BYTES as usize) {
                 if checked.elapsed() >= CHECK_EVERY {
                     if self.is_barred(&name, false) {

@@ -24,11 +24,12 @@ pub(super) struct Moved<'a> {
 }
 
 impl<'a> Moved<'a> {
-    pub(super) fn new(media: &'a Media, name: &'a ObjectName) -> Self {
+    /// If the object's `realm` is not known yet, it is looked up for the first report.
+    pub(super) fn new(media: &'a Media, name: &'a ObjectName, realm: Option<RealmId>) -> Self {
         Self {
             media,
             name,
-            realm: None,
+            realm,
             unreported: Totals::default(),
             reported: Instant::now(),
         }

@@ -64,8 +64,14 @@ impl Pacer {
     }
 
     /// Accounts for bytes that were moved, and sleeps until it is this transfer's turn again.
-    pub(super) fn pace(&self, bytes: usize) {
-        std::thread::sleep(self.pause(Instant::now(), bytes));
+    ///
+    /// The transfers of one tenant share a `turn`, so only one of them at a time has a claim on the rate. The rate is thus
+    /// divided between tenants, however many transfers each has.
+    pub(super) fn pace(&self, bytes: usize, turn: &Mutex<()>) {
+        if self.is_limiting() {
+            let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+            std::thread::sleep(self.pause(Instant::now(), bytes));
+        }
     }
 
     fn pause(&self, now: Instant, bytes: usize) -> Duration {

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// A peer that moves nothing for this long is disconnected.
@@ -21,13 +21,16 @@ const LINGER: Duration = Duration::from_secs(2);
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct Stream {
-    socket: TcpStream,
+    /// Another thread may shut it down, to interrupt the transfer.
+    pub(super) socket: Arc<TcpStream>,
     tls: Option<Box<TlsSession>>,
     /// Plaintext that was received and not read yet.
     plain: BytesMut,
     cipher_in: BytesMut,
     cipher_out: Vec<u8>,
     pub(super) pacer: Arc<Pacer>,
+    /// See [`Pacer::pace`].
+    pub(super) pacing_turn: Arc<Mutex<()>>,
 }
 
 impl Stream {
@@ -41,13 +44,19 @@ impl Stream {
         socket.set_read_timeout(Some(STALL))?;
         socket.set_write_timeout(Some(STALL))?;
         Ok(Self {
-            socket,
+            socket: Arc::new(socket),
             tls,
             plain,
             cipher_in: BytesMut::new(),
             cipher_out: Vec::new(),
             pacer,
+            pacing_turn: Arc::default(),
         })
+    }
+
+    /// Accounts for bytes that were moved, and waits while the rate is limited.
+    pub(super) fn pace(&self, bytes: usize) {
+        self.pacer.pace(bytes, &self.pacing_turn);
     }
 
     /// How many of the `left` bytes to move in one call.
@@ -63,10 +72,10 @@ impl Stream {
         #[cfg(target_os = "linux")]
         while self.tls.is_none() && !range.is_empty() {
             let bytes = self.piece(range.end - range.start);
-            match rustix::fs::sendfile(&self.socket, file, Some(&mut range.start), bytes) {
+            match rustix::fs::sendfile(&*self.socket, file, Some(&mut range.start), bytes) {
                 // The loop below reports a short file, and works on any file system.
                 Ok(0) | Err(rustix::io::Errno::INVAL) => break,
-                Ok(sent) => self.pacer.pace(sent),
+                Ok(sent) => self.pace(sent),
                 Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -76,7 +85,7 @@ impl Stream {
             buffer.resize((range.end - range.start).min(BUFFER_BYTES as u64) as usize, 0);
             file.read_exact_at(&mut buffer, range.start)?;
             self.write_all(&buffer)?;
-            self.pacer.pace(buffer.len());
+            self.pace(buffer.len());
             range.start += buffer.len() as u64;
         }
         Ok(())
@@ -85,12 +94,12 @@ impl Stream {
     pub(super) fn close(mut self) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
             tls.end();
-            self.socket.write_all(&tls.take_unsent())?;
+            self.socket.as_ref().write_all(&tls.take_unsent())?;
         }
         self.socket.shutdown(Shutdown::Write)?;
         self.socket.set_read_timeout(Some(LINGER))?;
         let (began, mut discarded) = (Instant::now(), [0; 16 << 10]);
-        while began.elapsed() < LINGER && self.socket.read(&mut discarded)? > 0 {}
+        while began.elapsed() < LINGER && self.socket.as_ref().read(&mut discarded)? > 0 {}
         Ok(())
     }
 }
@@ -135,15 +144,15 @@ fn receive(mut socket: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
 impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else {
-            return self.socket.write(bytes);
+            return self.socket.as_ref().write(bytes);
         };
-        self.socket.write_all(&tls.take_unsent())?;
+        self.socket.as_ref().write_all(&tls.take_unsent())?;
         let overhead = BUFFER_BYTES / RECORD_BYTES * RECORD_OVERHEAD;
         self.cipher_out.resize(BUFFER_BYTES + overhead, 0);
         let sealed = tls
             .seal([bytes].into_iter(), &mut self.cipher_out)
             .map_err(|_| ErrorKind::ConnectionAborted)?;
-        self.socket.write_all(&self.cipher_out[..sealed.wire])?;
+        self.socket.as_ref().write_all(&self.cipher_out[..sealed.wire])?;
         Ok(sealed.plain)
     }
 

@@ -1,0 +1,103 @@
+//! A semaphore that tenants share: a free permit goes to the waiting tenant that holds the fewest.
+
+use drover_storage::RealmId;
+use drover_storage::internal::shares::{Bounds, Shares};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+
+/// Whose work a permit is for. `None` stands for the relay's own.
+pub(super) type Tenant = Option<RealmId>;
+
+type Waiters = Shares<Tenant, oneshot::Sender<Permit>>;
+
+pub(super) struct Permits {
+    bounds: Bounds,
+    waiters: Mutex<Waiters>,
+}
+
+/// A permit, which is released when it is dropped.
+pub(super) struct Permit {
+    permits: Arc<Permits>,
+    tenant: Tenant,
+}
+
+impl Permits {
+    /// One tenant gets at most three quarters of `count`, so that its slow requests cannot make a neighbour wait.
+    pub(super) fn new(count: usize) -> Arc<Self> {
+        Arc::new(Self {
+            bounds: Bounds {
+                total: count,
+                tenant: count - count / 4,
+            },
+            waiters: Mutex::default(),
+        })
+    }
+
+    /// Queues a request. Await the result for the permit, or drop it to give up.
+    pub(super) fn acquire(self: &Arc<Self>, tenant: Tenant) -> oneshot::Receiver<Permit> {
+        let (sender, receiver) = oneshot::channel();
+        self.waiters().push(tenant, sender);
+        self.hand_out();
+        receiver
+    }
+
+    fn hand_out(self: &Arc<Self>) {
+        while let Some((tenant, waiter)) = self.next_waiter() {
+            // The lock is not held here, because a permit whose waiter has just given up is dropped and takes it.
+            let permits = self.clone();
+            let _ = waiter.send(Permit { permits, tenant });
+        }
+    }
+
+    /// Takes a permit for the next waiter that has not given up.
+    fn next_waiter(&self) -> Option<(Tenant, oneshot::Sender<Permit>)> {
+        let mut waiters = self.waiters();
+        loop {
+            let (tenant, waiter) = waiters.pop_within(self.bounds)?;
+            if !waiter.is_closed() {
+                waiters.take(&tenant, 1);
+                return Some((tenant, waiter));
+            }
+        }
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.permits.waiters().release(&self.tenant, 1);
+        self.permits.hand_out();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_neighbour_overtakes_the_tenant_that_holds_most() {
+        let permits = Permits::new(4);
+        let acquire = |name: &str| permits.acquire(Some(RealmId(name.into())));
+
+        let mut held = Vec::from_iter((0..3).map(|_| acquire("busy").try_recv().ok()));
+        assert!(held.iter().all(Option::is_some));
+        let abandoned = acquire("busy");
+        let mut busy = acquire("busy");
+        assert!(busy.try_recv().is_err(), "a quarter is left to the others");
+
+        let first = acquire("first").try_recv().ok();
+        let mut second = acquire("second");
+        assert!(first.is_some() && second.try_recv().is_err());
+
+        held.pop();
+        let second = second.try_recv().ok();
+        assert!(second.is_some() && busy.try_recv().is_err());
+
+        drop(abandoned);
+        drop(first);
+        assert!(busy.try_recv().is_ok());
+    }
+}
