@@ -97,7 +97,11 @@ use std::thread::{self, JoinHandle};
 
 /// Capacity of a writer's queue; further requests fail as not committed. Each shard has only a few in flight.
 pub(crate) const REQUESTS_MAX: usize = 4096;
-/// Capacity of the read queue; further reads are refused. A realm requests one page per subscriber that is catching up.
+/// Capacity of the read queue; further reads are refused.
+///
+/// A shard has only a few pages of history here, which it shares between workspaces. Every other read is short, and a
+/// connection waits for it before it asks again. So no workspace can fill the queue within a limit on connections below
+/// this capacity.
 const READS_MAX: usize = 4096;
 /// One preallocation takes at most 1/`PREALLOCATION_DIVISOR` of the free space above the reserve, unless the commit
 /// needs more.

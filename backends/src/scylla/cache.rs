@@ -5,6 +5,8 @@ use std::hash::Hash;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Entries that are added between two sweeps. A sweep drops what was not used since the one before.
+///
+/// The cache grows with what is in use, so one workspace's entries cannot push out those that another is using.
 const SWEEP_EVERY: usize = 32_768;
 
 pub(super) struct Cache<K, V>(Mutex<Entries<K, V>>);

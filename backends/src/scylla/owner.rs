@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OnceCell, Semaphore};
 
 /// Reads of the node row at once. With only one, most writes would first wait for a read that began too early for them.
+///
+/// All waiting writes share the next read, so a workspace's writes cannot crowd out another's.
 const READS_MAX: usize = 4;
 
 /// One ownership of one slot. Streams, partitions and directory entries store the stamp of their last writer.

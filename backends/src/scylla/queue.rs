@@ -11,10 +11,17 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
 /// Reads that may wait, and as many writes. More are refused.
+///
+/// A shard has only a few pages of history here, and one batch of Weald, and it shares both between workspaces. Beyond
+/// that, a workspace has one control operation, and each of its connections waits for at most eight short reads. So it
+/// cannot fill the queue within its limits on connections and ingress. A database that is too slow for all of them
+/// together fills it, and then the largest batches are refused first.
 const REQUESTS_MAX: u32 = 16_384;
 /// A write counts once more for each of these, which bounds waiting payloads at 256 MiB.
 const REQUEST_BYTES: usize = 16 << 10;
 /// Reads that run at once. The rest of the session's capacity stays free for writes.
+///
+/// A read waits here behind what [`REQUESTS_MAX`] describes.
 const READERS: usize = 32;
 /// Streams that are taken at once. They have their own limit, so that a takeover does not hold up other realms' reads.
 const TAKERS: usize = 32;

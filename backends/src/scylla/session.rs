@@ -27,6 +27,8 @@ use std::time::Instant;
 use tokio::sync::{Mutex, Semaphore};
 
 /// Requests in flight at once, for each thread.
+///
+/// Further ones wait and are never refused. The store's queue bounds what a workspace can have among them.
 const IN_FLIGHT_MAX: usize = 512;
 /// Attempts of an idempotent request.
 const ATTEMPTS: usize = 2;

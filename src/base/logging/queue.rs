@@ -10,6 +10,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 /// The queue's capacity in lines: about 1 MiB.
+///
+/// A workspace cannot fill it at the default level, where the lines about its clients are throttled.
 const LINES_MAX: usize = 4096;
 
 enum Item {

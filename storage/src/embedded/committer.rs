@@ -29,7 +29,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Capacity of the request queue; further requests fail as not committed. Each shard has only a few in flight.
+/// Capacity of the request queue; further requests fail as not committed.
+///
+/// A workspace runs one control operation at a time, so it cannot hold more than a few places here.
 pub(super) const REQUESTS_MAX: usize = 4096;
 /// A group takes no further requests at this size, so that a burst of large records does not delay the first for long.
 const GROUP_BYTES_MAX: usize = 8 << 20;

@@ -16,6 +16,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// Number of reader threads.
 pub(super) const READERS: usize = 2;
 /// Capacity of the read queue; further reads are refused.
+///
+/// A connection has at most eight short reads here, for the key packages of one fetch, and waits for them before it asks
+/// again. So a workspace's limit on connections is also one on its part of the queue.
 pub(super) const READS_MAX: usize = 4096;
 
 /// A queued read with its callback. Without tables it fails as not committed. Damage is recorded in [`Health`] before the

@@ -25,6 +25,8 @@ const JOURNAL_BYTES_MAX: u64 = 64 << 20;
 /// these files, the 128 that the segment log keeps open, and others.
 const CACHED_FILES: u64 = 128;
 /// Size of the block cache.
+///
+/// Workspaces need no shares of it: their state is in the shards' memory, and a miss costs only one read of a file.
 const CACHE_BYTES: u64 = 32 << 20;
 
 /// fjall panics on longer keys.

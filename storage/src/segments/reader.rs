@@ -26,6 +26,8 @@ const PIECE_BYTES: u64 = 256 * 1024;
 /// Index blocks read at once during a scan.
 const BLOCKS_AHEAD: usize = 4;
 /// The route cache is cleared when it exceeds this many rows, deleted ranges and streams in total.
+///
+/// That refuses nothing: the next read of a stream builds its route again.
 const ROUTE_ROWS_MAX: usize = 256 * 1024;
 /// Routes that stay cached only because a listing has passed them. It is more than a page of any caller.
 pub(super) const LISTED_ROUTES_MAX: usize = 8192;

@@ -17,6 +17,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 
 /// Limit on cached open files of sealed segments. The transport keeps up to 512 descriptors from clients, and fjall
 /// caches up to 128.
+///
+/// A segment holds the records of all workspaces, and a miss only opens the file again.
 const OPEN_FILES_MAX: usize = 128;
 
 /// A segment whose index is in memory: it is being written, or waits to be sealed.

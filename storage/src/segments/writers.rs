@@ -17,6 +17,9 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Further requests fail as not committed while more than this many bytes wait for one writer, or are held.
+///
+/// A shard has one batch of Weald here, of at most 80 MiB, which it has already shared between its workspaces. There is a
+/// writer for every two cores, so these batches do not reach the limit on up to 32 shards.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// A queued batch with its completion callback.

@@ -36,6 +36,8 @@ const EXCESS_BYTES_MAX: usize = 64 << 10;
 /// Bytes received on all paused sockets at which every socket switches to single-shot receives, until the total has
 /// halved. A multishot receive can fill every buffer before it is cancelled, so a few hundred sockets could otherwise
 /// exhaust memory.
+///
+/// Reaching it loses nothing and stops no connection: each still gets its share of every turn.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
 fn tag(what: u32, key: u32) -> ring::Tag {

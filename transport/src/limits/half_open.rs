@@ -18,6 +18,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub const DESCRIPTORS_RESERVED: u64 = 512;
 /// The number of permits is the sum of the connection limits, clamped to this range. Up to the range's maximum, all
 /// clients can then reconnect at once. The minimum lets those beyond a low connection limit still get an HTTP refusal.
+///
+/// A socket has no workspace yet, so the shares are those of addresses. Transfers keep their permits, but have places for
+/// only half of the minimum.
 const PERMITS: (u64, u64) = (1_024, 4_096);
 
 /// Why an accepted socket got no permit.

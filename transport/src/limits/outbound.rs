@@ -10,6 +10,9 @@
 //! | up to an eighth | stored messages are read a whole batch ahead |
 //! | above that | they are read a page at a time, as the socket takes them; QUIC buffers little beyond what is in flight |
 //! | above half | a connection that holds more than an equal share of the other half gets nothing new, and a page is that share |
+//!
+//! The shares are those of connections, not of workspaces, because a workspace's limit on connections already says how much of
+//! a node it may use. A connection within its share is never throttled, whatever others hold.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The limit on the requests of one protocol's open calls, each counted with [`CALL_COST`]. Its further calls are not
 /// delivered. Each protocol has its own, so that a flood of anonymous pushes cannot keep another's clients from logging in.
+///
+/// A member's frames need no calls, since its connection is forwarded. A connection that is logging in or joining waits
+/// for its calls before it causes more, and each source may have only a share of such connections.
 const BYTES_MAX: usize = 128 << 20;
 const CALL_COST: usize = 512;
 

@@ -29,6 +29,9 @@ pub(super) const HANDSHAKES_MAX: usize = 128;
 /// Packets that are buffered for each of those.
 const HANDSHAKE_BUFFER_BYTES: u64 = 16 << 10;
 /// Unacknowledged stream data of one link.
+///
+/// Each forwarded connection has a stream with a window of its own, and QUIC sends the streams in turn. The other node
+/// always reads them, so a client that stops reading holds none of this.
 const SEND_WINDOW_BYTES: u64 = 32 << 20;
 /// Datagrams that wait on one link, in each direction. The oldest are dropped.
 const DATAGRAM_BUFFER_BYTES: usize = 4 << 20;

@@ -21,6 +21,8 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The membership is asked to read the map at most this often, unless a peer names a new version.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
 /// Calls of other nodes' programs that run here at once. Further ones are declined.
+///
+/// These are the operator's requests, so no tenant can take them.
 const REQUESTS_MAX: usize = 256;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -21,6 +21,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// Unread notes per port and shard above which packets for that shard are dropped.
+///
+/// Packets are still encrypted here, so they have no workspace. A sender whose packets are dropped slows down and repeats
+/// them, as on any congested path.
 const FORWARDED_MAX: usize = 4096;
 /// Sends per connection and turn.
 const SENDS_MAX: usize = 8;
