@@ -6,9 +6,15 @@ use crate::base::config::{Config, Key};
 use crate::base::database::store_failure;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
+use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_storage::embedded::{Damage, Embedded};
 use serde_json::Value;
 use std::path::Path;
+
+/// What a repair tells the operator if the control store has lost commits.
+const LOST_CONTROL_COMMITS: &str = "the lost control commits were the newest changes to workspaces, access sets, invites, \
+    key packages, claims of objects, limits and pairings; they held no messages\n\
+    repeat what was done just before the failure, above all any removal of a device and any revocation of an invite\n";
 
 /// Verifies the store, and prints the location of any damage.
 ///
@@ -66,9 +72,16 @@ fn listed(damage: &[Damage]) -> String {
 pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(), Failure> {
     crate::cli::remote::refuse_a_stray_default_store(config)?;
     let mut deleted = 0;
-    let saved = Embedded::repair(&config.store_dir(), to, |new| {
+    let mut advice = "";
+    let saved = Embedded::internal_repair(&config.store_dir(), to, |new, has_lost_control_commits| {
         // The lost commits may include deletions, so apply those again.
         deleted = drover_engine::weald::repeat_drops(new)?;
+        if has_lost_control_commits {
+            // The control records have gone back in time, as they do in a restore.
+            set_restore_marker(new, RESTORE_MARKER_PASSES)?;
+            drover_engine::federation::mark_restored(new)?;
+            advice = LOST_CONTROL_COMMITS;
+        }
         Ok(())
     });
     let saved = saved.map_err(store_failure)?;
@@ -84,7 +97,7 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
         "{damage}saved {} records into {}; {} commits were damaged, wholly or in part\nnew envelopes are numbered far \
          beyond all that there were, in every group: no number that a lost one had is given again\nhandshakes are numbered \
          without gaps: where some were lost, their numbers are given again, and the group's members have to be added \
-         anew\n{}",
+         anew\n{advice}{}",
         saved.records - deleted,
         to.display(),
         saved.damaged_commits,

@@ -36,6 +36,7 @@ mod fjall_control;
 mod format;
 mod groups;
 mod guard;
+mod lost_commits;
 mod marker;
 pub(crate) mod memory_snapshot;
 mod migrate;
@@ -199,11 +200,22 @@ impl Embedded {
     /// fails or the process ends, the new store never opens.
     ///
     /// # Errors
-    /// As [`Embedded::open`], for either folder. `to` must be missing or empty, and the old control store must be intact.
+    /// As [`Embedded::open`], for either folder. `to` must be missing or empty. The old control store must be intact,
+    /// except that it may have lost its newest commits.
     pub fn repair(
         from: &Path,
         to: &Path,
         complete: impl FnOnce(&Self) -> Result<(), StoreError>,
+    ) -> Result<Saved, OpenError> {
+        repair::repair(from, to, |store, _| complete(store))
+    }
+
+    /// As [`Embedded::repair`], but also tells `complete` whether control commits were lost.
+    #[doc(hidden)]
+    pub fn internal_repair(
+        from: &Path,
+        to: &Path,
+        complete: impl FnOnce(&Self, bool) -> Result<(), StoreError>,
     ) -> Result<Saved, OpenError> {
         repair::repair(from, to, complete)
     }

@@ -210,6 +210,39 @@ async fn what_was_deleted_does_not_come_back_with_a_repair() {
     assert_eq!(held.len(ledger.root), 2);
 }
 
+/// The disk has lost the end of the last control commit, which it had reported as synced.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_saves_all_that_came_before_a_lost_control_commit() {
+    let mut relay = Relay::start(&OPEN_BUDGETS);
+    let mut ledger = Ledger::open(&relay).await;
+    for _ in 0..20 {
+        assert_eq!(ledger.send(&relay, 2_000).await, Fate::Acknowledged);
+    }
+    relay.command(&["workspace", "new", "last.example"]);
+    relay.kill();
+    let store = relay.data.path().join("store");
+    let journal = store.join("control/db/0.jnl");
+    let bytes = fs::read(&journal).unwrap();
+    let last_commit = bytes.windows(12).position(|it| it == b"last.example").unwrap();
+    fs::write(&journal, &bytes[..last_commit]).unwrap();
+
+    let (code, said) = relay.try_restart().unwrap_err();
+    assert!(code == Some(78) && said.contains("drover repair"), "{said}");
+    let said = relay.command(&["repair", "repaired"]);
+    for expected in [
+        "control commits are lost",
+        "saved 20 records",
+        "removal of a device",
+    ] {
+        assert!(said.contains(expected), "{said}");
+    }
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(relay.data.path().join("repaired"), &store).unwrap();
+    relay.restart();
+    ledger.check(&relay).await;
+    assert!(!relay.command(&["workspace", "list"]).contains("last.example"));
+}
+
 fn copy(from: &Path, to: &Path) {
     for (path, bytes) in files(from) {
         let new = to.join(path.strip_prefix(from).unwrap());

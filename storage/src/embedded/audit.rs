@@ -39,6 +39,8 @@ const TAG_ITEM: u8 = 2;
 const TAG_END: u8 = 3;
 const TAG_CLEAR: u8 = 4;
 const TRAILER: &[u8] = b"FJL\x03";
+/// Follows the description of damage that only costs the newest commits.
+pub(super) const TRY_REPAIR: &str = " (`drover repair` can save the commits before that)";
 
 pub(super) fn damaged(file: PathBuf, what: impl std::fmt::Display) -> OpenError {
     OpenError::Unusable {
@@ -72,9 +74,10 @@ pub(super) fn before_open(
         let scan = scan(&bytes, store, synced, &mut seqno);
         if let Some(at) = scan.broken_at {
             if n != last || !scan.is_torn(&bytes[at..], store, synced) {
+                let advice = if n == last { TRY_REPAIR } else { "" };
                 return Err(damaged(
                     path.clone(),
-                    format_args!("this journal is damaged at byte {at}"),
+                    format_args!("this journal is damaged at byte {at}{advice}"),
                 ));
             }
             tracing::warn!(
@@ -100,6 +103,44 @@ pub(super) fn before_open(
         }
     }
     Ok(())
+}
+
+/// Where [`cut_at_damage`] has cut a journal.
+pub(super) struct Cut {
+    pub(super) journal: PathBuf,
+    pub(super) offset: u64,
+    /// The last group that the journals still hold.
+    pub(super) last_kept: Option<u64>,
+    /// The last intact group behind the damage, which was cut off with it.
+    pub(super) last_dropped: Option<u64>,
+}
+
+/// Cuts the newest journal off at its first damaged byte, if it has one. This discards acknowledged commits, so it is only
+/// for a repair's copy of the database.
+pub(super) fn cut_at_damage(folder: &Path, store: &[u8; 16]) -> Result<Option<Cut>, OpenError> {
+    let mut seqno = None;
+    let mut last_kept = None;
+    let mut cut = None;
+    for (_, journal) in journals(&folder.join(DB))? {
+        let bytes = read(&journal).map_err(|e| io(&journal, e))?;
+        let scan = scan(&bytes, store, u64::MAX, &mut seqno);
+        last_kept = scan.last_group.or(last_kept);
+
+        // Each journal overwrites the result of the one before. Damage in an older one stays, and the opening refuses it.
+        cut = scan.broken_at.map(|at| Cut {
+            journal,
+            offset: at as u64,
+            last_kept,
+            last_dropped: intact_groups(&bytes[at..], store).max(),
+        });
+    }
+
+    if let Some(cut) = &cut {
+        let file = File::options().write(true).open(&cut.journal);
+        file.and_then(|file| file.set_len(cut.offset))
+            .map_err(|e| io(&cut.journal, e))?;
+    }
+    Ok(cut)
 }
 
 /// The error for an unexpected folder inside the database, which would make fjall panic.
@@ -197,7 +238,7 @@ impl Scan {
             // in its first item, which no checksum confirms but which comes with the store's id.
             None => Batch::group_of_torn_batch(tail, store),
         };
-        begun.is_some_and(|begun| begun > synced) && !holds_group(&tail[1..], store)
+        begun.is_some_and(|begun| begun > synced) && intact_groups(&tail[1..], store).next().is_none()
     }
 }
 
@@ -233,15 +274,13 @@ fn scan(bytes: &[u8], store: &[u8; 16], synced: u64, seqno: &mut Option<u64>) ->
     scan
 }
 
-/// Whether an intact commit group of this store begins anywhere in `bytes`.
-fn holds_group(bytes: &[u8], store: &[u8; 16]) -> bool {
-    let candidates = bytes
-        .windows(2 + ITEM_HEAD)
-        .enumerate()
-        .filter(|(_, w)| w[0] == TAG_START);
-    candidates.into_iter().any(|(at, _)| {
-        Batch::group_of_torn_batch(&bytes[at..], store).is_some()
-            && Batch::parse(&bytes[at..], store).is_some()
+/// The numbers of this store's intact commit groups that begin anywhere in `bytes`.
+fn intact_groups(bytes: &[u8], store: &[u8; 16]) -> impl Iterator<Item = u64> {
+    let starts = (0..bytes.len()).filter(|at| bytes[*at] == TAG_START);
+    starts.filter_map(|at| {
+        // The first item rules out most candidates before a whole batch is hashed.
+        Batch::group_of_torn_batch(&bytes[at..], store)?;
+        Batch::parse(&bytes[at..], store)?.group
     })
 }
 
@@ -252,9 +291,6 @@ struct Batch {
     /// Its number, if it is a commit group of this store.
     group: Option<u64>,
 }
-
-/// Bytes of an item between its tag and its key.
-const ITEM_HEAD: usize = 1 + 1 + 8 + 2 + 4 + 4;
 
 impl Batch {
     /// Parses the batch at the start of `bytes`, if it is complete and its checksum matches.

@@ -343,7 +343,8 @@ fn last_group(folder: &Path, tables: &Tables, store: &[u8; 16], synced: u64) -> 
     if group < synced {
         return Err(damaged(format!(
             "commits are missing: {synced} were acknowledged, the last one found is {group}; a journal \
-             (*.jnl) is gone or cut short"
+             (*.jnl) is gone or cut short{}",
+            audit::TRY_REPAIR
         )));
     }
     Ok(group)

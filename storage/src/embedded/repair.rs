@@ -1,17 +1,17 @@
 //! Builds a new store from the intact parts of a damaged one. The old store is not changed. Its log's readable records
-//! are imported into a new log, and its control records and directory are copied, except the old log's manifest; the
-//! control store itself must be intact. The new store is marked as complete last, and a failed repair removes the new
-//! log and control store.
+//! are imported into a new log, and its control records and directory are copied, except the old log's manifest. The
+//! control store may have lost its newest commits ([`super::lost_commits`]), and must otherwise be intact. The new store is
+//! marked as complete last, and a failed repair removes the new log and control store.
 
 use super::fjall_control::{self, FjallControl};
 use super::{
     CONTROL, Embedded, LOG, OLD_CONTROL, OpenError, SEGMENT_BYTES, Saved, committer, create_parts, format,
-    migrate,
+    lost_commits, migrate,
 };
 use crate::Store;
 use crate::segments::disk::System;
 use crate::segments::import::import;
-use crate::segments::salvage::Salvage;
+use crate::segments::salvage::{Salvage, UnlistedRewrites};
 use crate::segments::verify::verify;
 use crate::segments::{self, mark_copied};
 use crate::{RealmId, StoreError};
@@ -23,7 +23,7 @@ use std::sync::Arc;
 pub(super) fn repair(
     from: &Path,
     to: &Path,
-    complete: impl FnOnce(&Embedded) -> Result<(), StoreError>,
+    complete: impl FnOnce(&Embedded, bool) -> Result<(), StoreError>,
 ) -> Result<Saved, OpenError> {
     let old = format::enter_existing(from)?;
     let mut new = format::enter_new(to)?;
@@ -42,16 +42,21 @@ fn save(
     store: &[u8; 16],
     to: &Path,
     new: format::Folder,
-    complete: impl FnOnce(&Embedded) -> Result<(), StoreError>,
+    complete: impl FnOnce(&Embedded, bool) -> Result<(), StoreError>,
 ) -> Result<Saved, OpenError> {
     // Work on a copy: opening the control store writes to it, and the old disk may be read-only.
     let old_control = to.join(OLD_CONTROL);
     format::copy_folder(&from.join(CONTROL), &old_control)?;
+    let lost_commits = lost_commits::roll_back(&old_control, &from.join(CONTROL), store)?;
     let control = FjallControl::open(&old_control, store, committer::RESERVE_BYTES)?;
     let (disk, log) = (Arc::new(System::Plain), from.join(LOG));
     let findings = verify(disk.clone(), &log, &control, store);
     format::check_room(to, findings.bytes + committer::RESERVE_BYTES)?;
-    let salvage = Salvage::find(disk.clone(), &log, &control, store)?;
+    let unlisted = match lost_commits {
+        Some(_) => UnlistedRewrites::Search,
+        None => UnlistedRewrites::Skip,
+    };
+    let salvage = Salvage::find(disk.clone(), &log, &control, store, unlisted)?;
     let format = new.format.clone();
     create_parts(to, &format.store)?;
     let (control_folder, log_folder) = (to.join(CONTROL), to.join(LOG));
@@ -82,12 +87,13 @@ fn save(
     format::remove_folder(&old_control)?;
     let store = Embedded::open_parts(to, new, committer::RESERVE_BYTES, SEGMENT_BYTES)?;
     // Opening cleared the mark of a copy. Set it again: the old store may run until the new one's first real start.
-    let completed = complete(&store).and_then(|()| mark_copied(store.first_seq(), &*store.inner.control));
+    let completed = complete(&store, lost_commits.is_some())
+        .and_then(|()| mark_copied(store.first_seq(), &*store.inner.control));
     completed.map_err(|error| format::io(to, io::Error::other(error.explain(&store))))?;
     store.inner.marker.finish()?;
     Ok(Saved {
         records: salvage.records,
         damaged_commits: salvage.lost,
-        damage: findings.damage,
+        damage: lost_commits.into_iter().chain(findings.damage).collect(),
     })
 }

@@ -24,6 +24,15 @@ use std::sync::Arc;
 /// Segment and entry by sequence number.
 type Locations = BTreeMap<u64, (u64, Entry)>;
 
+/// What to do with a compaction's output that the manifest does not list.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum UnlistedRewrites {
+    /// The manifest is complete, so the compaction was interrupted, and its sources still have the records.
+    Skip,
+    /// The manifest has lost commits. One of them may have listed the output, after which the sources were deleted.
+    Search,
+}
+
 /// The intact records of a log, found by reading its segments rather than their indexes.
 pub(crate) struct Salvage {
     files: Arc<Files>,
@@ -48,6 +57,7 @@ impl Salvage {
         folder: &Path,
         control: &dyn ManifestStore,
         store: &[u8; 16],
+        unlisted: UnlistedRewrites,
     ) -> Result<Self, OpenError> {
         let files = Arc::new(Files::new(disk, folder));
         let list = manifest::load(control).unwrap_or_default();
@@ -75,6 +85,9 @@ impl Salvage {
                 (Some(head), Some(State::Sealed { .. })) if head.store == *store => head.salt,
                 // An unsealed segment. Unlisted output of an interrupted compaction is skipped below.
                 (Some(head), None) if head.store == *store && head.kind == SegmentKind::Written => head.salt,
+                (Some(head), None) if head.store == *store && unlisted == UnlistedRewrites::Search => {
+                    head.salt
+                }
                 // The manifest has the salt even if the header is damaged.
                 (_, Some(State::Sealed { salt, .. })) => *salt,
                 // Nothing after it can be parsed. Without data, a crash has interrupted its creation.

@@ -7,7 +7,7 @@ use crate::contract::{realm, sample, wait};
 use crate::report::{Findings, OpenError};
 use crate::segments::Batch;
 use crate::segments::import::Origin;
-use crate::segments::salvage::Salvage;
+use crate::segments::salvage::{Salvage, UnlistedRewrites};
 use crate::segments::tests::stream;
 use crate::segments::verify;
 use crate::segments::{Options, SegmentLog};
@@ -168,7 +168,13 @@ fn a_missing_segment_between_others_is_refused() {
         let (case, mut damaged) = (written.killed(), written.read(path));
         damaged[0] ^= 1;
         case.put(path, &damaged);
-        let salvage = Salvage::find(Arc::new(case.clone()), Path::new(FOLDER), &case, &STORE);
+        let salvage = Salvage::find(
+            Arc::new(case.clone()),
+            Path::new(FOLDER),
+            &case,
+            &STORE,
+            UnlistedRewrites::Skip,
+        );
         assert_eq!(salvage.expect("finds").lost, 1, "a damaged header");
     }
     open(&written, options()).expect("opens");
@@ -177,7 +183,14 @@ fn a_missing_segment_between_others_is_refused() {
 #[test]
 fn intact_records_of_a_damaged_log_are_salvaged() {
     let (sim, _) = filled();
-    let whole = Salvage::find(Arc::new(sim.clone()), Path::new(FOLDER), &sim, &STORE).expect("finds");
+    let whole = Salvage::find(
+        Arc::new(sim.clone()),
+        Path::new(FOLDER),
+        &sim,
+        &STORE,
+        UnlistedRewrites::Skip,
+    )
+    .expect("finds");
     assert_eq!(whole.lost, 0);
     for path in sim.paths("seg") {
         let bytes = sim.read(&path);
@@ -186,8 +199,14 @@ fn intact_records_of_a_damaged_log_are_salvaged() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0x10;
             case.put(&path, &damaged);
-            let found =
-                Salvage::find(Arc::new(case.clone()), Path::new(FOLDER), &case, &STORE).expect("finds");
+            let found = Salvage::find(
+                Arc::new(case.clone()),
+                Path::new(FOLDER),
+                &case,
+                &STORE,
+                UnlistedRewrites::Skip,
+            )
+            .expect("finds");
             // A lost deletion brings its record back.
             assert!(found.records <= whole.records + 3, "byte {at}");
             // The header of a sealed segment is not needed.
