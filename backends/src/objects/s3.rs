@@ -10,7 +10,7 @@
 //! | `moves` | moving uploads to their names |
 //! | `versions` | deleting uploads and parts for good |
 //! | `assemble` | joining parts |
-//! | `archives` | ranged reads and conditional writes, for backups |
+//! | `archives` | ranged reads, conditional writes and many objects at once, for backups |
 
 mod archives;
 mod assemble;

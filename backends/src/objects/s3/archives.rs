@@ -1,13 +1,55 @@
-//! What backups need of a bucket: reading a part of an archive, and writing one only if its name is free.
+//! What backups need of a bucket: reading a part of an archive, writing one only if its name is free, and moving many
+//! small objects at once.
 
 use super::fault::{Fault, to_io_error};
-use crate::objects::{BlobStore, Body, RUNTIME, location};
+use crate::objects::{BlobStore, Body, ObjectName, RUNTIME, location};
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use object_store::{GetOptions, ObjectStoreExt as _};
+use std::cell::Cell;
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 
+/// Requests that a backup or a restore keeps in flight. At 20 ms each, that is below the 3 500 writes a second that AWS
+/// allows for one prefix.
+const TRANSFERS_AT_ONCE: usize = 32;
+
 #[doc(hidden)]
 impl BlobStore {
+    /// The contents of these objects of a bucket, in order; `None` for one that is absent.
+    pub fn internal_read_all(&self, names: &[ObjectName]) -> io::Result<Vec<Option<Bytes>>> {
+        let bucket = self.as_bucket().ok_or(ErrorKind::Unsupported)?;
+        let read = async |name: &ObjectName| match bucket.read(name.as_str()).await? {
+            Some(found) => found.bytes().await.map(Some).map_err(to_io_error),
+            None => Ok(None),
+        };
+        RUNTIME.block_on(
+            stream::iter(names)
+                .map(read)
+                .buffered(TRANSFERS_AT_ONCE)
+                .try_collect(),
+        )
+    }
+
+    /// Stores these objects, each with one request. After a failure it starts no further request, but waits for those
+    /// under way, so that the caller can remove all that was written.
+    pub fn internal_write_all(&self, objects: Vec<(ObjectName, Bytes)>) -> io::Result<()> {
+        let has_failed = Cell::new(false);
+        let write = async |(name, content): (ObjectName, Bytes)| -> io::Result<()> {
+            if has_failed.get() {
+                return Ok(());
+            }
+            let written = self.objects.put(&location(name.as_str())?, content.into()).await;
+            if written.is_err() {
+                has_failed.set(true);
+            }
+            written.map(drop).map_err(to_io_error)
+        };
+        let writes = stream::iter(objects).map(write).buffered(TRANSFERS_AT_ONCE);
+        let results: Vec<_> = RUNTIME.block_on(writes.collect());
+        results.into_iter().collect()
+    }
+
     /// The length of what a bucket has under `key`; `None` if there is nothing.
     pub fn internal_length_of(&self, key: &str) -> io::Result<Option<u64>> {
         RUNTIME.block_on(self.as_bucket().ok_or(ErrorKind::Unsupported)?.head(key))

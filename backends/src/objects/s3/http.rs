@@ -2,7 +2,11 @@
 
 use super::fault::{Fault, element};
 use crate::objects::Reporter;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt as _;
+use http_body_util::BodyExt as _;
+use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
@@ -156,6 +160,16 @@ pub(super) async fn read(body: HttpResponseBody) -> Result<String, Fault> {
     Ok(String::from_utf8_lossy(&all).into_owned())
 }
 
+/// Gives an upload its `Content-MD5`. A bucket with Object Lock refuses uploads without a checksum, and this is the one
+/// that every provider knows. The signature need not cover the header.
+async fn add_checksum(request: &mut HttpRequest) -> Result<(), HttpError> {
+    let content = request.body().clone().collect().await?.to_bytes();
+    let checksum = STANDARD.encode(Md5::digest(&content));
+    let value = checksum.parse().expect("Base64 is a valid header value");
+    request.headers_mut().insert("content-md5", value);
+    Ok(())
+}
+
 impl fmt::Debug for Http {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Http")
@@ -164,7 +178,11 @@ impl fmt::Debug for Http {
 
 #[async_trait::async_trait]
 impl HttpService for Http {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if request.method() == "PUT" && request.body().content_length() > 0 {
+            add_checksum(&mut request).await?;
+        }
+
         let is_multipart = request
             .uri()
             .query()
