@@ -2,6 +2,7 @@
 
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::skald::records::namespace_of;
+pub use crate::weald::blob::operator::ClaimedObject;
 pub use crate::weald::ids::{workspace_id, workspace_name};
 pub use crate::weald::realm::names::placeholder;
 pub use crate::weald::realm::terms::WorkspaceDefaults;

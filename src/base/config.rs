@@ -16,9 +16,12 @@
 //! | [`tokens`] | lists of bearer tokens |
 //! | [`unused`] | settings of features that are off |
 //! | [`relative`] | relative paths in the wrong working directory |
+//! | [`data`] | what commands that only move data need of the settings |
+//! | [`saved`] | the stated settings as text, for a backup |
 //! | [`mod@report`] | `--check-config` |
 //! | `reference` | generates docs/configuration.md (in tests only) |
 
+mod data;
 mod environment;
 mod file;
 #[cfg(test)]
@@ -30,6 +33,7 @@ mod reference;
 mod relative;
 mod report;
 mod rules;
+pub(crate) mod saved;
 mod secrets;
 pub(crate) mod sections;
 mod stated;
@@ -170,6 +174,8 @@ pub(crate) struct Config {
     file: Option<PathBuf>,
     warnings: Vec<String>,
     image_digest: Option<String>,
+    /// The secrets that are unset because their files were not read.
+    unread_secrets: Vec<Key>,
 }
 
 /// Values by the setting's full name.
@@ -222,6 +228,7 @@ impl Config {
             file: None,
             warnings: Vec::new(),
             image_digest: stated.image_digest,
+            unread_secrets: Vec::new(),
         };
         let mut warnings = Vec::new();
         for key in SECTIONS.iter().flat_map(|section| section.not_in_file) {
@@ -271,10 +278,12 @@ impl Config {
                 if let Some(parsed) = parsed {
                     warnings.extend(stated::conflicts(key, &places, &parsed.0));
                     config.values.insert(key.name, parsed);
+                } else {
+                    config.unread_secrets.push(key);
                 }
             }
         }
-        if files == SecretFiles::Read {
+        if files != SecretFiles::Skip {
             config.read_bucket_secrets()?;
         }
         for ((table, profile), stated) in file.profiles {
@@ -288,6 +297,10 @@ impl Config {
             config.profiles.insert((table, profile), values);
         }
         config.warnings = warnings;
+        // The rules are about serving, and would take an unread secret for one that was never stated.
+        if files == SecretFiles::ForData && !config.unread_secrets.is_empty() {
+            return Ok(config);
+        }
         for section in SECTIONS {
             (section.check)(&config)?;
             if config.serves(section) {

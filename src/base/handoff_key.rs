@@ -37,6 +37,11 @@ impl HandoffKey {
         key.seal(b"").is_ok().then_some(key)
     }
 
+    /// The key itself.
+    pub(crate) fn bytes(&self) -> [u8; 32] {
+        self.0
+    }
+
     /// SHA-256 of the key.
     pub(crate) fn id(&self) -> [u8; 32] {
         digest(&SHA256, &self.0).as_ref().try_into().unwrap_or_default()

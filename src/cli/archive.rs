@@ -5,6 +5,8 @@
 //! does not depend on the kind of store. An *increment* holds only what has changed since the archive that it follows.
 
 mod add;
+mod changed;
+mod copies;
 pub(crate) mod database;
 mod encryption;
 mod export;
@@ -20,11 +22,14 @@ mod reader;
 mod replace;
 mod repository;
 mod room;
+mod setup;
 mod source;
 mod staging;
 mod stored;
 mod tail;
+mod target;
 mod tenants;
+mod transfer;
 mod watch;
 mod writer;
 
@@ -51,8 +56,8 @@ impl Command {
         crate::base::limits::avoid_huge_pages();
         crate::base::priority::yield_to_shards();
         match self {
-            Self::Export(args) => export::run(&context.config_with_warnings()?, args, out),
-            Self::Import(args) => import::run(&context.config_with_warnings()?, args, out),
+            Self::Export(args) => export::run(&context.config_for_data()?, args, out),
+            Self::Import(args) => import::run(context, args, out),
         }
     }
 }
@@ -107,6 +112,15 @@ impl Location {
         match self {
             Self::File(path) => Self::File(path.canonicalize().unwrap_or_else(|_| path.clone())),
             other => other.clone(),
+        }
+    }
+
+    /// Whether it is a pipe or a device, whose content passes only once.
+    fn is_stream(&self) -> bool {
+        match self {
+            Self::Pipe => true,
+            Self::File(path) => path.metadata().is_ok_and(|meta| !meta.is_file()),
+            Self::S3 { .. } => false,
         }
     }
 

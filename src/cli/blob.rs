@@ -59,9 +59,7 @@ impl Command {
         match self {
             Self::Put { file, device } => transfer::put(&device, &file, out),
             Self::Get { hash, file, device } => transfer::get(&device, hash, file, out),
-            Self::Blob(Maintenance::Orphans { delete }) => {
-                orphans(&context.config_with_warnings()?, delete, out)
-            }
+            Self::Blob(Maintenance::Orphans { delete }) => orphans(&context.config_for_data()?, delete, out),
         }
     }
 }

@@ -22,11 +22,18 @@ impl Context<'_> {
 
     /// As [`Context::config`], for a command on the relay's data. Prints the warnings that a start would log.
     pub(crate) fn config_with_warnings(&self) -> Result<Config, Failure> {
-        let config = self.config()?;
-        for warning in config.warnings(false) {
-            logging::complain(format_args!("warning: {warning}"));
-        }
-        Ok(config)
+        self.config().inspect(print_warnings)
+    }
+
+    /// As [`Context::config_with_warnings`], for a command that only moves data. The files for serving may be missing.
+    pub(crate) fn config_for_data(&self) -> Result<Config, Failure> {
+        Ok(Config::load_for_data(self.environment, self.file).inspect(print_warnings)?)
+    }
+}
+
+fn print_warnings(config: &Config) {
+    for warning in config.warnings(false) {
+        logging::complain(format_args!("warning: {warning}"));
     }
 }
 

@@ -2,9 +2,11 @@
 //!
 //! It is a random value in a control record, so it is in every archive and survives a restore or a move. The first relay
 //! that starts on a store without one writes it. Earlier releases copy the record and do not read it.
+//!
+//! A restored store has the identity of its original, which may still be running. The [`Instance`] tells the two apart.
 
 use super::running::Running;
-use crate::protocols::weald::workspace::hex;
+use crate::protocols::weald::workspace::{hex, now_ms};
 use drover_engine::weald::transfer::{FIRST_SEQ, SALT};
 use drover_storage::archive::Item;
 use drover_storage::control::{Check, ControlBatch, Write};
@@ -16,6 +18,8 @@ const REALM: &str = "store";
 /// The value is 1 if the store was empty when it was written and otherwise 0, followed by the random bytes.
 const KEY: &[u8] = b"identity";
 const ID_BYTES: usize = 16;
+/// The value is the time of the import that made the store, in Unix milliseconds, as 8 bytes big-endian.
+const RESTORED: &[u8] = b"restored";
 
 /// Whose data an archive holds: a store's, or one workspace's.
 #[derive(Serialize, Deserialize)]
@@ -23,6 +27,43 @@ pub(crate) struct Identity {
     pub(crate) id: String,
     /// It has had this identity from its beginning, so no archive without one can be its own.
     pub(crate) is_original: bool,
+    /// The store that has the data now. `None` from a relay of an earlier release.
+    pub(crate) instance: Option<Instance>,
+}
+
+/// One of the stores that share an identity: the original, or a copy of it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Instance {
+    /// The identity that they share.
+    pub(crate) store: String,
+    /// When an import made it, in Unix milliseconds; 0 if none did.
+    pub(crate) restored_ms: u64,
+    /// Its [`Store::first_seq`], which also changes when a snapshot or a repaired store is first opened.
+    pub(crate) first_seq: u64,
+}
+
+impl Instance {
+    fn read(store: &dyn Store, id: &str) -> Result<Self, StoreError> {
+        let restored = wait(|done| store.get(partition(), RESTORED.into(), done))?;
+        let restored = restored.and_then(|value| value.first_chunk().copied());
+        Ok(Self {
+            store: id.to_owned(),
+            restored_ms: restored.map_or(0, u64::from_be_bytes),
+            first_seq: store.first_seq(),
+        })
+    }
+
+    /// Makes a store that an import has just filled a new instance. Blocks.
+    pub(crate) fn begin(store: &dyn Store) -> Result<(), StoreError> {
+        let batch = ControlBatch {
+            writes: vec![Write {
+                key: RESTORED.into(),
+                value: Some(now_ms().to_be_bytes().to_vec().into()),
+            }],
+            ..ControlBatch::default()
+        };
+        wait(|done| store.commit(partition(), Generation::FIRST, batch, done)).map(drop)
+    }
 }
 
 fn partition() -> Partition {
@@ -35,20 +76,25 @@ impl Identity {
         Some(Self {
             id: hex(id.get(..ID_BYTES)?),
             is_original: *was_empty == 1,
+            instance: None,
         })
     }
 
     /// That of the store, or of one workspace, which keeps it when it moves to another store. Blocks.
     pub(crate) fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Option<Self>, StoreError> {
         let get = |partition, key: &[u8]| wait(|done| store.get(partition, key.into(), done));
-        let own = get(partition(), KEY)?.and_then(|value| Self::decode(&value));
+        let mut own = get(partition(), KEY)?.and_then(|value| Self::decode(&value));
+        if let Some(own) = &mut own {
+            own.instance = Some(Instance::read(store, &own.id)?);
+        }
         let Some(main) = workspace.cloned().map(Partition::main) else {
             return Ok(own);
         };
         let was_imported = get(main.clone(), FIRST_SEQ)?.is_some();
         Ok(get(main, SALT)?.map(|salt| Self {
             id: hex(&blake3::derive_key("drover workspace identity v1", &salt)[..ID_BYTES]),
-            is_original: !was_imported && own.is_some_and(|own| own.is_original),
+            is_original: !was_imported && own.as_ref().is_some_and(|own| own.is_original),
+            instance: own.and_then(|own| own.instance),
         }))
     }
 

@@ -2,9 +2,12 @@
 
 use crate::double::{Double, Provider};
 use crate::support::*;
+use drover_client::retention;
 use drover_test_support::relay::Relay;
+use drover_wire::id::Hash;
 use std::fs;
 use std::process::Stdio;
+use std::sync::Arc;
 
 const PLACE: &str = "s3://media/a/backups";
 const TIMER: [&str; 3] = ["export", "--chain", PLACE];
@@ -147,4 +150,148 @@ async fn lost_objects_are_named_and_their_last_copies_stay() {
 
     fs::write(data.join("blobs").join(&name), "the only copy").unwrap();
     assert!(relay.command(&timer).contains("deleted chain 1"));
+}
+
+/// Publishes a manifest that names this object.
+async fn claim(site: &mut Site, hash: Hash) {
+    let manifest = site.member.manifest(hash).await;
+    retention::publish_manifest(&mut site.member.conn, &manifest)
+        .await
+        .unwrap();
+}
+
+/// Where an object of the site's group lies in the blob folder.
+fn path_of(site: &Site, hash: Hash) -> std::path::PathBuf {
+    let [group, hash] = [site.member.group.0, hash.0].map(blake3::Hash::from);
+    let name = format!("blobs/ws:relay.example/{group}/{hash}");
+    site.relay.data.path().join(name)
+}
+
+#[tokio::test]
+async fn a_claim_without_an_upload_fails_no_export_and_keeps_no_chain() {
+    let mut site = Site::new(&[("WEALD_RELAY_MEDIA_UNCLAIMED_GRACE_SECONDS", "0")]).await;
+    fs::create_dir(site.relay.data.path().join("backups")).unwrap();
+    let timer = ["export", "--chain", "backups", "--increments", "0", "--keep", "1"];
+
+    // The earlier archives even hold an upload of that name, which the collector has deleted.
+    let hash = site.member.upload(b"collected").await.unwrap();
+    site.relay.command(&timer);
+    site.relay.command(&["export", "all.tar"]);
+    assert_eq!(site.sweep()["blobs_deleted"], 1);
+    site.member.put_url(b"collected").await;
+    claim(&mut site, hash).await;
+
+    let (code, said) = run(&site.relay, &timer);
+    assert!(
+        code == 0 && said.contains("deleted chain 1") && !said.contains("warning"),
+        "{said}"
+    );
+    assert!(
+        site.relay
+            .command(&["export", "all.tar"])
+            .starts_with("wrote all.tar (")
+    );
+}
+
+#[tokio::test]
+async fn an_object_that_arrived_after_its_claim_is_missing_once_a_backup_has_held_it() {
+    let mut site = Site::new(&[]).await;
+    fs::create_dir(site.relay.data.path().join("backups")).unwrap();
+    let timer = ["export", "--chain", "backups", "--increments", "0", "--keep", "1"];
+    let url = site.member.put_url(b"late").await;
+    claim(&mut site, hash(b"late")).await;
+    assert_eq!(crate::support::put(&url, b"late"), 200);
+    site.relay.command(&timer);
+
+    fs::remove_file(path_of(&site, hash(b"late"))).unwrap();
+    for _ in 0..2 {
+        let (code, said) = run(&site.relay, &timer);
+        assert!(code == 69 && said.contains("kept chain 1"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn an_object_whose_bytes_have_changed_is_named_with_its_earlier_archive() {
+    let mut site = Site::new(&[]).await;
+    fs::create_dir(site.relay.data.path().join("backups")).unwrap();
+    let timer = ["export", "--chain", "backups", "--increments", "0", "--keep", "1"];
+    let hash = site.member.upload_and_claim(b"good bytes").await;
+    // This one does not hash to its name, and does not change.
+    put(&site.relay, 0..1, 1);
+    site.relay.command(&timer);
+
+    fs::write(path_of(&site, hash), b"evil bytes").unwrap();
+    let (code, said) = run(&site.relay, &timer);
+    let named = format!(
+        "{} (its earlier bytes are in backups/000001/0000.tar)",
+        blake3::Hash::from(hash.0)
+    );
+    assert!(
+        code == 0 && said.contains("bytes of 1 object(s)") && said.contains(&named),
+        "{said}"
+    );
+    assert!(!said.contains("deleted chain"), "{said}");
+}
+
+#[test]
+fn objects_move_in_parallel_and_an_import_skips_those_that_the_bucket_has() {
+    let double = Double::start(Provider::Aws);
+    let mut relay = Relay::start(&[&double.env(), &[("WEALD_RELAY_STORAGE_URL", "s3://media")][..]].concat());
+    relay.stop();
+    let name = |number: usize| format!("ws:relay.example/{}/{number:064x}", "0".repeat(64));
+    // More than one batch, and one object that is too large for any.
+    for number in 0..600 {
+        let bytes = if number == 599 { 9 << 20 } else { number + 1 };
+        double
+            .state()
+            .objects
+            .insert(name(number), Arc::new(content(bytes)));
+    }
+    let all = double.state().objects.clone();
+    double.state().awaited_requests = 16;
+    relay.command(&["export", "all.tar"]);
+
+    let whole = &["import", "--replace", "all.tar"][..];
+    let one_workspace = &["import", "--replace-workspace", "relay.example", "all.tar"][..];
+    for import in [whole, one_workspace] {
+        let mut state = double.state();
+        (0..40).for_each(|number| drop(state.objects.remove(&name(number))));
+        state
+            .objects
+            .insert(name(40), Arc::new(b"another length".to_vec()));
+        state.seen.clear();
+        state.awaited_requests = 16;
+        drop(state);
+
+        relay.command(import);
+        assert_eq!((double.count("PutObject"), double.count("UploadPart")), (41, 0));
+        assert!(double.state().objects == all);
+    }
+}
+
+#[test]
+fn backups_go_to_another_provider_whose_bucket_has_object_lock() {
+    let (media, backups) = (Double::start(Provider::R2), Double::start(Provider::Aws));
+    backups.state().has_object_lock = true;
+    let mut relay = Relay::start(&[&media.env(), &[("WEALD_RELAY_STORAGE_URL", "s3://media")][..]].concat());
+    for (name, value) in backups.env() {
+        relay.set(&format!("BACKUP_{name}"), value);
+    }
+    // The full archive is uploaded in parts, and the increment at once.
+    let name = format!("ws:a/{0}/{0}", "0".repeat(64));
+    media
+        .state()
+        .objects
+        .insert(name.clone(), Arc::new(content(9 << 20)));
+    relay.command(&TIMER);
+    relay.command(&TIMER);
+    assert_eq!(
+        (media.state().objects.len(), backups.state().objects.len()),
+        (1, 2)
+    );
+
+    relay.stop();
+    media.state().objects.clear();
+    relay.command(&["import", "--replace", "--chain", PLACE]);
+    assert_eq!(Vec::from_iter(media.state().objects.keys()), [&name]);
 }

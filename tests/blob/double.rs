@@ -7,6 +7,7 @@ mod versions;
 
 pub(crate) use versions::Versions;
 
+use drover_test_support::wait::until;
 use percent_encoding::percent_decode_str;
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead as _, BufReader, Read, Write};
@@ -57,6 +58,10 @@ pub(crate) struct State {
     pub(crate) seen: Vec<&'static str>,
     /// Whether it answers a conditional write with 501.
     pub(crate) lacks_conditions: bool,
+    /// Whether it has Object Lock, and so refuses an upload without a checksum.
+    pub(crate) has_object_lock: bool,
+    /// No request for a media object is answered until this many more have arrived.
+    pub(crate) awaited_requests: usize,
     /// The keys that are in cold storage.
     pub(crate) cold: Vec<String>,
     /// The bytes of objects that it has sent.
@@ -200,6 +205,12 @@ impl Double {
             if let Some(pause) = pause {
                 let (resume, resumed) = mpsc::channel();
                 let _ = pause.send(resume).map(|()| resumed.recv());
+            }
+            if request.path.contains("/ws:") {
+                let mut state = self.state();
+                state.awaited_requests = state.awaited_requests.saturating_sub(1);
+                drop(state);
+                until(|| self.state().awaited_requests == 0);
             }
             let (is_head, closes) = (
                 request.method == "HEAD",

@@ -5,6 +5,7 @@ mod archive;
 mod backups;
 mod crash;
 mod double;
+mod drill;
 mod incoming;
 mod names;
 mod places;

@@ -3,6 +3,7 @@
 
 mod adding;
 mod chains;
+mod copies;
 mod forms;
 mod increments;
 mod interrupted;
@@ -10,6 +11,7 @@ mod model;
 mod refusals;
 mod repeating;
 mod repository;
+mod setup;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 #[cfg(feature = "sqlite")]

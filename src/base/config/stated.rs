@@ -20,6 +20,8 @@ pub(super) type Texts = BTreeMap<&'static str, Written>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SecretFiles {
     Read,
+    /// As `Read`, but a secret that only serving needs stays unset if its file cannot be read.
+    ForData,
     Skip,
 }
 
@@ -47,9 +49,10 @@ impl Place {
             }
             Written::File(_) if files == SecretFiles::Skip => Ok(None),
             Written::File(path) => {
-                let value = key
-                    .kind
-                    .parse(&secrets::read(key.name, key.is_list(), path, self.source)?);
+                let value = match secrets::read(key.name, key.is_list(), path, self.source) {
+                    Err(_) if files == SecretFiles::ForData && !key.is_needed_for_data() => return Ok(None),
+                    text => key.kind.parse(&text?),
+                };
                 let value = value.map_err(|what| {
                     ConfigError(format!(
                         "{}{} names a file whose content {what}",

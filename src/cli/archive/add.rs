@@ -10,6 +10,7 @@ use self::sender::Sender;
 use super::reader::Member;
 use super::source::Source;
 use super::tenants::{Items, Sorter};
+use super::transfer::{Held, Upload};
 use super::watch::Watch;
 use super::{Location, foreign};
 use crate::base::config::{Config, Key};
@@ -156,8 +157,9 @@ pub(super) fn run(
         prefixes.iter().map(|prefix| object_bytes[prefix]).sum(),
     )?;
     fs::write(&begun, "").map_err(scratch_failure)?;
-    let added = store_objects(config, source, &prefixes).and_then(|objects| {
+    let added = store_objects(config, source, &prefixes).and_then(|(objects, skipped)| {
         sender.add(tenants(), bytes)?;
+        replace_collected(config, source, &prefixes, &skipped)?;
         report(
             &sender.problems,
             "The tenants before it were added. Run the same command again for the others",
@@ -237,19 +239,47 @@ fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Fail
     }
 }
 
-/// Stores the objects of the workspaces with these prefixes, and counts them.
-fn store_objects(config: &Config, source: &Source, prefixes: &HashSet<String>) -> Result<u64, Failure> {
+/// Stores the objects of the workspaces with these prefixes. Returns their number, and what the bucket already had.
+fn store_objects(
+    config: &Config,
+    source: &Source,
+    prefixes: &HashSet<String>,
+) -> Result<(u64, Held), Failure> {
     if prefixes.is_empty() {
-        return Ok(0);
+        return Ok((0, Held::default()));
     }
-    let (objects, mut count) = (blob::open(config)?, 0);
+    let objects = blob::open(config)?;
+    let failed = |error| blob::unavailable(config, &error);
+    let held = Held::list(&objects, prefixes).map_err(failed)?;
+
+    let mut upload = Upload::new(&objects, &held);
+    let mut count = 0;
     let read = source.read("storing objects", |member| match member {
-        Member::Object(name, _, content) if prefixes.contains(owner(&name)) => {
+        Member::Object(name, bytes, content) if prefixes.contains(owner(&name)) => {
             count += 1;
-            objects.write(name.as_str(), content)
+            upload.add(name, bytes, content)
         }
         _ => Ok(()),
     });
-    read.map(|_| count)
-        .map_err(|error| blob::unavailable(config, &error))
+    read.and_then(|_| upload.finish()).map_err(failed)?;
+    Ok((count, held))
+}
+
+/// Stores the objects again if the bucket has lost one that was `skipped`. Until a workspace's records arrive, the running
+/// relay's collector may take its old objects for orphans.
+fn replace_collected(
+    config: &Config,
+    source: &Source,
+    prefixes: &HashSet<String>,
+    skipped: &Held,
+) -> Result<(), Failure> {
+    if skipped.is_empty() {
+        return Ok(());
+    }
+    let held =
+        Held::list(&blob::open(config)?, prefixes).map_err(|error| blob::unavailable(config, &error))?;
+    if !held.includes(skipped) {
+        store_objects(config, source, prefixes)?;
+    }
+    Ok(())
 }

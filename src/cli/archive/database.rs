@@ -14,7 +14,7 @@ use crate::server::identity::Identity;
 use crate::server::snapshot::EXPORT_FOLDER;
 use crate::server::transfer::describe;
 use crate::server::transfer::export::{
-    CHUNKS_FILE, CLAIMS_PAGE, PREVIOUS_FILE, STATE_FILE, check_room, claims,
+    CHUNKS_FILE, CLAIMS_PAGE, Claim, PREVIOUS_FILE, STATE_FILE, check_room, claims,
 };
 use drover_engine::internal::Incarnations;
 use drover_engine::internal::workspace_name;
@@ -142,7 +142,7 @@ impl<'a> Origin<'a> {
             return read(&**store).map_err(|error| unreadable(&**store, error));
         }
         // Without `incarnations`, such a relay would begin an export.
-        let mut body = json!({ "workspace": workspace.map(name), "after": after, "incarnations": true });
+        let mut body = json!({ "workspace": workspace.map(name), "after": after, "incarnations": true, "detailed": true });
         body[field] = true.into();
         let answer = request_with_retries(
             self.config,
@@ -176,11 +176,11 @@ impl<'a> Origin<'a> {
         })
     }
 
-    /// Visits the name and length of each claimed object.
+    /// Visits each claimed object.
     pub(super) fn claims(
         &self,
         workspace: Option<&RealmId>,
-        mut visit: impl FnMut(String, u64),
+        mut visit: impl FnMut(Claim),
     ) -> Result<(), Failure> {
         let mut after = None::<String>;
         loop {
@@ -191,8 +191,8 @@ impl<'a> Origin<'a> {
             after = page
                 .last()
                 .filter(|_| page.len() >= CLAIMS_PAGE)
-                .map(|last| last.0.clone());
-            page.into_iter().for_each(|(name, bytes)| visit(name, bytes));
+                .map(|last| last.name.clone());
+            page.into_iter().for_each(&mut visit);
             if after.is_none() {
                 return Ok(());
             }

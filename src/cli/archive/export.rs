@@ -2,31 +2,34 @@
 //! is collected meanwhile or `--database-only` is given. The export names the claimed objects that are missing and the
 //! tenants that are not whole, and fails if a workspace was replaced meanwhile. Output to a pipe or device is not verified.
 
+use super::changed::Suspects;
 use super::database::{Origin, Records, name};
 use super::manifest::{Draft, Label};
-use super::missing::{self, Missing};
+use super::missing::Absent;
 use super::previous::{Previous, Subject};
 use super::repository::{Policy, Repository};
 use super::room::Sparing;
 use super::staging::{Staged, Unwritten};
 use super::stored::Access;
 use super::writer::Writer;
-use super::{Location, keys};
+use super::{Location, copies, setup, target, transfer};
 use crate::base::config::Config;
 use crate::base::failure::{self, Failure};
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::protocols::weald::{blob, workspace};
-use crate::server::transfer::{describe, export as relay};
+use crate::server::transfer::describe;
+use crate::server::transfer::export::{self as relay, Claim};
 use drover_backends::objects::BlobStore;
 use drover_engine::internal::workspace_name;
 use drover_engine::{trueseal, weald};
 use drover_storage::RealmId;
 use drover_storage::archive::{Item, each_item};
-use drover_storage::blob::ObjectName;
+use drover_storage::blob::{Object, ObjectName};
 use drover_storage::stream::Kind;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use std::cell::RefCell;
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, IsTerminal as _, Write};
@@ -55,8 +58,8 @@ pub(crate) struct Args {
     chain: Option<Location>,
     #[command(flatten)]
     policy: Policy,
-    /// With --chain or --since: go on although the earlier archives are another store's. They are never deleted
-    #[arg(long, requires = "earlier")]
+    /// Go on although the earlier archives are another relay's. Its chains are never deleted, but FILE is replaced
+    #[arg(long)]
     take_over: bool,
     /// Only warn of claimed objects that the object store lacks
     #[arg(long)]
@@ -69,9 +72,38 @@ struct Export<'a> {
     subject: &'a Subject,
     allows_missing: bool,
     previous: Previous,
+    /// The earlier archives of the subject that are at hand, newest first.
+    earlier: Vec<Location>,
     to: Location,
     /// As far as it is known beforehand.
     label: Label,
+}
+
+/// What an export has noticed about the objects.
+#[derive(Default)]
+struct Findings {
+    absent: Absent,
+    /// Whether the bytes of an object differ from those in an earlier archive.
+    has_changed_objects: bool,
+}
+
+/// What an export notes of each object in the object store.
+#[derive(Default)]
+struct Inventory {
+    /// The objects' part of the next state, and their versions.
+    state: Vec<u8>,
+    versions: Vec<u8>,
+    /// Hashes of name and length.
+    seen: HashSet<[u8; 8]>,
+}
+
+impl Inventory {
+    fn note(&mut self, previous: &Previous, object: &Object) {
+        let name = object.name.as_str();
+        previous.state.note_object(name, object.bytes, &mut self.state);
+        self.versions.extend(previous.version(object));
+        self.seen.insert(previous.hash(name, object.bytes));
+    }
 }
 
 /// An archive that was written.
@@ -79,7 +111,7 @@ struct Export<'a> {
 struct Written {
     /// 0 for a pipe or a device.
     bytes: u64,
-    missing: Missing,
+    findings: Findings,
     /// It lacks objects, and so got another name than that of the archive that it was to replace.
     is_set_aside: bool,
 }
@@ -97,49 +129,74 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         identity: origin.identity(workspace.as_ref())?,
         workspace,
         database_only: args.database_only,
+        is_stopped: origin.is_frozen(),
+        last_backup_s: relay::last_backup_s(&config.data_dir()),
     };
-    let export = |to: Location, previous: Previous, label: Label| Export {
+    let export = Export {
         access,
         origin,
         subject,
         allows_missing: args.allow_missing,
-        label: Label {
-            follows: previous.label.as_ref().map(|it| it.id.clone()),
-            owner: subject.identity.as_ref().map(|it| it.id.clone()),
-            name: to.name().map(Into::into),
-            ..label
-        },
-        previous,
-        to,
+        previous: Previous::none(),
+        earlier: Vec::new(),
+        to: args.file.clone().or(args.out.clone()).unwrap_or(Location::Pipe),
+        label: Label::default(),
     };
-    let Some(mut repository) = repository else {
-        let (to, mut label) = (args.file.or(args.out).unwrap_or(Location::Pipe), Label::default());
-        let previous = match &args.since {
-            Some(since) => {
-                label.previous = since
-                    .name()
-                    .filter(|name| to.sibling(name).is_same(since))
-                    .map(Into::into);
-                Previous::since(access, subject, [since, &to], args.take_over)?
-            }
-            None => Previous::none(),
-        };
-        let export = export(to, previous, label);
-        let written = export.deliver(true, out).map_err(|it| it.failure)?;
-        return export.conclude(&written.missing, args.since.is_some() || written.is_set_aside);
-    };
-    let (next, previous) = repository.next(subject, &args.policy, args.take_over)?;
-    let label = Label {
-        first_chain: next.first_chain,
-        previous: previous.label.as_ref().and_then(|it| it.name.clone()),
-        ..Label::default()
-    };
-    let (export, keep) = (
-        export(repository.location(next.number), previous, label),
-        args.policy.keep(),
-    );
-    let Written { bytes, missing, .. } = loop {
-        let mut unwritten = match repository.prepare(next).and_then(|()| export.deliver(false, out)) {
+    match repository {
+        Some(repository) => to_repository(export, repository, &args, out),
+        None => to_file(export, &args, out),
+    }
+}
+
+/// Writes one archive, or with `--since` an increment, where the operator has said.
+fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<(), Failure> {
+    let Export { access, subject, .. } = export;
+    let to = export.to.clone();
+
+    if let Some(since) = &args.since {
+        (export.previous, export.earlier) = Previous::since(access, subject, [since, &to], args.take_over)?;
+        let name_beside = since.name().filter(|name| to.sibling(name).is_same(since));
+        export.label.previous = name_beside.map(Into::into);
+        if let Some(label) = &export.previous.label {
+            export.label.predecessors = copies::admit(subject, label, since, args.take_over)?.predecessors;
+        }
+    }
+    if let Some(replaced) = target::replaced_archive(access, subject, &to, args.take_over)? {
+        let admission = copies::admit(subject, &replaced, &to, args.take_over)?;
+        if args.since.is_none() {
+            export.label.predecessors = admission.predecessors;
+            export.earlier.push(to);
+        }
+    }
+
+    let written = export.deliver(true, out).map_err(|it| it.failure)?;
+    export.conclude(
+        &written.findings.absent,
+        args.since.is_some() || written.is_set_aside,
+    )
+}
+
+/// Writes the repository's next archive, and deletes old chains.
+fn to_repository(
+    mut export: Export<'_>,
+    mut repository: Repository<'_>,
+    args: &Args,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let (next, previous) = repository.next(export.subject, &args.policy, args.take_over)?;
+    export.to = repository.location(next.number);
+    export.earlier = repository.archives_from(next.first_chain);
+    export.label.first_chain = next.first_chain;
+    export.label.predecessors = next.predecessors.clone();
+    export.label.previous = previous.label.as_ref().and_then(|it| it.name.clone());
+    export.previous = previous;
+
+    let keep = args.policy.keep();
+    let Written { bytes, findings, .. } = loop {
+        let mut unwritten = match repository
+            .prepare(&next)
+            .and_then(|()| export.deliver(false, out))
+        {
             Ok(written) => break written,
             Err(Unwritten { failure, .. })
                 if !matches!(
@@ -152,7 +209,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
             Err(unwritten) => unwritten,
         };
         // A bucket's quota and the relay's own disk fail in other ways, so any failure is a reason to prune first.
-        match repository.make_room(next, keep, unwritten.lacks_room, || export.find_missing(), out) {
+        match repository.make_room(&next, keep, unwritten.lacks_room, || export.find_absent(), out) {
             Ok(true) => continue,
             Ok(false) if unwritten.lacks_room => {
                 unwritten.failure.message +=
@@ -163,11 +220,18 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         }
         return Err(unwritten.failure);
     };
-    repository.add(next, bytes)?;
-    match repository.prune(next, keep, &missing, out) {
+    repository.add(&next, bytes)?;
+
+    // The warning about changed objects points to the chain before this one, so that must outlive this export.
+    let keep = if findings.has_changed_objects {
+        keep.max(2)
+    } else {
+        keep
+    };
+    match repository.prune(&next, keep, &findings.absent, out) {
         // An increment of a damaged chain is no backup.
         Err(failure) if failure.kind == failure::Kind::BadInput => Err(failure),
-        pruned => export.conclude(&missing, true).and(pruned),
+        pruned => export.conclude(&findings.absent, true).and(pruned),
     }
 }
 
@@ -195,10 +259,11 @@ fn warn_if_unfinished(item: Item<'_>) {
 impl Export<'_> {
     /// Ends an export whose archive is written. If objects are missing it does not count as a backup, and it fails if it
     /// `supersedes` other archives, which may hold them.
-    fn conclude(&self, missing: &Missing, supersedes: bool) -> Result<(), Failure> {
+    fn conclude(&self, absent: &Absent, supersedes: bool) -> Result<(), Failure> {
         let config = self.access.config;
-        if !missing.is_empty() {
-            let named = missing::describe(config, missing);
+        absent.warn_of_doubtful(config);
+        if !absent.missing.is_empty() {
+            let named = absent.describe_missing(config);
             if supersedes && !self.allows_missing {
                 return Err(Failure::unavailable(format!(
                     "{named}\nPut the missing objects back from an earlier backup, or accept the loss with --allow-missing"
@@ -222,8 +287,8 @@ impl Export<'_> {
     }
 
     fn deliver(&self, may_replace: bool, out: &mut Output<'_>) -> Result<Written, Unwritten> {
-        let streamed = |missing| Written {
-            missing,
+        let streamed = |findings| Written {
+            findings,
             ..Written::default()
         };
         match &self.to {
@@ -240,10 +305,11 @@ impl Export<'_> {
         }
         let staged = Staged::new(&self.to)?;
         let relay = self.origin.is_locked().then_some(self.access.config);
-        let missing = self.write(&mut Sparing::new(&staged.file, relay))?;
+        let findings = self.write(&mut Sparing::new(&staged.file, relay))?;
         let mut to = self.to.clone();
         // The archive that is there may hold the last copies.
-        let is_set_aside = may_replace && !missing.is_empty() && !self.allows_missing && self.exists()?;
+        let lacks_objects = !findings.absent.missing.is_empty();
+        let is_set_aside = may_replace && lacks_objects && !self.allows_missing && self.exists()?;
         if is_set_aside {
             to = to.resolved();
             to = to.sibling(&format!("{}.incomplete", to.name().unwrap_or_default()));
@@ -252,7 +318,7 @@ impl Export<'_> {
         let _ = out.print(&format!("wrote {to} ({bytes} bytes)\n"));
         Ok(Written {
             bytes,
-            missing,
+            findings,
             is_set_aside,
         })
     }
@@ -268,7 +334,7 @@ impl Export<'_> {
         })
     }
 
-    fn write(&self, destination: &mut dyn Write) -> Result<Missing, Unwritten> {
+    fn write(&self, destination: &mut dyn Write) -> Result<Findings, Unwritten> {
         // Records whether an error came from the destination.
         let mut destination = Output::new(destination);
         let written = match self.access.key.is_set() {
@@ -281,16 +347,16 @@ impl Export<'_> {
         })
     }
 
-    fn encrypted(&self, destination: &mut dyn Write) -> Result<io::Result<Missing>, Failure> {
+    fn encrypted(&self, destination: &mut dyn Write) -> Result<io::Result<Findings>, Failure> {
         let mut encrypted = match self.access.key.encrypt(destination) {
             Ok(encrypted) => encrypted,
             Err(error) => return Ok(Err(error)),
         };
         let written = self.compressed(&mut encrypted)?;
-        Ok(written.and_then(|missing| encrypted.finish()?.flush().map(|()| missing)))
+        Ok(written.and_then(|findings| encrypted.finish()?.flush().map(|()| findings)))
     }
 
-    fn compressed(&self, destination: &mut dyn Write) -> Result<io::Result<Missing>, Failure> {
+    fn compressed(&self, destination: &mut dyn Write) -> Result<io::Result<Findings>, Failure> {
         let name = self.to.to_string().to_ascii_lowercase();
         if !name.ends_with(".gz") && !name.ends_with(".tgz") {
             return self.members(destination);
@@ -298,7 +364,7 @@ impl Export<'_> {
         // Most of it is ciphertext, which no level compresses.
         let mut gzip = GzEncoder::new(destination, Compression::fast());
         let written = self.members(&mut gzip)?;
-        Ok(written.and_then(|missing| gzip.try_finish().map(|()| missing)))
+        Ok(written.and_then(|findings| gzip.try_finish().map(|()| findings)))
     }
 
     /// Opens the object store. Fails if it is empty although objects are claimed, like a mount point without its mount.
@@ -320,23 +386,49 @@ impl Export<'_> {
         Ok(objects)
     }
 
-    /// The missing objects, when there is no archive to tell.
-    fn find_missing(&self) -> Result<Missing, Failure> {
+    /// The absent objects, when there is no archive to tell.
+    fn find_absent(&self) -> Result<Absent, Failure> {
         if self.subject.database_only {
-            return Ok(Missing::new());
+            return Ok(Absent::default());
         }
-        let (config, workspace) = (self.access.config, self.subject.workspace.as_ref());
-        missing::find(
-            config,
+        self.find_absent_in(&blob::open_existing(self.access.config)?, &Inventory::default())
+    }
+
+    fn find_absent_in(&self, objects: &BlobStore, inventory: &Inventory) -> Result<Absent, Failure> {
+        let workspace = self.subject.workspace.as_ref();
+        let was_seen = |claim: &Claim| {
+            inventory
+                .seen
+                .contains(&self.previous.hash(&claim.name, claim.bytes))
+        };
+        Absent::find(
+            self.access,
             self.origin,
-            &blob::open_existing(config)?,
+            objects,
             workspace,
-            |_, _| false,
+            &self.earlier,
+            was_seen,
         )
     }
 
+    /// The label of an archive whose export began at this time.
+    fn label(&self, time_ms: u64, absent: &Absent) -> Label {
+        let identity = self.subject.identity.as_ref();
+        let storage = self.access.config.storage();
+        Label {
+            follows: self.previous.label.as_ref().map(|it| it.id.clone()),
+            owner: identity.map(|it| it.id.clone()),
+            instance: identity.and_then(|it| it.instance.clone()),
+            name: self.to.name().map(Into::into),
+            time_ms: Some(time_ms),
+            missing_objects: absent.missing.len() as u64,
+            objects_left_in: self.subject.database_only.then(|| storage.to_string()),
+            ..self.label.clone()
+        }
+    }
+
     /// The outer error is one of opening the stores, or a workspace that may be incomplete.
-    fn members(&self, destination: &mut dyn Write) -> Result<io::Result<Missing>, Failure> {
+    fn members(&self, destination: &mut dyn Write) -> Result<io::Result<Findings>, Failure> {
         let (config, time_ms) = (self.access.config, workspace::now_ms());
         let mut archive = Writer::new(BufWriter::with_capacity(256 << 10, destination));
         let (previous, workspace) = (&self.previous, self.subject.workspace.as_ref());
@@ -366,64 +458,87 @@ impl Export<'_> {
             Ok::<_, Failure>((objects, state))
         })?;
         let (objects, state) = read?;
-        let (mut draft, mut seen) = (Draft::default(), HashSet::new());
+        let mut inventory = Inventory::default();
+        let mut suspects = Suspects::default();
         let added = state.and_then(|state| {
-            draft.state = state;
-            (objects.iter())
-                .try_for_each(|objects| self.add_objects(objects, &mut draft, &mut seen, &mut archive))
+            if let Some(objects) = &objects {
+                self.add_objects(objects, &mut inventory, &mut suspects, &mut archive)?;
+            }
+            Ok(state)
         });
-        if let Err(error) = added {
-            return Ok(Err(error));
-        }
-        draft.deleted = self.origin.deleted_since(&watch, workspace, objects.is_some())?;
-        let was_seen = |name: &str, bytes| seen.contains(&previous.hash(name, bytes));
-        let missing = match &objects {
-            Some(objects) => missing::find(config, self.origin, objects, workspace, was_seen)?,
-            None => Missing::new(),
+        let state = match added {
+            Ok(state) => state,
+            Err(error) => return Ok(Err(error)),
         };
-        // A workspace's archive may be handed to its tenant.
-        let mut key_files = Vec::new();
-        if workspace.is_none() {
-            (key_files, draft.keys_left_out) = keys::collect(config, self.access.key.is_set());
-        }
-        draft.workspace = workspace.map(|realm| name(realm).into());
-        draft.label = Label {
-            time_ms: Some(time_ms),
-            missing_objects: missing.len() as u64,
-            ..self.label.clone()
+
+        let deleted = self.origin.deleted_since(&watch, workspace, objects.is_some())?;
+        let findings = Findings {
+            absent: match &objects {
+                Some(objects) => self.find_absent_in(objects, &inventory)?,
+                None => Absent::default(),
+            },
+            has_changed_objects: suspects.warn_of_changes(self.access, &self.earlier),
         };
-        let added = (key_files.iter())
-            .try_for_each(|(name, key)| archive.add(&format!("keys/{name}"), key.len() as u64, &key[..]));
-        Ok(added.and_then(|()| archive.finish(Some(draft))).map(|()| missing))
+
+        // A workspace's archive may be handed to its tenant, so it gets nothing of the relay's.
+        let collected = match workspace {
+            Some(_) => setup::Collected::default(),
+            None => setup::collect(config, self.access.key.is_set(), self.subject.database_only),
+        };
+        for (name, key) in &collected.keys {
+            if let Err(error) = archive.add(&format!("keys/{name}"), key.len() as u64, &key[..]) {
+                return Ok(Err(error));
+            }
+        }
+
+        let draft = Draft {
+            label: self.label(time_ms, &findings.absent),
+            workspace: workspace.map(|realm| name(realm).into()),
+            deleted,
+            keys_left_out: collected.files_left_out,
+            state: [state, inventory.state].concat(),
+            versions: inventory.versions,
+            setup: collected.setup,
+        };
+        Ok(archive.finish(Some(draft)).map(|()| findings))
     }
 
-    /// Adds the objects that are new or were stored again, and notes all in `draft` and, by a hash of name and length, in `seen`.
-    /// Leaves out unfinished uploads, and objects that the collector deletes meanwhile.
+    /// Adds the objects that are new or were stored again, and notes all in `inventory`. Leaves out unfinished uploads, and
+    /// objects that the collector deletes meanwhile.
     fn add_objects(
         &self,
         objects: &BlobStore,
-        draft: &mut Draft,
-        seen: &mut HashSet<[u8; 8]>,
+        inventory: &mut Inventory,
+        suspects: &mut Suspects,
         archive: &mut Writer<impl Write>,
     ) -> io::Result<()> {
+        let previous = &self.previous;
+        let inventory = RefCell::new(inventory);
+
         let prefix = self.subject.workspace.as_ref().map(ObjectName::realm_prefix);
-        for object in objects.list(prefix.as_deref().unwrap_or(""))? {
-            let object = object?;
-            let (name, mut bytes) = (object.name.as_str(), object.bytes);
-            if object.name.split().is_none() {
-                continue;
+        let wanted = objects
+            .list(prefix.as_deref().unwrap_or(""))?
+            .filter(|listed| match listed {
+                Ok(object) if object.name.split().is_none() => false,
+                Ok(object) if previous.holds(object) => {
+                    inventory.borrow_mut().note(previous, object);
+                    false
+                }
+                _ => true,
+            });
+        transfer::download(objects, wanted, |object, content| {
+            let name = object.name.as_str();
+            let digest = archive.add(&format!("blobs/{name}"), object.bytes, content)?;
+            inventory.borrow_mut().note(previous, &object);
+
+            // An increment knows which objects are new, and nothing has to be compared for those.
+            let is_new = previous.label.is_some() && !previous.lists(name, object.bytes);
+            if !is_new && !self.earlier.is_empty() {
+                suspects.note(&object.name, digest);
             }
-            if !self.previous.holds(&object) {
-                let Some((length, content)) = objects.read(name)? else {
-                    continue;
-                };
-                archive.add(&format!("blobs/{name}"), length, content)?;
-                bytes = length;
-            }
-            self.previous.state.note_object(name, bytes, &mut draft.state);
-            draft.versions.extend(self.previous.version(&object));
-            seen.insert(self.previous.hash(name, bytes));
-        }
+            Ok(())
+        })?;
+
         // A directory that vanished would look like the end of the listing.
         objects.probe()
     }

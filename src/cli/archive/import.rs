@@ -4,7 +4,7 @@
 //! The relay must be stopped, a store that is not empty needs `--replace`, and free space on local disks is checked
 //! first. After a failure the store's old contents are kept or put back (see `replace.rs`), and the objects that were
 //! added are deleted. A successful import marks the store as restored, which for some listing passes keeps the
-//! collector from deleting objects that the archive does not know.
+//! collector from deleting objects that the archive does not know. Last, the key files and the setup are put in place.
 
 use super::fetch::unusable;
 use super::objects::Added;
@@ -12,15 +12,21 @@ use super::reader::Member;
 use super::replace::{Consent, replace};
 use super::repository::Repository;
 use super::repository::points::{parse_time, show_time};
+use super::setup::Setup;
+use super::setup::restore::restore;
 use super::source::Source;
 use super::stored::Access;
-use super::{Location, add, keys, room};
-use crate::base::config::Config;
+use super::transfer::{Held, Upload};
+use super::{Location, add, room, target};
+use crate::base::config::{Config, Environment};
 use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
 use crate::base::output::Output;
+use crate::cli::context::Context;
 use crate::cli::remote::refuse_a_stray_default_store;
 use crate::protocols::weald::blob;
+use crate::server::identity::Instance;
+use crate::server::services::load_config;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_storage::StoreError;
 use drover_storage::archive::Loader;
@@ -61,10 +67,11 @@ pub(crate) struct Args {
     receipt: Option<Location>,
 }
 
-pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(context: &Context<'_>, args: Args, out: &mut Output<'_>) -> Result<(), Failure> {
+    let config = &context.config_for_data()?;
     let Some(place) = &args.chain else {
         let files = args.file.iter().chain(&args.from).cloned().collect();
-        return import(config, &args, files, out);
+        return import(config, context.environment, &args, files, out);
     };
     let access = Access::new(config)?;
     let repository = Repository::open(&access, place)?;
@@ -74,29 +81,44 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
     }
     let imported = repository
         .files(point)
-        .and_then(|files| import(config, &args, files, out));
+        .and_then(|files| import(config, context.environment, &args, files, out));
     imported.map_err(|failure| match failure.kind {
         Kind::BadInput => repository.name_last_good(point, failure),
         _ => failure,
     })
 }
 
-fn import(config: &Config, args: &Args, files: Vec<Location>, out: &mut Output<'_>) -> Result<(), Failure> {
+fn import(
+    config: &Config,
+    environment: &Environment,
+    args: &Args,
+    files: Vec<Location>,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
     if !args.check && (args.replace || !args.replace_workspace.is_empty()) {
         crate::cli::remote::refuse_to_replace_nothing(config)?;
     }
     if args.add || !args.replace_workspace.is_empty() {
         return add::run(config, files, &args.replace_workspace, args.check, out);
     }
+    if let Some(receipt) = &args.receipt {
+        target::refuse_the_backup_key(config, receipt)?;
+        if files.iter().any(|file| file.is_same(receipt)) {
+            return Err(Failure::usage(format!(
+                "the receipt would replace the archive {receipt}"
+            )));
+        }
+    }
     let source = Source::open(config, files, false)?;
     let (from, mut added) = (source.last(), Added::default());
-    let summary = source.verify(false, |member| {
+    let mut summary = source.verify(false, |member| {
         if let Member::Object(name, bytes, _) = member {
             added.insert(&name, bytes);
         }
         Ok(())
     })?;
     let counts = format!("{} table(s), {} blob(s)", summary.chunks, summary.objects);
+    let setup = Setup::take(config, &mut summary.link).map_err(|error| unusable(from, &error))?;
     let (link, mut report) = (&summary.link, source.report());
     // Not on standard output, whose lines scripts match.
     if let Some(ms) = link.label.time_ms.filter(|_| args.check || args.at.is_some()) {
@@ -108,10 +130,10 @@ fn import(config: &Config, args: &Args, files: Vec<Location>, out: &mut Output<'
             link.label.missing_objects
         ));
     }
-    // Only earlier releases wrote an id without a time.
-    match link.label.time_ms.is_none() && !link.label.id.is_empty() && link.workspace.is_none() {
-        true => keys::warn_of(&keys::configured(config)),
-        false => keys::warn_of(&link.keys_left_out),
+    if !link.label.predecessors.is_empty() {
+        complain(format_args!(
+            "{from} was written by a relay that had recently been restored. If that was only a rehearsal, choose an earlier point"
+        ));
     }
     if args.check {
         let _ = out.print(&format!("{report}{from} is intact ({counts})\n"));
@@ -130,11 +152,12 @@ fn import(config: &Config, args: &Args, files: Vec<Location>, out: &mut Output<'
         writable.map_err(|error| unusable(format!("the receipt {}", path.display()), &error))?;
     }
     let objects = (summary.objects > 0).then(|| blob::open(config)).transpose()?;
-    if let Some(objects) = &objects {
-        added
+    let held = match &objects {
+        Some(objects) => added
             .subtract(objects)
-            .map_err(|error| blob::unavailable(config, &error))?;
-    }
+            .map_err(|error| blob::unavailable(config, &error))?,
+        None => Held::default(),
+    };
     // The last object whose write was started.
     let mut last = None;
     let check = || room::check_stores(config, summary.chunk_bytes, added.bytes());
@@ -145,17 +168,22 @@ fn import(config: &Config, args: &Args, files: Vec<Location>, out: &mut Output<'
     };
     let replaced = replace(config, consent, check, |store| {
         let mut loader = Loader::new(store);
+        let mut upload = objects.as_ref().map(|objects| Upload::new(objects, &held));
+        let not_stored = |error| io::Error::other(blob::unavailable(config, &error));
         source.read("importing", |member| match member {
             Member::Chunk(chunk) => loader.load(&chunk),
-            Member::Object(name, _, content) => {
-                let objects = objects.as_ref().ok_or(ErrorKind::InvalidData)?;
-                let written = objects.write(last.insert(name).as_str(), content);
-                written.map_err(|error| io::Error::other(blob::unavailable(config, &error)))
+            Member::Object(name, bytes, content) => {
+                let upload = upload.as_mut().ok_or(ErrorKind::InvalidData)?;
+                last = Some(name.clone());
+                upload.add(name, bytes, content).map_err(not_stored)
             }
         })?;
+        upload.map_or(Ok(()), Upload::finish).map_err(not_stored)?;
+
         let failed = |error: StoreError| io::Error::other(error.explain(store));
         set_restore_marker(store, RESTORE_MARKER_PASSES).map_err(failed)?;
         drover_engine::federation::mark_restored(store).map_err(failed)?;
+        Instance::begin(store).map_err(failed)?;
         Ok(loader.first_seq())
     });
     if let Err(failure) = &replaced
@@ -167,7 +195,12 @@ fn import(config: &Config, args: &Args, files: Vec<Location>, out: &mut Output<'
         )));
     }
     replaced?;
-    report += &keys::restore(config, &summary.keys)?;
+
+    let restored = restore(config, summary.keys, setup)?;
+    report += &restored.report;
+    if let Err(error) = load_config(environment, restored.settings_file.as_deref()) {
+        complain(format_args!("warning: the relay will not start yet: {error}"));
+    }
     if let Some(to) = &args.receipt {
         let receipt = serde_json::json!({
             "restored_from": from.to_string(),
@@ -187,7 +220,7 @@ fn import(config: &Config, args: &Args, files: Vec<Location>, out: &mut Output<'
     }
     let _ = out.print(&format!(
         "{report}restored {} from {from} ({counts})\n",
-        config.hostname()
+        restored.hostname
     ));
     Ok(())
 }

@@ -3,19 +3,16 @@
 
 use crate::base::config::sections::tls::is_dns_name;
 use crate::base::config::{Config, Key};
-use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
-use drover_storage::folder::sync_if_supported;
-use std::fs::{self, DirBuilder};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// The keys that lie where a setting says, by their names in an archive. The others lie in the data folder, under their names.
 const BY_SETTING: [(&str, Key); 2] = [
-    ("trueseal", Key::TrueSealKeypairPath),
+    (TRUESEAL, Key::TrueSealKeypairPath),
     ("federation", Key::FederationKeyFile),
 ];
+const TRUESEAL: &str = "trueseal";
 const DEV_KEY: &str = "dev-key.pem";
 const ACME: &str = "acme";
 const ACME_ACCOUNT: &str = "account.pem";
@@ -34,11 +31,17 @@ pub(super) fn is_name(name: &str) -> bool {
     }
 }
 
-/// Where a key file lies, or the setting that would have to say so.
-fn path(config: &Config, name: &str) -> Result<PathBuf, Key> {
-    match BY_SETTING.iter().find(|(known, _)| *known == name) {
-        Some(&(_, key)) => config.text(key).map(PathBuf::from).ok_or(key),
-        None => Ok(config.data_dir().join(name)),
+/// The setting that says where this key file lies. `None` if it lies in the data folder.
+pub(super) fn setting(name: &str) -> Option<Key> {
+    let found = BY_SETTING.iter().find(|(known, _)| *known == name);
+    found.map(|(_, key)| *key)
+}
+
+/// Where a key file lies. `None` if its setting is unset.
+fn path(config: &Config, name: &str) -> Option<PathBuf> {
+    match setting(name) {
+        Some(key) => config.text(key).map(PathBuf::from),
+        None => Some(config.data_dir().join(name)),
     }
 }
 
@@ -46,7 +49,7 @@ fn path(config: &Config, name: &str) -> Result<PathBuf, Key> {
 fn present(config: &Config) -> impl Iterator<Item = (&'static str, PathBuf)> {
     let names = [DEV_KEY, ACME].into_iter().chain(BY_SETTING.map(|it| it.0));
     names
-        .filter_map(|name| Some((name, path(config, name).ok()?)))
+        .filter_map(|name| Some((name, path(config, name)?)))
         .filter(|(_, path)| path.try_exists().unwrap_or(true))
 }
 
@@ -66,7 +69,7 @@ fn read(name: &str, path: &Path, files: &mut Vec<KeyFile>) -> io::Result<()> {
     Ok(())
 }
 
-/// The key files for an archive, and the paths of those that are left out. Names the latter.
+/// The key files for an archive, and the paths of those that are left out.
 pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec<String>) {
     let (mut files, mut left_out) = (Vec::new(), Vec::new());
     for (name, path) in present(config) {
@@ -78,18 +81,22 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
         }
         left_out.push(std::path::absolute(&path).unwrap_or(path).display().to_string());
     }
+
+    // Devices pin this key just as one from a file.
+    if let Some(hex) = config.text(Key::TrueSealKeypairHex) {
+        if !is_encrypted {
+            left_out.push(Key::TrueSealKeypairHex.name().into());
+        } else if !files.iter().any(|(name, _)| name == TRUESEAL) {
+            files.push((TRUESEAL.into(), format!("{hex}\n").into()));
+        }
+    }
+
     if is_encrypted {
         for path in configured(config).iter().filter(|path| !Path::new(path).exists()) {
             complain(format_args!(
                 "warning: the key file {path} does not exist. If it was lost, restore it before the archives that hold it are deleted"
             ));
         }
-    } else if !left_out.is_empty() {
-        complain(format_args!(
-            "left out the key files {}: copy them to a safe place, or set {} for an encrypted archive that holds them",
-            left_out.join(", "),
-            Key::BackupKeyFile.name()
-        ));
     }
     (files, left_out)
 }
@@ -101,7 +108,7 @@ pub(super) fn configured(config: &Config) -> Vec<String> {
         "dev" => Some(DEV_KEY),
         _ => None,
     };
-    let is_stated = |name: &&str| *name == "trueseal" && config.is_set(Key::TrueSealKeypairHex);
+    let is_stated = |name: &&str| *name == TRUESEAL && config.is_set(Key::TrueSealKeypairHex);
     let names = tls.into_iter().chain(BY_SETTING.map(|it| it.0));
     let paths = names
         .filter(|name| !is_stated(name))
@@ -118,58 +125,4 @@ pub(super) fn warn_of(left_out: &[String]) {
             left_out.join(", ")
         ));
     }
-}
-
-/// Puts an archive's key files in place, and returns a line for each that has changed.
-pub(super) fn restore(config: &Config, files: &[KeyFile]) -> Result<String, Failure> {
-    let mut report = String::new();
-    for (name, content) in files {
-        match path(config, name) {
-            Ok(path) => {
-                report += &put(&path, content).map_err(|error| {
-                    Failure::new(
-                        Kind::Unwritten,
-                        format!(
-                            "the data is restored, but the key file {} cannot be written: {error}",
-                            path.display()
-                        ),
-                    )
-                    .writing(&error)
-                })?
-            }
-            Err(key) => complain(format_args!(
-                "warning: the archive holds a {name} key, which is not restored unless {} says where",
-                key.name()
-            )),
-        }
-    }
-    Ok(report)
-}
-
-/// A file with other content is kept under another name.
-fn put(path: &Path, content: &[u8]) -> io::Result<String> {
-    let mut line = format!("restored the key file {}", path.display());
-    match fs::read(path) {
-        Ok(old) if old == content => return Ok(String::new()),
-        Ok(old) => {
-            let kept = path.with_added_extension(format!("replaced-{}", &blake3::hash(&old).to_hex()[..8]));
-            write(&kept, &old)?;
-            line += &format!("; the one that was there is now {}", kept.display());
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    write(path, content).map(|()| line + "\n")
-}
-
-/// Atomically and durably, with mode 0600.
-fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let folder = path.parent().unwrap_or(&path);
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
-    file.persist(&path)?;
-    sync_if_supported(folder)
 }

@@ -2,7 +2,10 @@
 //!
 //! The list is followed by the archive's [`Link`], and that by its [`Label`] in the last line, so each can be read without
 //! what is before it. Earlier releases ignore the fields that they do not know.
+//!
+//! Those releases refuse an unknown member, so the relay's [setup](super::setup) is a field between the list and the link.
 
+use crate::server::identity::Instance;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::{Deserializer, Error as _, SeqAccess, Visitor};
@@ -31,6 +34,22 @@ pub(super) struct Entry {
     blake3: String,
 }
 
+impl Entry {
+    /// The digest of the member's content.
+    pub(super) fn digest(&self) -> Option<blake3::Hash> {
+        blake3::Hash::from_hex(&self.blake3).ok()
+    }
+}
+
+/// A store whose backups a restored copy has continued, although it may still be running ([`super::copies`]).
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Predecessor {
+    /// `None` if it ran an earlier release.
+    pub(super) instance: Option<Instance>,
+    /// Until when it may take its backups back, in Unix milliseconds.
+    pub(super) until_ms: u64,
+}
+
 /// What an archive is, in a few hundred bytes. Of an earlier release's, only `id` and `follows` are known.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -42,10 +61,15 @@ pub(super) struct Label {
     pub(super) follows: Option<String>,
     /// The [identity](crate::server::identity) of its store or its workspace.
     pub(super) owner: Option<String>,
+    /// Which of the stores with that identity wrote it, and which ones wrote shortly before that one.
+    pub(super) instance: Option<Instance>,
+    pub(super) predecessors: Vec<Predecessor>,
     /// When its export began, in Unix milliseconds. It holds all that was acknowledged before.
     pub(super) time_ms: Option<u64>,
     /// The number of claimed objects that the object store lacked.
     pub(super) missing_objects: u64,
+    /// Where the objects are, if `--database-only` left them out.
+    pub(super) objects_left_in: Option<String>,
     /// In a repository, the first chain that is known to be the owner's. Earlier ones are never deleted.
     pub(super) first_chain: u32,
     /// The name that it was written under, and that of the archive before it if that lay beside it.
@@ -54,6 +78,8 @@ pub(super) struct Label {
     /// The length of the link's text, and a hash of its fields.
     pub(super) link_bytes: u64,
     pub(super) link_hash: String,
+    /// The hash of the encoded setup, if the archive holds one.
+    pub(super) setup_hash: Option<String>,
 }
 
 /// A label as it is hashed, with any fields of a later release.
@@ -71,9 +97,15 @@ pub(super) struct Link {
     pub(super) keys_left_out: Vec<String>,
     state: Option<Lines>,
     versions: Option<Lines>,
+    setup: Option<Lines>,
 }
 
 impl Link {
+    /// The encoding of the relay's setup. Only a link that was read with its whole manifest can have it.
+    pub(super) fn setup(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.setup.take().map(Lines::into_bytes).transpose()
+    }
+
     /// The encoding of the [state](drover_storage::archive::State) after this archive. Earlier releases may have written none.
     pub(super) fn state(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.state.take().map(Lines::into_bytes).transpose()
@@ -94,10 +126,11 @@ pub(super) struct Draft {
     pub(super) keys_left_out: Vec<String>,
     pub(super) state: Vec<u8>,
     pub(super) versions: Vec<u8>,
+    pub(super) setup: Option<Vec<u8>>,
 }
 
 impl Draft {
-    /// The text of the link and the label, for a list of members with this checksum.
+    /// The text of the setup, the link and the label, for a list of members with this checksum.
     fn into_text(self, checksum: &str) -> io::Result<String> {
         let (mut label, state) = (self.label, blake3::hash(&self.state));
         label.id = link_id(
@@ -124,16 +157,14 @@ impl Draft {
             }
         }
         for (name, bytes) in [("state", self.state), ("versions", self.versions)] {
-            text += &format!(",\"{name}\":[");
-            for (at, line) in bytes.chunks(STATE_LINE_BYTES).enumerate() {
-                text += if at == 0 { "\n\"" } else { ",\n\"" };
-                STANDARD.encode_string(line, &mut text);
-                text.push('"');
-            }
-            text += "\n]";
+            text += &format!(",\"{name}\":{}", Lines::encode(&bytes));
         }
         text += ",\n";
         label.link_bytes = text.len() as u64;
+        if let Some(setup) = &self.setup {
+            label.setup_hash = Some(blake3::hash(setup).to_string());
+            text.insert_str(0, &format!("\"setup\":{},", Lines::encode(setup)));
+        }
         let label = serde_json::to_string(&serde_json::from_value::<LabelFields>(json!(label))?)?;
         let hash = blake3::hash(label.as_bytes());
         Ok(text + &format!("\"label\":{label},\"label_hash\":\"{hash}\""))
@@ -154,6 +185,17 @@ fn link_hash(workspace: Option<&str>, lists: [&[String]; 2], lines: [blake3::Has
 struct Lines(SpooledTempFile, blake3::Hasher);
 
 impl Lines {
+    /// The bytes as a JSON array of Base64, one element in a line.
+    fn encode(bytes: &[u8]) -> String {
+        let mut text = String::from("[");
+        for (at, line) in bytes.chunks(STATE_LINE_BYTES).enumerate() {
+            text += if at == 0 { "\n\"" } else { ",\n\"" };
+            STANDARD.encode_string(line, &mut text);
+            text.push('"');
+        }
+        text + "\n]"
+    }
+
     fn into_bytes(mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         self.0.rewind()?;
@@ -167,6 +209,10 @@ pub(super) struct Hashed<R>(R, blake3::Hasher);
 impl<R> Hashed<R> {
     pub(super) fn new(inner: R) -> Self {
         Self(inner, blake3::Hasher::new())
+    }
+
+    pub(super) fn digest(&self) -> blake3::Hash {
+        self.1.finalize()
     }
 
     pub(super) fn entry(self, name: &str) -> Entry {
@@ -306,11 +352,17 @@ pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Mani
     if id.is_none() {
         // A tool that rewrites an archive in the first form may keep fields that it does not know. They describe the original.
         (fields.label, fields.label_hash, fields.versions) = (None, String::new(), None);
+        fields.setup = None;
+    }
+    let relay_version = std::mem::take(&mut fields.relay_version);
+    let link = fields.into_link()?;
+    if link.label.setup_hash != link.setup.as_ref().map(|setup| setup.1.finalize().to_string()) {
+        return Err(altered());
     }
     Ok(Manifest {
         entries,
-        relay_version: std::mem::take(&mut fields.relay_version),
-        link: fields.into_link()?,
+        relay_version,
+        link,
     })
 }
 
@@ -357,6 +409,7 @@ struct Fields {
     keys_left_out: Vec<String>,
     state: Option<Lines>,
     versions: Option<Lines>,
+    setup: Option<Lines>,
     label: Option<LabelFields>,
     label_hash: String,
 }
@@ -404,6 +457,7 @@ impl Fields {
             keys_left_out: self.keys_left_out,
             state: self.state,
             versions: self.versions,
+            setup: self.setup,
         })
     }
 }

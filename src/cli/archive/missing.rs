@@ -1,10 +1,17 @@
-//! Finds the objects that workspaces claim and the object store lacks, or has with another length. A backup must not take
-//! them for deleted or replaced.
+//! Finds the claimed objects that the object store lacks, or has with another length.
+//!
+//! Such an object is *missing* only if it was once stored: the relay saw it when it was claimed, or an earlier archive
+//! holds it. Any other may never have been uploaded, and no client must be able to fail a backup that way.
 
+use super::Location;
 use super::database::Origin;
+use super::previous::Previous;
+use super::stored::{Access, Cause};
 use crate::base::config::Config;
 use crate::base::failure::Failure;
+use crate::base::logging::complain;
 use crate::protocols::weald::blob;
+use crate::server::transfer::export::Claim;
 use drover_backends::objects::BlobStore;
 use drover_storage::RealmId;
 use drover_storage::blob::ObjectName;
@@ -16,50 +23,155 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// Objects that a message names.
 const NAMED_MAX: usize = 100;
 
-/// Their lengths, by name.
-pub(super) type Missing = BTreeMap<String, u64>;
+/// The claims whose objects the object store lacks.
+#[derive(Default)]
+pub(super) struct Absent {
+    /// Those whose objects were once stored.
+    pub(super) missing: Vec<Claim>,
+    /// Those of which nothing shows that.
+    unproven: Vec<Claim>,
+}
 
-/// The missing objects of the relay or of one workspace. `was_seen` tells those that need not be looked for.
-pub(super) fn find(
+impl Absent {
+    /// Looks for them in the relay or in one workspace. `was_seen` tells the objects that need not be looked for, and
+    /// `earlier` lists the archives that may hold the others, newest first.
+    pub(super) fn find(
+        access: &Access<'_>,
+        origin: &Origin<'_>,
+        objects: &BlobStore,
+        workspace: Option<&RealmId>,
+        earlier: &[Location],
+        was_seen: impl Fn(&Claim) -> bool,
+    ) -> Result<Self, Failure> {
+        let claims = claims_without_objects(access.config, origin, objects, workspace, was_seen)?;
+        let (missing, unproven) = claims
+            .into_iter()
+            .partition(|claim| claim.was_stored == Some(true));
+        let mut absent = Self { missing, unproven };
+
+        for location in earlier {
+            if absent.unproven.is_empty() {
+                break;
+            }
+            let archive = match access.read(location, None, Previous::read) {
+                Ok(archive) => archive,
+                Err(problem) if problem.cause == Cause::Unavailable => return Err(problem.into()),
+                Err(_) => continue,
+            };
+            let held = absent.unproven.extract_if(.., |claim| holds(&archive, claim));
+            absent.missing.extend(held);
+
+            // An archive that missed nothing lists every claimed object that an older one holds.
+            if archive.label.is_some_and(|label| label.missing_objects == 0) {
+                break;
+            }
+        }
+        Ok(absent)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.missing.is_empty() && self.unproven.is_empty()
+    }
+
+    /// Whether this archive's point has one of the objects.
+    pub(super) fn any_is_in(&self, archive: &Previous) -> bool {
+        let mut claims = self.missing.iter().chain(&self.unproven);
+        claims.any(|claim| holds(archive, claim))
+    }
+
+    /// Whether an archive that cannot be read has to be kept, in case it holds one of the objects. A claim without an
+    /// upload is no reason, or a client could stop the deletion of old chains.
+    pub(super) fn any_may_be_lost(&self) -> bool {
+        !self.missing.is_empty() || self.doubtful().next().is_some()
+    }
+
+    /// The claims of an earlier release or another relay, which may be of lost objects or of no upload.
+    fn doubtful(&self) -> impl Iterator<Item = &Claim> {
+        self.unproven.iter().filter(|claim| claim.was_stored.is_none())
+    }
+
+    /// Names the objects of which it is unknown whether they are lost.
+    pub(super) fn warn_of_doubtful(&self, config: &Config) {
+        let doubtful = Vec::from_iter(self.doubtful());
+        if !doubtful.is_empty() {
+            complain(format_args!(
+                "warning: {} claimed object(s) are not in the object store {}, and may never have been uploaded:{}",
+                doubtful.len(),
+                config.storage(),
+                lines(&doubtful)
+            ));
+        }
+    }
+
+    /// Names the missing objects, one in a line.
+    pub(super) fn describe_missing(&self, config: &Config) -> String {
+        format!(
+            "{} claimed object(s) are missing or have the wrong length in the object store {}, and so in this backup:{}",
+            self.missing.len(),
+            config.storage(),
+            lines(&Vec::from_iter(&self.missing))
+        )
+    }
+}
+
+/// Whether the archive's point has the object of this claim.
+fn holds(archive: &Previous, claim: &Claim) -> bool {
+    // If the object was absent when it was claimed, an archive from before then can only have an upload that the collector
+    // has since deleted.
+    let time_ms = archive.label.as_ref().and_then(|label| label.time_ms);
+    if claim.was_stored == Some(false) && time_ms.unwrap_or(0) < claim.claimed_ms {
+        return false;
+    }
+    archive.lists(&claim.name, claim.bytes)
+}
+
+fn claims_without_objects(
     config: &Config,
     origin: &Origin<'_>,
     objects: &BlobStore,
     workspace: Option<&RealmId>,
-    was_seen: impl Fn(&str, u64) -> bool,
-) -> Result<Missing, Failure> {
-    let mut unseen = Missing::new();
-    origin.claims(workspace, |name, bytes| {
-        unseen.extend((!was_seen(&name, bytes)).then_some((name, bytes)))
+    was_seen: impl Fn(&Claim) -> bool,
+) -> Result<Vec<Claim>, Failure> {
+    let mut unseen = BTreeMap::new();
+    origin.claims(workspace, |claim| {
+        if !was_seen(&claim) {
+            unseen.insert(claim.name.clone(), claim);
+        }
     })?;
+
+    // An object may have been uploaded and claimed since the export listed the object store.
     if !unseen.is_empty() {
         let prefix = workspace.map(ObjectName::realm_prefix).unwrap_or_default();
         let failed = |error| blob::unavailable(config, &error);
         for object in objects.list(&prefix).map_err(failed)? {
             let object = object.map_err(failed)?;
-            if unseen.get(object.name.as_str()) == Some(&object.bytes) {
-                unseen.remove(object.name.as_str());
+            let name = object.name.as_str();
+            if unseen.get(name).is_some_and(|claim| claim.bytes == object.bytes) {
+                unseen.remove(name);
             }
         }
     }
     if unseen.is_empty() || origin.is_frozen() {
-        return Ok(unseen);
+        return Ok(unseen.into_values().collect());
     }
+
+    // Only a claim that has not changed meanwhile was there when the listing lacked its object.
     std::thread::sleep(SETTLE);
-    let mut missing = Missing::new();
-    origin.claims(workspace, |name, _| missing.extend(unseen.remove_entry(&name)))?;
-    Ok(missing)
+    let mut absent = Vec::new();
+    origin.claims(workspace, |claim| {
+        if unseen.get(&claim.name) == Some(&claim) {
+            absent.push(claim);
+        }
+    })?;
+    Ok(absent)
 }
 
-/// Names them, one in a line.
-pub(super) fn describe(config: &Config, missing: &Missing) -> String {
-    let mut text = format!(
-        "{} claimed object(s) are missing or have the wrong length in the object store {}, and so in this backup:",
-        missing.len(),
-        config.storage()
-    );
-    text.extend(missing.keys().take(NAMED_MAX).map(|name| format!("\n{name}")));
-    if missing.len() > NAMED_MAX {
-        text += &format!("\nand {} more", missing.len() - NAMED_MAX);
+/// The names, each after a line break.
+fn lines(claims: &[&Claim]) -> String {
+    let named = claims.iter().take(NAMED_MAX);
+    let mut text = String::from_iter(named.map(|claim| format!("\n{}", claim.name)));
+    if claims.len() > NAMED_MAX {
+        text += &format!("\nand {} more", claims.len() - NAMED_MAX);
     }
     text
 }

@@ -1,5 +1,6 @@
 //! The objects that an import adds to the object store: the space they need, and their removal if the import fails.
 
+use super::transfer::Held;
 use crate::base::config::{Config, Storage};
 use drover_backends::objects::BlobStore;
 use drover_storage::blob::ObjectName;
@@ -30,13 +31,17 @@ impl Added {
         self.lengths.insert(key(name), bytes);
     }
 
-    /// Removes from the set the objects that the store already has.
-    pub(super) fn subtract(&mut self, objects: &BlobStore) -> io::Result<()> {
+    /// Removes from the set the objects that the store already has, and returns those that need no upload.
+    pub(super) fn subtract(&mut self, objects: &BlobStore) -> io::Result<Held> {
+        let mut held = Held::default();
         for object in objects.list("")? {
-            let bytes = self.lengths.remove(&key(&object?.name));
-            self.overwritten_bytes_max = self.overwritten_bytes_max.max(bytes.unwrap_or(0));
+            let object = object?;
+            if let Some(bytes) = self.lengths.remove(&key(&object.name)) {
+                self.overwritten_bytes_max = self.overwritten_bytes_max.max(bytes);
+                held.note(objects, &object);
+            }
         }
-        Ok(())
+        Ok(held)
     }
 
     /// The disk space that the objects need in a directory store.

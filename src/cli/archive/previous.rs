@@ -23,6 +23,10 @@ pub(super) struct Subject {
     pub(super) database_only: bool,
     /// `None` until a relay of this release has started on the store, and for a workspace that does not exist.
     pub(super) identity: Option<Identity>,
+    /// Whether the store is known to have no running relay.
+    pub(super) is_stopped: bool,
+    /// When an export last succeeded with this data folder, in Unix seconds; 0 if none has.
+    pub(super) last_backup_s: u64,
 }
 
 impl Subject {
@@ -111,13 +115,14 @@ impl Previous {
         })
     }
 
-    /// Reads the archive of `--since` for an increment that goes `to` there.
+    /// Reads the archive of `--since` for an increment that goes `to` there. Also returns the archives of its chain that
+    /// were found, newest first.
     pub(super) fn since(
         access: &Access<'_>,
         subject: &Subject,
         [from, to]: [&Location; 2],
         takes_over: bool,
-    ) -> Result<Self, Failure> {
+    ) -> Result<(Self, Vec<Location>), Failure> {
         let previous = access.read(from, None, Self::read)?;
         if let Some(problem) = subject.other_kind(&previous, from) {
             return Err(Failure::usage(problem));
@@ -126,8 +131,8 @@ impl Previous {
         if !takes_over && !subject.owns(&label) {
             return Err(subject.refuse_foreign(from, "FILE..., with the archives of its chain"));
         }
-        check_ancestors(access, from.clone(), label, to)?;
-        Ok(previous)
+        let chain = check_ancestors(access, from.clone(), label, to)?;
+        Ok((previous, chain))
     }
 
     /// The keyed hash by which a state lists an object.
@@ -176,20 +181,25 @@ fn derive_state(content: &mut dyn super::encryption::Seekable, label: &mut Label
 }
 
 /// Follows a chain back from the archive `at`, as far as its archives lie beside each other under the names that they were
-/// written with. Fails if one of them is damaged, was replaced, or would be replaced by writing `to`.
+/// written with. Fails if one of them is damaged, was replaced, or would be replaced by writing `to`. Returns
+/// those that can be read again, newest first.
 fn check_ancestors(
     access: &Access<'_>,
     mut at: Location,
     mut label: Label,
     to: &Location,
-) -> Result<(), Failure> {
+) -> Result<Vec<Location>, Failure> {
     let broken = |problem: Unreadable| {
         let mut failure = Failure::from(problem);
         failure.message += ". An increment could not be restored without it: write a full archive";
         failure
     };
     let mut seen = HashSet::new();
+    let mut chain = Vec::new();
     while seen.insert(label.id.clone()) {
+        if !at.is_stream() {
+            chain.push(at.clone());
+        }
         if at.is_same(to) {
             return Err(Failure::usage(
                 "an increment must not replace the archive that it follows, or an earlier one of its chain",
@@ -221,5 +231,5 @@ fn check_ancestors(
         };
         (at, label) = (before, found);
     }
-    Ok(())
+    Ok(chain)
 }

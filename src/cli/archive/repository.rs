@@ -178,6 +178,12 @@ impl<'a> Repository<'a> {
         }
     }
 
+    /// The archives from this chain on, newest first.
+    pub(super) fn archives_from(&self, first_chain: u32) -> Vec<Location> {
+        let archives = self.archives.range(Number(first_chain, 0)..);
+        archives.rev().map(|(number, _)| self.location(*number)).collect()
+    }
+
     /// The numbers of the chains, ascending.
     fn chains(&self) -> Vec<u32> {
         let mut chains = Vec::from_iter(self.archives.keys().map(|number| number.0));

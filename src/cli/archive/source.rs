@@ -6,6 +6,7 @@ use super::foreign::Input;
 use super::manifest::{Entries, Link};
 use super::reader::{self, Member, Summary};
 use super::stored::Unreadable;
+use super::transfer::object_key;
 use super::{Location, tail};
 use crate::base::config::Config;
 use crate::base::failure::Failure;
@@ -32,15 +33,6 @@ enum Content {
     Plain(Box<Input>),
     /// It is decrypted each time that it is read.
     Encrypted(File),
-}
-
-/// Identifies an object of this name and length.
-fn object_key(name: &str, bytes: u64) -> [u8; 16] {
-    let hash = blake3::Hasher::new()
-        .update(name.as_bytes())
-        .update(&bytes.to_le_bytes())
-        .finalize();
-    std::array::from_fn(|at| hash.as_bytes()[at])
 }
 
 fn note_objects(entries: &mut Entries, file: usize, newest: &mut HashMap<[u8; 16], usize>) -> io::Result<()> {

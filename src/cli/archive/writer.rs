@@ -23,15 +23,18 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    pub(super) fn add(&mut self, name: &str, bytes: u64, content: impl Read) -> io::Result<()> {
+    /// Adds a member, and returns the digest of its content.
+    pub(super) fn add(&mut self, name: &str, bytes: u64, content: impl Read) -> io::Result<blake3::Hash> {
         let mut content = Hashed::new(self.progress.reader(content.take(bytes), self.bytes, None));
         self.tar.append_data(&mut header(bytes), name, &mut content)?;
+        let digest = content.digest();
         let entry = content.entry(name);
         if entry.bytes < bytes {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         self.bytes += bytes;
-        self.entries.push(&entry)
+        self.entries.push(&entry)?;
+        Ok(digest)
     }
 
     pub(super) fn add_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
@@ -40,7 +43,8 @@ impl<W: Write> Writer<W> {
             &format!("database/{:08}.cbor", self.chunks),
             chunk.len() as u64,
             chunk,
-        )
+        )?;
+        Ok(())
     }
 
     /// Adds the manifest. Without a draft it has no link and no label.

@@ -93,9 +93,11 @@ fn open_with(config: &Config, key: [u8; 32]) -> Result<BlobStore, Failure> {
     }
 }
 
-/// Opens a bucket for a command.
+/// Opens a bucket that holds backups. It may be at another provider than the media.
 pub(crate) fn bucket(config: &Config, name: &str, prefix: &str) -> Result<BlobStore, Failure> {
-    open_bucket(config, name, prefix).map(patient)
+    let bucket = BlobStore::s3(name, prefix, config.backup_bucket_variables()?)
+        .map_err(|error| Failure::config(format!("the AWS_* or BACKUP_AWS_* variables: {error}")))?;
+    Ok(patient(bucket))
 }
 
 /// A bucket, with the endpoint and credentials of the `AWS_*` variables.

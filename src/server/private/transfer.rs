@@ -61,6 +61,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
             "incarnations",
             "identity",
             "claims",
+            "detailed",
             "after",
             "save_totals",
         ],
@@ -71,6 +72,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     let running = surface.running.clone();
     let is_on = |field| body.optional(field, "a boolean").map(|it| it == Some(true));
     let asked = [is_on("identity")?, is_on("claims")?, is_on("incarnations")?];
+    let is_detailed = is_on("detailed")?;
     let after: Option<String> = body.optional("after", "a string")?;
     if is_on("save_totals")? {
         let is_saved = save_totals_everywhere(&running).await;
@@ -81,9 +83,8 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
             let (store, realm) = (&*running.store, realm.as_ref());
             match asked {
                 [true, ..] => Identity::read(store, realm).map(|it| json!({ "identity": it })),
-                [_, true, _] => {
-                    export::claims(store, realm, after.as_deref()).map(|it| json!({ "claims": it }))
-                }
+                [_, true, _] => export::claims(store, realm, after.as_deref())
+                    .map(|claims| claims_answer(claims, is_detailed)),
                 _ => Incarnations::read(store, realm).map(|it| json!({ "incarnations": it })),
             }
         });
@@ -108,6 +109,15 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
         Ok(None) => Err((StatusCode::NOT_FOUND, format!("{NO_SUCH}\n"))),
         Err(error) => Err((StatusCode::CONFLICT, format!("{error}\n"))),
     }
+}
+
+/// The command of an earlier release does not ask for details, and reads only pairs of name and length.
+fn claims_answer(claims: Vec<export::Claim>, is_detailed: bool) -> serde_json::Value {
+    if is_detailed {
+        return json!({ "claims": claims });
+    }
+    let pairs = claims.into_iter().map(|claim| (claim.name, claim.bytes));
+    json!({ "claims": Vec::from_iter(pairs) })
 }
 
 /// Where a node is asked to save its totals.

@@ -15,6 +15,7 @@ use drover_storage::embedded::Embedded;
 use drover_storage::folder::Space;
 use drover_storage::internal::frames;
 use drover_storage::{RealmId, Store, StoreError, wait};
+use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -99,17 +100,34 @@ pub(in crate::server) fn read_running(
 /// Claims in a page, unless it is the last.
 pub(crate) const CLAIMS_PAGE: usize = 20_000;
 
-/// The names and lengths of the claimed objects that come after this one. Blocks.
+/// An object that a workspace claims. A relay of an earlier release sends only the first two fields, as an array.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    /// When it was claimed, in Unix milliseconds.
+    #[serde(default)]
+    pub(crate) claimed_ms: u64,
+    /// Whether the object store had it then. `None` if the relay that took the claim did not record that.
+    #[serde(default)]
+    pub(crate) was_stored: Option<bool>,
+}
+
+/// The claimed objects that come after this one. Blocks.
 pub(crate) fn claims(
     store: &dyn Store,
     workspace: Option<&RealmId>,
     after: Option<&str>,
-) -> Result<Vec<(String, u64)>, StoreError> {
+) -> Result<Vec<Claim>, StoreError> {
     let after = after.and_then(ObjectName::parse);
     let page = References(store).internal_claimed(workspace, after.as_ref(), CLAIMS_PAGE)?;
-    Ok(Vec::from_iter(
-        page.iter().map(|(name, bytes)| (name.as_str().into(), *bytes)),
-    ))
+    let claims = page.into_iter().map(|object| Claim {
+        name: object.name.as_str().into(),
+        bytes: object.bytes,
+        claimed_ms: object.claimed_ms,
+        was_stored: object.was_stored,
+    });
+    Ok(claims.collect())
 }
 
 /// Fails if writing `bytes` in the folder would take from the embedded store's reserve.
@@ -134,7 +152,7 @@ pub(crate) fn note_backup(data_dir: &Path) -> io::Result<()> {
 }
 
 /// The Unix time of the last backup, in seconds; 0 if there was none.
-pub(in crate::server) fn last_backup_s(data_dir: &Path) -> u64 {
+pub(crate) fn last_backup_s(data_dir: &Path) -> u64 {
     let text = fs::read_to_string(data_dir.join(LAST_BACKUP_FILE)).unwrap_or_default();
     text.trim().parse().unwrap_or(0)
 }

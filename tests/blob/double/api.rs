@@ -1,6 +1,9 @@
 //! The operations.
 
 use super::{KEY_ID, Provider, Request, S3Response, SECRET, State, decoded};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest as _, Md5};
 use std::sync::Arc;
 
 const PART_BYTES_MIN: usize = 5 << 20;
@@ -49,6 +52,15 @@ impl State {
         }
         if id.is_some_and(|id| !self.uploads.contains_key(id)) {
             return Err(S3Response::error(404, "NoSuchUpload"));
+        }
+        match request.headers.get("content-md5") {
+            Some(stated) if *stated != STANDARD.encode(Md5::digest(&request.body)) => {
+                return Err(S3Response::error(400, "BadDigest"));
+            }
+            None if self.has_object_lock && matches!(operation, "PutObject" | "UploadPart") => {
+                return Err(S3Response::error(400, "InvalidRequest"));
+            }
+            _ => {}
         }
         let is_conditional = request.headers.contains_key("if-none-match");
         if is_conditional && self.lacks_conditions {

@@ -47,6 +47,10 @@ pub(crate) struct Object {
     /// Its latest multipart upload.
     #[cbor(n(4), with = "minicbor::bytes")]
     pub(crate) upload: Option<[u8; 16]>,
+    /// Whether the object store had the object, with this length, when it was claimed. A client may claim what it never
+    /// uploads. `None` for a reservation, and for a claim of an earlier release or of another relay.
+    #[n(5)]
+    pub(crate) was_stored: Option<bool>,
 }
 
 impl Object {
@@ -72,6 +76,7 @@ pub(crate) fn imported_object(
         expires_ms,
         claimed_ms,
         upload: None,
+        was_stored: None,
     };
     object.record(key)
 }

@@ -150,7 +150,7 @@ settings! {
     DirectIoMibPerS "DROVER_DIRECT_IO_MIB_PER_S": Kind::Number { min: 1, max: 1 << 20, off: Off::Unlimited }, Some("1024"), Plain,
         "The sustained rate of writes of all shards together, in MiB a second, above which the embedded store [bypasses the page cache](performance.md#the-log). That saves CPU, but the first replay of those envelopes reads the disk. With `unlimited` it always uses the cache.";
     BackupKeyFile "DROVER_BACKUP_KEY_FILE": Kind::Path, None, Plain,
-        "A file with age identities, from `age-keygen`. `export` then [encrypts archives](backup.md#keys-and-encryption) for the first, and adds the relay's key files. Any of them may open an archive.";
+        "A file with age identities, from `age-keygen`. `export` then [encrypts archives](backup.md#keys-and-encryption) for the first, and adds the relay's keys and settings. Any of them may open an archive.";
     PublicUrl "DROVER_PUBLIC_URL": Kind::HttpUrl, None, Plain,
         "Base URL of blob links. Unset: `https://HOSTNAME` if a hostname is set, otherwise the local listener.";
     S3PublicEndpoint "DROVER_S3_PUBLIC_ENDPOINT": Kind::HttpUrl, None, Plain,

@@ -74,6 +74,7 @@ impl Repository<'_> {
                     Ok(label) if label.missing_objects > 0 => {
                         format!("  lacks {} object(s)", label.missing_objects)
                     }
+                    Ok(label) if !label.predecessors.is_empty() => "  by a restored relay".into(),
                     Ok(_) => String::new(),
                 };
                 is_broken |= linked.is_err();

@@ -4,6 +4,8 @@
 //! - Enough newer chains link up, and one of those has just been verified.
 //! - It holds no claimed object that the object store has lost.
 //! - No other export has written to the repository since this one began.
+//!
+//! A restored copy's first export deletes nothing unless it fails, since the original may still be running.
 
 use super::next::Next;
 use super::{Number, Repository, unless_unavailable};
@@ -11,7 +13,7 @@ use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::archive::Location;
-use crate::cli::archive::missing::Missing;
+use crate::cli::archive::missing::Absent;
 use crate::cli::archive::previous::Previous;
 use crate::cli::archive::stored::{Cause, Unreadable};
 use drover_storage::blob::ObjectName;
@@ -21,13 +23,16 @@ impl Repository<'_> {
     /// After `written` was added: deletes the chains that are older than those to keep.
     pub(in crate::cli::archive) fn prune(
         &mut self,
-        written: Next,
+        written: &Next,
         keep: usize,
-        missing: &Missing,
+        absent: &Absent,
         out: &mut Output<'_>,
     ) -> Result<(), Failure> {
+        if written.is_first_of_copy {
+            return Ok(());
+        }
         let surplus = self.surplus(written, keep)?;
-        let surplus = self.without_last_copies(surplus, missing, out)?;
+        let surplus = self.without_last_copies(surplus, absent, out)?;
         // A full archive has just been verified.
         if !surplus.is_empty() && written.number.1 > 0 {
             self.verify_chain(written.number.0).map_err(|problem| {
@@ -46,10 +51,10 @@ impl Repository<'_> {
     /// kept already. Returns whether any was deleted.
     pub(in crate::cli::archive) fn make_room(
         &mut self,
-        unwritten: Next,
+        unwritten: &Next,
         keep: usize,
         lacks_room: bool,
-        missing: impl FnOnce() -> Result<Missing, Failure>,
+        absent: impl FnOnce() -> Result<Absent, Failure>,
         out: &mut Output<'_>,
     ) -> Result<bool, Failure> {
         let keep = keep - usize::from(lacks_room && unwritten.number.1 == 0);
@@ -72,7 +77,7 @@ impl Repository<'_> {
                 break;
             }
         }
-        let surplus = self.without_last_copies(surplus, &missing()?, out)?;
+        let surplus = self.without_last_copies(surplus, &absent()?, out)?;
         self.delete(&surplus, out)
     }
 
@@ -83,7 +88,7 @@ impl Repository<'_> {
     }
 
     /// The store's own chains that are older than the newest `keep` that link up, ascending.
-    fn surplus(&self, next: Next, keep: usize) -> Result<Vec<u32>, Failure> {
+    fn surplus(&self, next: &Next, keep: usize) -> Result<Vec<u32>, Failure> {
         let mut chains = self.chains();
         chains.retain(|chain| *chain >= next.first_chain);
         let mut wanted = keep;
@@ -109,27 +114,40 @@ impl Repository<'_> {
     fn without_last_copies(
         &self,
         chains: Vec<u32>,
-        missing: &Missing,
+        absent: &Absent,
         out: &mut Output<'_>,
     ) -> Result<Vec<u32>, Failure> {
+        if absent.is_empty() {
+            return Ok(chains);
+        }
         let mut others = Vec::new();
-        'chains: for chain in chains {
-            for number in self.chain(chain).into_iter().filter(|_| !missing.is_empty()) {
-                let (at, bytes) = (self.location(number), self.archives[&number].bytes);
-                let holds = |it: Previous| missing.iter().any(|(name, bytes)| it.lists(name, *bytes));
-                let why = match unless_unavailable(self.access.read(&at, Some(bytes), Previous::read))?
-                    .map(holds)
-                {
-                    Ok(false) => continue,
-                    Ok(true) => "holds",
-                    Err(_) => "cannot be read, and may hold",
-                };
-                let _ = out.print(&format!("kept chain {chain}: {at} {why} missing objects\n"));
-                continue 'chains;
+        for chain in chains {
+            match self.reason_to_keep(chain, absent)? {
+                Some(reason) => drop(out.print(&format!("kept chain {chain}: {reason}\n"))),
+                None => others.push(chain),
             }
-            others.push(chain);
         }
         Ok(others)
+    }
+
+    /// Why this chain may have the last copy of an absent object, if it may.
+    fn reason_to_keep(&self, chain: u32, absent: &Absent) -> Result<Option<String>, Failure> {
+        for number in self.chain(chain) {
+            let at = self.location(number);
+            let read = self
+                .access
+                .read(&at, Some(self.archives[&number].bytes), Previous::read);
+            match unless_unavailable(read)? {
+                Ok(archive) if absent.any_is_in(&archive) => {
+                    return Ok(Some(format!("{at} holds missing objects")));
+                }
+                Err(_) if absent.any_may_be_lost() => {
+                    return Ok(Some(format!("{at} cannot be read, and may hold missing objects")));
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
     }
 
     /// Returns whether anything was deleted.

@@ -59,6 +59,7 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, may_wait: bool, then: WithClaims
                         return Err(Code::HashMismatch.into());
                     }
                     object.claimed_ms = Some(cx.wall_ms);
+                    object.was_stored = Some(length == Some(object.bytes));
                     claims.push(object.record(key));
                 }
                 cx.hand_back(|realm, cx| then(realm, claims, cx))

@@ -63,6 +63,7 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
         expires_ms: cx.wall_ms + LIFETIME_MS,
         claimed_ms: None,
         upload: None,
+        was_stored: None,
     };
     if bytes <= PART_BYTES {
         let name = cx.name(key)?;

@@ -109,14 +109,31 @@ pub(crate) fn spend_restore_marker<P: Part>(
     );
 }
 
-/// The object that a record of this workspace claims, and its length.
-fn claim(realm: &RealmId, (key, value): &(Vec<u8>, Bytes)) -> Option<(ObjectName, u64)> {
+/// An object that a manifest has claimed.
+#[derive(Clone, Debug)]
+pub struct ClaimedObject {
+    /// Its name in the object store.
+    pub name: ObjectName,
+    /// The length that was reserved for it.
+    pub bytes: u64,
+    /// When it was claimed, in Unix milliseconds.
+    pub claimed_ms: u64,
+    /// Whether the object store had it then. `None` if the relay that took the claim did not record that.
+    pub was_stored: Option<bool>,
+}
+
+/// The object that a record of this workspace claims.
+fn claim(realm: &RealmId, (key, value): &(Vec<u8>, Bytes)) -> Option<ClaimedObject> {
     let [group, hash] = key.strip_prefix(OBJECT)?.as_chunks().0 else {
         return None;
     };
     let object = records::get::<Object>(value).ok()?;
-    object.claimed_ms?;
-    Some((ObjectName::new(realm, group, hash)?, object.bytes))
+    Some(ClaimedObject {
+        claimed_ms: object.claimed_ms?,
+        name: ObjectName::new(realm, group, hash)?,
+        bytes: object.bytes,
+        was_stored: object.was_stored,
+    })
 }
 
 /// Looks up in a store whether objects are still referenced. Its methods block, and may be used while the relay runs.
@@ -170,7 +187,7 @@ impl References<'_> {
         ))
     }
 
-    /// A sample of the objects that manifests have claimed.
+    /// A sample of the objects that manifests have claimed, without those that had not been uploaded by then.
     ///
     /// # Errors
     /// Those of the store.
@@ -180,7 +197,8 @@ impl References<'_> {
             let main = Partition::main(workspace.realm.clone());
             let found = wait(|done| self.0.scan(main, OBJECT.to_vec(), SAMPLE_BYTES, done))?;
             let claims = found.iter().filter_map(|record| claim(&workspace.realm, record));
-            names.extend(claims.map(|(name, _)| name));
+            let uploaded = claims.filter(|claim| claim.was_stored != Some(false));
+            names.extend(uploaded.map(|claim| claim.name));
             if names.len() >= SAMPLE_OBJECTS {
                 break;
             }
@@ -188,7 +206,7 @@ impl References<'_> {
         Ok(names)
     }
 
-    /// The next claimed objects of all workspaces or of one, ascending within each, with their lengths. There are fewer than
+    /// The next claimed objects of all workspaces or of one, ascending within each. There are fewer than
     /// `count` only at the end. Leaves out workspaces that are being deleted.
     #[doc(hidden)]
     pub fn internal_claimed(
@@ -196,7 +214,7 @@ impl References<'_> {
         workspace: Option<&RealmId>,
         after: Option<&ObjectName>,
         count: usize,
-    ) -> Result<Vec<(ObjectName, u64)>, StoreError> {
+    ) -> Result<Vec<ClaimedObject>, StoreError> {
         let mut entries = match workspace {
             Some(realm) => Vec::from_iter(
                 wait(|done| self.0.lookup(vec![realm_key(realm)], done))?

@@ -1,0 +1,64 @@
+//! The settings of commands that only move data, such as `export`, `import` and `repair`.
+//!
+//! These commands need no certificate, key or token. On a new machine such files do not exist yet, because the import is
+//! about to restore them.
+
+use super::secrets::{self, BUCKET_SECRETS, SUFFIX};
+use super::stated::SecretFiles;
+use super::{Config, ConfigError, Environment, Key, Source, file};
+use std::path::Path;
+
+/// Before the name of an `AWS_*` variable, this makes it one for the bucket of the backups.
+const BACKUP_PREFIX: &str = "BACKUP_";
+
+impl Key {
+    /// Whether a command would reach other data, or store it differently, without this secret.
+    pub(super) fn is_needed_for_data(self) -> bool {
+        [Key::DatabaseUrl, Key::ScyllaPassword, Key::BootstrapHandoffPubkey].contains(&self)
+    }
+}
+
+impl Config {
+    /// As [`Config::load`], but the files that only serving needs may be missing.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub(crate) fn load_for_data(environment: &Environment, file: Option<&Path>) -> Result<Self, ConfigError> {
+        let mut config = Self::resolve_with(environment, file::read(file)?, SecretFiles::ForData)?;
+        config.file = file.map(Path::to_owned);
+        Ok(config)
+    }
+
+    /// The secrets whose files [`Config::load_for_data`] could not read.
+    pub(crate) fn unread_secrets(&self) -> &[Key] {
+        &self.unread_secrets
+    }
+
+    /// The variables that lead to the bucket of the backups, under their `AWS_*` names. If any `BACKUP_AWS_*` variable is
+    /// set, only those count, so that one provider's credentials are never sent to another.
+    ///
+    /// # Errors
+    /// If the file of a credential is unusable.
+    pub(crate) fn backup_bucket_variables(&self) -> Result<Vec<(String, String)>, ConfigError> {
+        let own = format!("{BACKUP_PREFIX}AWS_");
+        let has_own = self.variables().any(|(name, _)| name.starts_with(&own));
+        let prefix = if has_own { BACKUP_PREFIX } else { "" };
+
+        let mut variables = Vec::new();
+        for (name, value) in self.variables() {
+            if let Some(name) = name.strip_prefix(prefix) {
+                variables.push((name.to_owned(), value));
+            }
+        }
+        for secret in BUCKET_SECRETS {
+            let name = format!("{prefix}{secret}");
+            if self.variable(&name).is_none()
+                && let Some(path) = self.raw_variable(&format!("{name}{SUFFIX}"))
+            {
+                let value = secrets::read(&name, false, path, Source::Environment)?;
+                variables.push((secret.to_owned(), value));
+            }
+        }
+        Ok(variables)
+    }
+}

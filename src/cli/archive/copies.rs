@@ -1,0 +1,239 @@
+//! Keeps a copy of a relay out of the original's backups.
+//!
+//! A restored store has its original's identity. After a disaster it must continue the original's backups, and in a
+//! rehearsal it must not. The difference is whether the original is alive, which only its backups can show:
+//!
+//! - If another store has backed up since this one was made, that store is alive, and this one is refused.
+//! - Otherwise this store *succeeds* the other, which its archives then name as their *predecessor*.
+//! - If the predecessor soon backs up again, the successor was a rehearsal whose timer came first. The predecessor takes
+//!   its backups back, and from then on the first rule refuses the copy.
+
+use super::Location;
+use super::manifest::{Label, Predecessor};
+use super::previous::Subject;
+use crate::base::failure::Failure;
+use crate::base::logging::complain;
+use crate::protocols::weald::workspace::now_ms;
+use crate::server::identity::Instance;
+use drover_storage::first_seq_of_copy;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// How long a predecessor may take its backups back: long enough for a daily backup that fails once. A relay that
+/// returns later than that is the outdated one.
+const RETURN_WITHIN_MS: u64 = 50 * 3600 * 1000;
+
+/// How the exporting store is related to the one that wrote the newest archive.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Relation {
+    /// It is that store, as far as anything tells.
+    Same,
+    /// It is a copy, and the other has not backed up since the copy was made.
+    Successor,
+    /// The other is a recent copy of it.
+    Predecessor,
+    /// Both are in use, and the backups are the other's.
+    Rival,
+}
+
+/// The permission to write after an archive of the same identity.
+pub(super) struct Admission {
+    /// [`Relation::Rival`] only if the operator takes over.
+    pub(super) relation: Relation,
+    /// For the label of the new archive.
+    pub(super) predecessors: Vec<Predecessor>,
+}
+
+/// Decides whether the subject may write after `newest`, the newest archive in `place`. Warns if the writer changes.
+pub(super) fn admit(
+    subject: &Subject,
+    newest: &Label,
+    place: &Location,
+    takes_over: bool,
+) -> Result<Admission, Failure> {
+    let now_ms = now_ms();
+    let mut predecessors = newest.predecessors.clone();
+    predecessors.retain(|predecessor| now_ms < predecessor.until_ms);
+
+    let mut relation = relation(subject, newest, now_ms);
+    match relation {
+        Relation::Same => {}
+        Relation::Successor => {
+            predecessors.push(Predecessor {
+                instance: newest.instance.clone(),
+                until_ms: now_ms + RETURN_WITHIN_MS,
+            });
+            if was_written_here(subject, newest) {
+                // The relay has gone back in time, or was repaired. Its operator has only one.
+                relation = Relation::Same;
+            } else {
+                complain(format_args!(
+                    "warning: this relay is a restored copy of the one whose backups are in {place}, and now continues them. \
+                     If this is a rehearsal, stop its backups"
+                ));
+            }
+        }
+        Relation::Predecessor => {
+            predecessors.clear();
+            complain(format_args!(
+                "warning: a restored copy of this relay has written to {place}. Its exports are refused from now on. \
+                 If the copy is the relay in use, stop the backups here, and export there once with --take-over"
+            ));
+        }
+        Relation::Rival if takes_over => {}
+        Relation::Rival => {
+            return Err(Failure::usage(format!(
+                "{place} is in use by another relay with this identity, of which this one is a copy or the retired original. \
+                 Nothing was written or deleted.\n\
+                 If this is a rehearsal or a retired machine, stop its backups, or give them a place of their own\n\
+                 If this is the relay in use, stop the other one's backups, and repeat this export once with --take-over"
+            )));
+        }
+    }
+
+    // The operator has decided which relay is in use.
+    if takes_over {
+        predecessors.clear();
+    }
+    Ok(Admission {
+        relation,
+        predecessors,
+    })
+}
+
+fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
+    let Some(own) = subject.identity.as_ref().and_then(|it| it.instance.as_ref()) else {
+        return Relation::Same;
+    };
+    let is_same = match &newest.instance {
+        // A workspace keeps its backups when it moves to an unrelated store.
+        Some(theirs) => theirs == own || theirs.store != own.store,
+        // An earlier release does not say which instance wrote.
+        None => own.restored_ms == 0 || was_written_here(subject, newest),
+    };
+    if is_same {
+        return Relation::Same;
+    }
+
+    let is_predecessor = newest.predecessors.iter().any(|predecessor| {
+        let is_own = match &predecessor.instance {
+            Some(instance) => instance == own,
+            None => own.restored_ms == 0,
+        };
+        is_own && now_ms < predecessor.until_ms
+    });
+    // After a move, the timer of the old machine may go on exporting the stopped store.
+    if is_predecessor && !subject.is_stopped {
+        return Relation::Predecessor;
+    }
+
+    if was_made_after(own, newest) {
+        Relation::Successor
+    } else {
+        Relation::Rival
+    }
+}
+
+/// Whether the store `own` was made after the export of this archive began.
+fn was_made_after(own: &Instance, archive: &Label) -> bool {
+    let time_ms = archive.time_ms.unwrap_or(0);
+    match &archive.instance {
+        // No import lies between the two, so a snapshot or a repair does. Those derive their numbers from the time.
+        Some(theirs) if theirs.restored_ms == own.restored_ms => {
+            own.first_seq > first_seq_of_copy(1, UNIX_EPOCH + Duration::from_millis(time_ms))
+        }
+        _ => own.restored_ms > time_ms,
+    }
+}
+
+/// Whether an export has succeeded with this data folder since that of this archive began.
+fn was_written_here(subject: &Subject, archive: &Label) -> bool {
+    subject.last_backup_s > 0 && subject.last_backup_s >= archive.time_ms.unwrap_or(0) / 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::identity::Identity;
+
+    const NOON_MS: u64 = 1_800_000_000_000;
+    const HOUR_MS: u64 = 3600 * 1000;
+
+    fn instance(restored_ms: u64) -> Instance {
+        Instance {
+            store: "a".into(),
+            restored_ms,
+            first_seq: 1,
+        }
+    }
+
+    fn subject(instance: Instance) -> Subject {
+        Subject {
+            workspace: None,
+            database_only: false,
+            identity: Some(Identity {
+                id: instance.store.clone(),
+                is_original: true,
+                instance: Some(instance),
+            }),
+            is_stopped: false,
+            last_backup_s: 0,
+        }
+    }
+
+    fn archive_of_noon(instance: Option<Instance>) -> Label {
+        Label {
+            instance,
+            time_ms: Some(NOON_MS),
+            ..Label::default()
+        }
+    }
+
+    #[test]
+    fn a_copy_succeeds_only_a_relay_that_has_not_backed_up_since() {
+        let snapshot = |opened_ms| Instance {
+            first_seq: first_seq_of_copy(1, UNIX_EPOCH + Duration::from_millis(opened_ms)),
+            ..instance(0)
+        };
+        for (own, expected) in [
+            (instance(0), Relation::Same),
+            (instance(NOON_MS + 1), Relation::Successor),
+            (instance(NOON_MS - 1), Relation::Rival),
+            (snapshot(NOON_MS + 1), Relation::Successor),
+            (snapshot(NOON_MS - 1), Relation::Rival),
+        ] {
+            let newest = archive_of_noon(Some(instance(0)));
+            assert_eq!(relation(&subject(own), &newest, NOON_MS + HOUR_MS), expected);
+        }
+    }
+
+    #[test]
+    fn a_predecessor_returns_only_soon_and_while_it_runs() {
+        let mut newest = archive_of_noon(Some(instance(NOON_MS - HOUR_MS)));
+        newest.predecessors.push(Predecessor {
+            instance: Some(instance(0)),
+            until_ms: NOON_MS + RETURN_WITHIN_MS,
+        });
+        let mut original = subject(instance(0));
+        assert_eq!(relation(&original, &newest, NOON_MS), Relation::Predecessor);
+        assert_eq!(
+            relation(&original, &newest, NOON_MS + RETURN_WITHIN_MS),
+            Relation::Rival
+        );
+        original.is_stopped = true;
+        assert_eq!(relation(&original, &newest, NOON_MS), Relation::Rival);
+
+        // A staging copy that is older than the restored relay was never the writer.
+        let staging = subject(instance(NOON_MS - 100 * HOUR_MS));
+        assert_eq!(relation(&staging, &newest, NOON_MS), Relation::Rival);
+    }
+
+    #[test]
+    fn an_archive_of_an_earlier_release_keeps_out_a_copy_but_not_the_relay_that_wrote_it() {
+        let newest = archive_of_noon(None);
+        assert_eq!(relation(&subject(instance(0)), &newest, NOON_MS), Relation::Same);
+        let mut restored = subject(instance(NOON_MS - HOUR_MS));
+        assert_eq!(relation(&restored, &newest, NOON_MS), Relation::Rival);
+        restored.last_backup_s = NOON_MS / 1000;
+        assert_eq!(relation(&restored, &newest, NOON_MS), Relation::Same);
+    }
+}

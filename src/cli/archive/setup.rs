@@ -1,0 +1,237 @@
+//! The relay's *setup*: its settings, and the files that they name. With the [key files](super::keys) it is all that a new
+//! machine needs besides the data. It is full of secrets, so only an encrypted archive holds it.
+//!
+//! This file collects it, and names what an archive lacks. [`restore`] puts it in place.
+
+pub(super) mod restore;
+
+use super::keys::{self, KeyFile};
+use super::manifest::Link;
+use crate::base::config::saved::SavedSettings;
+use crate::base::config::{Config, Key, Storage};
+use crate::base::logging::complain;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// The settings whose files the operator provides. [`Key::TlsCertDir`] names a folder of them.
+const FILE_SETTINGS: [Key; 10] = [
+    Key::TlsCertFile,
+    Key::TlsKeyFile,
+    Key::TlsCertDir,
+    Key::FederationTrustFile,
+    Key::FederationCaFile,
+    Key::SkaldApnsKeyFile,
+    Key::SkaldFcmKeyFile,
+    Key::ScyllaCaFile,
+    Key::ScyllaCertFile,
+    Key::ScyllaKeyFile,
+];
+/// The files are held in memory. This is enough for the certificates of tens of thousands of hosts.
+const FILES_BYTES_MAX: u64 = 256 << 20;
+
+/// The setup in an archive, where it is encoded as JSON.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Setup {
+    settings: SavedSettings,
+    files: Vec<SavedFile>,
+    /// What the relay had and the archive lacks, each as a phrase for the operator.
+    left_out: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SavedFile {
+    /// The setting that names it, or its folder.
+    setting: String,
+    /// Its path within that folder.
+    within: Option<String>,
+    base64: String,
+}
+
+/// What an export adds to an archive besides the data.
+#[derive(Default)]
+pub(super) struct Collected {
+    pub(super) keys: Vec<KeyFile>,
+    /// The paths of the files that the archive lacks.
+    pub(super) files_left_out: Vec<String>,
+    /// An encoded [`Setup`].
+    pub(super) setup: Option<Vec<u8>>,
+}
+
+/// Collects what an archive of the whole relay can hold, and names what it cannot. Nothing here fails an export, since the
+/// messages must still be backed up.
+pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) -> Collected {
+    let (keys, mut files_left_out) = keys::collect(config, is_encrypted);
+    if database_only {
+        complain(format_args!("left out the media objects in {}", config.storage()));
+    }
+
+    if !is_encrypted {
+        files_left_out.extend(named_paths(config).map(|(_, path)| path.display().to_string()));
+        let mut what = String::from("the settings");
+        if !files_left_out.is_empty() {
+            what = format!("the key files {} and {what}", files_left_out.join(", "));
+        }
+        complain(format_args!(
+            "left out {what}: copy them to a safe place, or set {} for an encrypted archive that holds them",
+            Key::BackupKeyFile.name()
+        ));
+        return Collected {
+            keys,
+            files_left_out,
+            setup: None,
+        };
+    }
+
+    let setup = Setup::of(config);
+    for what in &setup.left_out {
+        complain(format_args!("left out {what}"));
+    }
+    Collected {
+        keys,
+        files_left_out,
+        setup: Some(serde_json::to_vec(&setup).expect("a setup consists of strings")),
+    }
+}
+
+/// The file settings that are in use, with their paths. A default counts only if its file exists.
+fn named_paths(config: &Config) -> impl Iterator<Item = (Key, PathBuf)> {
+    FILE_SETTINGS.into_iter().filter_map(|key| {
+        let path = std::path::absolute(config.text(key)?).ok()?;
+        (config.is_stated(key) || path.exists()).then_some((key, path))
+    })
+}
+
+impl Setup {
+    fn of(config: &Config) -> Self {
+        let mut setup = Self {
+            settings: SavedSettings::of(config),
+            ..Self::default()
+        };
+
+        let mut room_bytes = FILES_BYTES_MAX;
+        for (key, path) in named_paths(config) {
+            if !config.is_stated(key) {
+                setup.settings.set(key, path.display().to_string());
+            }
+            if key != Key::TlsCertDir {
+                setup.add_file(key, &path, None, &mut room_bytes);
+                continue;
+            }
+            match certificates_in(&path) {
+                Ok(names) => {
+                    for name in names {
+                        setup.add_file(key, &path.join(&name), Some(name), &mut room_bytes);
+                    }
+                }
+                Err(error) => setup.note_unreadable(key, &path, &error),
+            }
+        }
+
+        for key in config.unread_secrets() {
+            setup
+                .left_out
+                .push(format!("{}, whose file cannot be read", key.name()));
+        }
+        if matches!(config.storage(), Storage::S3 { .. }) {
+            setup
+                .left_out
+                .push("the AWS_* variables of the media bucket".into());
+        }
+        setup
+    }
+
+    fn add_file(&mut self, key: Key, path: &Path, within: Option<String>, room_bytes: &mut u64) {
+        match read_at_most(path, *room_bytes) {
+            Ok(content) => {
+                *room_bytes = room_bytes.saturating_sub(content.len() as u64);
+                self.files.push(SavedFile {
+                    setting: key.name().into(),
+                    within,
+                    base64: STANDARD.encode(content),
+                });
+            }
+            Err(error) => self.note_unreadable(key, path, &error),
+        }
+    }
+
+    fn note_unreadable(&mut self, key: Key, path: &Path, error: &io::Error) {
+        let what = format!(
+            "{} ({}), which cannot be read: {error}",
+            path.display(),
+            key.name()
+        );
+        self.left_out.push(what);
+    }
+
+    /// Takes the setup out of the link of a verified archive. Names all that the archive lacks for a new machine.
+    pub(super) fn take(config: &Config, link: &mut Link) -> io::Result<Option<Self>> {
+        let setup = link.setup()?.map(|bytes| serde_json::from_slice::<Self>(&bytes));
+        let setup = setup.transpose()?;
+
+        // Another relay's file has no id. Only earlier releases wrote an id without a time.
+        let is_of_whole_relay = !link.label.id.is_empty() && link.workspace.is_none();
+        if is_of_whole_relay && link.label.time_ms.is_none() {
+            keys::warn_of(&keys::configured(config));
+        } else {
+            keys::warn_of(&link.keys_left_out);
+        }
+
+        match &setup {
+            Some(setup) => {
+                for what in &setup.left_out {
+                    complain(format_args!("the archive does not hold {what}"));
+                }
+            }
+            None if is_of_whole_relay => complain(
+                "the archive does not hold the settings. On a new machine, bring them and the files that they name, \
+                 such as certificates and the hub's trust file",
+            ),
+            None => {}
+        }
+        if let Some(storage) = &link.label.objects_left_in
+            && *storage != config.storage().to_string()
+        {
+            complain(format_args!(
+                "warning: the archive does not hold the media objects, which were in {storage}. {} must name that place \
+                 or a copy of it",
+                Key::StorageUrl.name()
+            ));
+        }
+        Ok(setup)
+    }
+}
+
+fn read_at_most(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    // Opening a named pipe would block.
+    let meta = fs::metadata(path)?;
+    if !meta.is_file() || meta.len() > bytes_max {
+        return Err(io::Error::other("it is not a regular file, or too large"));
+    }
+    fs::read(path)
+}
+
+/// The paths of the certificates and keys within a folder of certificates.
+fn certificates_in(folder: &Path) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name().display().to_string();
+        // Kubernetes keeps the real files of a mounted secret in hidden folders.
+        if name.starts_with('.') {
+            continue;
+        }
+        if folder.join(&name).is_dir() {
+            let pair = ["fullchain.pem", "privkey.pem"].map(|file| format!("{name}/{file}"));
+            // A file that cannot be examined is listed, so that its error is reported.
+            let may_exist = |file: &String| folder.join(file).try_exists().unwrap_or(true);
+            found.extend(pair.into_iter().filter(may_exist));
+        } else if name.ends_with(".pem") {
+            found.push(name);
+        }
+    }
+    found.sort();
+    Ok(found)
+}

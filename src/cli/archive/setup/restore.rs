@@ -1,0 +1,360 @@
+//! Puts an archive's key files and setup in place, once its data is restored.
+//!
+//! - A machine without settings of its own *adopts* the archive's. Any other keeps its own.
+//! - The settings that say where the data is are never adopted. A rehearsal would otherwise serve from the original's
+//!   database, and its collector would delete the original's objects.
+//! - A file goes where this machine's settings say, or into the data folder. No path is taken from the archive.
+//! - A key of the relay's own making replaces another, which a start on the empty machine may have made. A file that the
+//!   operator provides never does: it may be a renewed certificate, or a trust file without a revoked edge.
+//! - Whatever is not put in place is saved in the data folder, and named.
+
+use super::{FILE_SETTINGS, Setup};
+use crate::base::config::saved::{DEFAULT_FILE, SavedSettings, key_named};
+use crate::base::config::{Config, Key, Value};
+use crate::base::failure::{Failure, Kind};
+use crate::base::logging::complain;
+use crate::cli::archive::keys::{self, KeyFile};
+use crate::server::transfer::export::last_backup_s;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use drover_storage::folder::sync_if_supported;
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Component, Path, PathBuf};
+
+/// In the data folder: the files that adopted settings name.
+const RESTORED_FOLDER: &str = "restored";
+/// In the data folder: what an archive holds and was not put in place. Nothing reads it.
+const NOT_RESTORED_FOLDER: &str = "not-restored";
+
+/// What was put in place.
+pub(in crate::cli::archive) struct Restored {
+    /// A line for each file that was written.
+    pub(in crate::cli::archive) report: String,
+    /// The relay's hostname, and the settings file to start it with, now that settings may have been adopted.
+    pub(in crate::cli::archive) hostname: String,
+    pub(in crate::cli::archive) settings_file: Option<PathBuf>,
+}
+
+/// A file of an archive.
+struct File {
+    /// The setting that names it or its folder. `None` if it lies in the data folder.
+    setting: Option<Key>,
+    /// Its path within that folder.
+    within: Option<String>,
+    content: Vec<u8>,
+    is_own_key: bool,
+}
+
+/// Puts everything in place that can be. Fails afterwards if something could not be written.
+pub(in crate::cli::archive) fn restore(
+    config: &Config,
+    key_files: Vec<KeyFile>,
+    setup: Option<Setup>,
+) -> Result<Restored, Failure> {
+    let setup = setup.unwrap_or_default();
+    let files = files_of(key_files, &setup)?;
+    let own = SavedSettings::of(config);
+    let (serving, places) = split_off_places(&setup.settings);
+
+    let adopts = !serving.0.is_empty() && is_unconfigured(config, &own);
+    let settings = if adopts {
+        adopt(config, &serving, own, &files)
+    } else {
+        own
+    };
+
+    let mut restorer = Restorer {
+        config,
+        report: String::new(),
+        failures: Vec::new(),
+    };
+    for file in &files {
+        restorer.restore_file(file, &settings);
+    }
+
+    // The settings come last. Until they are written, a repeated import still finds the machine without any.
+    let mut settings_file = config.named_file().map(Path::to_owned);
+    if adopts {
+        settings_file = restorer.write_settings(&settings, &places);
+    } else {
+        restorer.name_other_settings(&settings, &serving, &places);
+    }
+
+    if !restorer.failures.is_empty() {
+        let message = format!("the data is restored, but {}", restorer.failures.join("\nand "));
+        return Err(Failure::new(Kind::Unwritten, message));
+    }
+    Ok(Restored {
+        report: restorer.report,
+        hostname: settings
+            .get(Key::Hostname)
+            .unwrap_or(config.hostname())
+            .to_owned(),
+        settings_file,
+    })
+}
+
+/// The key files and the setup's files, in one form. A file of a setting that only a later release has is left out.
+fn files_of(key_files: Vec<KeyFile>, setup: &Setup) -> Result<Vec<File>, Failure> {
+    let mut files = Vec::new();
+    for (name, content) in key_files {
+        let setting = keys::setting(&name);
+        files.push(File {
+            setting,
+            within: setting.is_none().then_some(name),
+            content,
+            is_own_key: true,
+        });
+    }
+
+    let malformed = || Failure::bad_input("the data is restored, but the archive's setup is malformed");
+    for saved in &setup.files {
+        let Some(key) = FILE_SETTINGS.into_iter().find(|key| key.name() == saved.setting) else {
+            continue;
+        };
+        let mut parts = saved
+            .within
+            .iter()
+            .flat_map(|within| Path::new(within).components());
+        if !parts.all(|part| matches!(part, Component::Normal(_))) {
+            return Err(malformed());
+        }
+        files.push(File {
+            setting: Some(key),
+            within: saved.within.clone(),
+            content: STANDARD.decode(&saved.base64).map_err(|_| malformed())?,
+            is_own_key: false,
+        });
+    }
+    Ok(files)
+}
+
+/// Whether the setting of this name says where the data or the backup key is, or how to reach it.
+fn is_place(name: &str) -> bool {
+    let places = [
+        Key::DataDir,
+        Key::DatabaseUrl,
+        Key::StorageUrl,
+        Key::S3PublicEndpoint,
+        Key::RedisUrl,
+        Key::BackupKeyFile,
+    ];
+    places.iter().any(|key| key.name() == name)
+        || name.starts_with("DROVER_SCYLLA_")
+        || name.starts_with("DROVER_NODE_")
+}
+
+/// The settings that say how the relay serves, and those that are [places](is_place).
+fn split_off_places(settings: &SavedSettings) -> (SavedSettings, SavedSettings) {
+    let (places, serving) = settings
+        .0
+        .clone()
+        .into_iter()
+        .partition(|(name, _)| is_place(name));
+    (SavedSettings(serving), SavedSettings(places))
+}
+
+/// Whether this machine has no settings but those that an operator gives a new machine before a restore.
+fn is_unconfigured(config: &Config, own: &SavedSettings) -> bool {
+    let is_of_the_machine = |key: Key| {
+        let is_address = matches!(config.value(key), Value::HostPort(_));
+        is_address || [Key::Hostname, Key::LogLevel, Key::LogFormat, Key::Io, Key::Shards].contains(&key)
+    };
+    let states_only_basics = own
+        .0
+        .keys()
+        .all(|name| is_place(name) || key_named(name).is_some_and(is_of_the_machine));
+
+    // Where backups were made, the operator has removed the archive's other settings on purpose.
+    let is_new = last_backup_s(&config.data_dir()) == 0;
+    states_only_basics && is_new && config.unread_secrets().is_empty()
+}
+
+/// The archive's settings with their files in the data folder, and over them this machine's own.
+fn adopt(config: &Config, serving: &SavedSettings, own: SavedSettings, files: &[File]) -> SavedSettings {
+    let mut settings = serving.clone();
+
+    // The folder of certificates has to exist even if it is empty.
+    let moved = files
+        .iter()
+        .filter_map(|file| file.setting)
+        .chain([Key::TlsCertDir]);
+    for key in moved {
+        let Some(old_path) = serving.get(key) else {
+            continue;
+        };
+        // A file keeps its name, because that of Apple's key contains the key's id.
+        let mut path = config.data_dir().join(RESTORED_FOLDER).join(key.name());
+        path.push(Path::new(old_path).file_name().unwrap_or("file".as_ref()));
+        if key == Key::TlsCertDir {
+            // If this fails, so does the writing of the files, which reports it.
+            let _ = create_folder(&path);
+        }
+        settings.set(key, path.display().to_string());
+    }
+
+    settings.0.extend(own.0);
+    settings
+}
+
+/// Writes files, and keeps account of that.
+struct Restorer<'a> {
+    config: &'a Config,
+    report: String,
+    failures: Vec<String>,
+}
+
+impl Restorer<'_> {
+    fn restore_file(&mut self, file: &File, settings: &SavedSettings) {
+        let name = file.setting.map_or("keys", Key::name);
+        let with_inner_path = |mut path: PathBuf| {
+            path.extend(&file.within);
+            path
+        };
+        let aside = with_inner_path(name.into());
+
+        let base = match file.setting {
+            Some(key) => settings.get(key).or(self.config.text(key)).map(PathBuf::from),
+            None => Some(self.config.data_dir()),
+        };
+        let Some(path) = base.map(with_inner_path) else {
+            let saved = self.set_aside(&aside, &file.content);
+            complain(format_args!(
+                "warning: the archive holds a file for {name}, which is not set here. {saved}"
+            ));
+            return;
+        };
+
+        let is_another_there = fs::read(&path).is_ok_and(|there| there != file.content);
+        if is_another_there && !file.is_own_key {
+            let saved = self.set_aside(&aside, &file.content);
+            complain(format_args!(
+                "warning: kept {} ({name}), which differs from the file in the archive. {saved}",
+                path.display()
+            ));
+            return;
+        }
+
+        let what = if file.is_own_key { "key file" } else { "file" };
+        match put(what, &path, &file.content) {
+            Ok(line) => self.report += &line,
+            Err(error) => {
+                let saved = self.set_aside(&aside, &file.content);
+                let failure = format!(
+                    "the {what} {} cannot be written: {error}. {saved}",
+                    path.display()
+                );
+                self.failures.push(failure);
+            }
+        }
+    }
+
+    /// Writes the adopted settings, and returns their file.
+    fn write_settings(&mut self, settings: &SavedSettings, places: &SavedSettings) -> Option<PathBuf> {
+        let text = settings_text(settings, places);
+        for key in [Key::DatabaseUrl, Key::StorageUrl] {
+            if places.get(key).is_some() && settings.get(key).is_none() {
+                complain(format_args!(
+                    "warning: the old relay had {}, and this one keeps that data in its data folder. To use another place, \
+                     set it and import again",
+                    key.name()
+                ));
+            }
+        }
+
+        // A package's settings file belongs to root. Its service prefers a file in the working directory.
+        let mut problem = String::new();
+        for path in self
+            .config
+            .named_file()
+            .into_iter()
+            .chain([Path::new(DEFAULT_FILE)])
+        {
+            let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
+            match put("settings file", &path, text.as_bytes()) {
+                Ok(line) => {
+                    self.report += &line;
+                    return Some(path);
+                }
+                Err(error) => problem = format!("{} cannot be written: {error}", path.display()),
+            }
+        }
+        let saved = self.set_aside(Path::new(DEFAULT_FILE), text.as_bytes());
+        self.failures
+            .push(format!("the settings file {problem}. {saved}"));
+        None
+    }
+
+    /// Names the archive's settings that this machine lacks, or has with another value.
+    fn name_other_settings(&self, own: &SavedSettings, serving: &SavedSettings, places: &SavedSettings) {
+        let differing = serving
+            .0
+            .iter()
+            .filter(|(name, value)| own.0.get(*name) != Some(*value));
+        let names = Vec::from_iter(differing.map(|(name, _)| name.as_str()));
+        if names.is_empty() {
+            return;
+        }
+        let saved = self.set_aside(Path::new(DEFAULT_FILE), settings_text(serving, places).as_bytes());
+        complain(format_args!(
+            "warning: kept this machine's settings, which differ from those in the archive in {}. {saved}",
+            names.join(", ")
+        ));
+    }
+
+    /// Saves a file that is not put in place. Returns a sentence that says where it is.
+    fn set_aside(&self, name: &Path, content: &[u8]) -> String {
+        let path = self.config.data_dir().join(NOT_RESTORED_FOLDER).join(name);
+        match write(&path, content) {
+            Ok(()) => format!("The archive's version is in {}", path.display()),
+            Err(error) => format!(
+                "The archive's version could not be saved as {}: {error}",
+                path.display()
+            ),
+        }
+    }
+}
+
+fn settings_text(settings: &SavedSettings, places: &SavedSettings) -> String {
+    format!(
+        "# The settings from a backup, written by drover import. They may include secrets.\n{}\n\
+         # Where the old relay kept its data. Only one relay or cluster may use each of these places.\n{}",
+        settings.to_toml(""),
+        places.to_toml("# ")
+    )
+}
+
+/// Writes a file, and returns a line about that unless it was there already. A file with other content is kept under
+/// another name.
+fn put(what: &str, path: &Path, content: &[u8]) -> io::Result<String> {
+    let mut line = format!("restored the {what} {}", path.display());
+    match fs::read(path) {
+        Ok(old) if old == content => return Ok(String::new()),
+        Ok(old) => {
+            let kept = path.with_added_extension(format!("replaced-{}", &blake3::hash(&old).to_hex()[..8]));
+            write(&kept, &old)?;
+            line += &format!("; the one that was there is now {}", kept.display());
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    write(path, content).map(|()| line + "\n")
+}
+
+/// Writes a file atomically and durably, with mode 0600.
+fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let folder = path.parent().unwrap_or(&path);
+    create_folder(folder)?;
+    let mut file = tempfile::NamedTempFile::new_in(folder)?;
+    file.write_all(content)?;
+    file.as_file().sync_all()?;
+    file.persist(&path)?;
+    sync_if_supported(folder)
+}
+
+fn create_folder(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}

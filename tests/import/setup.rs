@@ -1,0 +1,128 @@
+//! The settings and their files in an encrypted archive, on a machine that has settings of its own.
+
+use crate::tenants::*;
+use age::secrecy::ExposeSecret as _;
+use std::fs;
+
+/// The exit code of a command, and its standard error.
+fn run(site: &Site, arguments: &[&str]) -> (i32, String) {
+    let done = site.relay.prepare(arguments).output().unwrap();
+    (
+        done.status.code().unwrap(),
+        String::from_utf8(done.stderr).unwrap(),
+    )
+}
+
+/// A stopped relay with a backup key, whose settings name files for serving that do not exist yet.
+fn site() -> Site {
+    let mut site = Site::embedded();
+    site.stop();
+    let key = age::x25519::Identity::generate().to_string();
+    fs::write(site.path("backup.key"), key.expose_secret()).unwrap();
+    for (name, value) in [
+        ("DROVER_BACKUP_KEY_FILE", "backup.key"),
+        ("WEALD_RELAY_TLS", "file"),
+        ("DROVER_TLS_CERT_FILE", "cert.pem"),
+        ("DROVER_TLS_KEY_FILE", "key.pem"),
+        ("DROVER_FEDERATION", "on"),
+        ("DROVER_FEDERATION_KEY_FILE", "hub.key"),
+        ("DROVER_FEDERATION_TRUST_FILE", "trust.json"),
+        ("DROVER_READ_TOKEN_FILE", "token"),
+    ] {
+        site.relay.set(name, value);
+    }
+    site
+}
+
+#[test]
+fn commands_that_move_data_need_no_files_for_serving_and_name_those_that_an_archive_lacks() {
+    let site = site();
+    for command in [&["export", "all.tar"][..], &["import", "--replace", "all.tar"]] {
+        let (code, said) = run(&site, command);
+        let names = ["key.pem", "trust.json", "DROVER_READ_TOKEN"];
+        assert!(
+            code == 0 && names.iter().all(|name| said.contains(name)),
+            "{said}"
+        );
+    }
+    for command in [
+        &["verify"][..],
+        &["migrate"],
+        &["snapshot", "copy"],
+        &["repair", "new"],
+        &["blob", "orphans"],
+    ] {
+        site.relay.command(command);
+    }
+}
+
+#[test]
+fn an_import_puts_back_lost_files_but_keeps_newer_files_and_settings() {
+    let mut site = site();
+    for name in ["cert.pem", "key.pem", "trust.json"] {
+        fs::write(site.path(name), format!("archived {name}")).unwrap();
+    }
+    site.relay.set("WEALD_RELAY_MAX_CONNECTIONS", "77");
+    site.relay.command(&["export", "all.tar"]);
+
+    site.relay.set("WEALD_RELAY_MAX_CONNECTIONS", "99");
+    fs::remove_file(site.path("key.pem")).unwrap();
+    fs::write(site.path("trust.json"), "without a revoked edge").unwrap();
+    let (code, said) = run(&site, &["import", "--replace", "all.tar"]);
+    let names = [
+        "kept trust.json",
+        "in WEALD_RELAY_MAX_CONNECTIONS.",
+        "will not start yet",
+    ];
+    assert!(
+        code == 0 && names.iter().all(|name| said.contains(name)),
+        "{said}"
+    );
+
+    let read = |name| fs::read_to_string(site.path(name)).unwrap();
+    assert_eq!(read("key.pem"), "archived key.pem");
+    assert_eq!(read("trust.json"), "without a revoked edge");
+    assert_eq!(
+        read("not-restored/DROVER_FEDERATION_TRUST_FILE"),
+        "archived trust.json"
+    );
+    assert!(read("not-restored/relay.toml").contains("\nWEALD_RELAY_MAX_CONNECTIONS = \"77\"\n"));
+    assert!(read("not-restored/relay.toml").contains("\n# WEALD_RELAY_DATABASE_URL"));
+    assert!(!has_file(&site, "relay.toml"));
+}
+
+#[test]
+fn a_plain_archive_holds_no_secret_and_says_so() {
+    let site = site();
+    fs::write(site.path("key.pem"), "a private key").unwrap();
+    for command in [&["export", "all.tar"][..], &["import", "--check", "all.tar"]] {
+        let done = site
+            .relay
+            .prepare(command)
+            .env_remove("DROVER_BACKUP_KEY_FILE")
+            .output()
+            .unwrap();
+        let said = String::from_utf8(done.stderr).unwrap();
+        let names = ["key.pem", "trust.json", "KEYPAIR_HEX", "the settings"];
+        assert!(
+            done.status.success() && names.iter().all(|name| said.contains(name)),
+            "{said}"
+        );
+    }
+    let archive = fs::read(site.path("all.tar")).unwrap();
+    assert!(!String::from_utf8_lossy(&archive).contains("\"setup\""));
+}
+
+#[test]
+fn nothing_replaces_the_backup_key() {
+    let site = site();
+    site.relay.command(&["export", "all.tar"]);
+    std::os::unix::fs::symlink("backup.key", site.path("link")).unwrap();
+    for command in [
+        &["export", "backup.key"][..],
+        &["export", "link", "--take-over"],
+        &["import", "--replace", "all.tar", "--receipt", "backup.key"],
+    ] {
+        site.refuses(command, 64, &["is the backup key"]);
+    }
+}
