@@ -862,3 +862,22 @@ fn transparency_log_is_chained() {
     assert_eq!(kinds[0], "genesis");
     assert_eq!(kinds[1..], ["removal", "recovery", "probation_cleared"]);
 }
+
+/// The sets of this workspace fill many pages, of which a load reads the first and the last.
+#[test]
+fn a_load_skips_the_older_sets() {
+    let members: Vec<Device> = (10..1010).map(Device::new).collect();
+    let mut w = World::new();
+    let mut ws = w.found("ws:one", &members.iter().collect::<Vec<_>>(), &[group(1)]);
+    let c = w.login(&ws.founder, &[group(1)]);
+    for member in &members[..25] {
+        let without = ws.removing(&[member]).by(&ws.founder);
+        w.accept(c, &mut ws, without);
+    }
+
+    w.restart();
+    let pages = w.store.calls(Kind::Load);
+    assert!(w.admits(&members[25], &[group(1)]));
+    assert_eq!(w.store.calls(Kind::Load), pages + 2);
+    assert!(!w.admits(&members[24], &[group(1)]));
+}

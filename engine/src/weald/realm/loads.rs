@@ -1,6 +1,7 @@
 //! The progress of loading a shard's realms from the store.
 
 use super::ledger::Ledger;
+use super::records;
 use crate::core::Ticket;
 use crate::weald::ids::{RealmIdx, Table};
 use bytes::Bytes;
@@ -55,6 +56,8 @@ pub(crate) struct Pages {
     pub(crate) from: Vec<u8>,
     pub(crate) ledger: Ledger,
     pub(crate) others: Records,
+    /// The key of the newest access set. The record that names it sorts before the sets.
+    pub(crate) newest_set: Vec<u8>,
 }
 
 impl Pages {
@@ -68,9 +71,17 @@ impl Pages {
         let mut bytes = 0;
         for (key, value) in page {
             bytes += key.len() + value.len();
+            if key == records::HEAD {
+                self.newest_set = records::key(records::SET, &[&value]);
+            }
             if !self.ledger.apply(&key, Some(&value))? {
                 self.others.push((key, value));
             }
+        }
+
+        // Only the newest set is used, and a workspace may have had thousands.
+        if self.from.starts_with(records::SET) && self.from < self.newest_set {
+            self.from.clone_from(&self.newest_set);
         }
         Ok(bytes >= PAGE_BYTES)
     }

@@ -51,7 +51,13 @@ pub(crate) fn create(
 
 /// The log is not kept in memory.
 pub(crate) fn read_log(id: RealmId, reply: Answered<TransparencyLog>, cx: &mut Context<'_, Tenants>) {
-    cx.ask(core::Request::Load(Partition::main(id)), |_, answer, cx| {
+    // The access sets sort before the log, and are not needed.
+    let request = core::Request::Scan {
+        partition: Partition::main(id),
+        from: records::TRANSPARENCY.to_vec(),
+        bytes_max: usize::MAX,
+    };
+    cx.ask(request, |_, answer, cx| {
         let Answer::Load(stored) = answer else {
             return invariant::violated("an answer of another shape than its request");
         };
