@@ -76,6 +76,12 @@ impl Shard {
         rules.map_or(Flow::Pause, |rules| rules.pinged(now, conn, pong, fx))
     }
 
+    /// See [`Rules::internal_progressed`].
+    #[doc(hidden)]
+    pub fn internal_progressed<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
+        self.with(self.speaks(conn), |r| r.internal_progressed(now, conn, fx));
+    }
+
     /// See [`Rules::oversize`].
     pub fn oversize<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
         self.with(self.speaks(conn), |r| r.oversize(now, conn, fx));

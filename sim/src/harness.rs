@@ -106,6 +106,12 @@ pub trait Scenario {
     /// An event is over, with all that it caused.
     fn event_ended(&mut self, host: &mut Host) {}
 
+    /// The engine pings a connection.
+    fn pinged(&mut self, line: Line, host: &mut Host) {}
+
+    /// The engine is about to be handed a connection's pong.
+    fn ponged(&mut self, line: Line, host: &mut Host) {}
+
     /// The engine has admitted a connection.
     fn authenticated(&mut self, line: Line, host: &mut Host) {}
 

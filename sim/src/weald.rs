@@ -230,6 +230,18 @@ impl Scenario for Weald {
         self.report(host);
     }
 
+    fn pinged(&mut self, line: Line, host: &mut Host) {
+        let (workspace, device) = self.outside(host).device_on(line);
+        self.model.wakes.pinged(workspace, &device, host.now().mono_ms);
+    }
+
+    fn ponged(&mut self, line: Line, host: &mut Host) {
+        let (workspace, device) = self.outside(host).device_on(line);
+        self.model
+            .wakes
+            .ponged(workspace, &device, line, host.now().mono_ms);
+    }
+
     fn authenticated(&mut self, line: Line, host: &mut Host) {
         let out = self.outside(host);
         let ((workspace, device), sessions) = (out.device_on(line), out.sessions());

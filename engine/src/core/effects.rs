@@ -133,6 +133,12 @@ pub trait Effects {
     /// is gone and the connection only stays open for its remaining input, [`crate::Event::Room`] comes instead.
     fn watch_written(&mut self, _conn: ConnId) {}
 
+    /// Whether the peer is known to be gone. Its remaining input is still delivered, but its output is discarded.
+    #[doc(hidden)]
+    fn internal_is_lost(&self, _conn: ConnId) -> bool {
+        false
+    }
+
     /// Reserves outbound memory for reading up to `bytes` from the store, replacing the connection's previous
     /// reservation. Returns how many bytes may be read; if none, ask again after [`Effects::watch_written`]. Reserve 0
     /// once the read completes.

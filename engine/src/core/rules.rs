@@ -52,6 +52,13 @@ pub trait Rules: Send {
     /// A sign of life that is not a message: a pong, part of a message, or a full socket that drains.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
+    /// The activity that is no pong, from a host that tells them apart. It does not show that the peer's application has
+    /// read anything, because its kernel empties a full socket too.
+    #[doc(hidden)]
+    fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.activity(now, conn, fx);
+    }
+
     /// A WebSocket text message on a route that takes binary messages.
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         fx.close(conn, CloseHow::Flush, CloseReason::Protocol);

@@ -3,9 +3,9 @@
 //! A store-and-forward message is sent only after its commit, and deleted only after the socket has taken it.
 
 use super::Push;
-use super::context::{Context, Pending};
+use super::context::{Common, Context, Pending};
 use super::namespace::Namespace;
-use super::queue::stream;
+use super::queue::{messages_of, stream};
 use super::records::QueueKey;
 use super::session::{End, Session, encoded};
 use crate::core::{ConnId, Request};
@@ -137,6 +137,13 @@ impl Namespace {
             return true;
         }
         let has_room = member.queue.send(horizon, |run| cx.fx.send(conn, run));
+        let now_ms = cx.now.mono_ms;
+        if let Some(run) = member.queue.take_sent_directly()
+            && !member.record.push_token.is_empty()
+            && cx.link(conn).is_some_and(|link| link.receipt.sent(run, now_ms))
+        {
+            cx.fx.ping(conn);
+        }
         let seqs = if member.reading {
             Vec::new()
         } else {
@@ -181,22 +188,39 @@ impl Namespace {
     }
 
     fn push_notifications(&mut self, at: usize, cx: &mut Context) {
-        let member = &mut self.members[at];
+        let durable = cx.shard.commits.done();
+        let notify = self.notifier(at, cx.shard);
+        self.members[at].queue.park(durable, notify);
+    }
+
+    /// Pushes the newest message of a run that a phone was sent and may not have read.
+    pub(super) fn push_unconfirmed(&self, at: usize, run: &[u8], cx: &Context) {
+        if let Some(newest) = messages_of(run).last() {
+            self.notifier(at, cx.shard)(newest);
+        }
+    }
+
+    /// A function that pushes a message to this member, if it has a push token.
+    fn notifier<'a>(&self, at: usize, shard: &'a Common) -> impl Fn(Sealed<'_>) + use<'a> {
+        let member = &self.members[at];
         let device = Device {
             platform: member.record.platform.try_into().unwrap_or_default(),
             token: member.record.push_token.clone(),
         };
-        member.queue.park(cx.shard.commits.done(), |message| {
+        let namespace = self.id;
+        let recipient = member.key;
+
+        move |message: Sealed<'_>| {
             if !device.token.is_empty() {
-                cx.shard.metrics.pushes.add(1);
-                (cx.shard.push)(Push {
-                    namespace: self.id,
-                    recipient: member.key,
+                shard.metrics.pushes.add(1);
+                (shard.push)(Push {
+                    namespace,
+                    recipient,
                     device: &device,
                     message,
                 });
             }
-        });
+        }
     }
 
     /// Deletes a queue's records through `seq`.

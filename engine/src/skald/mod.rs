@@ -7,6 +7,7 @@
 //! | `namespace` | members, their connections, presence |
 //! | `control` | logins, pairing, authorization and expiry, each as one commit |
 //! | `delivery`, `queue` | store-and-forward and live messages |
+//! | `receipt` | whether a connected phone has read its messages |
 //! | `pipe` | spliced connections |
 //! | `records`, `load`, `sweep` | the stored form, reading it, and freeing what has expired |
 //! | [`import`], `adding` | the stored form of what another relay held; adding a namespace to a store that is in use |
@@ -25,6 +26,7 @@ mod load;
 mod namespace;
 mod pipe;
 mod queue;
+mod receipt;
 pub(crate) mod records;
 mod remote;
 mod router;
@@ -47,7 +49,7 @@ use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, NamespaceId};
 use handshake::Admission;
 use router::{Arrival, Router};
-use session::{End, Stage};
+use session::{End, Session, Stage};
 use std::sync::Arc;
 
 /// Skald's number among the protocols of a shard.
@@ -188,7 +190,7 @@ impl Rules for Skald {
     }
 
     fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
-        self.activity(now, conn, fx);
+        self.internal_progressed(now, conn, fx);
         self.router(now, fx).close_if_holding_while_lapsed(conn);
         let (mut cx, pong) = (
             self.router(now, fx).cx,
@@ -205,7 +207,17 @@ impl Rules for Skald {
         cx.flow(conn)
     }
 
+    /// A pong is also the receipt for what was sent before its ping.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.internal_progressed(now, conn, fx);
+        if let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link)
+            && link.receipt.confirm(now.mono_ms)
+        {
+            fx.ping(conn);
+        }
+    }
+
+    fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         match self.shard.sessions.get_mut(conn) {
             Some(session) if matches!(session.stage, Stage::Member(_)) => {
                 session.deadline_ms = now.mono_ms + self.shard.config.idle_timeout_ms;
@@ -215,7 +227,7 @@ impl Rules for Skald {
     }
 
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.activity(now, conn, fx);
+        self.internal_progressed(now, conn, fx);
         let mut router = self.router(now, fx);
         if router.cx.link(conn).is_none() {
             router.close(conn, End::Error(Code::BadRequest));
@@ -236,6 +248,9 @@ impl Rules for Skald {
     }
 
     fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        if let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link) {
+            link.receipt.left(now.mono_ms);
+        }
         self.router(now, fx).close_when_durable(conn, End::Done);
     }
 

@@ -3,6 +3,7 @@
 use super::context::{Context, NamespaceIdx, Timer};
 use super::control::Job;
 use super::queue::Queue;
+use super::receipt::Receipt;
 use super::records::{Header, MemberKind, Membership, QueueKey};
 use super::session::{End, Link, Stage, encoded, outbound};
 use crate::core::{CloseHow, ConnId, Placement};
@@ -201,6 +202,7 @@ impl Namespace {
             throttled: false,
             busy: false,
             replies: Default::default(),
+            receipt: Receipt::default(),
             closing: None,
         };
         cx.admit(
@@ -273,12 +275,23 @@ impl Namespace {
         let Some(conn) = member.conn.take() else { return };
         // Unwritten messages return to the queue. Only an error frame behind them is worth writing them for.
         let discard = member.queue.sent() > 0 && matches!(end, End::Evicted | End::SlowReader | End::Idle);
+        let unconfirmed = cx.link(conn).and_then(|link| link.receipt.take_unconfirmed());
         cx.close(conn, end, if discard { CloseHow::Evict } else { CloseHow::Flush });
         member.queue.rewind();
         cx.shard.backed_up_bytes -= std::mem::take(&mut member.backed_up_bytes);
         (member.writing, member.announce_after) = (None, None);
         self.online -= 1;
         cx.shard.metrics.members.sub(1);
+
+        // Messages that wait again are pushed by the next flush, which a failed namespace does not get.
+        let is_pushed_anyway = member.queue.has_unannounced() && !self.failed;
+        // An evicted phone has either logged in again or been revoked.
+        if let Some(run) = unconfirmed
+            && end != End::Evicted
+            && !is_pushed_anyway
+        {
+            self.push_unconfirmed(at, &run, cx);
+        }
     }
 
     pub(super) fn announce(&mut self, at: usize, status: Status, cx: &mut Context) {

@@ -88,6 +88,24 @@ pub(super) struct Queue {
     unannounced_bytes: usize,
     /// The stream is to be trimmed through this number.
     trim: Option<u64>,
+    /// The newest stored run that was sent without a push, until [`Self::take_sent_directly`].
+    sent_directly: Option<Bytes>,
+}
+
+/// The messages of a run.
+pub(super) fn messages_of(run: &[u8]) -> impl Iterator<Item = Sealed<'_>> {
+    let mut rest = run;
+    let payloads = std::iter::from_fn(move || {
+        let head = match *rest.get(1)? {
+            127 => 10,
+            126 => 4,
+            _ => 2,
+        };
+        let (message, after) = rest.split_at(ws::message_len(rest));
+        rest = after;
+        Some(&message[head..])
+    });
+    payloads.filter_map(Sealed::parse)
 }
 
 impl Queue {
@@ -238,11 +256,24 @@ impl Queue {
                     return false;
                 }
                 self.sent += 1;
+                if run.unannounced && run.seq.is_some() {
+                    self.sent_directly = Some(body.clone());
+                }
             }
             bytes += run.bytes;
             messages += run.messages;
         }
         true
+    }
+
+    /// The newest stored run that [`Self::send`] has sent since the last call, unless a push has announced it.
+    pub(super) fn take_sent_directly(&mut self) -> Option<Bytes> {
+        self.sent_directly.take()
+    }
+
+    /// Whether stored messages wait for which no push has been considered.
+    pub(super) fn has_unannounced(&self) -> bool {
+        self.unannounced_bytes > 0
     }
 
     /// The first `runs` runs have been written to the socket. Returns the number of their messages.
@@ -310,17 +341,7 @@ impl Queue {
             let Body::InMemory(body) = std::mem::replace(&mut run.body, Body::InStore) else {
                 continue;
             };
-            let mut rest = &body[..];
-            while let [_, length, ..] = *rest {
-                let head = match length {
-                    127 => 10,
-                    126 => 4,
-                    _ => 2,
-                };
-                let (message, after) = rest.split_at(ws::message_len(rest));
-                Sealed::parse(&message[head..]).map(&mut announce);
-                rest = after;
-            }
+            messages_of(&body).for_each(&mut announce);
         }
         self.unannounced_bytes -= freed;
     }

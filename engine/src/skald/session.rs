@@ -2,6 +2,7 @@
 
 use super::context::{Context, NamespaceIdx, Timer};
 use super::pipe::PipeEnd;
+use super::receipt::Receipt;
 use crate::core::outbox::{self, Outbound};
 use crate::core::{CloseHow, CloseReason, ConnId, Flow, Replies};
 use drover_wire::id::PublicKey;
@@ -49,6 +50,7 @@ pub(super) struct Link {
     /// A control frame of it is being committed.
     pub(super) busy: bool,
     pub(super) replies: Replies<Outbound>,
+    pub(super) receipt: Receipt,
     /// It ends once `batch` is durable.
     pub(super) closing: Option<End>,
 }

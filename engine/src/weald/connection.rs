@@ -90,6 +90,20 @@ pub(crate) fn allowed(state: State, frame: &Frame<'_>) -> Allowed {
     if yes { Allowed::Yes } else { Allowed::No }
 }
 
+/// Whether a frame is good for nothing unless its answer is read. Such a frame is not served once its peer is gone: a
+/// fetch would use up key packages, and a replay would be read from the store for nobody.
+#[inline]
+pub(crate) fn needs_its_answer(frame: &Frame<'_>) -> bool {
+    matches!(
+        frame,
+        Frame::Sub { .. }
+            | Frame::Recon { .. }
+            | Frame::Keys(Keys::Fetch { .. })
+            | Frame::Access { body: [] }
+            | Frame::Wake(Wake::Query)
+    )
+}
+
 /// Picks one of a connection's frame budgets.
 pub(crate) type Budget = fn(&mut Budgets) -> &mut Window;
 
@@ -363,7 +377,7 @@ pub(crate) struct Session {
     pub(crate) media: Option<Box<Sender>>,
     pub(crate) replies: Replies<Queued>,
     pub(crate) waiting: Waiting,
-    /// Set while the frame being handled waits for a copy in the object store, and until it is answered.
+    /// Set while the connection is read during a BLOB request, and until the frames that were held meanwhile are served.
     pub(crate) read_ahead: Option<Box<ReadAhead>>,
     /// The frame being handled was charged when it was first seen.
     pub(crate) charged: bool,
@@ -462,33 +476,51 @@ pub(crate) struct Taken {
     pub(crate) entries: Vec<ShelfEntry>,
 }
 
-/// What has been read of a connection since its request began such a wait.
-#[derive(Debug)]
-pub(crate) enum ReadAhead {
-    /// Nothing. The request waits for this job, unless that has ended.
-    Nothing(Ticket),
-    /// A frame that came after the job had ended. It is served after the request.
-    Frame(Bytes),
+/// What has been read of a connection [while its request waits](crate::weald::session::read_ahead) for the object store.
+#[derive(Debug, Default)]
+pub(crate) struct ReadAhead {
+    /// The copy that the request waits for. A held frame ends that wait, unless the copy has ended.
+    pub(crate) copy: Option<Ticket>,
+    /// The frames that are served after the request, and their length in total.
+    pub(crate) held: VecDeque<Bytes>,
+    pub(crate) held_bytes: usize,
     /// The peer has stopped sending.
-    End,
+    pub(crate) has_ended: bool,
 }
 
 impl ReadAhead {
-    pub(crate) fn is_reading(&self) -> bool {
-        matches!(self, Self::Nothing(_))
+    /// Whether a further frame may be read. Only a call's MEDIA is worth looking for behind a held frame.
+    fn has_room(&self, has_call: bool) -> bool {
+        let frames_max = if has_call { limits::HELD_FRAMES_MAX } else { 1 };
+        !self.has_ended && self.held.len() < frames_max && self.held_bytes < limits::HELD_BYTES_MAX
+    }
+}
+
+impl Session {
+    /// Whether its replies, or its state, keep any further frame from being served.
+    #[inline]
+    fn is_blocked(&self) -> bool {
+        self.replies.len() >= ANSWERS_WAITING_MAX
+            || self.stalled_ms.is_some()
+            || matches!(self.state, State::Closed | State::Admitting)
+    }
+
+    /// Whether it has been read ahead, and its next frame need not wait any longer.
+    pub(crate) fn may_serve_held_frames(&self) -> bool {
+        self.read_ahead.is_some() && matches!(self.waiting, Waiting::No) && !self.is_blocked()
     }
 }
 
 pub(crate) fn flow_of(session: &Session) -> Flow {
     let is_busy = match &session.read_ahead {
-        Some(read) => !read.is_reading(),
+        Some(read) => !read.has_room(session.media.is_some()),
         None => !matches!(session.waiting, Waiting::No),
     };
-    let waits = is_busy
-        || session.replies.len() >= ANSWERS_WAITING_MAX
-        || session.stalled_ms.is_some()
-        || matches!(session.state, State::Closed | State::Admitting);
-    if waits { Flow::Pause } else { Flow::Continue }
+    if is_busy || session.is_blocked() {
+        Flow::Pause
+    } else {
+        Flow::Continue
+    }
 }
 
 /// A connection that is bound to a realm, with all that its frames may change outside the part that handles them.

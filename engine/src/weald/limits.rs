@@ -93,6 +93,9 @@ pub(crate) const SWEPT_BYTES_PER_COMMIT: usize = 4 << 20;
 /// Replies that may wait for a commit or for outbox room before the connection is paused. Local: it bounds the memory
 /// that a pipelining client can claim.
 pub(crate) const ANSWERS_WAITING_MAX: usize = 1024;
+/// The frames, and their bytes, that a connection with a call may send behind a BLOB request before it is no longer read.
+pub(crate) const HELD_FRAMES_MAX: usize = 64;
+pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
 /// Bytes in a shard's open batch at which the workspaces that hold most of it get `retry/backpressure` for SEND and
 /// HANDSHAKE. Local.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;

@@ -29,6 +29,7 @@ pub enum Limit {
     InviteCodes,
     Transfers,
     ObjectJobs,
+    Wakes,
 }
 
 impl Limit {
@@ -49,6 +50,7 @@ impl Limit {
         (Self::InviteCodes, "invite_codes"),
         (Self::Transfers, "transfers"),
         (Self::ObjectJobs, "object_jobs"),
+        (Self::Wakes, "wakes"),
     ];
 
     /// What the operator changes to raise it.
@@ -68,6 +70,7 @@ impl Limit {
             Self::WorkspaceConnections => "DROVER_WORKSPACE_CONNECTIONS or the workspace's own limit",
             Self::ControlBytes => "the workspace's log limit, or without one DROVER_WORKSPACE_CONTROL_BYTES",
             Self::UncommittedBytes | Self::InviteCodes | Self::Transfers | Self::ObjectJobs => FIXED,
+            Self::Wakes => "WEALD_RELAY_PUSH_QUEUE or the push gateway's own limit",
         }
     }
 }

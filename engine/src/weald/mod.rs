@@ -125,6 +125,8 @@ pub(crate) enum Posted {
     Operator(RealmId, tenant::request::Request),
     /// The push gateway (ringer) does not know this handle, so its registration is deleted.
     ForgetHandle { realm: RealmId, handle: WakeHandle },
+    /// This many of the workspace's wakes found no room, in the queue or at the push gateway.
+    WakesLost { realm: RealmId, count: u64 },
     /// A step of a collector pass.
     Collector(collector::Note),
     /// From a shard to itself: unload this realm, which was loaded only for a report.

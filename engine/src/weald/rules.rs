@@ -140,13 +140,18 @@ impl Rules for Weald {
         }
         session.active_ms = now.mono_ms;
         session.probe_ms = None;
-        session.charged = false;
         session.refused = false;
         if let Some(realm_idx) = session.realm {
             self.tenants
                 .meter(realm_idx)
                 .received(message.payload().len(), now.wall_ms);
         }
+        if session.read_ahead.is_some() {
+            self.frame_read_ahead(conn, message, fx);
+            self.settle(fx);
+            return self.sessions.flow(conn);
+        }
+        session.charged = false;
         if session.state == State::Admitting {
             // The connection's AUTH is still being checked. Park the frame until that ends.
             session.waiting = Waiting::Parked(message.into_payload());
@@ -154,13 +159,6 @@ impl Rules for Weald {
             return Flow::Pause;
         }
         let is_ready = session.state == State::Ready;
-        let message = match session.read_ahead {
-            None => message,
-            Some(_) => match self.frame_read_ahead(conn, message, fx) {
-                Some(message) => message,
-                None => return self.sessions.flow(conn),
-            },
-        };
         match MediaFrame::parse(message.payload()) {
             Some(frame) if is_ready && !self.env.is_lease_overdue() => {
                 self.env.metrics.frames_in[MEDIA_TAG].add(1);
@@ -203,7 +201,7 @@ impl Rules for Weald {
         let timer = self.sessions.timers.next_ms();
         // Without groups there is nothing to sweep, so an idle shard needs no wake-up.
         let sweep = (!self.log.groups.is_empty()).then_some(self.next_sweep_ms);
-        [timer, sweep, self.collector.next_ms()]
+        [timer, sweep, self.collector.next_ms(), self.realtime.next_ms()]
             .into_iter()
             .flatten()
             .min()
@@ -214,7 +212,11 @@ impl Rules for Weald {
     }
 
     fn drained(&self) -> bool {
-        self.env.draining && self.log.is_idle() && self.pending.is_empty() && self.objects.is_idle()
+        self.env.draining
+            && self.log.is_idle()
+            && self.pending.is_empty()
+            && self.objects.is_idle()
+            && !self.realtime.has_wakes()
     }
 
     /// Sends `pong` at once if there is room, ahead of replies that wait for a commit. Otherwise queues it like any
@@ -243,7 +245,18 @@ impl Rules for Weald {
         self.sessions.flow(conn)
     }
 
+    /// A pong is also the receipt for what was sent before its ping.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        self.internal_progressed(now, conn, fx);
+        if let Some(session) = self.sessions.get(conn)
+            && let (Some(realm_idx), Some(entry)) = (session.realm, &session.entry)
+            && let Some(realm) = self.realms.get_mut(realm_idx)
+        {
+            self.realtime.take_receipt(realm, entry, &self.env, fx);
+        }
+    }
+
+    fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
         if let Some(session) = self.sessions.get_mut(conn) {
             session.active_ms = now.mono_ms;
@@ -284,6 +297,7 @@ impl Rules for Weald {
 
     fn closed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
+        self.serve_last_held_frames(conn, fx);
         self.detach(conn);
         if let Some(session) = self.sessions.table.remove(conn) {
             self.undelivered(session.replies, fx);

@@ -1,5 +1,6 @@
 //! Media objects: reservations, multipart uploads, claims and collection, on a real directory store and virtual time.
 
+mod calling;
 mod nodes;
 mod unmoved;
 

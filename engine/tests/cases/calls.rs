@@ -717,6 +717,8 @@ fn an_offer_wakes() {
     assert_eq!(w.ask1(c[2], register), Got::Registered(expires_at_ms));
     w.say(c[0], offer(CALL));
     assert_eq!(w.wakes(), [], "it is connected");
+    w.push_pong(c[2]);
+    w.pump();
     w.hang_up(c[2]);
     for _ in 0..2 {
         w.say(c[0], offer(CALL));

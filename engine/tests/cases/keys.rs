@@ -397,3 +397,21 @@ fn a_lapsed_device_publishes_nothing() {
     assert_eq!(w.closed(j).unwrap().1, CloseReason::Evicted);
     assert_eq!(w.beside(&ws, "packages").len(), 0);
 }
+
+/// The fetch that is under way when the loss shows is undone, and the later ones are not served. A SEND behind them is.
+#[test]
+fn a_peer_that_is_gone_uses_up_no_packages() {
+    let (mut w, _, owner, o, p) = pair();
+    w.ask1(o, publish_all(&packages(0, 24)));
+    w.hold(Kind::Get);
+    for _ in 0..3 {
+        w.say(p, keys_fetch(owner.public(), 8));
+    }
+    w.say(p, send(group(1), b"last words"));
+    w.lose(p);
+    let reads = w.store.calls(Kind::Get);
+    w.release(Kind::Get);
+    assert_eq!(w.store.calls(Kind::Get), reads + 8);
+    assert_eq!(drained(&mut w, o, &owner).len(), 24);
+    assert_eq!(w.stored(o, group(1), b"second"), 2);
+}

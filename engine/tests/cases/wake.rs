@@ -1,5 +1,7 @@
 //! WAKE: registrations, and whom an event wakes (docs/protocol/wake.md).
 
+mod receipts;
+
 use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;

@@ -38,6 +38,8 @@ pub struct Conn {
     pub inbox: VecDeque<Input>,
     /// The relay has paused reading.
     pub paused: bool,
+    /// The client is gone, and the relay knows it. Its input is still served.
+    pub lost: bool,
     pub watched: bool,
     pub dirty: bool,
     /// Bytes that the socket buffers while the client is not reading.
@@ -66,6 +68,7 @@ impl Conn {
             outbox: Outbox::default(),
             inbox: VecDeque::new(),
             paused: false,
+            lost: false,
             watched: false,
             dirty: false,
             socket_bytes_max: 0,

@@ -312,6 +312,22 @@ impl World {
         self.pump();
     }
 
+    /// A write to the connection has failed. The relay goes on reading what the client had sent.
+    pub fn lose(&mut self, c: C) {
+        self.out.conns[c.0].lost = true;
+    }
+
+    /// The client's full socket has taken some bytes.
+    pub fn progress(&mut self, c: C) {
+        let Conn { shard, id, .. } = self.out.conns[c.0];
+        let mut view = View {
+            me: shard,
+            out: &mut self.out,
+        };
+        self.shards[shard].internal_progressed(self.now, id, &mut view);
+        self.pump();
+    }
+
     /// The client stops reading; its socket buffers this many more bytes.
     pub fn stop_reading(&mut self, c: C, socket_bytes_max: usize) {
         let conn = &mut self.out.conns[c.0];
@@ -828,6 +844,11 @@ impl Effects for View<'_> {
             let shed = conn.outbox.push_media(mono_ms, message.clone());
             self.out.media_shed += shed;
         }
+    }
+
+    fn internal_is_lost(&self, id: ConnId) -> bool {
+        let at = self.out.by_id.get(&(self.me, id));
+        at.is_none_or(|at| self.out.conns[*at].lost)
     }
 
     fn watch_room(&mut self, id: ConnId) {

@@ -121,9 +121,9 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn ping(&mut self, conn: ConnId) {
-        if let Some(line) = self.open(conn)
-            && self.host.net.conns[line].outbox.room().messages > 0
-        {
+        let Some(line) = self.open(conn) else { return };
+        self.scenario.pinged(line, self.host);
+        if self.host.net.conns[line].outbox.room().messages > 0 {
             self.control(line, PING_FRAME);
         }
     }

@@ -98,7 +98,10 @@ impl World {
             }
             match conn.inbox.pop_front() {
                 None => return,
-                Some(Input::Activity) => self.notify_engine(line, |conn| Event::Activity { conn }),
+                Some(Input::Activity) => {
+                    self.scenario.ponged(line, &mut self.host);
+                    self.notify_engine(line, |conn| Event::Activity { conn });
+                }
                 Some(Input::End) => {
                     conn.paused = true;
                     self.notify_engine(line, |conn| Event::Left { conn });

@@ -231,6 +231,38 @@ async fn a_direct_delivery_that_fails_is_pushed() {
     assert_eq!(service.json(200).await["kind"], "content");
 }
 
+/// The socket takes the message in both cases, but only a phone that reads it answers the ping behind it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_delivery_is_pushed_at_the_end_unless_the_phone_has_confirmed_it() {
+    for is_frozen in [true, false] {
+        let (mut service, mut home) = webhook().await;
+        let mut phone = home.socket(&home.a).await;
+        home.store(0..1, 9).await;
+        eventually(async || home.relay.metric("drover_skald_delivered_messages_total") == 1).await;
+        if !is_frozen {
+            while !phone.read().await.is_ping() {}
+            // The pong leaves with the first of these, so the relay has read it when it answers the second.
+            for _ in 0..2 {
+                phone
+                    .send(tokio_tungstenite::tungstenite::Message::Ping(Bytes::new()))
+                    .await;
+                while !phone.read().await.is_pong() {}
+            }
+        }
+
+        home.relay.signal(rustix::process::Signal::TERM);
+        if is_frozen {
+            assert_eq!(service.json(200).await["kind"], "content");
+        }
+        assert!(
+            tokio::task::block_in_place(|| home.relay.child.wait())
+                .unwrap()
+                .success()
+        );
+        assert!(service.requests.try_recv().is_err());
+    }
+}
+
 #[tokio::test]
 async fn the_push_queue_is_bounded() {
     let (_silent, mut home) = webhook().await;

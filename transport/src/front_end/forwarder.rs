@@ -44,7 +44,10 @@ pub(crate) enum ClientEvent {
     /// A ping, with its payload.
     Ping(Bytes),
     Text,
+    /// A pong.
     Activity,
+    /// Part of a message has arrived, or a full socket drains.
+    Progress,
     Left,
     Closed,
 }

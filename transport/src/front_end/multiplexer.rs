@@ -54,6 +54,8 @@ pub(crate) enum Input {
     Alive,
     /// The peer has answered a ping of the protocol.
     Activity,
+    /// On another node, the client sends part of a message or reads a backlog.
+    Progress,
     /// Output that was blocked may fit now.
     Writable,
     /// [`Multiplexer::is_written`] may hold now.

@@ -50,10 +50,11 @@ impl<D: Driver> Turn<D> {
             Input::Datagram(item) => self.out_of_band(id, item),
             Input::Alive => conn.liveness.on_receive(now.mono_ms),
             Input::Activity if is_open => _ = self.deliver(id, ClientEvent::Activity),
+            Input::Progress if is_open => _ = self.deliver(id, ClientEvent::Progress),
             // A protocol answers it like a message of the wrong kind.
             Input::Violation if is_open => _ = self.deliver(id, ClientEvent::Text),
             Input::Violation if !conn.discards_input() => self.io.end(id),
-            Input::Activity | Input::Violation => {}
+            Input::Activity | Input::Progress | Input::Violation => {}
             Input::Writable => self.io.mark_dirty(id),
             Input::Written => self.io.flush(id),
             Input::Ended => self.ended(id.slot),

@@ -564,6 +564,10 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
     }
 
+    fn internal_is_lost(&self, id: ConnId) -> bool {
+        self.conns.get(id).is_none_or(|conn| conn.lost)
+    }
+
     fn message_limit(&mut self, id: ConnId, bytes_max: usize) {
         if let Some(conn) = self.open(id) {
             conn.framer.set_limit(bytes_max);
@@ -583,6 +587,10 @@ impl<D: Driver> Effects for ShardIo<D> {
 
     fn ping(&mut self, id: ConnId) {
         self.watch_backlog(id);
+        // A channel's ping does not pass through the outbox, and its answer is taken as a receipt for what is queued there.
+        if self.channel(id).is_some() {
+            self.flush(id);
+        }
         if let Some(channel) = self.channel(id) {
             self.sockets.of(channel).ping(channel.id, true);
         }

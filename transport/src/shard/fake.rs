@@ -155,6 +155,10 @@ impl Shard {
         Flow::Continue
     }
 
+    pub(crate) fn internal_progressed<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
+        self.handle(now, Event::Activity { conn }, fx);
+    }
+
     pub(crate) fn pinged<E: Effects>(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut E) -> Flow {
         self.handle(now, Event::Activity { conn }, fx);
         let out = Outbound {

@@ -67,6 +67,10 @@ impl<D: Driver> Turn<D> {
             ClientEvent::Ping(payload) => {
                 return self.shard.pinged(now, conn, Framer::pong_frame(&payload), io);
             }
+            ClientEvent::Progress => {
+                self.shard.internal_progressed(now, conn, io);
+                return Flow::Continue;
+            }
             ClientEvent::Text => Event::Text { conn },
             ClientEvent::Activity => Event::Activity { conn },
             ClientEvent::Left => Event::Left { conn },

@@ -376,7 +376,7 @@ impl<D: Driver> Turn<D> {
                 }
             } else if let Some(id) = self.io.active.pop_front() {
                 if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
-                    self.deliver(id, ClientEvent::Activity);
+                    self.deliver(id, ClientEvent::Progress);
                 }
             } else if let Some(id) = self.io.has_room.pop_front() {
                 if self.io.conns.get_mut(id).is_some_and(|conn| conn.is_open()) {

@@ -2,7 +2,8 @@
 //!
 //! A device's shelf is the list of its package ids, kept in the realm's state. The packages are in a separate partition,
 //! so loading a realm reads none of them. A fetch first commits the removal of the ids from the shelf, so no two fetches
-//! get the same package. They are put back if the read fails or the response never reaches the outbox.
+//! get the same package. They are put back if the read fails, if the response never reaches the outbox, or if the
+//! peer is known to be gone by then.
 
 use super::{Control, Notice};
 use crate::core::event::ConnId;

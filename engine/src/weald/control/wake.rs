@@ -2,8 +2,8 @@
 //! registrations; the directory keeps handles unique.
 //!
 //! A device registers one opaque *handle* of the ringer, with the categories of event that it wants and an expiry. It may
-//! register 5 times per hour. An event wakes the devices that are in the access set, have no connection, and have an
-//! unexpired registration for its category.
+//! register 5 times per hour. An event wakes the devices that are in the access set, have an unexpired
+//! registration for its category, and have no connection or do not [confirm](crate::weald::realm::receipts) it.
 
 use super::Control;
 use crate::core::wake::WakeHandle;
@@ -48,6 +48,9 @@ fn wake_committed(realm: &mut Realm, op: WakeOp, cx: &mut Context<'_, Control>) 
     let (origin, answer) = match op {
         WakeOp::Register { origin, entry, row } => {
             realm.wakes.insert(entry, row);
+            if realm.registry.contains_key(&entry) && !realm.receipts.is_followed(&entry) {
+                realm.receipts.follow(entry);
+            }
             let expires_at_ms = row.expires_ms;
             (origin, frame::Wake::Registered { expires_at_ms })
         }

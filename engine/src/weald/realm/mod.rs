@@ -21,6 +21,7 @@ pub(crate) mod loads;
 pub(crate) mod meter;
 pub(crate) mod names;
 pub(crate) mod object_store;
+pub(crate) mod receipts;
 pub(crate) mod records;
 pub(crate) mod refusals;
 pub(crate) mod retention;
@@ -45,6 +46,7 @@ use footprint::Footprint;
 use hashbrown::{HashMap, HashSet};
 use ledger::{Budget, Ledger};
 use minicbor::{Decode, Encode};
+use receipts::{Categories, Receipts};
 use records::{Attempt, Genesis, Grant, Handoff, Invite, InviteState, Seat, Shelf};
 use retention::{Destruction, Retention};
 use std::collections::BTreeSet;
@@ -103,6 +105,7 @@ pub(crate) struct Realm {
     /// Key packages by `H(device key)`.
     pub(crate) shelves: HashMap<Hash, Shelf>,
     pub(crate) wakes: Registrations,
+    pub(crate) receipts: Receipts,
     /// Media objects.
     pub(crate) ledger: Ledger,
     /// The retention chain of every group that has one.
@@ -162,6 +165,7 @@ impl Realm {
             handoff: None,
             shelves: HashMap::new(),
             wakes: Registrations::default(),
+            receipts: Receipts::default(),
             ledger: Ledger::default(),
             retention: HashMap::new(),
             frozen: HashSet::new(),
@@ -398,15 +402,27 @@ impl Realm {
         self.registry.values().flatten().copied()
     }
 
-    /// Removes a connection from the registry. After its last one, the device can be woken.
-    pub(crate) fn leave(&mut self, entry: &EntryHash, conn: ConnId) {
-        if let Some(conns) = self.registry.get_mut(entry) {
-            conns.retain(|c| *c != conn);
-            if conns.is_empty() {
-                self.registry.remove(entry);
-                self.wakes.force_scan();
-            }
+    /// Adds a connection to the registry.
+    pub(crate) fn enter(&mut self, entry: EntryHash, conn: ConnId) {
+        self.registry.entry(entry).or_default().push(conn);
+        if self.wakes.get(&entry).is_some() {
+            self.receipts.follow(entry);
         }
+    }
+
+    /// Removes a connection from the registry. After its last one, the device can be woken, and this returns the events
+    /// that it may not have seen.
+    pub(crate) fn leave(&mut self, entry: &EntryHash, conn: ConnId) -> Categories {
+        let Some(conns) = self.registry.get_mut(entry) else {
+            return 0;
+        };
+        conns.retain(|c| *c != conn);
+        if !conns.is_empty() {
+            return 0;
+        }
+        self.registry.remove(entry);
+        self.wakes.force_scan();
+        self.receipts.forget(entry)
     }
 
     /// Updates the directory's copy of the realm's founders (devices with a seat on the bootstrap invite, until the first

@@ -14,6 +14,13 @@ impl Refusals {
         self.0[limit as usize] += 1;
     }
 
+    /// `count` refusals at one limit.
+    pub(crate) fn only(limit: Limit, count: u64) -> Self {
+        let mut refusals = Self::default();
+        refusals.0[limit as usize] = count;
+        refusals
+    }
+
     pub(crate) fn combine(self, other: Self, each: fn(u64, u64) -> u64) -> Self {
         Self(std::array::from_fn(|at| each(self.0[at], other.0[at])))
     }

@@ -3,6 +3,7 @@
 
 pub use crate::core::wake::{Category, Wake, WakeHandle};
 
+use super::receipts::Categories;
 use super::records::WakeRow;
 use crate::core::event::Now;
 use drover_wire::id::EntryHash;
@@ -15,6 +16,26 @@ struct Registration {
     /// Until this monotonic time a message or handshake wake is known to be queued, so another would be redundant. 0 if
     /// none is.
     queued_until_ms: u64,
+}
+
+impl Registration {
+    fn wants(&self, category: Category, now: Now) -> bool {
+        self.row.categories & category.bit() != 0 && self.row.is_live(now.wall_ms)
+    }
+
+    /// Notes a wake as queued. Returns `false` if one that is still queued makes it redundant.
+    fn queue(&mut self, category: Category, now: Now, window_ms: u64) -> bool {
+        if category == Category::Call {
+            // A call is sent at once, in place of any queued wake.
+            self.queued_until_ms = 0;
+            return true;
+        }
+        if now.mono_ms < self.queued_until_ms {
+            return false;
+        }
+        self.queued_until_ms = now.mono_ms.saturating_add(window_ms);
+        true
+    }
 }
 
 /// A workspace's registrations.
@@ -72,7 +93,7 @@ impl Registrations {
     }
 
     /// Calls `wake` for each device that an event of this category wakes, in entry order. `is_absent` says whether a
-    /// device is in the newest set and not connected. `window_ms` is how long the queue holds wakes other than calls.
+    /// device is in the newest set and not listening. `window_ms` is how long the queue holds wakes other than calls.
     pub(crate) fn wake(
         &mut self,
         category: Category,
@@ -91,18 +112,11 @@ impl Registrations {
         }
         let mut all_queued_until_ms = u64::MAX;
         for (entry, registration) in &mut self.by_entry {
-            let row = &registration.row;
-            if row.categories & category.bit() == 0 || !row.is_live(now.wall_ms) || !is_absent(entry) {
+            if !registration.wants(category, now) || !is_absent(entry) {
                 continue;
             }
-            if quiet_until_ms.is_none() {
-                registration.queued_until_ms = 0; // sent at once, together with any queued wake
-                wake(WakeHandle(row.handle));
-                continue;
-            }
-            if now.mono_ms >= registration.queued_until_ms {
-                registration.queued_until_ms = now.mono_ms.saturating_add(window_ms);
-                wake(WakeHandle(row.handle));
+            if registration.queue(category, now, window_ms) {
+                wake(WakeHandle(registration.row.handle));
             }
             all_queued_until_ms = all_queued_until_ms.min(registration.queued_until_ms);
         }
@@ -111,6 +125,22 @@ impl Registrations {
             Category::Handshake => self.quiet_until_ms[0] = all_queued_until_ms,
             Category::Message => self.quiet_until_ms[1] = all_queued_until_ms,
         }
+    }
+
+    /// The wake that one device is due for events of these categories: the most urgent that it has registered for.
+    pub(crate) fn wake_one(
+        &mut self,
+        entry: &EntryHash,
+        events: Categories,
+        now: Now,
+        window_ms: u64,
+    ) -> Option<(WakeHandle, Category)> {
+        let registration = self.by_entry.get_mut(entry)?;
+        let category = [Category::Call, Category::Message, Category::Handshake]
+            .into_iter()
+            .find(|category| events & category.bit() != 0 && registration.wants(*category, now))?;
+        let is_new = registration.queue(category, now, window_ms);
+        is_new.then_some((WakeHandle(registration.row.handle), category))
     }
 }
 

@@ -139,7 +139,7 @@ impl Realtime {
         env.metrics.live_shed.add(shed);
         member.meter.sent((offered - shed) as usize * message.len());
         if call.kind == OFFER {
-            self.wake_absent(member.realm, Category::Call, env);
+            self.announce(member.realm, Category::Call, env, fx);
         }
     }
 
@@ -185,6 +185,11 @@ impl Realtime {
             env.log_limit("media_rate", FIXED);
         }
         Err(refusal)
+    }
+
+    pub(crate) fn is_in_call(&self, conn: ConnId, call_id: CallId) -> bool {
+        let participants = self.calls.participants(call_id);
+        participants.iter().any(|participant| participant.id == conn)
     }
 
     /// Removes a connection from all its calls. `meter` is that of its realm.

@@ -1,12 +1,12 @@
-//! CALL, MEDIA and LIVE, which are never stored, and the wakes of absent devices.
+//! CALL, MEDIA and LIVE, which are never stored, and the wakes of devices that may have missed something.
 
 pub(crate) mod calls;
 pub(crate) mod live;
+mod wakes;
 
-use crate::core::wake::{Category, Wake};
-use crate::core::{ConnId, Effects};
-use crate::weald::context::env::Env;
-use crate::weald::realm::Realm;
+use crate::core::wake::Wake;
+use crate::core::{ConnId, Timers};
+use crate::weald::ids::RealmIdx;
 use drover_media::{CallTable, Calls};
 use drover_wire::id::EntryHash;
 use std::sync::Arc;
@@ -16,6 +16,8 @@ pub(crate) struct Realtime {
     pub(crate) calls: Calls<ConnId>,
     /// Devices to be woken at the end of this turn.
     woken: Vec<Wake>,
+    /// When a connected device is due for a ping, or its pong is overdue.
+    receipt_timers: Timers<(RealmIdx, EntryHash)>,
 }
 
 impl Realtime {
@@ -23,32 +25,7 @@ impl Realtime {
         Self {
             calls: Calls::new(table),
             woken: Vec::new(),
-        }
-    }
-
-    /// Queues wakes for the realm's offline members that registered for `category`. Call it only once the event is
-    /// durable, unless the event is never stored.
-    pub(crate) fn wake_absent(&mut self, realm: &mut Realm, category: Category, env: &Env) {
-        let (Some(push), Some(head)) = (&env.config.push, &realm.chain.head) else {
-            return;
-        };
-        let (id, registry) = (&realm.id, &realm.registry);
-        let is_absent = |entry: &EntryHash| head.entries.contains(entry) && !registry.contains_key(entry);
-        realm
-            .wakes
-            .wake(category, env.now, push.coalesce_ms, is_absent, |handle| {
-                self.woken.push(Wake {
-                    realm: id.clone(),
-                    handle,
-                    category,
-                });
-            });
-    }
-
-    /// Hands the turn's wakes to the transport.
-    pub(crate) fn hand_over_wakes(&mut self, fx: &mut dyn Effects) {
-        if !self.woken.is_empty() {
-            fx.wake(std::mem::take(&mut self.woken));
+            receipt_timers: Timers::default(),
         }
     }
 }

@@ -292,7 +292,7 @@ impl Weald {
             Waiter::ForgetHandle(_) => {} // the next wake reports the handle again
             Waiter::Wake(category) if is_there => {
                 if let Some(realm) = self.realms.get_mut(realm_idx) {
-                    self.realtime.wake_absent(realm, category, &self.env);
+                    self.realtime.announce(realm, category, &self.env, fx);
                 }
             }
             Waiter::Wake(category) if self.env.is_elsewhere(&self.realms[realm_idx].id) => {

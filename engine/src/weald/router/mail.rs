@@ -15,6 +15,7 @@ use crate::weald::objects::collector::Collector;
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::ledger::Usage;
 use crate::weald::realm::object_store::{Completion, Unmoved};
+use crate::weald::realm::refusals::Refusals;
 use crate::weald::tenant::public::Operator;
 use crate::weald::tenant::request::Request;
 use crate::weald::tenant::{Order, Refused, Tenant, Tenants, Totals};
@@ -67,6 +68,15 @@ impl Mail {
     pub fn forget_handle(realm: RealmId, handle: WakeHandle, shards: usize) -> (usize, Self) {
         let shard = shard_of(&realm, shards);
         (shard, Self::from(Posted::ForgetHandle { realm, handle }))
+    }
+
+    /// Counts wakes that found no room among a workspace's refusals. Returns the shard to post it to, and the mail.
+    #[doc(hidden)]
+    pub fn internal_wakes_lost(realm: RealmId, count: u64, shards: usize) -> (usize, Self) {
+        (
+            shard_of(&realm, shards),
+            Posted::WakesLost { realm, count }.into(),
+        )
     }
 
     /// Has a shard save the totals that have changed. A shard that has had this mail also saves them when it drains, and
@@ -143,6 +153,14 @@ impl Weald {
             Posted::Operator(realm, request) => self.on_request(realm, request, fx),
             Posted::ForgetHandle { realm, handle } => {
                 self.when_loaded(&realm, Waiter::ForgetHandle(handle), fx)
+            }
+            Posted::WakesLost { realm, count } => {
+                self.env.limit_metrics.refusals(Limit::Wakes).add(count);
+                let used = Totals {
+                    refusals: Refusals::only(Limit::Wakes, count),
+                    ..Totals::default()
+                };
+                self.on_mail(Posted::Used(realm, used), fx);
             }
             Posted::Collector(note) => {
                 self.run(fx, |collector: &mut Collector, cx| collector.on_note(note, cx))

@@ -133,7 +133,7 @@ impl Routed for Objects {
             Notice::Downloaded(realm_idx, bytes) => {
                 weald.tenants.meter(realm_idx).counted.url_bytes_out += bytes
             }
-            Notice::ReadAhead(conn, job) => weald.sessions.begin_read_ahead(conn, job, fx),
+            Notice::ReadAhead(conn, job) => weald.read_ahead_during_copy(conn, job, fx),
             Notice::JobDone(job) => fx.post(weald.env.shard, Posted::Blob(job, Output::Done).into()),
             Notice::Collected(counts) => weald.collector.tally(&counts),
             Notice::Swept(realm_idx) => {

@@ -51,6 +51,8 @@ struct Sent {
     progress: bool,
     /// Key packages, which are now to be deleted.
     delivered: Vec<Arc<Taken>>,
+    /// Key packages whose reply is discarded because the peer is gone. They go back on their shelf.
+    discarded: Vec<Arc<Taken>>,
     /// The group of each HANDSHAKE that had been held.
     released: Vec<GroupIdx>,
 }
@@ -90,12 +92,14 @@ impl Sessions {
         }
     }
 
-    /// Resumes reading a paused connection if nothing blocks it any more.
+    /// Resumes reading a paused connection if nothing blocks it any more. Frames that were held come first.
     pub(crate) fn update_flow(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        if let Some(session) = self.get_mut(conn)
-            && session.paused
-            && flow_of(session) == Flow::Continue
-        {
+        let Some(session) = self.table.get_mut(conn) else {
+            return;
+        };
+        if session.may_serve_held_frames() {
+            self.retry.push(conn);
+        } else if session.paused && flow_of(session) == Flow::Continue {
             session.paused = false;
             fx.resume(conn);
         }
@@ -107,6 +111,7 @@ impl Sessions {
         let session = self.get_mut(conn)?;
         let (mut full, mut progress) = (false, false);
         let (mut delivered, mut released) = (Vec::new(), Vec::new());
+        let mut discarded = Vec::new();
         loop {
             let Some(front) = session.replies.due(done).next() else {
                 break;
@@ -129,6 +134,9 @@ impl Sessions {
                     full = !send(conn, group, out, fx);
                     if !full {
                         match session.replies.pop() {
+                            Some(Queued::Bundles { taken, .. }) if fx.internal_is_lost(conn) => {
+                                discarded.push(taken)
+                            }
                             Some(Queued::Bundles { taken, .. }) => delivered.push(taken),
                             Some(Queued::Live { group, .. }) => released.push(group),
                             _ => {}
@@ -157,6 +165,7 @@ impl Sessions {
             full,
             progress,
             delivered,
+            discarded,
             released,
         })
     }
@@ -255,6 +264,9 @@ impl Weald {
         for taken in sent.delivered {
             self.run_in(taken.realm, fx, |_, realm, cx| forget_packages(realm, &taken, cx));
         }
+        for taken in sent.discarded {
+            self.put_back(taken, fx);
+        }
         self.sessions
             .release_live(conn, &sent.released, &mut self.log.groups);
         if !sent.full {
@@ -278,9 +290,6 @@ impl Weald {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.waiting = Waiting::No;
             self.reply_on(conn, group, out, fx);
-            if self.sessions.serve_read_ahead(conn) {
-                self.on_left(conn, fx);
-            }
             if self.env.draining {
                 return self.fail_over(conn, fx);
             }

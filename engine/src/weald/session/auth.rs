@@ -330,7 +330,7 @@ impl Weald {
             State::Ready
         };
         let device_idx = realm.device_idx(&device);
-        realm.registry.entry(entry).or_default().push(conn);
+        realm.enter(entry, conn);
         self.tenants.meter(realm_idx).received(0, wall_ms);
         session.realm = Some(realm_idx);
         session.entry = Some(entry);

@@ -19,6 +19,14 @@ impl Weald {
             return invariant::violated("an outcome without a batch");
         };
         for lost in end.lost {
+            // A record with an unknown outcome may be stored. Its writer's retry is then a duplicate, which wakes nobody.
+            for (realm_idx, category) in self.log.wakes_after(&lost, &self.env) {
+                if end.unknown.contains(&realm_idx)
+                    && let Some(realm) = self.realms.get_mut(realm_idx)
+                {
+                    self.realtime.announce(realm, category, &self.env, fx);
+                }
+            }
             self.log
                 .roll_back(&lost, &mut self.realms, end.retries_deletions, &self.env);
             self.answer_drops(fx);

@@ -36,6 +36,7 @@ impl Weald {
                 self.deadline(conn, fx);
             }
         }
+        self.realtime.run_receipt_timers(&mut self.realms, &self.env, fx);
         self.run(fx, Collector::collect_if_due);
         if now >= self.next_sweep_ms {
             self.next_sweep_ms = now + SWEEP_MS;

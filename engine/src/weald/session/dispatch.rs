@@ -10,7 +10,7 @@ use super::{auth, control, invites, log, objects, realtime};
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::refusal_log::FIXED;
-use crate::weald::connection::{Allowed, Budget, Gate, Waiting, allowed, gates};
+use crate::weald::connection::{Allowed, Budget, Gate, Waiting, allowed, gates, needs_its_answer};
 use crate::weald::context::env::Env;
 use crate::weald::log::ingest::Acknowledge;
 use crate::weald::realtime::calls;
@@ -115,6 +115,7 @@ impl Weald {
             {
                 self.dispatch(conn, message, fx);
             }
+            self.serve_held_frames(conn, fx);
             self.sessions.update_flow(conn, fx);
         }
         while let Some(realm_idx) = self.log.broken.pop() {
@@ -155,6 +156,9 @@ impl Weald {
         incoming.count(&frame);
         if allowed(incoming.session.state, &frame) == Allowed::No {
             return Err(Unserved::Fatal(Code::MalformedHeader.into()));
+        }
+        if needs_its_answer(&frame) && fx.internal_is_lost(conn) {
+            return Err(Unserved::Ignored);
         }
         incoming.pass_gates_of(&frame)?;
         match frame {
@@ -206,7 +210,8 @@ impl Weald {
                 self.follow_up(conn, next, fx);
             }
             Frame::Blob { payload } => {
-                let (realm_idx, op) = objects::blob(incoming, &mut log.groups, payload)?;
+                let (realm_idx, op) = objects::blob(incoming, &mut log.groups, payload, fx)?;
+                self.sessions.read_ahead_for_call(conn);
                 self.begin_operation(conn, realm_idx, op, fx);
             }
             Frame::Drop { payload } => {

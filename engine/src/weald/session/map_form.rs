@@ -8,7 +8,7 @@ use super::incoming::Unserved;
 use super::{auth, log};
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
-use crate::weald::connection::{Allowed, State, Waiting, allowed};
+use crate::weald::connection::{Allowed, State, Waiting, allowed, needs_its_answer};
 use crate::weald::log::ingest::Acknowledge;
 use crate::weald::{Weald, message};
 use bytes::Bytes;
@@ -58,6 +58,9 @@ impl Weald {
             return Err(Unserved::Fatal(Code::MalformedHeader.into()));
         };
         incoming.count(&counterpart);
+        if needs_its_answer(&counterpart) && fx.internal_is_lost(conn) {
+            return Err(Unserved::Ignored);
+        }
         incoming.pass_gates_of(&counterpart)?;
         match frame {
             MapFrame::Connect { version, groups } => {

@@ -89,7 +89,7 @@ impl Sessions {
 
 impl Weald {
     /// Marks the session closed and removes it from its calls, its subscriptions and the realm's registry. Queued replies
-    /// can still be sent.
+    /// can still be sent. Every end of a session passes here, so this is where its device is woken for what it may have missed.
     pub(crate) fn detach(&mut self, conn: ConnId) {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
@@ -113,7 +113,8 @@ impl Weald {
         if let (Some(realm_idx), Some(entry)) = (realm, entry)
             && let Some(realm) = self.realms.get_mut(realm_idx)
         {
-            realm.leave(&entry, conn);
+            let unseen = realm.leave(&entry, conn);
+            self.realtime.wake_for_unseen(realm, &entry, unseen, &self.env);
         }
         if was_ready {
             self.env.metrics.ready.sub(1);

@@ -2,6 +2,7 @@
 
 use super::incoming::{Incoming, Unserved};
 use super::lookup::uncached;
+use crate::core::Effects;
 use crate::weald::connection::Gate;
 use crate::weald::context::Operation;
 use crate::weald::ids::RealmIdx;
@@ -35,13 +36,31 @@ fn group_of<'a>(request: &'a Request<'_>) -> Option<&'a GroupId> {
     }
 }
 
+/// Whether a request only asks for a URL or for figures. For a peer that is gone, an upload's URL would reserve room, and
+/// a download's would be billed.
+fn needs_its_answer(request: &Request<'_>) -> bool {
+    matches!(
+        request,
+        Request::Put { .. }
+            | Request::Get { .. }
+            | Request::MultipartPart { .. }
+            | Request::List { .. }
+            | Request::Quota { .. }
+            | Request::Position { .. }
+    )
+}
+
 /// Handles a BLOB frame: a retention request, or an [`object_request`].
 pub(super) fn blob(
     incoming: &mut Incoming<'_>,
     groups: &mut GroupTable,
     payload: &[u8],
+    fx: &dyn Effects,
 ) -> Result<Checked, Unserved> {
     let request = Request::decode(payload)?;
+    if needs_its_answer(&request) && fx.internal_is_lost(incoming.conn) {
+        return Err(Unserved::Ignored);
+    }
     let writes = matches!(request.form(), 1 | 3..=9 | 11);
     if writes {
         incoming.pass(&[Gate::Writable, Gate::Granted])?;

@@ -1,65 +1,123 @@
-//! A wait for the object store that ends when the client has something else to say.
+//! Reads a connection while its BLOB request waits for the object store, which can take seconds.
 //!
-//! Answers come in request order, so a request that waits for a slow copy would hold up the connection's next SEND. The
-//! connection is therefore read during such a wait. If a frame arrives, the request is refused with `retry/backpressure`
-//! and the frame is served. A client that only waits gets its answer.
+//! Answers come in request order, so a connection is normally not read until its request is answered. There are two
+//! exceptions:
+//!
+//! - A connection that has a call is read, and that call's MEDIA is forwarded at once, because it has no answer.
+//! - A request that waits for a slow copy is refused with `retry/backpressure` if another request arrives, so that it
+//!   does not hold up a SEND. A client that only waits gets its answer.
+//!
+//! Any other frame is *held*, and served in order once the request is answered.
 
 use super::Sessions;
 use crate::core::{ConnId, Effects, Inbound, Ticket};
-use crate::weald::Weald;
-use crate::weald::connection::{ReadAhead, State, Waiting};
+use crate::weald::connection::{Session, State};
 use crate::weald::objects::blob::task::UNAVAILABLE;
+use crate::weald::{MEDIA_TAG, Weald};
+use bytes::Bytes;
+use drover_media::MediaFrame;
+use drover_media::limits::CT_BYTES_MAX;
 
 impl Sessions {
-    /// Resumes reading a connection whose request waits for `job`.
-    pub(crate) fn begin_read_ahead(&mut self, conn: ConnId, job: Ticket, fx: &mut dyn Effects) {
-        if let Some(session) = self.get_mut(conn).filter(|s| s.state != State::Closed) {
-            session.read_ahead = Some(Box::new(ReadAhead::Nothing(job)));
-            self.update_flow(conn, fx);
+    /// Keeps reading a connection that has a call. Its BLOB request is about to begin.
+    pub(crate) fn read_ahead_for_call(&mut self, conn: ConnId) {
+        if let Some(session) = self.get_mut(conn).filter(|session| session.media.is_some()) {
+            session.read_ahead.get_or_insert_default();
         }
     }
 
     /// Notes that the peer has stopped sending. Returns whether a request has to be answered first.
     pub(crate) fn end_read_ahead(&mut self, conn: ConnId) -> bool {
-        let read = self.get_mut(conn).and_then(|s| s.read_ahead.as_deref_mut());
-        let read = read.filter(|read| read.is_reading());
-        read.map(|read| *read = ReadAhead::End).is_some()
-    }
-
-    /// Continues with what was read ahead, now that the request is answered. Returns whether the peer has stopped sending.
-    pub(crate) fn serve_read_ahead(&mut self, conn: ConnId) -> bool {
-        let Some(session) = self.get_mut(conn) else {
+        let Some(read) = self.get_mut(conn).and_then(|s| s.read_ahead.as_deref_mut()) else {
             return false;
         };
-        match session.read_ahead.take().map(|read| *read) {
-            Some(ReadAhead::Frame(message)) => {
-                session.waiting = Waiting::Parked(message);
-                self.retry.push(conn);
-            }
-            Some(ReadAhead::End) => return true,
-            Some(ReadAhead::Nothing(_)) | None => {}
-        }
-        false
+        read.has_ended = true;
+        true
+    }
+}
+
+impl Session {
+    /// Takes the oldest held frame, as the one that is being handled.
+    fn take_held_frame(&mut self) -> Option<Bytes> {
+        let read = self.read_ahead.as_deref_mut()?;
+        let frame = read.held.pop_front()?;
+        read.held_bytes -= frame.len();
+        read.copy = None;
+        self.charged = false;
+        Some(frame)
     }
 }
 
 impl Weald {
-    /// Takes a frame that was read ahead, and returns it if it can be served now.
-    pub(crate) fn frame_read_ahead(
-        &mut self,
-        conn: ConnId,
-        message: Inbound,
-        fx: &mut dyn Effects,
-    ) -> Option<Inbound> {
-        let read = self.sessions.get_mut(conn)?.read_ahead.as_deref_mut()?;
-        let ReadAhead::Nothing(job) = *read else {
-            return Some(message);
+    /// Resumes reading a connection whose request waits for the copy `job`.
+    pub(crate) fn read_ahead_during_copy(&mut self, conn: ConnId, job: Ticket, fx: &mut dyn Effects) {
+        let Some(session) = self.sessions.get_mut(conn).filter(|s| s.state != State::Closed) else {
+            return;
         };
-        if !self.objects.cancel(job) {
-            *read = ReadAhead::Frame(message.into_payload());
-            return None;
+        session.read_ahead.get_or_insert_default().copy = Some(job);
+        self.give_way_to_held_frames(conn, fx);
+        self.sessions.update_flow(conn, fx);
+    }
+
+    /// Takes a frame of a connection that is being read ahead.
+    pub(crate) fn frame_read_ahead(&mut self, conn: ConnId, message: Inbound, fx: &mut dyn Effects) {
+        let Some(session) = self.sessions.get_mut(conn) else {
+            return;
+        };
+
+        if let Some(frame) = MediaFrame::parse(message.payload())
+            && frame.ct_bytes <= CT_BYTES_MAX
+            && self.realtime.is_in_call(conn, frame.call_id)
+            && !self.env.is_lease_overdue()
+        {
+            self.env.metrics.frames_in[MEDIA_TAG].add(1);
+            // Only the rate can refuse this frame. The client would take that error for the answer to its request.
+            let forwarded = self.realtime.media(conn, session, &frame, message, &self.env, fx);
+            if let (Ok(bytes), Some(realm)) = (forwarded, session.realm) {
+                self.tenants.meter(realm).sent(bytes);
+            }
+            return;
         }
-        self.answered_refusal(conn, UNAVAILABLE, fx);
-        (self.sessions.get_mut(conn)?.state != State::Closed).then_some(message)
+
+        if let Some(read) = session.read_ahead.as_deref_mut() {
+            // The copy keeps a short frame from holding the transport's whole read buffer.
+            read.held.push_back(Bytes::copy_from_slice(message.payload()));
+            read.held_bytes += message.payload().len();
+        }
+        self.give_way_to_held_frames(conn, fx);
+    }
+
+    /// Refuses a request that waits for a copy, if frames wait behind it.
+    fn give_way_to_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        if let Some(read) = self
+            .sessions
+            .get_mut(conn)
+            .and_then(|s| s.read_ahead.as_deref_mut())
+            && !read.held.is_empty()
+            && let Some(job) = read.copy.take()
+            && self.objects.cancel(job)
+        {
+            self.answered_refusal(conn, UNAVAILABLE, fx);
+        }
+    }
+
+    /// Serves held frames until one has to wait. After the last, the connection is read as usual again.
+    pub(crate) fn serve_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        while let Some(session) = self.sessions.get_mut(conn)
+            && session.may_serve_held_frames()
+        {
+            if let Some(frame) = session.take_held_frame() {
+                self.dispatch(conn, frame, fx);
+            } else if session.read_ahead.take().is_some_and(|read| read.has_ended) {
+                self.on_left(conn, fx);
+            }
+        }
+    }
+
+    /// Serves the held frames of a connection that is gone. Nobody reads their answers, so they wait for nothing.
+    pub(crate) fn serve_last_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        while let Some(frame) = self.sessions.get_mut(conn).and_then(Session::take_held_frame) {
+            self.dispatch(conn, frame, fx);
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! The model of push notifications: exactly the registered, absent devices are woken, in the turn of the call or
-//! commit, unless the wake is coalesced (docs/protocol/wake.md). Crashes and concurrent changes leave a device's
+//! commit, unless the wake is coalesced (docs/protocol/wake.md). A connected device may be woken only while its pong is
+//! overdue. Crashes and concurrent changes leave a device's
 //! registration uncertain, so the model keeps every registration that the device has sent, and the one that is
 //! certainly in force. Every wake must match one of the former. Only the latter makes a wake due, and only if every
 //! proposed access set lists the device.
@@ -31,8 +32,21 @@ struct Sleeper {
     sure: Option<Row>,
     /// Its admitted connections, with the time of admission.
     awake: BTreeMap<Line, u64>,
+    /// The monotonic time of its oldest unanswered ping.
+    pinged_ms: Option<u64>,
+    /// When it last answered a ping that was overdue. A wake of the same turn may have been decided before that.
+    late_pong_ms: Option<u64>,
     /// Pending changes, by connection.
     asked: BTreeMap<Line, Asked>,
+}
+
+impl Sleeper {
+    fn is_pong_overdue(&self, mono_ms: u64) -> bool {
+        let is_unanswered = self
+            .pinged_ms
+            .is_some_and(|at_ms| mono_ms >= at_ms + PONG_TIMEOUT_MS);
+        is_unanswered || self.late_pong_ms == Some(mono_ms)
+    }
 }
 
 struct Asked {
@@ -69,6 +83,8 @@ enum Cause {
 
 /// The coalescing window. Within it a second wake is due only for a call.
 pub const WINDOW_MS: u64 = 2_000;
+/// How long a connected device may take to answer a ping before it counts as absent.
+const PONG_TIMEOUT_MS: u64 = 5_000;
 
 impl Wakes {
     fn of(&mut self, workspace: usize, device: &PublicKey) -> &mut Sleeper {
@@ -127,6 +143,23 @@ impl Wakes {
         owed.retain(|(handle, cause)| *cause != Cause::StoredBefore || !own.contains(handle));
     }
 
+    /// The relay pings a connection of this device.
+    pub fn pinged(&mut self, workspace: usize, device: &PublicKey, mono_ms: u64) {
+        self.of(workspace, device).pinged_ms.get_or_insert(mono_ms);
+    }
+
+    /// The relay reads a pong of this device. It counts only on a connection that certainly still has its session.
+    pub fn ponged(&mut self, workspace: usize, device: &PublicKey, line: Line, mono_ms: u64) {
+        let sleeper = self.of(workspace, device);
+        if sleeper.awake.len() != 1 || !sleeper.awake.contains_key(&line) {
+            return;
+        }
+        if sleeper.is_pong_overdue(mono_ms) {
+            sleeper.late_pong_ms = Some(mono_ms);
+        }
+        sleeper.pinged_ms = None;
+    }
+
     /// A connection of this device has ended.
     pub fn goes(&mut self, workspace: usize, device: &PublicKey, line: Line) {
         let sleeper = self.of(workspace, device);
@@ -144,6 +177,7 @@ impl Wakes {
         self.unread.clear();
         for sleeper in self.sleepers.values_mut() {
             sleeper.awake.clear();
+            sleeper.pinged_ms = None;
             sleeper.asked.clear();
         }
     }
@@ -236,7 +270,10 @@ impl Wakes {
             return fail("it did not ask for that, or no longer");
         }
         // A connection admitted in this turn may have come after the decision to wake.
-        if is_sure && let Some((line, _)) = sleeper.awake.iter().find(|(_, since_us)| **since_us < now_us) {
+        if is_sure
+            && !sleeper.is_pong_overdue(now.mono_ms)
+            && let Some((line, _)) = sleeper.awake.iter().find(|(_, since_us)| **since_us < now_us)
+        {
             return fail(&format!("it is connected by line {line}"));
         }
         Ok(*device)

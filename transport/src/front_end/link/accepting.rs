@@ -3,7 +3,7 @@
 use super::CALL_BYTES_MAX;
 use super::batch::Batch;
 use super::pipe::Pipe;
-use super::record::{Frames, Record};
+use super::record::{Frames, NO_PONG, Record};
 use super::state::{Command, Notice, State, Writer, count};
 use crate::front_end::forwarder::{Backlog, ClientEvent, Clients, Forwarder, Forwarding, PeerEvent};
 use crate::front_end::framing::{Failure, messages};
@@ -92,8 +92,9 @@ struct Forwarded {
     output_limit: u64,
     /// The owner waits for [`Record::Written`].
     is_watched: bool,
-    /// Activity before this time is not reported.
-    quiet_until_ms: u64,
+    /// Pongs, and other activity, before these times are not reported.
+    pongs_quiet_until_ms: u64,
+    progress_quiet_until_ms: u64,
     streams: HashMap<StreamNumber, Stream>,
     /// It is in [`Accepting::dirty`].
     is_dirty: bool,
@@ -146,7 +147,7 @@ impl Forwarded {
                     }
                 }
                 Record::SendPing => {
-                    self.quiet_until_ms = 0;
+                    self.pongs_quiet_until_ms = 0;
                     clients.ping(conn);
                 }
                 Record::Authenticated => clients.authenticated(conn),
@@ -264,7 +265,8 @@ impl Forwarder for Accepting {
             output_bytes: 0,
             output_limit: window,
             is_watched: false,
-            quiet_until_ms: 0,
+            pongs_quiet_until_ms: 0,
+            progress_quiet_until_ms: 0,
             streams: HashMap::new(),
             is_dirty: false,
         };
@@ -295,9 +297,15 @@ impl Forwarder for Accepting {
                 let payload = message.payload();
                 pipe.put_unreliable(Record::Datagram { payload }, payload.len(), now_ms, commands);
             }
-            ClientEvent::Activity if now_ms < client.quiet_until_ms => {}
+            ClientEvent::Activity if now_ms < client.pongs_quiet_until_ms => {}
             ClientEvent::Activity => {
-                client.quiet_until_ms = now_ms + ACTIVITY_PAUSE_MS;
+                client.pongs_quiet_until_ms = now_ms + ACTIVITY_PAUSE_MS;
+                pipe.put(Record::Activity);
+            }
+            ClientEvent::Progress if now_ms < client.progress_quiet_until_ms => {}
+            ClientEvent::Progress => {
+                client.progress_quiet_until_ms = now_ms + ACTIVITY_PAUSE_MS;
+                pipe.put(NO_PONG);
                 pipe.put(Record::Activity);
                 // A slow reader makes progress in small steps, and the protocol's timeouts must see them.
                 clients

@@ -5,7 +5,7 @@ mod input;
 mod output;
 
 use super::pipe::Pipe;
-use super::record::{self, Frames, Record};
+use super::record::{self, Frames, NO_PONG, Record};
 use super::state::{Command, State};
 use crate::front_end::accept::Context;
 use crate::front_end::forwarder::Client;
@@ -81,6 +81,8 @@ impl Guest {
             let bytes = records.split_to(length.ok().flatten().unwrap_or(0));
             match Record::decode(&bytes) {
                 Ok(Record::Datagram { .. }) => input.push_datagram(bytes),
+                Ok(record) if record == NO_PONG => input.expects_progress = true,
+                Ok(Record::Activity) if mem::take(&mut input.expects_progress) => input.due.progress = true,
                 Ok(Record::Activity) => input.due.activity = true,
                 Ok(Record::Left) => input.due.left = true,
                 Ok(Record::Window { limit }) => (self.output.limit, input.due.writable) = (limit, true),

@@ -261,6 +261,13 @@ records! {
     58 Close { how: CloseHow, reason: CloseReason, code: Option<u16> },
 }
 
+/// Comes before a [`Record::Activity`] that is no pong. Releases that do not tell them apart ignore it, since it names no
+/// stream and no bytes.
+pub(super) const NO_PONG: Record<'static> = Record::StreamTook {
+    stream: StreamNumber(u32::MAX),
+    bytes: 0,
+};
+
 /// The length of the record that `bytes` begin with. `None` while it is incomplete.
 pub(super) fn length(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
     let Some(&[_, a, b, c, d]) = bytes.first_chunk() else {

@@ -131,6 +131,38 @@ fn pings_and_text_reach_the_protocol() {
     });
 }
 
+/// A protocol takes a pong as a receipt, so nothing else may look like one.
+#[test]
+fn part_of_a_message_is_told_from_a_pong() {
+    on_both(|mut client, owner| {
+        let head_and_one_byte_of_two = [0x82, 0x82, 0, 0, 0, 0, b'a'];
+        client.0.get_mut().write_all(&head_and_one_byte_of_two).unwrap();
+        owner.logged("progress");
+    });
+}
+
+#[test]
+fn the_protocol_learns_that_its_answers_are_discarded() {
+    on_both(|mut client, owner| {
+        client.send("lost");
+        assert_eq!(owner.logged("lost "), "false");
+        client.send("pause");
+        owner.logged("paused");
+        for command in ["flood 0 1000 60000", "pause", "lost"] {
+            client.send(command);
+        }
+        socket2::SockRef::from(client.0.get_ref())
+            .set_linger(Some(Duration::ZERO))
+            .unwrap();
+        drop(client);
+        (0..2).for_each(|shard| owner.order(shard, Order::ResumeAll));
+        owner.logged("paused");
+        WAIT.until(|| owner.relay.metrics().peer_lost > 0);
+        (0..2).for_each(|shard| owner.order(shard, Order::ResumeAll));
+        assert_eq!(owner.logged("lost "), "true");
+    });
+}
+
 #[test]
 fn an_oversized_message_is_answered_after_the_earlier_ones() {
     // The first is caught by a limit that the accepting node does not have yet.

@@ -159,6 +159,9 @@ impl Rules for Script {
                 self.sessions.get_mut(conn).unwrap().flood = (n[0] as u32, 0..n[1], n[2]);
                 self.flood(conn, fx);
             }
+            "lost" => {
+                self.log(format!("lost {}", fx.internal_is_lost(conn)));
+            }
             "fill" => {
                 let sent = (0..n[0]).filter(|number| fx.send(conn, framed(numbered(*number, n[1]))));
                 assert_eq!(sent.count(), n[0]);
@@ -200,6 +203,10 @@ impl Rules for Script {
 
     fn activity(&mut self, _: Now, _: ConnId, _: &mut dyn Effects) {
         self.log("activity");
+    }
+
+    fn internal_progressed(&mut self, _: Now, _: ConnId, _: &mut dyn Effects) {
+        self.log("progress");
     }
 
     fn text(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {

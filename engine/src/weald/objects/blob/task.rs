@@ -282,7 +282,7 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Releases the lock and continues once these uploads have been moved. The client's next frame ends the wait, and with
+    /// Releases the lock and continues once these uploads have been moved. The client's next request ends the wait, and with
     /// it the task; see [`read_ahead`](crate::weald::session::read_ahead).
     pub(super) fn await_moves(
         mut self,

@@ -17,6 +17,7 @@ pub(super) struct Due {
     pub(super) written: bool,
     pub(super) writable: bool,
     pub(super) activity: bool,
+    pub(super) progress: bool,
     pub(super) alive: bool,
     pub(super) left: bool,
 }
@@ -31,6 +32,8 @@ pub(super) struct Incoming {
     limit: u64,
     is_paused: bool,
     pub(super) due: Due,
+    /// The last record was [`record::NO_PONG`].
+    pub(super) expects_progress: bool,
     /// The stream has ended, and whether the loop was told.
     pub(super) is_lost: bool,
     is_loss_reported: bool,
@@ -79,6 +82,8 @@ impl Incoming {
             Input::Writable
         } else if mem::take(&mut due.activity) {
             Input::Activity
+        } else if mem::take(&mut due.progress) {
+            Input::Progress
         } else if mem::take(&mut due.alive) {
             Input::Alive
         } else if !self.records.is_empty() && !self.is_paused {

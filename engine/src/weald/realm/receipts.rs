@@ -1,0 +1,179 @@
+//! Which events a connected device may not have seen (docs/protocol/wake.md).
+//!
+//! An open socket does not show that its app runs, because a phone's system freezes apps and goes on acknowledging their
+//! packets. So a device that is registered for wakes gets a ping behind each event, and the pong is its *receipt*. Events
+//! without a receipt are owed a wake when the device's last connection ends, or when the pong is overdue. From then until
+//! its next pong the device is *silent*, and counts as absent.
+
+use crate::core::wake::Category;
+use drover_wire::id::EntryHash;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long a pong may take. It is several round trips of a poor mobile link, and short enough that a caller still waits.
+const PONG_TIMEOUT_MS: u64 = 5_000;
+/// A device gets this many pings in a row, so that every event of an ordinary chat has a receipt of its own.
+const PING_BURST: u64 = 8;
+/// After a burst, a device gets one ping in this time, so that receipts cost a busy workspace little.
+const PING_INTERVAL_MS: u64 = 2_000;
+
+/// A set of categories, as in a registration's mask.
+pub(crate) type Categories = u8;
+
+/// A workspace's events, numbered from 1 since it was loaded.
+#[derive(Debug, Default)]
+struct Events {
+    count: u64,
+    /// The number of each category's newest event.
+    newest: BTreeMap<Category, u64>,
+}
+
+impl Events {
+    /// The categories of the events after this one.
+    fn categories_after(&self, event: u64) -> Categories {
+        let later = self.newest.iter().filter(|(_, newest)| **newest > event);
+        later.fold(0, |all, (category, _)| all | category.bit())
+    }
+}
+
+/// A ping that has not been answered.
+#[derive(Clone, Copy, Debug)]
+struct Ping {
+    /// The last event that was sent before it.
+    follows_event: u64,
+    deadline_ms: u64,
+}
+
+/// What is known of one connected device.
+#[derive(Debug, Default)]
+struct Listener {
+    /// The device has confirmed every event up to this one, or was woken for it.
+    settled_event: u64,
+    ping: Option<Ping>,
+    /// When the pings so far would have ended if each had waited for [`PING_INTERVAL_MS`].
+    paced_until_ms: u64,
+    is_silent: bool,
+    /// The time of its timer, for [`Timers::arm`](crate::core::Timers::arm).
+    armed_ms: Option<u64>,
+}
+
+/// What has to be done for a device.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Nothing, until the next event.
+    Rest,
+    /// Nothing, until this time or a pong.
+    Wait { until_ms: u64 },
+    /// Its connections are to be pinged.
+    Ping { deadline_ms: u64 },
+    /// It has just become silent, and is to be woken for these events.
+    Wake(Categories),
+}
+
+/// The receipts of a workspace's devices that are both registered and connected.
+#[derive(Debug, Default)]
+pub(crate) struct Receipts {
+    events: Events,
+    listeners: BTreeMap<EntryHash, Listener>,
+    /// The listeners that wait for an event. The others wait for a pong or a timer, so an event need not visit them.
+    resting: BTreeSet<EntryHash>,
+}
+
+impl Receipts {
+    /// Begins to follow a device, or begins again. A device that has just logged in fetches the earlier events by itself.
+    pub(crate) fn follow(&mut self, entry: EntryHash) {
+        let listener = self.listeners.entry(entry).or_default();
+        listener.settled_event = self.events.count;
+        listener.ping = None;
+        listener.is_silent = false;
+        self.resting.insert(entry);
+    }
+
+    /// Stops following a device, and returns the events that it has neither confirmed nor been woken for.
+    pub(crate) fn forget(&mut self, entry: &EntryHash) -> Categories {
+        self.resting.remove(entry);
+        match self.listeners.remove(entry) {
+            Some(listener) if !listener.is_silent => self.events.categories_after(listener.settled_event),
+            _ => 0,
+        }
+    }
+
+    pub(crate) fn is_followed(&self, entry: &EntryHash) -> bool {
+        self.listeners.contains_key(entry)
+    }
+
+    pub(crate) fn is_silent(&self, entry: &EntryHash) -> bool {
+        self.listeners
+            .get(entry)
+            .is_some_and(|listener| listener.is_silent)
+    }
+
+    /// Notes an event. Returns the devices that have a [`Self::next_step`] because of it.
+    pub(crate) fn add_event(&mut self, category: Category) -> BTreeSet<EntryHash> {
+        self.events.count += 1;
+        self.events.newest.insert(category, self.events.count);
+        std::mem::take(&mut self.resting)
+    }
+
+    /// Takes a device's pong. [`Self::next_step`] has to follow.
+    pub(crate) fn confirm(&mut self, entry: &EntryHash) {
+        let Some(listener) = self.listeners.get_mut(entry) else {
+            return;
+        };
+        if let Some(ping) = listener.ping.take() {
+            listener.settled_event = ping.follows_event;
+        }
+        // A silent device was woken for each event.
+        if std::mem::take(&mut listener.is_silent) {
+            listener.settled_event = self.events.count;
+        }
+    }
+
+    /// The time of a device's timer.
+    pub(crate) fn timer(&mut self, entry: &EntryHash) -> Option<&mut Option<u64>> {
+        Some(&mut self.listeners.get_mut(entry)?.armed_ms)
+    }
+
+    /// Decides what is due for a device, and notes it as done.
+    pub(crate) fn next_step(&mut self, entry: &EntryHash, now_ms: u64) -> Step {
+        let Some(listener) = self.listeners.get_mut(entry) else {
+            return Step::Rest;
+        };
+
+        if let Some(ping) = listener.ping {
+            if now_ms < ping.deadline_ms {
+                return Step::Wait {
+                    until_ms: ping.deadline_ms,
+                };
+            }
+            let unseen = self.events.categories_after(listener.settled_event);
+            listener.settled_event = self.events.count;
+            listener.ping = None;
+            self.resting.insert(*entry);
+            let was_silent = std::mem::replace(&mut listener.is_silent, true);
+            return if was_silent {
+                Step::Rest
+            } else {
+                Step::Wake(unseen)
+            };
+        }
+
+        if listener.settled_event == self.events.count {
+            self.resting.insert(*entry);
+            return Step::Rest;
+        }
+
+        let allowed_ms = listener
+            .paced_until_ms
+            .saturating_sub((PING_BURST - 1) * PING_INTERVAL_MS);
+        if now_ms < allowed_ms {
+            return Step::Wait { until_ms: allowed_ms };
+        }
+        let deadline_ms = now_ms + PONG_TIMEOUT_MS;
+        listener.paced_until_ms = listener.paced_until_ms.max(now_ms) + PING_INTERVAL_MS;
+        listener.ping = Some(Ping {
+            follows_event: self.events.count,
+            deadline_ms,
+        });
+        Step::Ping { deadline_ms }
+    }
+}

@@ -1,0 +1,143 @@
+//! Wakes the devices that may not have seen an event: those without a connection at once, and connected ones when their
+//! [receipt](crate::weald::realm::receipts) does not come.
+
+use super::Realtime;
+use crate::core::Effects;
+use crate::core::wake::{Category, Wake};
+use crate::weald::context::env::Env;
+use crate::weald::realm::Realm;
+use crate::weald::realm::receipts::{Categories, Step};
+use crate::weald::realm::tables::RealmTable;
+use drover_wire::id::EntryHash;
+
+impl Realtime {
+    /// Handles an event: wakes the realm's absent members that registered for `category`, and asks the connected ones for
+    /// a receipt. Call it after the event was sent to its subscribers.
+    pub(crate) fn announce(
+        &mut self,
+        realm: &mut Realm,
+        category: Category,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        let (Some(push), Some(head)) = (&env.config.push, &realm.chain.head) else {
+            return;
+        };
+
+        let is_present =
+            |entry: &EntryHash| realm.registry.contains_key(entry) && !realm.receipts.is_silent(entry);
+        let is_absent = |entry: &EntryHash| head.entries.contains(entry) && !is_present(entry);
+        realm
+            .wakes
+            .wake(category, env.now, push.coalesce_ms, is_absent, |handle| {
+                self.woken.push(Wake {
+                    realm: realm.id.clone(),
+                    handle,
+                    category,
+                });
+            });
+
+        for entry in realm.receipts.add_event(category) {
+            self.pursue_receipt(realm, &entry, env, fx);
+        }
+    }
+
+    /// A connection of this device has answered a ping.
+    pub(crate) fn take_receipt(
+        &mut self,
+        realm: &mut Realm,
+        entry: &EntryHash,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        realm.receipts.confirm(entry);
+        self.pursue_receipt(realm, entry, env, fx);
+    }
+
+    /// Pings the devices whose turn has come, and wakes those whose pong is overdue.
+    pub(crate) fn run_receipt_timers<W>(
+        &mut self,
+        realms: &mut RealmTable<W>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        while let Some((at_ms, (realm_idx, entry))) = self.receipt_timers.pop_due(env.now.mono_ms) {
+            if let Some(realm) = realms.get_mut(realm_idx)
+                && let Some(armed_ms) = realm.receipts.timer(&entry)
+                && *armed_ms == Some(at_ms)
+            {
+                *armed_ms = None;
+                self.pursue_receipt(realm, &entry, env, fx);
+            }
+        }
+    }
+
+    fn pursue_receipt(&mut self, realm: &mut Realm, entry: &EntryHash, env: &Env, fx: &mut dyn Effects) {
+        // The registration may have been cleared, or have expired, since the device connected.
+        if realm.wakes.get(entry).is_none() {
+            realm.receipts.forget(entry);
+            return;
+        }
+
+        let next_ms = match realm.receipts.next_step(entry, env.now.mono_ms) {
+            Step::Rest => return,
+            Step::Wait { until_ms } => until_ms,
+            Step::Ping { deadline_ms } => {
+                for conn in realm.registry.get(entry).into_iter().flatten() {
+                    fx.ping(*conn);
+                }
+                deadline_ms
+            }
+            Step::Wake(unseen) => {
+                realm.wakes.force_scan();
+                return self.wake_for_unseen(realm, entry, unseen, env);
+            }
+        };
+        if let Some(armed_ms) = realm.receipts.timer(entry) {
+            self.receipt_timers.arm(armed_ms, next_ms, (realm.index, *entry));
+        }
+    }
+
+    /// Wakes a device for events that came while it was connected, and that it has not confirmed.
+    pub(crate) fn wake_for_unseen(
+        &mut self,
+        realm: &mut Realm,
+        entry: &EntryHash,
+        unseen: Categories,
+        env: &Env,
+    ) {
+        let (Some(push), Some(head)) = (&env.config.push, &realm.chain.head) else {
+            return;
+        };
+        if unseen == 0 || !head.entries.contains(entry) {
+            return;
+        }
+        if let Some((handle, category)) = realm.wakes.wake_one(entry, unseen, env.now, push.coalesce_ms) {
+            self.woken.push(Wake {
+                realm: realm.id.clone(),
+                handle,
+                category,
+            });
+        }
+    }
+
+    /// When the shard needs its next turn for wakes. A connection can end after a turn's wakes were handed over.
+    pub(crate) fn next_ms(&self) -> Option<u64> {
+        if self.has_wakes() {
+            return Some(0);
+        }
+        self.receipt_timers.next_ms()
+    }
+
+    /// Whether wakes wait for [`Self::hand_over_wakes`].
+    pub(crate) fn has_wakes(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    /// Hands the turn's wakes to the transport.
+    pub(crate) fn hand_over_wakes(&mut self, fx: &mut dyn Effects) {
+        if self.has_wakes() {
+            fx.wake(std::mem::take(&mut self.woken));
+        }
+    }
+}
