@@ -165,7 +165,7 @@ pub(crate) struct Options {
     pub(crate) seconds: f64,
 
     /// Authenticated connections under load [default: 64; fanout 200 subscribers; idle 9000; access 100 dropped;
-    /// cluster's rolling restart 30]
+    /// cluster's rolling restart 30; wakes 15000 absent devices]
     #[arg(long)]
     pub(crate) connections: Option<usize>,
 

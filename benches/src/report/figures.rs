@@ -179,6 +179,7 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
         &["compact", "blob-send"],
         &[key!("p99_times", "p99 / idle p99", 2), P99, IDLE_P99],
     ),
+    (&["wakes"], &[RATE, LOST, P50, P99, CPU]),
     (&["join-send", "backup-add"], &[P99_RATIO, P99, RATE]),
     (
         &["backup-increment"],

@@ -28,6 +28,7 @@ mod steady;
 pub(crate) mod table;
 pub(crate) mod transports;
 mod trueseal;
+mod wakes;
 mod writer;
 
 pub(crate) use media::{emodel, with_presets};

@@ -232,6 +232,12 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         join::run,
     ),
     Scenario::new(
+        "wakes",
+        "Wakes of absent devices, through a push gateway that answers in 100 ms",
+        |args| super::wakes::run(args).map(one),
+    )
+    .over(&[Transport::Ws], &[]),
+    Scenario::new(
         "drop",
         "DROP of a long log, and its effect on other groups",
         drop::run,

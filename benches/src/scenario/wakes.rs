@@ -1,0 +1,231 @@
+//! Wakes of absent devices, through a push gateway that takes 100 ms to answer, with the relay's default push settings.
+//!
+//! Each workspace gets a message whenever its last wakes have left the coalescing window, so that every message wakes all
+//! its devices. An operation is one wake, and its latency runs from the SEND to the gateway, including that window.
+
+use super::cluster::tenants::in_parallel;
+use super::{Bench, row, stamped};
+use crate::authority::exchange;
+use crate::error::{Doing, Error};
+use crate::inflight::{Latencies, latencies, record};
+use crate::measure::{Row, Run, Window};
+use crate::options::Options;
+use crate::peer::Peer;
+use crate::wait;
+use crate::workspace::Workspace;
+use drover_client::clock::now_ms;
+use drover_client::wake::{WakeFor, WakeHandle, register_wake};
+use drover_wire::id::GroupId;
+use drover_wire::weald::frame::Frame;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::{Builder, Runtime};
+
+/// The default number of devices. It asks for 6000 wakes a second.
+const DEVICES: usize = 15_000;
+const WORKSPACES: usize = 25;
+/// The time between a workspace's messages: the relay's coalescing window, and a margin for late wakes.
+const ROUND: Duration = Duration::from_millis(2_500);
+/// The fewest rounds of a run, so that the window at its start weighs little.
+const ROUNDS_MIN: usize = 8;
+const GATEWAY_DELAY: Duration = Duration::from_millis(100);
+/// How long the last wakes may take.
+const LAST_WAKES: Duration = Duration::from_secs(20);
+const REGISTRATION_MS: u64 = 86_400_000;
+
+/// A workspace whose devices are registered and away, and the connection that writes to it.
+struct Tenant {
+    writer: Peer,
+    group: GroupId,
+}
+
+/// What the gateway has received.
+struct Received {
+    /// When each workspace's messages were sent, and how many wakes it has had for them.
+    messages: Vec<Vec<Instant>>,
+    wakes: Vec<usize>,
+    devices_each: usize,
+    latencies: Latencies,
+    first: Option<Instant>,
+    last: Option<Instant>,
+}
+
+impl Received {
+    fn new(devices_each: usize) -> Self {
+        Self {
+            messages: vec![Vec::new(); WORKSPACES],
+            wakes: vec![0; WORKSPACES],
+            devices_each,
+            latencies: latencies(),
+            first: None,
+            last: None,
+        }
+    }
+
+    fn add_wake(&mut self, workspace: usize) -> Option<()> {
+        let now = Instant::now();
+        let wakes = self.wakes.get_mut(workspace)?;
+        let sent = self.messages[workspace].get(*wakes / self.devices_each)?;
+        *wakes += 1;
+        record(&mut self.latencies, (now - *sent).as_nanos() as u64, 1);
+        self.first.get_or_insert(now);
+        self.last = Some(now);
+        Some(())
+    }
+}
+
+/// The push gateway. It speaks HTTP/1.1, which needs a connection for each request in flight.
+struct Gateway {
+    url: String,
+    received: Arc<Mutex<Received>>,
+    _runtime: Runtime,
+}
+
+fn lock(received: &Mutex<Received>) -> MutexGuard<'_, Received> {
+    received.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Gateway {
+    fn start(devices_each: usize) -> std::io::Result<Self> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
+        let listener = runtime.block_on(async {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind(([127, 0, 0, 1], 0).into())?;
+            socket.listen(4096)
+        })?;
+        let url = format!("http://{}/v1/wake", listener.local_addr()?);
+        let received = Arc::new(Mutex::new(Received::new(devices_each)));
+        runtime.spawn(accept(listener, received.clone()));
+        Ok(Self {
+            url,
+            received,
+            _runtime: runtime,
+        })
+    }
+}
+
+async fn accept(listener: TcpListener, received: Arc<Mutex<Received>>) {
+    while let Ok((stream, _)) = listener.accept().await {
+        tokio::spawn(answer(stream, received.clone()));
+    }
+}
+
+/// Answers one connection's requests until it ends.
+async fn answer(mut stream: TcpStream, received: Arc<Mutex<Received>>) -> Option<()> {
+    let mut request = Vec::with_capacity(512);
+    loop {
+        request.clear();
+        while !request.ends_with(b"}") {
+            stream
+                .read_buf(&mut request)
+                .await
+                .ok()
+                .filter(|bytes| *bytes > 0)?;
+        }
+        let (_, handle) = str::from_utf8(&request).ok()?.split_once(r#""handle":""#)?;
+        let workspace = usize::from_str_radix(handle.get(..2)?, 16).ok()?;
+        lock(&received).add_wake(workspace);
+
+        tokio::time::sleep(GATEWAY_DELAY).await;
+        let accepted = b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n";
+        stream.write_all(accepted).await.ok()?;
+    }
+}
+
+/// Measures the relay.
+pub(super) fn run(args: &Options) -> Result<Row, Error> {
+    if !args.is_spawned() {
+        return Err(Error::Usage(
+            "wakes sets the relay's push gateway: --spawn is needed".into(),
+        ));
+    }
+    let devices_each = args.connections.unwrap_or(DEVICES).div_ceil(WORKSPACES).max(1);
+    let gateway = Gateway::start(devices_each).doing("start the push gateway")?;
+    let mut args = args.clone();
+    args.env.insert(0, "WEALD_RELAY_PUSH=on".into());
+    args.env
+        .insert(0, format!("WEALD_RELAY_PUSH_URL={}", gateway.url));
+
+    let devices = devices_each * WORKSPACES;
+    tell!("registering {devices} devices");
+    let bench = Bench::enter(&args, 1)?;
+    let mut tenants = in_parallel(WORKSPACES, WORKSPACES, |number| {
+        found(&bench, number, devices_each)
+    })?;
+
+    let runs = super::repeat(&args, |args| {
+        *lock(&gateway.received) = Received::new(devices_each);
+        measure(args, &bench, &mut tenants, &gateway.received)
+    })?;
+    let what = format!("wakes of {devices} absent devices in {WORKSPACES} workspaces");
+    Ok(row("wakes", what, runs))
+}
+
+/// Founds a workspace and registers its devices. The first byte of each handle is the workspace's number.
+fn found(bench: &Bench, number: usize, devices: usize) -> Result<Tenant, Error> {
+    let (link, code) = bench.spawned()?.mint_by_request(&format!("tenant-{number}"))?;
+    let mut workspace = Workspace::join(&bench.target, &link, &code, devices)?;
+    let group = workspace.root();
+
+    for device in 0..devices {
+        let mut handle = [number as u8; 16];
+        handle[8..].copy_from_slice(&(device as u64).to_be_bytes());
+        let mut peer = workspace.connect(&bench.target, device, group)?;
+        exchange(&mut peer, async |peer| {
+            register_wake(
+                peer,
+                WakeHandle(handle),
+                WakeFor::ANYTHING,
+                now_ms() + REGISTRATION_MS,
+            )
+            .await
+        })?;
+    }
+
+    let writer = workspace.connect_founder(&bench.target, &[])?;
+    Ok(Tenant { writer, group })
+}
+
+fn measure(
+    args: &Options,
+    bench: &Bench,
+    tenants: &mut [Tenant],
+    received: &Mutex<Received>,
+) -> Result<Run, Error> {
+    let rounds = ((args.seconds / ROUND.as_secs_f64()) as usize).max(ROUNDS_MIN);
+    let messages = rounds * WORKSPACES;
+    let window = Window::open(bench.server.as_ref())?;
+    let began = Instant::now();
+    for message in 0..messages {
+        let due = ROUND * message as u32 / WORKSPACES as u32;
+        thread::sleep(due.saturating_sub(began.elapsed()));
+        crate::interruption::check()?;
+
+        let Tenant { writer, group } = &mut tenants[message % WORKSPACES];
+        lock(received).messages[message % WORKSPACES].push(Instant::now());
+        writer.send(&stamped::send(*group, 256, 0))?;
+        writer.answer(|frame| matches!(frame, Frame::SendAck { .. }).then_some(()))?;
+    }
+
+    let expected = (messages * lock(received).devices_each) as u64;
+    wait::until(LAST_WAKES, 10, || lock(received).latencies.len() >= expected);
+
+    let received = lock(received);
+    let wakes = received.latencies.len();
+    let mut run = window.close(wakes, received.latencies.clone())?;
+    // The rate is that at the gateway, which gets nothing during the first window.
+    if let Some((first, last)) = received.first.zip(received.last) {
+        run.elapsed_ns = ((last - first).as_nanos() as u64).max(1);
+    }
+    // A wake that is a whole round late also stands for the next message, which then counts as lost.
+    let lost = expected.saturating_sub(wakes);
+    run.extra
+        .push(("lost_percent", 100.0 * lost as f64 / expected as f64));
+    Ok(run)
+}
