@@ -21,6 +21,7 @@
 //! | [`http`] | HTTP listeners outside the shards |
 //! | [`private_client`] | the HTTP client for the private listener |
 //! | [`push_client`] | the HTTP client for push services |
+//! | [`tenant_queue`] | the queue in which tenants take turns at a push service |
 
 pub(crate) mod config;
 pub(crate) mod database;
@@ -41,6 +42,7 @@ pub(crate) mod sandbox;
 pub(crate) mod signals;
 pub(crate) mod size;
 pub(crate) mod syscall_filter;
+pub(crate) mod tenant_queue;
 
 /// Bytes from the operating system's random source.
 pub(crate) fn random<const N: usize>() -> [u8; N] {

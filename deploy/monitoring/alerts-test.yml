@@ -199,6 +199,35 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'drover_wake_delay_seconds{instance="a"}', values: '0x10 60x30' }
+      - { series: 'drover_wake_delay_seconds{instance="b"}', values: '1x40' }
+      - { series: 'drover_refusals_total{instance="a",limit="wakes"}', values: '0x10 1x30' }
+      - { series: 'weald_relay_wakes_total{instance="a",result="sent"}', values: '0+1000x10 10000x30' }
+      - { series: 'weald_relay_wakes_total{instance="a",result="failed"}', values: '0x10 0+1000x30' }
+      - { series: 'weald_relay_wakes_total{instance="b",result="sent"}', values: '0+1000x40' }
+      - { series: 'weald_relay_wakes_total{instance="b",result="failed"}', values: '0+10x40' }
+    alert_rule_test:
+      - { alertname: DroverWakesLate, eval_time: 9m }
+      - { alertname: DroverWakesDropped, eval_time: 9m }
+      - { alertname: DroverWakesFail, eval_time: 9m }
+      - alertname: DroverWakesLate
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { instance: "a", severity: "warning" }
+            exp_annotations: { summary: "The push gateway does not keep up, and Weald's devices are woken late. See the log." }
+      - alertname: DroverWakesDropped
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { instance: "a", limit: "wakes", severity: "warning" }
+            exp_annotations: { summary: "Wakes found no room in the queue or at the push gateway. The workspaces' refusals show whose." }
+      - alertname: DroverWakesFail
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { instance: "a", severity: "warning" }
+            exp_annotations: { summary: "The push gateway refuses wakes or does not answer, so devices are not woken. See the log." }
+
+  - interval: 1m
+    input_series:
       - { series: 'drover_skald_pushes_waiting{instance="a",service="apns"}', values: '1x18 0x40' }
       - { series: 'drover_skald_pushes_waiting{instance="a",service="fcm"}', values: '0x10 3x50' }
     alert_rule_test:

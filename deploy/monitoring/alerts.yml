@@ -118,6 +118,28 @@ groups:
         annotations:
           summary: "No garbage collection has succeeded for six hours."
 
+      - alert: DroverWakesLate
+        expr: drover_wake_delay_seconds > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The push gateway does not keep up, and Weald's devices are woken late. See the log."
+
+      - alert: DroverWakesDropped
+        expr: increase(drover_refusals_total{limit="wakes"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Wakes found no room in the queue or at the push gateway. The workspaces' refusals show whose."
+
+      - alert: DroverWakesFail
+        expr: >-
+          rate(weald_relay_wakes_total{result="failed"}[5m])
+          > ignoring (result) 0.05 * rate(weald_relay_wakes_total{result="sent"}[5m])
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The push gateway refuses wakes or does not answer, so devices are not woken. See the log."
+
       # One server error of APNs makes a notification wait for up to 18 minutes.
       - alert: DroverPushesWait
         expr: drover_skald_pushes_waiting > 0

@@ -8,6 +8,7 @@ use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use drover_transport::{DESCRIPTORS_RESERVED, descriptors_of_shards};
 use rustix::process::{Resource, getrlimit, setrlimit};
+use std::os::fd::AsRawFd as _;
 
 /// The lowest open-file limit at which the relay starts; many shards need more. At this limit half is reserved for the
 /// store: for its journals, the tables being written or merged, and the files that it keeps open.
@@ -89,6 +90,16 @@ pub(crate) fn raise() -> Option<u64> {
         }
     }
     limit.current
+}
+
+/// Whether another socket would leave the reserved descriptors alone. The kernel always gives out the lowest free number.
+pub(crate) fn has_spare_descriptors() -> bool {
+    let Some(limit) = getrlimit(Resource::Nofile).current else {
+        return true;
+    };
+    let reserved = DESCRIPTORS_RESERVED.min(limit / 2);
+    let probe = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), 0);
+    probe.is_ok_and(|lowest_free| (lowest_free.as_raw_fd() as u64) < limit - reserved)
 }
 
 fn is_too_low(open_files: u64, max_connections: u64) -> bool {

@@ -10,7 +10,7 @@ use crate::base::database;
 use crate::base::folder::probe_folder;
 use crate::base::member::Member;
 use crate::protocols::service::Service;
-use crate::protocols::weald::ringer::Ringer;
+use crate::protocols::weald::ringer::{self, Ringer};
 use crate::protocols::weald::workspace::{self, Banner};
 use crate::server::snapshot;
 use arc_swap::ArcSwap;
@@ -23,7 +23,6 @@ use drover_engine::weald::collector::Collected;
 use drover_engine::weald::inspect::RealmReport;
 use drover_engine::weald::metrics::{LimitMetrics, Metrics as EngineMetrics};
 use drover_engine::weald::tenant::{Limit, Refused};
-use drover_engine::weald::wake::WakeHandle;
 use drover_storage::embedded::{Embedded, OpenError};
 use drover_storage::folder::Space;
 use drover_storage::{RealmId, Store};
@@ -373,9 +372,9 @@ impl Running {
             .await
     }
 
-    /// Deletes the registration of a handle that the push gateway no longer knows.
-    pub(crate) fn forget_handle(&self, realm: RealmId, handle: WakeHandle) {
-        let (shard, message) = Mail::forget_handle(realm, handle, self.config.shards());
+    /// Tells a workspace what has become of its wakes.
+    pub(crate) fn pass_on(&self, notice: ringer::Notice) {
+        let (shard, message) = notice.mail(self.config.shards());
         self.with_relay(|relay| relay.post(shard, message));
     }
 

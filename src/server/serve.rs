@@ -38,14 +38,16 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 /// How long the shards may take to drain, unless a served protocol has a setting for that. Shorter than the 10 s that
 /// container runtimes allow by default.
 const DRAIN: Duration = Duration::from_secs(5);
-/// How long the protocols' outgoing requests may take after that, and then again those on the private listener.
+/// How long after the start of the drain the last push notifications may be sent. The whole still fits into those 10 s.
+const LAST_PUSHES: Duration = Duration::from_secs(7);
+/// The time that they get even after a long drain. The requests on the private listener then get as much.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
 /// The deadline for the whole shutdown after a failure, since the failed part may never respond.
 const LAST_RESORT: Duration = Duration::from_secs(9);
@@ -259,7 +261,7 @@ impl Server {
         );
         let posting = ringer.map(|ringer| {
             let running = running.clone();
-            Posting::start(ringer, move |realm, handle| running.forget_handle(realm, handle))
+            Posting::start(ringer, move |notice| running.pass_on(notice))
         });
         let posting = posting.transpose().map_err(|error| {
             Failure::unavailable(format!("cannot start the requests to the ringer: {error}"))
@@ -313,7 +315,7 @@ impl Server {
     }
 
     /// Fails readiness, hands the slots over unless a shard or the store has failed, drains the shards, leaves the
-    /// cluster, then stops the private listener.
+    /// cluster, sends the last push notifications, then stops the private listener.
     pub(crate) async fn stop(self) {
         self.running.begin_stopping();
         self.sockets.leave(&self.running).await;
@@ -323,7 +325,7 @@ impl Server {
         if let Some(node) = node.filter(|_| self.running.failure().is_none()) {
             node.drain().await;
         }
-        drop(self.posting);
+        let drain_began = Instant::now();
         if let Some(relay) = self.running.stop() {
             // Draining joins threads, which blocks.
             let _ = tokio::task::spawn_blocking(move || relay.drain(drain.unwrap_or(DRAIN))).await;
@@ -331,10 +333,18 @@ impl Server {
         if let Some(node) = node {
             node.leave().await;
         }
-        let drained = std::time::Instant::now();
-        while self.running.services().any(Service::is_busy) && drained.elapsed() < LAST_REQUESTS {
+
+        let patience = LAST_PUSHES
+            .saturating_sub(drain_began.elapsed())
+            .max(LAST_REQUESTS);
+        let deadline = Instant::now() + patience;
+        if let Some(posting) = self.posting {
+            posting.finish(patience).await;
+        }
+        while self.running.services().any(Service::is_busy) && Instant::now() < deadline {
             tokio::time::sleep(LAST_REQUESTS / 100).await;
         }
+
         self.upkeep.stop(&self.running, LAST_REQUESTS).await;
         drop(self.end_surface);
         // The store is released when the last request ends.

@@ -26,3 +26,4 @@ mod story;
 mod tenants;
 #[cfg(feature = "bench")]
 mod transports;
+mod wakes;

@@ -9,6 +9,8 @@ use super::table::{Key, Kind, SECTIONS};
 use super::{Config, ConfigError};
 use std::fs::File;
 
+/// The default of `WEALD_RELAY_PUSH_QUEUE` in earlier releases. Settings may spell it out while push is off.
+const FORMER_PUSH_QUEUE: u64 = 1024;
 /// The longest push registration URL, in bytes.
 const REGISTER_URL_BYTES_MAX: usize = 512;
 
@@ -193,10 +195,14 @@ fn push(config: &Config) -> Result<(), ConfigError> {
             return refuse(key, off);
         }
     }
-    for key in [Key::PushCoalesceMs, Key::PushQueue] {
-        if !config.is_default_value(key) {
-            return refuse(key, off);
-        }
+    if !config.is_default_value(Key::PushCoalesceMs) {
+        return refuse(Key::PushCoalesceMs, off);
+    }
+    if config
+        .limit(Key::PushQueue)
+        .is_some_and(|bound| bound != FORMER_PUSH_QUEUE)
+    {
+        return refuse(Key::PushQueue, off);
     }
     Ok(())
 }

@@ -133,7 +133,7 @@ fn every_name_has_its_default_and_refuses_what_it_must() {
         ("PUSH_TOKEN", "unset", "", &[]),
         ("PUSH_REGISTER_URL", "unset, push off", "", &[]),
         ("PUSH_COALESCE_MS", "2000", "2000", any_count),
-        ("PUSH_QUEUE", "1024", "1024", count),
+        ("PUSH_QUEUE", "unset", "1024", count),
         ("JANITOR_INTERVAL_MS", "900000", "1", count),
         ("GC_MIN_OBJECT_AGE_SECONDS", "172800", "0", any_count),
         ("MEDIA_UNCLAIMED_GRACE_SECONDS", "86400", "0", any_count),

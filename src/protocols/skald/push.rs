@@ -43,6 +43,9 @@ use tokio::task::JoinSet;
 /// How long Apple and Google get to answer. Google asks for at least this, and an earlier retry may wake a phone twice.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A shutdown waits for the retries that are due within this time.
+const RETRY_AWAITED: Duration = Duration::from_secs(1);
+
 /// A push service.
 enum Backend {
     Webhook(Box<webhook::Webhook>),
@@ -222,9 +225,10 @@ impl Pusher {
         })
     }
 
-    /// Whether a notification is waiting or in flight.
+    /// Whether a notification is in flight or about to be. A shutdown does not wait for a retry after a long pause.
     pub(super) fn is_busy(&self) -> bool {
-        self.lanes.iter().any(|lane| lane.queue().held() > 0)
+        let soon = Instant::now() + RETRY_AWAITED;
+        self.lanes.iter().any(|lane| lane.queue().has_work_before(soon))
     }
 
     pub(super) fn metrics(&self, page: &mut Page) {

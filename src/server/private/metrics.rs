@@ -510,6 +510,11 @@ fn wakes(page: &mut Page, running: &Running) {
         "Wake-up requests queued for the push gateway.",
         counted.waiting as f64,
     );
+    page.gauge(
+        "drover_wake_delay_seconds",
+        "How long the most overdue wake has waited for the push gateway, beyond its coalescing window.",
+        counted.late_ms as f64 / 1000.0,
+    );
 }
 
 pub(super) fn sum<T>(engines: &[std::sync::Arc<T>], field: impl Fn(&T) -> &Counter) -> u64 {

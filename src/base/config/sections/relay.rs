@@ -91,8 +91,8 @@ settings! {
         "Where devices register for push, at most 512 bytes. Unset: the push URL without a trailing `/v1/wake`, plus `/v1/handles`.";
     PushCoalesceMs "WEALD_RELAY_PUSH_COALESCE_MS": FROM_0, Some("2000"), Plain,
         "Wakes for one device within this time are merged; 0 turns merging off. Wakes for calls are sent at once.";
-    PushQueue "WEALD_RELAY_PUSH_QUEUE": AT_LEAST_1, Some("1024"), Plain,
-        "Maximum number of queued wakes. When it is full, the oldest wake that is not for a call is dropped.";
+    PushQueue "WEALD_RELAY_PUSH_QUEUE": AT_LEAST_1, None, Plain,
+        "Maximum number of queued wakes. When it is full, the workspace that has most loses its oldest wake that is not for a call. Unset: room for one wake for each registered device.";
     JanitorIntervalMs "WEALD_RELAY_JANITOR_INTERVAL_MS": AT_LEAST_1, Some("900000"), Plain,
         "Time between garbage collection passes, plus up to 10% jitter.";
     GcMinObjectAgeSeconds "WEALD_RELAY_GC_MIN_OBJECT_AGE_SECONDS": FROM_0, Some("172800"), Plain,

@@ -1,18 +1,19 @@
-//! The bounded queue of one push service: which notification is sent next, replaced or dropped. Times are passed in.
+//! The bounded queue of one push service: which notification is sent next, replaced or dropped. Namespaces
+//! take turns, and a full queue drops from the one that holds most of it. Times are passed in.
 
 use super::payload::Notification;
 use super::retry::Attempts;
+use crate::base::tenant_queue::{self, TenantQueue};
 use drover_wire::id::PublicKey;
 use drover_wire::skald::NamespaceId;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::Instant;
 
 /// The most requests that one service has in flight.
 const IN_FLIGHT_MAX: usize = 64;
 
 type Phone = (NamespaceId, PublicKey);
-/// When a job is due, and its serial number.
-type Place = (Instant, u64);
+type Place = tenant_queue::Place<Instant>;
 
 /// A notification that waits or is in flight.
 pub(super) struct Job {
@@ -34,7 +35,7 @@ pub(super) struct Queue {
     capacity: usize,
     /// Whether jobs may wait for long. Then at most one waits for each phone, and a retry gives way to a new job.
     is_patient: bool,
-    waiting: BTreeMap<Place, Job>,
+    waiting: TenantQueue<NamespaceId, Instant, Job>,
     in_flight: usize,
     /// In a patient queue, the place of each phone's newest job. No other one of that phone waits.
     newest: HashMap<Phone, Place>,
@@ -50,7 +51,7 @@ impl Queue {
         Self {
             capacity,
             is_patient,
-            waiting: BTreeMap::new(),
+            waiting: TenantQueue::new(),
             in_flight: 0,
             newest: HashMap::new(),
             next_serial: 0,
@@ -65,8 +66,13 @@ impl Queue {
     }
 
     /// The number of jobs that wait or are in flight.
-    pub(super) fn held(&self) -> usize {
+    fn held(&self) -> usize {
         self.waiting.len() + self.in_flight
+    }
+
+    /// Whether a job is in flight, or is due by this time.
+    pub(super) fn has_work_before(&self, time: Instant) -> bool {
+        self.in_flight > 0 || self.waiting.next_due().is_some_and(|due| due <= time)
     }
 
     pub(super) fn push(&mut self, notification: Notification, now: Instant) {
@@ -74,48 +80,78 @@ impl Queue {
         let mut job = Job {
             notification,
             attempts: Attempts::new(now),
-            place: (now, self.next_serial),
+            place: Place {
+                due: now,
+                serial: self.next_serial,
+            },
             is_held: false,
         };
-        let place = self.newest.get(&job.phone());
-        if let Some(older) = place.and_then(|place| self.waiting.remove(place)) {
+        let namespace = job.notification.namespace;
+
+        let older_place = self.newest.get(&job.phone()).copied();
+        let older = older_place.and_then(|place| self.waiting.line(&namespace)?.get(&place));
+        if let Some(older) = older {
             self.replaced += 1;
             // It keeps the older one's turn, or a busy phone would never get one.
-            job.place.0 = older.place.0.min(now);
+            job.place.due = older.place.due.min(now);
             if older.is_held {
-                (job.place.0, job.attempts, job.is_held) = (older.place.0, older.attempts, true);
+                (job.place.due, job.attempts, job.is_held) = (older.place.due, older.attempts, true);
                 job.attempts.since = now;
             }
         } else if self.held() >= self.capacity {
             self.dropped += 1;
-            // Retries must not keep new jobs from a service that has recovered.
-            let last = self.waiting.last_entry();
-            let Some(retry) = last.filter(|last| self.is_patient && last.key().0 > now) else {
+            let Some(displaced) = self.displace_for(&namespace, now) else {
                 return;
             };
-            self.newest.remove(&retry.remove().phone());
+            self.newest.remove(&displaced.phone());
         }
-        self.insert(job);
+
+        // The older job goes last, since a namespace loses its turn when its line is empty.
+        self.insert(job, now);
+        if let Some(place) = older_place {
+            self.waiting.remove(&namespace, &place);
+        }
     }
 
-    fn insert(&mut self, job: Job) {
+    /// Takes out the job that has to make room for a new one of this namespace. `None` if that is the new one itself.
+    fn displace_for(&mut self, arriving: &NamespaceId, now: Instant) -> Option<Job> {
+        let largest = *self.waiting.largest()?;
+        let (&last, _) = self.waiting.line(&largest)?.last_key_value()?;
+
+        let holds_more = self.waiting.len_of(&largest) > self.waiting.len_of(arriving) + 1;
+        // Retries must not keep new jobs from a service that has recovered.
+        let is_retry = self.is_patient && last.due > now;
+        if holds_more || is_retry {
+            self.waiting.remove(&largest, &last)
+        } else {
+            None
+        }
+    }
+
+    fn insert(&mut self, job: Job, now: Instant) {
         if self.is_patient {
             self.newest.insert(job.phone(), job.place);
         }
-        self.waiting.insert(job.place, job);
+        let namespace = job.notification.namespace;
+        self.waiting.insert(&namespace, job.place, job, now);
     }
 
     /// When the next job can be taken; `None` if only another change can bring that about.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        let (place, _) = self.waiting.first_key_value()?;
-        (self.in_flight < IN_FLIGHT_MAX).then_some(place.0)
+        if self.in_flight >= IN_FLIGHT_MAX {
+            return None;
+        }
+        self.waiting.next_due()
     }
 
     /// A job that is due. It is in flight until [`Self::finish`] or [`Self::retry`].
     pub(super) fn take(&mut self, now: Instant) -> Option<Job> {
-        self.next_due().filter(|due| *due <= now)?;
+        if self.in_flight >= IN_FLIGHT_MAX {
+            return None;
+        }
+        let job = self.waiting.take(now)?;
         self.in_flight += 1;
-        self.waiting.pop_first().map(|(_, job)| job)
+        Some(job)
     }
 
     /// Ends a job's flight. Returns whether no newer one has replaced it.
@@ -131,8 +167,9 @@ impl Queue {
     /// Lets a job that has failed wait until `due`. `is_held` says that the service has asked for the pause.
     pub(super) fn retry(&mut self, mut job: Job, due: Instant, is_held: bool) {
         if self.finish(&job) {
-            (job.place.0, job.is_held) = (due, is_held);
-            self.insert(job);
+            let last_due = job.place.due;
+            (job.place.due, job.is_held) = (due, is_held);
+            self.insert(job, last_due);
         } else {
             self.replaced += 1;
         }
@@ -218,6 +255,21 @@ mod tests {
         queue.push(to(64, 99), now);
         queue.finish(&flying[0]);
         assert_eq!(drain(&mut queue, now), [99, 65]);
+    }
+
+    #[test]
+    fn the_namespace_that_holds_most_loses_and_waits() {
+        for is_patient in [false, true] {
+            let (mut queue, now) = (Queue::new(6, is_patient), Instant::now());
+            (0..9).for_each(|phone| queue.push(to(phone, phone), now));
+            for phone in [100, 101] {
+                let mut neighbour = to(phone, phone);
+                neighbour.namespace = NamespaceId([1; 32]);
+                queue.push(neighbour, now);
+            }
+            assert_eq!(drain(&mut queue, now), [0, 100, 1, 101, 2, 3]);
+            assert_eq!(queue.dropped, 5);
+        }
     }
 
     #[test]

@@ -1,9 +1,13 @@
 //! Tests the requests against a scripted HTTP server.
 
+use super::concurrency::LIMIT_MIN;
+use super::gateway::{DEADLINE, pause};
 use super::*;
+use crate::base::push_client::{Options, PushClient};
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
+use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use drover_engine::weald::wake::Category;
 use drover_test_support::wait::Wait;
@@ -61,7 +65,7 @@ async fn answer(State(double): State<Double>, request: Request<Body>) -> Respons
 struct Bench {
     ringer: Arc<Ringer>,
     got: UnboundedReceiver<Got>,
-    forgotten: UnboundedReceiver<(RealmId, WakeHandle)>,
+    notices: UnboundedReceiver<Notice>,
     posting: Posting,
 }
 
@@ -75,31 +79,36 @@ async fn bench(script: &[Do], bearer: bool, deadline: Duration) -> Bench {
     let url = format!("http://{}/v1/wake", listener.local_addr().unwrap());
     let router = Router::new().fallback(answer).with_state(double);
     tokio::spawn(async move { axum::serve(listener, router).await });
-    let (ringer, forgotten, posting) = start(&url, bearer, deadline);
+    let (ringer, notices, posting) = start(&url, bearer, deadline);
     Bench {
         ringer,
         got,
-        forgotten,
+        notices,
         posting,
     }
 }
 
-fn start(
-    url: &str,
-    bearer: bool,
-    deadline: Duration,
-) -> (Arc<Ringer>, UnboundedReceiver<(RealmId, WakeHandle)>, Posting) {
-    let address = Address {
+fn start(url: &str, bearer: bool, deadline: Duration) -> (Arc<Ringer>, UnboundedReceiver<Notice>, Posting) {
+    let gateway = Gateway {
         url: url.parse().unwrap(),
         bearer: bearer.then(|| HeaderValue::from_static("Bearer ringer-bearer-42")),
         deadline,
+        client: PushClient::new(Options::default()).unwrap(),
     };
-    let ringer = Ringer::new(Queue::new(64, 0), address, Options::default()).unwrap();
-    let (forget, forgotten) = unbounded_channel();
-    let posting = Posting::start(ringer.clone(), move |realm, handle| {
-        let _ = forget.send((realm, handle));
-    });
-    (ringer, forgotten, posting.unwrap())
+    let ringer = Ringer::new(Queue::new(64, 0), gateway);
+    let (notify, notices) = unbounded_channel();
+    let posting = Posting::start(ringer.clone(), move |notice| drop(notify.send(notice)));
+    (ringer, notices, posting.unwrap())
+}
+
+fn unknown(n: u8) -> Notice {
+    let Wake { realm, handle, .. } = wake(n, Category::Message);
+    Notice::UnknownHandle { realm, handle }
+}
+
+fn lost(count: u64) -> Notice {
+    let realm = RealmId("ws:one".into());
+    Notice::Lost { realm, count }
 }
 
 fn wake(n: u8, category: Category) -> Wake {
@@ -170,9 +179,8 @@ async fn refusals_are_counted_and_not_repeated() {
     }
     let counted = counted(&b.ringer, |c| (c.sent, c.gone, c.failed) == (1, 1, 2)).await;
     assert_eq!((counted.failed, counted.gone, counted.pauses), (2, 1, 0));
-    let (realm, handle) = within(b.forgotten.recv()).await;
-    assert_eq!((&*realm.0, handle), ("ws:one", WakeHandle([1; 16])));
-    assert!(b.forgotten.try_recv().is_err() && b.got.try_recv().is_err());
+    assert_eq!(within(b.notices.recv()).await, unknown(1));
+    assert!(b.notices.try_recv().is_err() && b.got.try_recv().is_err());
     assert!(b.ringer.is_reachable());
 }
 
@@ -271,7 +279,8 @@ async fn the_error_page_of_a_proxy_forgets_no_handle() {
         within(b.got.recv()).await;
     }
     counted(&b.ringer, |c| (c.failed, c.pauses, c.gone) == (1, 1, 1)).await;
-    assert_eq!(within(b.forgotten.recv()).await.1, WakeHandle([3; 16]));
+    let notices = [within(b.notices.recv()).await, within(b.notices.recv()).await];
+    assert!(notices.contains(&lost(1)) && notices.contains(&unknown(3)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -287,26 +296,46 @@ async fn wakes_follow_https_proxy() {
     .map(|(name, value)| (name.into(), value.into()));
     let config = Config::without_file(&environment.into()).unwrap();
     let ringer = Ringer::configured(&config).unwrap().unwrap();
-    let _posting = Posting::start(ringer.clone(), |_, _| {}).unwrap();
+    let _posting = Posting::start(ringer.clone(), |_| {}).unwrap();
     ringer.push(vec![wake(1, Category::Call)]);
     let (stream, _) = within(async { proxy.accept().await.ok() }).await;
     let line = tokio::io::BufReader::new(stream).lines().next_line().await;
     assert_eq!(line.unwrap().unwrap(), "CONNECT ringer.invalid:443 HTTP/1.1");
 }
 
-/// Stopping discards the queued wakes.
+/// The gateway answers the first eight requests and no other, so each answer allows one request more.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waits_at_the_end_is_discarded() {
-    let mut b = bench(&[Do::Hang; 8], true, DEADLINE).await;
+async fn prompt_answers_raise_the_requests_in_flight() {
+    let script = [[Do::Answer(202); LIMIT_MIN].as_slice(), &[Do::Hang; 64]].concat();
+    let mut b = bench(&script, true, PATIENCE).await;
     b.ringer
-        .push((1..=9).map(|n| wake(n, Category::Message)).collect());
-    for _ in 0..8 {
+        .push((0..64).map(|n| wake(n, Category::Message)).collect());
+    for _ in 0..3 * LIMIT_MIN {
         within(b.got.recv()).await;
     }
-    let begun = Instant::now();
-    drop(b.posting);
-    assert!(begun.elapsed() < Duration::from_secs(1), "it waits for nobody");
-    assert_eq!(b.ringer.counted().waiting, 1);
+    assert_eq!(b.ringer.counted().waiting, 64 - 3 * LIMIT_MIN as u64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workspace_learns_what_a_full_queue_has_dropped() {
+    let mut b = bench(&[], true, PATIENCE).await;
+    b.ringer
+        .push((0..70).map(|n| wake(n, Category::Message)).collect());
+    assert_eq!(within(b.notices.recv()).await, lost(6));
+    counted(&b.ringer, |c| (c.sent, c.dropped) == (64, 6)).await;
+}
+
+/// A shutdown gives up on a gateway that hangs, and does not wait for the end of a pause that outlasts its patience.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_does_not_wait_in_vain() {
+    for (answer, patience_ms) in [(Do::Hang, 100), (Do::Pause(429, "60"), 50_000)] {
+        let b = bench(&[answer; 64], true, 10 * PATIENCE).await;
+        b.ringer
+            .push((0..64).map(|n| wake(n, Category::Message)).collect());
+        WAIT.soon(b.posting.finish(Duration::from_millis(patience_ms)))
+            .await;
+        assert!(b.ringer.counted().waiting > 0);
+    }
 }
 
 /// Formatting a wake or a handle never reveals the handle.

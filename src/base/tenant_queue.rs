@@ -1,0 +1,209 @@
+//! The queue behind every push service: jobs that become due, in one *line* for each tenant.
+//!
+//! The tenants that have a due job take turns, so one's backlog delays the others by one job each. The queue has no
+//! bound of its own. It names the tenant with the longest line, from which a full queue should drop.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
+
+/// A job's position in its line, which is ordered by these fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place<Time> {
+    pub(crate) due: Time,
+    /// Counts the jobs in their order of arrival.
+    pub(crate) serial: u64,
+}
+
+/// One tenant's jobs.
+#[derive(Debug)]
+struct Line<Time, Job> {
+    jobs: BTreeMap<Place<Time>, Job>,
+    /// When the line began or last had its turn.
+    served: Time,
+    /// Orders the lines that are otherwise equal. It is renewed with `served`.
+    ticket: u64,
+    /// All its jobs are due at this time at the latest.
+    all_due: Option<Time>,
+}
+
+impl<Time: Copy + Ord, Job> Line<Time, Job> {
+    /// When it has its next turn; `None` if it is empty.
+    fn turn(&self) -> Option<(Time, u64)> {
+        let (first, _) = self.jobs.first_key_value()?;
+        let due = self.all_due.map_or(first.due, |all_due| all_due.min(first.due));
+        Some((due.max(self.served), self.ticket))
+    }
+
+    fn length(&self) -> (usize, u64) {
+        (self.jobs.len(), self.ticket)
+    }
+}
+
+/// Jobs by tenant. Times are passed in.
+#[derive(Debug)]
+pub(crate) struct TenantQueue<Tenant, Time, Job> {
+    /// No line is empty.
+    lines: HashMap<Tenant, Line<Time, Job>>,
+    by_turn: BTreeMap<(Time, u64), Tenant>,
+    by_length: BTreeMap<(usize, u64), Tenant>,
+    next_ticket: u64,
+    len: usize,
+}
+
+impl<Tenant: Clone + Eq + Hash, Time: Copy + Ord, Job> TenantQueue<Tenant, Time, Job> {
+    pub(crate) fn new() -> Self {
+        Self {
+            lines: HashMap::new(),
+            by_turn: BTreeMap::new(),
+            by_length: BTreeMap::new(),
+            next_ticket: 0,
+            len: 0,
+        }
+    }
+
+    /// The number of jobs.
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// A tenant's jobs; `None` if it has none.
+    pub(crate) fn line(&self, tenant: &Tenant) -> Option<&BTreeMap<Place<Time>, Job>> {
+        self.lines.get(tenant).map(|line| &line.jobs)
+    }
+
+    /// Every tenant's jobs.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = &BTreeMap<Place<Time>, Job>> {
+        self.lines.values().map(|line| &line.jobs)
+    }
+
+    /// The number of a tenant's jobs.
+    pub(crate) fn len_of(&self, tenant: &Tenant) -> usize {
+        self.line(tenant).map_or(0, BTreeMap::len)
+    }
+
+    /// A tenant that has most jobs.
+    pub(crate) fn largest(&self) -> Option<&Tenant> {
+        self.by_length.last_key_value().map(|(_, tenant)| tenant)
+    }
+
+    /// When [`Self::take`] will have a job; `None` if the queue is empty.
+    pub(crate) fn next_due(&self) -> Option<Time> {
+        self.by_turn.first_key_value().map(|((due, _), _)| *due)
+    }
+
+    /// Adds a job at a place that is free.
+    pub(crate) fn insert(&mut self, tenant: &Tenant, place: Place<Time>, job: Job, now: Time) {
+        if !self.lines.contains_key(tenant) {
+            let line = Line {
+                jobs: BTreeMap::new(),
+                served: now,
+                ticket: self.new_ticket(),
+                all_due: None,
+            };
+            self.lines.insert(tenant.clone(), line);
+        }
+        self.change(tenant, |line| line.jobs.insert(place, job));
+    }
+
+    pub(crate) fn remove(&mut self, tenant: &Tenant, place: &Place<Time>) -> Option<Job> {
+        self.change(tenant, |line| line.jobs.remove(place))?
+    }
+
+    /// Makes a tenant's jobs due at this time at the latest, including those that are added before its line is empty.
+    pub(crate) fn hurry(&mut self, tenant: &Tenant, due: Time) {
+        self.change(tenant, |line| {
+            line.all_due = Some(line.all_due.map_or(due, |earlier| earlier.min(due)));
+        });
+    }
+
+    /// Takes the first job of the tenant whose turn it is, if that is due.
+    pub(crate) fn take(&mut self, now: Time) -> Option<Job> {
+        let ((due, _), tenant) = self.by_turn.first_key_value()?;
+        if *due > now {
+            return None;
+        }
+        let tenant = tenant.clone();
+        let ticket = self.new_ticket();
+        self.change(&tenant, |line| {
+            line.served = now;
+            line.ticket = ticket;
+            line.jobs.pop_first().map(|(_, job)| job)
+        })?
+    }
+
+    fn new_ticket(&mut self) -> u64 {
+        self.next_ticket += 1;
+        self.next_ticket
+    }
+
+    /// Changes a tenant's line, if it has one, and keeps the indexes in step with it.
+    fn change<R>(&mut self, tenant: &Tenant, change: impl FnOnce(&mut Line<Time, Job>) -> R) -> Option<R> {
+        let line = self.lines.get_mut(tenant)?;
+        if let Some(turn) = line.turn() {
+            self.by_turn.remove(&turn);
+            self.by_length.remove(&line.length());
+        }
+
+        self.len -= line.jobs.len();
+        let result = change(line);
+        self.len += line.jobs.len();
+
+        if let Some(turn) = line.turn() {
+            self.by_turn.insert(turn, tenant.clone());
+            self.by_length.insert(line.length(), tenant.clone());
+        } else {
+            self.lines.remove(tenant);
+        }
+        Some(result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each job is its tenant's name, due at the time beside it.
+    fn queue(jobs: &[(char, u64)]) -> TenantQueue<char, u64, char> {
+        let mut queue = TenantQueue::new();
+        for (serial, &(tenant, due)) in (0..).zip(jobs) {
+            queue.insert(&tenant, Place { due, serial }, tenant, 0);
+        }
+        queue
+    }
+
+    fn take_all(queue: &mut TenantQueue<char, u64, char>, now: u64) -> String {
+        std::iter::from_fn(|| queue.take(now)).collect()
+    }
+
+    #[test]
+    fn tenants_with_due_jobs_take_turns() {
+        let mut queue = queue(&[
+            ('a', 1),
+            ('a', 1),
+            ('a', 1),
+            ('a', 1),
+            ('b', 5),
+            ('b', 5),
+            ('c', 20),
+        ]);
+        assert_eq!((queue.largest(), queue.next_due()), (Some(&'a'), Some(1)));
+        assert_eq!(take_all(&mut queue, 0), "");
+        assert_eq!(take_all(&mut queue, 10), "ababaa");
+        assert_eq!((queue.largest(), queue.next_due()), (Some(&'c'), Some(20)));
+        assert_eq!(take_all(&mut queue, 20), "c");
+        assert_eq!(
+            (queue.len(), queue.largest(), queue.lines().count()),
+            (0, None, 0)
+        );
+    }
+
+    #[test]
+    fn a_line_is_hurried_until_it_is_empty() {
+        let mut queue = queue(&[('a', 10), ('a', 11), ('b', 10)]);
+        queue.hurry(&'a', 3);
+        queue.hurry(&'a', 7);
+        assert_eq!(take_all(&mut queue, 3), "aa");
+        queue.insert(&'a', Place { due: 12, serial: 9 }, 'a', 3);
+        assert_eq!(take_all(&mut queue, 11), "b");
+    }
+}
