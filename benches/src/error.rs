@@ -1,6 +1,8 @@
 //! Errors, each with advice for the user.
 
 use crate::args::Scenario;
+use drover_client::internal::advice;
+use drover_wire::quic::CloseCode;
 use drover_wire::weald::error::Code;
 use quinn_proto::ConnectionError;
 use std::io;
@@ -29,7 +31,7 @@ pub enum Error {
         source: io::Error,
     },
     /// A socket operation or another system call failed.
-    #[error("{doing}: {source}{}", certificate_hint(source))]
+    #[error("{doing}: {source}{}", system_hint(source))]
     System {
         /// The operation that failed.
         doing: &'static str,
@@ -37,7 +39,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The relay refused a frame, usually because its rate limits were not raised for the benchmark.
-    #[error("the relay refused: {} {}{}", name(*code), wait(*retry_after_s), hint(*code))]
+    #[error("the relay refused: {} {}; {}", name(*code), wait(*retry_after_s), hint(*code))]
     Refused {
         /// The relay's error code.
         code: Code,
@@ -90,16 +92,18 @@ fn wait(retry_after_s: u32) -> String {
 fn hint(code: Code) -> &'static str {
     match code {
         Code::SeatsExhausted => {
-            "; the invite was used before or has expired, or link and code do not belong together or to this relay: use a \
+            "the invite was used before or has expired, or link and code do not belong together or to this relay: use a \
              new one, such as drover workspace new makes"
         }
         Code::RateLimited | Code::GroupIngressLimited => {
-            "; the workspace is suspended or at a limit of its own (see drover workspace show NAME), or the relay is at one \
+            "the workspace is suspended or at a limit of its own (see drover workspace show NAME), or the relay is at one \
              (WEALD_RELAY_MAX_CONCURRENT_CALLS for calls, WEALD_RELAY_SEND_FRAMES_PER_MINUTE and its like for the rest): \
              lift that, or ask for less"
         }
-        Code::WriterNotInAccessSet => "; the device is not admitted",
-        _ => "",
+        Code::WriterNotInAccessSet => {
+            "the device is not admitted: use the invite of a new workspace on this relay"
+        }
+        _ => advice::for_code(code),
     }
 }
 
@@ -115,15 +119,26 @@ impl<T> Doing<T> for io::Result<T> {
     }
 }
 
-fn certificate_hint(error: &io::Error) -> &'static str {
+fn system_hint(error: &io::Error) -> String {
     // QUIC tells only the TLS alert. These are about a certificate or its signature (RFC 8446 §6).
     let is_about_certificate = |code| matches!(u64::from(code).checked_sub(0x100), Some(42..=46 | 48 | 51));
     let is_refused = error.get_ref().is_some_and(|cause| {
         matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
             || matches!(cause.downcast_ref(), Some(ConnectionError::TransportError(it)) if is_about_certificate(it.code))
     });
-    match is_refused {
-        true => "; --ca must name the relay's certificate or its authority",
-        false => "",
-    }
+    let hint = if is_refused {
+        Some("--ca must name the relay's certificate or its authority")
+    } else if is_full(error) {
+        Some(advice::for_upgrade(503))
+    } else {
+        advice::for_io(error)
+    };
+    hint.map(|hint| format!("; {hint}")).unwrap_or_default()
+}
+
+/// Whether a QUIC connection was closed with the code that stands for HTTP's 503.
+fn is_full(error: &io::Error) -> bool {
+    let full = u64::from(CloseCode::AtCapacity.code());
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(ConnectionError::ApplicationClosed(close)) if u64::from(close.error_code) == full)
 }

@@ -4,6 +4,7 @@ use crate::error::{Doing, Error};
 use crate::link::{Link, Target};
 use crate::wsframe::encoded;
 use crate::wsframe::{self, Inbound};
+use drover_client::internal::advice;
 use drover_wire::id::{GroupId, PublicKey};
 use drover_wire::weald::frame::{Frame, List32Buf, PROTOCOL_VERSION};
 use ed25519_dalek::SigningKey;
@@ -228,10 +229,12 @@ pub(crate) fn upgraded(bytes: &[u8]) -> Result<Option<usize>, Error> {
         return Ok(Some(end + 4));
     }
     let line = bytes.split(|&byte| byte == b'\r').next().unwrap_or_default();
+    let line = String::from_utf8_lossy(line);
+    let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
     Err(Error::Unexpected(format!(
-        "the upgrade was answered {}: {:?}",
-        String::from_utf8_lossy(line),
-        String::from_utf8_lossy(&bytes[end..bytes.len().min(end + 512)]).trim()
+        "the upgrade was answered {line}: {:?}; {}",
+        String::from_utf8_lossy(&bytes[end..bytes.len().min(end + 512)]).trim(),
+        advice::for_upgrade(status.unwrap_or_default())
     )))
 }
 
@@ -293,5 +296,6 @@ mod tests {
         let full =
             upgraded(b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 5\r\n\r\n").expect_err("refused");
         assert!(full.to_string().contains("503"), "{full}");
+        assert!(full.to_string().contains("WEALD_RELAY_MAX_CONNECTIONS"), "{full}");
     }
 }

@@ -1,5 +1,6 @@
 //! Errors: refusals by the relay, connection failures and misuse.
 
+use crate::advice;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -63,15 +64,15 @@ impl fmt::Debug for Refusal {
     }
 }
 
-/// Why an operation failed. Cheap to clone: one failure may answer many callers.
+/// Why an operation failed. Its text ends with what the user can do, if there is something. Cheap to clone: one failure may answer many callers.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The relay answered with an ERROR frame.
-    #[error("refused: {0}")]
+    #[error("refused: {0}{advice}", advice = self.advice_after_text())]
     Refused(Refusal),
     /// The relay refused the WebSocket upgrade, usually 503 at capacity.
-    #[error("upgrade refused with HTTP status {status}")]
+    #[error("upgrade refused with HTTP status {status}{advice}", advice = self.advice_after_text())]
     Unavailable {
         /// HTTP status.
         status: u16,
@@ -79,29 +80,29 @@ pub enum Error {
         retry_after_s: Option<u32>,
     },
     /// The socket ended. `code` is the WebSocket close code, if a close frame carried one; 1012 means a restart.
-    #[error("the relay closed the connection")]
+    #[error("the relay closed the connection{advice}", advice = self.advice_after_text())]
     Closed {
         /// WebSocket close code.
         code: Option<u16>,
     },
     /// The connection was lost before the answer came; whether the request took effect is unknown.
-    #[error("connection lost before the answer")]
+    #[error("connection lost before the answer{advice}", advice = self.advice_after_text())]
     Lost,
     /// No answer in time.
-    #[error("timed out")]
+    #[error("timed out{advice}", advice = self.advice_after_text())]
     Timeout,
     /// Network failure.
-    #[error("i/o: {0}")]
+    #[error("i/o: {0}{advice}", advice = self.advice_after_text())]
     Io(#[source] Arc<io::Error>),
     /// The TLS configuration or the relay's certificate is not acceptable.
-    #[error("tls: {0}")]
+    #[error("tls: {0}{advice}", advice = self.advice_after_text())]
     Tls(String),
     /// The WebSocket layer failed.
     #[error("websocket: {0}")]
     WebSocket(#[source] Arc<tungstenite::Error>),
     /// The relay selected a protocol version that this client does not accept: `version/below_client_floor`. The
     /// connection was closed to prevent a downgrade.
-    #[error("relay speaks protocol version {selected}, below the floor {floor}")]
+    #[error("relay speaks protocol version {selected}, below the floor {floor}{advice}", advice = self.advice_after_text())]
     BelowClientFloor {
         /// What the relay selected.
         selected: u16,
@@ -109,16 +110,16 @@ pub enum Error {
         floor: u16,
     },
     /// The relay accepts plaintext envelopes although the client was told to insist on encryption.
-    #[error("the relay does not enforce encryption")]
+    #[error("the relay does not enforce encryption{advice}", advice = self.advice_after_text())]
     PlaintextAllowed,
     /// The relay broke the protocol.
-    #[error("protocol violation: {0}")]
+    #[error("protocol violation: {0}{advice}", advice = self.advice_after_text())]
     Protocol(&'static str),
     /// An invalid argument; nothing was sent.
     #[error("invalid argument: {0}")]
     Invalid(&'static str),
     /// Another access set was accepted first. Obtain it from its publisher, [`crate::Workspace::adopt`] it, retry.
-    #[error("another access set came first: version {version}")]
+    #[error("another access set came first: version {version}{advice}", advice = self.advice_after_text())]
     SetConflict {
         /// Version of the accepted head.
         version: u64,
@@ -126,7 +127,7 @@ pub enum Error {
         digest: Hash,
     },
     /// The local clock is too far from the relay's to issue anything that expires; everything else works.
-    #[error("local clock is {skew_ms} ms from the relay's")]
+    #[error("local clock is {skew_ms} ms from the relay's{advice}", advice = self.advice_after_text())]
     ClockSkew {
         /// Local minus relay time, milliseconds.
         skew_ms: i64,
@@ -141,7 +142,7 @@ pub enum Error {
     #[error("client stopped")]
     Stopped(#[source] Option<Arc<Error>>),
     /// The server behind an object's URL answered with this status.
-    #[error("the object store answered with HTTP status {0}")]
+    #[error("the object store answered with HTTP status {0}{advice}", advice = self.advice_after_text())]
     Http(u16),
     /// A local file could not be read or written.
     #[error("file: {0}")]
@@ -149,6 +150,52 @@ pub enum Error {
 }
 
 impl Error {
+    /// What the user can do about it.
+    fn advice(&self) -> Option<&'static str> {
+        match self {
+            Error::Refused(refusal) => Some(advice::for_code(refusal.code)),
+            Error::Unavailable { status, .. } => Some(advice::for_upgrade(*status)),
+            Error::Http(status) => Some(advice::for_transfer(*status)),
+            Error::Io(error) => advice::for_io(error),
+            Error::Tls(reason) => advice::for_tls(reason),
+            Error::Closed { code: Some(1012) } => Some("it is restarting, so connect again"),
+            Error::Closed { code: Some(1009) } => Some("a message was too large, so send less at once"),
+            Error::Closed { .. } => {
+                Some("connect again, and if it goes on look for the cause in the relay's console")
+            }
+            Error::Lost => Some("connect again and repeat the request, which may have taken effect"),
+            Error::Timeout => Some("check the address, the network and the relay's load"),
+            Error::BelowClientFloor { .. } => Some(advice::for_code(Code::BelowClientFloor)),
+            Error::PlaintextAllowed => Some("ask the operator to set WEALD_RELAY_MIN_ENC=mls"),
+            Error::Protocol(_) => Some("check that the address leads to a relay of this protocol"),
+            Error::SetConflict { .. } => Some("get that set from its publisher, adopt it, and try again"),
+            Error::ClockSkew { .. } => {
+                Some("correct this machine's clock, or have the operator correct the relay's")
+            }
+            _ => None,
+        }
+    }
+
+    /// The advice as it ends the error's text.
+    fn advice_after_text(&self) -> String {
+        self.advice()
+            .map(|advice| format!("; {advice}"))
+            .unwrap_or_default()
+    }
+
+    /// The error's text, with what the server said about it placed before the advice.
+    #[doc(hidden)]
+    pub fn internal_explain(&self, server_text: Option<String>) -> String {
+        let text = self.to_string();
+        let Some(server_text) = server_text else {
+            return text;
+        };
+
+        let advice = self.advice_after_text();
+        let problem = text.strip_suffix(&advice).unwrap_or(&text);
+        format!("{problem}: {server_text}{advice}")
+    }
+
     /// The refusal, if the relay answered with one.
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {

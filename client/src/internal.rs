@@ -3,3 +3,8 @@
 pub mod launch;
 
 pub use crate::net::proxy::{Proxy, UnusableProxy};
+
+/// What the user can do about an error, for the tools that have errors of their own.
+pub mod advice {
+    pub use crate::advice::{for_code, for_io, for_upgrade};
+}

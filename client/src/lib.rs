@@ -55,6 +55,7 @@
 
 #![forbid(unsafe_code)]
 
+mod advice;
 pub mod clock;
 mod error;
 pub mod federation;

@@ -1,11 +1,14 @@
 //! What Drover's other crates need of the engine. It is no part of the public interface, and may change in any release.
 
+pub use crate::cause::{Cause, Topic};
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
+pub use crate::core::refused::{ConnPhase, RefusedRequest};
 pub use crate::skald::records::namespace_of;
 pub use crate::weald::blob::operator::ClaimedObject;
 pub use crate::weald::ids::{workspace_id, workspace_name};
 pub use crate::weald::realm::names::placeholder;
 pub use crate::weald::realm::terms::WorkspaceDefaults;
+pub use crate::weald::refusal::FRAME_NAMES;
 pub use crate::weald::tenant::incarnations::Incarnations;
 pub use crate::weald::tenant::request::{Answered, Request};
 pub use crate::weald::tenant::rows::{Contents, RATE_WINDOW_MS, Row, Sums, Unlisted};

@@ -9,7 +9,9 @@
 //! | [`trueseal`] | the TrueSeal relay |
 //! | [`federation`] | the federation hub |
 //! | [`skald`] | the Skald relay |
+//! | `cause` | the list of reasons for which connections end and requests are refused |
 
+mod cause;
 mod compat;
 pub mod core;
 pub mod federation;

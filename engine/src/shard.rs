@@ -5,7 +5,7 @@ pub use crate::compat::shard::*;
 
 use crate::core::event::Event;
 use crate::core::{
-    Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Effects, Flow, Inbound, Now, Opening,
+    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Inbound, Now, Opening,
     Placement, Protocol, Rules, Ticket,
 };
 use bytes::Bytes;
@@ -49,7 +49,12 @@ impl Shard {
         self.bind(conn, protocol);
         match self.rules(protocol) {
             Some(rules) => rules.opened(now, conn, opening, fx),
-            None => fx.close(conn, CloseHow::Flush, CloseReason::Protocol),
+            None => fx.internal_close(
+                conn,
+                CloseHow::Flush,
+                CloseReason::Protocol,
+                Cause::ProtocolNotOnThisPort,
+            ),
         }
     }
 
@@ -149,7 +154,12 @@ impl Shard {
         self.bind(conn, protocol);
         match self.rules(protocol) {
             Some(rules) => rules.joined(now, conn, session, fx),
-            None => fx.close(conn, CloseHow::Restart, CloseReason::Shutdown),
+            None => fx.internal_close(
+                conn,
+                CloseHow::Restart,
+                CloseReason::Shutdown,
+                Cause::ProtocolNotOnThisPort,
+            ),
         }
     }
 

@@ -10,7 +10,6 @@ mod target;
 use crate::base::config::{Config, Key};
 use drover_client::terminal;
 use queue::Queue;
-use std::cell::RefCell;
 use std::fmt;
 use std::io::{self, Write};
 use std::sync::{LazyLock, OnceLock};
@@ -23,22 +22,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
-thread_local! {
-    /// Texts marked safe in the line this thread is formatting. A line is formatted and written by one thread.
-    static SAFE: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-}
-
-/// A field the scrubber must leave alone: `info!(listen = %Safe(address))`.
-pub(crate) struct Safe<T>(pub(crate) T);
-
-impl<T: fmt::Display> fmt::Display for Safe<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = self.0.to_string();
-        f.write_str(&text)?;
-        SAFE.with_borrow_mut(|safe| safe.push(text));
-        Ok(())
-    }
-}
+pub(crate) use drover_transport::internal::Safe;
 
 /// The target of audit lines, which are written at every log level.
 pub(crate) const AUDIT: &str = "drover::audit";
@@ -245,7 +229,7 @@ struct Line<W>(W, &'static str);
 
 impl<W: Write> Write for Line<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut safe = SAFE.take();
+        let mut safe = drover_transport::internal::take_safe_texts();
         safe.extend(CONFIGURED.get().into_iter().flatten().cloned());
         let renamed = target::rename(line);
         let mut scrubbed = scrub::scrub(renamed.as_ref().map_or(line, String::as_bytes), &safe);

@@ -10,6 +10,7 @@
 //! | [`access`], [`audit`] | who may use a route; the log of changes |
 //! | [`connections`] | `/connections` |
 //! | [`console`], [`nodes`] | `/console`; the figures that it plots |
+//! | [`failures`] | `/failures`, and the failures in a workspace's document |
 //! | [`ready`] | `/readyz` and `/servingz` |
 //! | [`mod@metrics`] | `/metrics` |
 //! | [`mod@sweep`] | `/gc/sweep` |
@@ -25,6 +26,7 @@ mod access;
 mod audit;
 mod connections;
 mod console;
+mod failures;
 mod hostnames;
 mod link;
 mod listing;
@@ -96,6 +98,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         let routes = managing.clone().merge(operating.clone());
         let routes = routes.merge(listing::peer_routes());
         let routes = routes.merge(connections::peer_routes());
+        let routes = routes.merge(failures::peer_routes());
         let routes = routes.route(transfer::PEER_PATH, post(transfer::for_peer));
         let routes = routes.route(transfer::SAVE_PATH, post(transfer::save_for_peer));
         let routes = routes.route(nodes::PATH, get(nodes::for_peer));
@@ -105,6 +108,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
     let routes = managing
         .merge(connections::routes())
         .route("/nodes", get(nodes::all))
+        .route("/failures", get(failures::list))
         .route("/hostnames", get(hostnames::list))
         .route("/quic/connections", get(quic_connections))
         .route("/snapshot", post(snapshot))
@@ -122,6 +126,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         .route("/console", get(console::page))
         .route("/console/{file}", get(console::file))
         .merge(operating.route_layer(token_only))
+        .fallback(failures::not_found)
         .layer(Extension(surface.running.link().cloned()))
         .layer(Extension(for_peers))
         .with_state(surface);

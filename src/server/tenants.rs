@@ -222,6 +222,7 @@ async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
         tracing::warn!("the final usage of a deleted workspace could not be stored; the audit log has it");
     }
     running.ask(realm, Request::Free).await?;
+    running.with_relay(|relay| relay.internal_causes().forget_tenant(realm));
     Ok(())
 }
 

@@ -7,6 +7,7 @@ mod bench;
 mod bench_calls;
 #[cfg(feature = "bench")]
 mod bench_results;
+mod causes;
 mod clients;
 #[cfg(feature = "conform")]
 mod conform;

@@ -12,7 +12,7 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 const LAYERS: [&str; 4] = ["cli", "server", "protocols", "base"];
 
 /// The modules of `engine/src/weald`, from the top.
-const WEALD_LAYERS: [&str; 16] = [
+const WEALD_LAYERS: [&str; 17] = [
     "rules",
     "router",
     "session",
@@ -25,6 +25,7 @@ const WEALD_LAYERS: [&str; 16] = [
     "message",
     "connection",
     "realm",
+    "refusal",
     "metrics",
     "config",
     "limits",

@@ -10,7 +10,7 @@
 //! | `shard` | the shard loop |
 //! | `front_end` | [`Transport`], [`framing`] and the listeners: [`http`] and [`ws`], TLS, [`quic`], [`noise`], [`federation`], bulk transfers, the [`link`] to other nodes |
 //! | `config`, `pages` | settings; HTTP pages that the program adds |
-//! | `metrics` | counters, histograms, and the traffic of each connection |
+//! | `metrics` | counters, histograms, the traffic of each connection, and why connections end |
 //! | `driver` | the loop's interface to the system: epoll, io_uring, tokio-uring |
 //! | `limits` | limits on connections, sockets, memory and time; the [`source`] that a connection counts against |
 //! | `clock` | time, and the length of a turn |
@@ -28,6 +28,8 @@ mod compat;
 mod config;
 mod driver;
 mod front_end;
+#[doc(hidden)]
+pub mod internal;
 mod limits;
 mod metrics;
 mod pages;

@@ -17,6 +17,7 @@ use crate::front_end::quic::{PathReport, Posted, Profile, ProfileReport, Quic};
 use crate::front_end::tls::Certificates;
 use crate::limits::half_open::{self, HalfOpenLimit};
 use crate::limits::outbound::OutboundLimit;
+use crate::metrics::causes::CauseLog;
 use crate::metrics::connections::{ConnectionPage, ConnectionQuery};
 use crate::metrics::histogram::Histogram;
 use crate::metrics::{Metrics, Snapshot};
@@ -122,6 +123,12 @@ impl Relay {
         };
         self.metrics.iter().for_each(|metrics| snapshot.add(metrics));
         snapshot
+    }
+
+    /// Why connections have ended and requests were refused.
+    #[doc(hidden)]
+    pub fn internal_causes(&self) -> Arc<CauseLog> {
+        self.metrics[0].causes.clone()
     }
 
     /// How long the turns of the shard loops took, in seconds.
@@ -303,7 +310,8 @@ impl Bound {
     /// If a thread or a shard's driver cannot be created.
     pub fn start(mut self) -> io::Result<Relay> {
         let shards = self.shards();
-        let metrics: Vec<Arc<Metrics>> = (0..shards).map(|_| Arc::default()).collect();
+        let causes = Arc::new(CauseLog::default());
+        let metrics = Vec::from_iter((0..shards).map(|_| Arc::new(Metrics::new(causes.clone()))));
         self.finish(&metrics);
         let mut by_shard = std::mem::take(self.front_ends());
         let (options, certificates) = (&self.options, self.public_certificates());

@@ -34,8 +34,7 @@ pub enum Stop {
 }
 
 /// Why a step fails at the relay's connection limit, which breaks no rule.
-pub(crate) const FULL: &str =
-    "the relay is full, stopping, or down behind its proxy (HTTP 503); check it and its connection limit";
+pub(crate) const FULL: &str = "the relay is full, stopping, or down behind its proxy (HTTP 503); check it and its connection limit, which in Drover is WEALD_RELAY_MAX_CONNECTIONS";
 
 pub(crate) fn fail<T>(why: impl Into<String>) -> Result<T, Stop> {
     Err(Stop::Failed(why.into()))

@@ -60,7 +60,7 @@ impl Attempt {
                 let mut text = None;
                 Link::dial(&url, &options, &mut text)
                     .await
-                    .map_err(|error| crate::net::upgrade::explain(&error, text))
+                    .map_err(|error| error.internal_explain(text))
             };
             let link = tokio::select! {
                 link = dial => link,

@@ -90,7 +90,7 @@ impl Dialer {
 
     /// The error of the latest attempt, followed by [`Dialer::server_text`].
     pub fn explain(&self, error: &Error) -> String {
-        upgrade::explain(error, self.server_text())
+        error.internal_explain(self.server_text())
     }
 
     /// Repeats `attempt` after transient failures: three times, and for 10 s while a server says that it is unavailable.

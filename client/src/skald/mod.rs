@@ -44,7 +44,7 @@ use bytes::Bytes;
 #[non_exhaustive]
 pub enum Error {
     /// The relay refused the login with this code, such as `unauthorized`.
-    #[error("login refused: {0}")]
+    #[error("login refused: {0}; {advice}", advice = crate::advice::for_skald_login(.0))]
     Refused(String),
     /// The connection failed, the relay broke the protocol, or an argument is invalid.
     #[error(transparent)]

@@ -38,10 +38,10 @@ pub use receiver::{Blob, ReceiveSession, Verdict, receive};
 #[non_exhaustive]
 pub enum Error {
     /// The connection failed, timed out or was closed. A push port also closes when the address has the wrong key.
-    #[error("the connection to the relay failed: {0}")]
+    #[error("the connection to the relay failed: {0}; check the address, its two ports and its key")]
     Io(#[from] std::io::Error),
     /// The relay speaks other transport versions. This reply is not authenticated.
-    #[error("the relay supports transport versions {min} to {max}")]
+    #[error("the relay supports transport versions {min} to {max}; update the client or the relay")]
     Unsupported {
         /// The lowest.
         min: u16,
@@ -49,10 +49,10 @@ pub enum Error {
         max: u16,
     },
     /// The relay proved a key other than the one in its address.
-    #[error("the relay's key differs from the one in its address")]
+    #[error("the relay's key differs from the one in its address; get the present address from its operator")]
     WrongRelay,
     /// The relay sent something that does not decrypt or does not belong in this session.
-    #[error("the relay violated the protocol")]
+    #[error("the relay violated the protocol; check that the address leads to a TrueSeal relay")]
     Protocol,
 }
 

@@ -1,11 +1,14 @@
 //! A shard's output. The transport implements it with sockets and stores; the simulator has its own.
 
+use super::refused::{ConnPhase, RefusedRequest};
 use super::{Caller, Destination, Mail, Migration};
+use crate::cause::Cause;
 use crate::core::event::{ConnId, Ticket};
 use crate::core::outbox::{Outbound, Room};
 use crate::core::streams::{Lane, StreamNumber};
 use crate::core::wake::Wake;
 use bytes::Bytes;
+use drover_storage::RealmId;
 
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +131,32 @@ pub trait Effects {
     fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _code: u16) {
         self.close(conn, how, reason);
     }
+    /// As [`Effects::close`], with the cause that the operator sees. Drover's own protocols close only in this way.
+    #[doc(hidden)]
+    fn internal_close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _cause: Cause) {
+        self.close(conn, how, reason);
+    }
+    /// As [`Effects::close_with`], with the cause that the operator sees.
+    #[doc(hidden)]
+    fn internal_close_with(
+        &mut self,
+        conn: ConnId,
+        how: CloseHow,
+        reason: CloseReason,
+        code: u16,
+        _cause: Cause,
+    ) {
+        self.close_with(conn, how, reason, code);
+    }
+    /// Tells the operator of a refused request. It sends nothing to the client.
+    #[doc(hidden)]
+    fn internal_refused(&mut self, _conn: ConnId, _request: RefusedRequest) {}
+    /// Counts a refusal for a tenant that is served here, although the client is on another node, which reports it.
+    #[doc(hidden)]
+    fn internal_refused_elsewhere(&mut self, _tenant: &RealmId, _phase: ConnPhase, _cause: Cause) {}
+    /// Names the tenant under which the connection's refusals and its end are reported.
+    #[doc(hidden)]
+    fn internal_belongs_to(&mut self, _conn: ConnId, _tenant: &RealmId) {}
 
     /// Asks for one [`crate::Rules::written`] once everything queued so far has been handed to the kernel. If the peer
     /// is gone and the connection only stays open for its remaining input, [`crate::Event::Room`] comes instead.

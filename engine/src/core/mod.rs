@@ -17,6 +17,7 @@
 //! | `index` | the sequence numbers and ids of a stream |
 //! | [`invariant`] | reporting a state that must not occur |
 //! | [`budget`], `refusal_log` | rate limits for admission; the log line about a limit that refuses |
+//! | `refused` | what the operator is told about a refused request |
 //! | [`wake`], [`Counter`] | push notifications; a metric |
 //! | [`import`], `adding` | where imported records go; writing a tenant to a store that is in use |
 //! | `compat` | the store requests of release 0.1 |
@@ -39,6 +40,7 @@ pub mod outbox;
 mod placement;
 mod realms;
 pub(crate) mod refusal_log;
+pub(crate) mod refused;
 mod remote;
 mod replies;
 mod rules;
@@ -48,6 +50,9 @@ pub mod streams;
 mod tickets;
 mod timers;
 pub mod wake;
+
+pub(crate) use crate::cause::Cause;
+pub(crate) use refused::{ConnPhase, RefusedRequest};
 
 pub use commits::Commits;
 pub use connections::Connections;

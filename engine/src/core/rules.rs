@@ -5,6 +5,7 @@ use super::{
     Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Effects, Flow, Held, Inbound, Mail, Migration,
     Now, Opening, Placement, Protocol, Ticket,
 };
+use crate::cause::Cause;
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
@@ -61,7 +62,12 @@ pub trait Rules: Send {
 
     /// A WebSocket text message on a route that takes binary messages.
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        fx.close(conn, CloseHow::Flush, CloseReason::Protocol);
+        fx.internal_close(
+            conn,
+            CloseHow::Flush,
+            CloseReason::Protocol,
+            Cause::WrongMessageType,
+        );
     }
 
     /// A message exceeds the size limit. Unless this call closes the connection, it is dropped; on QUIC,
@@ -70,7 +76,7 @@ pub trait Rules: Send {
 
     /// The peer sends no more, but may still read. The protocol must close the connection, now or later.
     fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        fx.close(conn, CloseHow::Flush, CloseReason::Client);
+        fx.internal_close(conn, CloseHow::Flush, CloseReason::Client, Cause::ClientLeft);
     }
 
     /// The connection is gone.
@@ -127,12 +133,22 @@ pub trait Rules: Send {
     /// Another node has [forwarded](Effects::forward) a connection, for a slot that is served here. `session` may be
     /// malformed.
     fn joined(&mut self, now: Now, conn: ConnId, session: Bytes, fx: &mut dyn Effects) {
-        fx.close(conn, CloseHow::Restart, CloseReason::Shutdown);
+        fx.internal_close(
+            conn,
+            CloseHow::Restart,
+            CloseReason::Shutdown,
+            Cause::OwnerUnreachable,
+        );
     }
 
     /// A connection that this shard has forwarded has no owner. Tells the client to try again, and closes it.
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        fx.close(conn, CloseHow::Restart, CloseReason::Shutdown);
+        fx.internal_close(
+            conn,
+            CloseHow::Restart,
+            CloseReason::Shutdown,
+            Cause::OwnerUnreachable,
+        );
     }
 
     /// A [call](Effects::call) from another node, to be answered once with [`Effects::reply`]. A call for a slot arrives only

@@ -6,7 +6,7 @@ use super::records::Change;
 use super::session::Reply;
 use super::submit::refusal;
 use super::{Hub, Phase, Purpose};
-use crate::core::{Effects, Now, Request, invariant};
+use crate::core::{Cause, Effects, Now, Request, invariant};
 use drover_storage::StoreError;
 use drover_wire::federation::{Code, Frame, close};
 
@@ -123,10 +123,10 @@ impl Hub {
                     fatal = true;
                     Reply::Other(Frame::error(code).to_string())
                 }
-                Reply::Other(_) => reply.clone(),
+                Reply::Refused(..) | Reply::Other(_) => reply.clone(),
             });
             if fatal {
-                self.close(now, conn, close::INTERNAL);
+                self.close(now, conn, close::INTERNAL, Cause::StoreUnavailable);
             }
         }
         if unknown {

@@ -4,9 +4,10 @@ use super::edge::EdgeId;
 use super::outbox::Source;
 use super::records::{self, Change, JOURNAL, READ_BYTES_MAX, Record};
 use super::session::{Reply, State};
+use super::submit::cause_of;
 use super::{Hub, Purpose};
 use crate::core::outbox::{self, Outbound, Room};
-use crate::core::{ConnId, Effects, Now, Request};
+use crate::core::{Cause, ConnId, Effects, Now, RefusedRequest, Request};
 use drover_storage::{StoreError, log};
 use drover_wire::federation::{Code, Cursor, Frame, Uuid};
 use drover_wire::ws;
@@ -59,7 +60,7 @@ impl Reply {
                 }
                 .write(out);
             }
-            Self::Welcome(text) | Self::Other(text) => out.push_str(text),
+            Self::Welcome(text) | Self::Refused(text, _) | Self::Other(text) => out.push_str(text),
         }
     }
 }
@@ -80,7 +81,13 @@ impl Hub {
         };
         let due = session.replies.due(self.journal.commits.done());
         for _ in 0..due.take_while(|reply| run.push(|out| reply.write(out))).count() {
-            session.welcomed |= matches!(session.replies.pop(), Some(Reply::Welcome(_)));
+            match session.replies.pop() {
+                Some(Reply::Welcome(_)) => session.welcomed = true,
+                Some(Reply::Refused(_, code)) => {
+                    fx.internal_refused(conn, RefusedRequest::with_code(cause_of(code), code.as_str()))
+                }
+                _ => {}
+            }
         }
         let (state, owed) = (session.state, session.replies.len());
         if owed > 0 {
@@ -104,8 +111,8 @@ impl Hub {
             );
         }
         match state {
-            State::Closing(code) if owed == 0 => self.close_now(conn, code, fx),
-            State::Closing(_) if run.full && self.stopping => {
+            State::Closing(code, cause) if owed == 0 => self.close_now(conn, code, cause, fx),
+            State::Closing(..) if run.full && self.stopping => {
                 self.close_soon(now, conn);
                 fx.watch_room(conn);
             }
@@ -223,7 +230,7 @@ impl Hub {
             return;
         }
         if self.sessions.get(conn).is_none_or(|session| up_to > session.sent) {
-            return self.fail(now, conn, Code::BadAck);
+            return self.fail(now, conn, Code::BadAck, Cause::AckInvalid);
         }
         edge.metrics.rejected.add((rejected as u64).min(up_to - acked));
         edge.outbox.acknowledge(up_to);

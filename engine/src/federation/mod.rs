@@ -35,8 +35,8 @@ pub use records::{Route, Row, mark_restored, routing_log};
 use crate::core::budget::LogThrottle;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::{
-    Answer, ConnId, Connections, Effects, Flow, Inbound, Mail, Migration, Now, Opening, Placement, Protocol,
-    Rules, Ticket, Tickets, Timers, codec,
+    Answer, Cause, ConnId, Connections, Effects, Flow, Inbound, Mail, Migration, Now, Opening, Placement,
+    Protocol, Rules, Ticket, Tickets, Timers, codec,
 };
 use bytes::Bytes;
 use directory::Directory;
@@ -208,12 +208,12 @@ impl Rules for Hub {
     fn joined(&mut self, now: Now, conn: ConnId, session: Bytes, fx: &mut dyn Effects) {
         match codec::decode(&session, placement::SESSION_BYTES_MAX) {
             Some(placement::Forwarded {}) if self.is_open() => self.open(now, conn),
-            _ => self.close_now(conn, close::INTERNAL, fx),
+            _ => self.close_now(conn, close::INTERNAL, Cause::OwnerUnreachable, fx),
         }
     }
 
     fn stranded(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.close_now(conn, close::INTERNAL, fx);
+        self.close_now(conn, close::INTERNAL, Cause::OwnerUnreachable, fx);
     }
 
     fn placed(&mut self, now: Now, placement: &Placement, _: &mut dyn Effects) {
@@ -237,15 +237,15 @@ impl Rules for Hub {
 
     /// The hub's route carries text, so this reports a binary message.
     fn text(&mut self, now: Now, conn: ConnId, _: &mut dyn Effects) {
-        self.fail(now, conn, Code::BadFrame);
+        self.fail(now, conn, Code::BadFrame, Cause::WrongMessageType);
     }
 
     fn oversize(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.close_now(conn, close::TOO_LARGE, fx);
+        self.close_now(conn, close::TOO_LARGE, Cause::MessageTooLarge, fx);
     }
 
     fn left(&mut self, now: Now, conn: ConnId, _: &mut dyn Effects) {
-        self.close(now, conn, close::NORMAL);
+        self.close(now, conn, close::NORMAL, Cause::ClientLeft);
     }
 
     fn closed(&mut self, _: Now, conn: ConnId, _: &mut dyn Effects) {
@@ -289,7 +289,7 @@ impl Rules for Hub {
             let edge = &self.edges[id];
             let key = |trust: &Trust| trust.active(&edge.name).map(|peer| peer.key);
             if let Some(conn) = edge.conn.filter(|_| key(&old) != key(&self.trust)) {
-                self.close(now, conn, close::REVOKED);
+                self.close(now, conn, close::REVOKED, Cause::EdgeKeyChanged);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The hub in a cluster. It is in the first slot, and every other node forwards its connections before their first frame.
 
 use super::{Hub, PROTOCOL, Phase, records};
-use crate::core::{ConnId, Destination, Effects, Migration, Now, codec};
+use crate::core::{Cause, ConnId, Destination, Effects, Migration, Now, codec};
 use drover_storage::cluster::{Owner, Slot};
 use drover_wire::federation::close;
 use minicbor::{Decode, Encode};
@@ -29,11 +29,15 @@ impl Hub {
     /// Takes a new connection of this node to the hub.
     pub(super) fn route(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         match self.owner() {
-            _ if self.placement.is_lapsed() => self.close_now(conn, close::INTERNAL, fx),
+            _ if self.placement.is_lapsed() => {
+                self.close_now(conn, close::INTERNAL, Cause::NodeNotServing, fx)
+            }
             Owner::Here(_) if self.phase == Phase::OtherShard => {
                 fx.migrate(conn, self.config.home(), Migration::new(PROTOCOL, Box::new(())))
             }
-            Owner::Here(_) if self.stopping => self.close_now(conn, close::INTERNAL, fx),
+            Owner::Here(_) if self.stopping => {
+                self.close_now(conn, close::INTERNAL, Cause::TenantReloaded, fx)
+            }
             Owner::Here(_) => self.open(now, conn),
             _ => fx.forward(
                 conn,
@@ -59,7 +63,7 @@ impl Hub {
                 self.say_bye(now);
             }
             for conn in self.sessions.ids() {
-                self.close(now, conn, close::INTERNAL);
+                self.close(now, conn, close::INTERNAL, Cause::TenantReloaded);
             }
             self.refuse_open_batch(now);
             self.finish_stopping();

@@ -3,7 +3,7 @@
 use super::edge::{EdgeId, Edges};
 use super::{Hub, Phase};
 use crate::core::budget::Window;
-use crate::core::{CloseHow, CloseReason, ConnId, Effects, Flow, Now, Replies};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Now, Replies};
 use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, Uuid, close};
 
 /// How long a closing connection may wait for its outstanding replies.
@@ -20,7 +20,7 @@ pub(super) enum State {
     Challenged([u8; 32]),
     Open(EdgeId),
     /// Closes with this code after the last reply.
-    Closing(u16),
+    Closing(u16, Cause),
 }
 
 #[derive(Clone)]
@@ -32,6 +32,8 @@ pub(super) enum Reply {
     },
     /// Deliveries start after it.
     Welcome(String),
+    /// An error that leaves the connection open. The operator is told when it is sent.
+    Refused(String, Code),
     Other(String),
 }
 
@@ -58,7 +60,7 @@ impl Session {
     }
 
     fn is_closing(&self) -> bool {
-        matches!(self.state, State::Closing(_))
+        matches!(self.state, State::Closing(..))
     }
 }
 
@@ -75,7 +77,7 @@ impl Hub {
         );
         self.arm(conn);
         if self.draining {
-            self.close(now, conn, close::SHUTDOWN);
+            self.close(now, conn, close::SHUTDOWN, Cause::RelayStopping);
         } else if self.phase == Phase::Serving {
             self.challenge(conn);
         }
@@ -109,8 +111,10 @@ impl Hub {
                 session.deadline_ms = now.mono_ms + self.config.idle_timeout_ms;
                 self.dispatch(now, conn, edge, frame);
             }
-            (State::Open(_), Err(_)) | (_, Err(FrameError::Syntax)) => self.fail(now, conn, Code::BadFrame),
-            _ if self.placement.is_lapsed() => self.close(now, conn, close::INTERNAL),
+            (State::Open(_), Err(_)) | (_, Err(FrameError::Syntax)) => {
+                self.fail(now, conn, Code::BadFrame, Cause::FrameMalformed)
+            }
+            _ if self.placement.is_lapsed() => self.close(now, conn, close::INTERNAL, Cause::NodeNotServing),
             (
                 State::Challenged(hub_nonce),
                 Ok(Frame::EdgeHello {
@@ -136,10 +140,11 @@ impl Hub {
                     fx.authenticated(conn);
                     self.welcome(now, conn, handshake, cursor);
                 } else {
-                    self.fail(now, conn, Code::AuthFailed);
+                    let cause = self.why_not_authenticated(now, &edge_id);
+                    self.fail(now, conn, Code::AuthFailed, cause);
                 }
             }
-            _ => self.fail(now, conn, Code::AuthFailed),
+            _ => self.fail(now, conn, Code::AuthFailed, Cause::HelloExpected),
         }
         match self.sessions.get_mut(conn) {
             Some(session) if session.must_pause(self.config.limits.submit_window, &self.edges) => {
@@ -147,6 +152,16 @@ impl Hub {
                 Flow::Pause
             }
             _ => Flow::Continue,
+        }
+    }
+
+    /// Why the hello of an edge was not accepted.
+    fn why_not_authenticated(&self, now: Now, edge_id: &str) -> Cause {
+        match self.trust.active(edge_id) {
+            _ if edge_id == self.config.identity.edge_id() => Cause::EdgeNotTrusted,
+            None => Cause::EdgeNotTrusted,
+            Some(peer) if !peer.is_current(now.wall_ms) => Cause::EdgeKeyExpired,
+            Some(_) => Cause::BadLoginSignature,
         }
     }
 
@@ -164,15 +179,18 @@ impl Hub {
                 self.reply_after(conn, self.edges[edge].numbered_in, pong);
             }
             Frame::Pong { .. } | Frame::Error { .. } => {}
-            Frame::Bye { .. } => self.close(now, conn, close::NORMAL),
-            _ => self.reply(conn, &Frame::error(Code::UnknownFrame)),
+            Frame::Bye { .. } => self.close(now, conn, close::NORMAL, Cause::ClientLeft),
+            _ => {
+                let error = Frame::error(Code::UnknownFrame).to_string();
+                self.reply_after(conn, 0, Reply::Refused(error, Code::UnknownFrame));
+            }
         }
     }
 
     fn welcome(&mut self, now: Now, conn: ConnId, handshake: Handshake, cursor: Option<Cursor>) {
         let id = self.edges.intern(handshake.edge_id, &self.metrics);
         if let Some(old) = self.edges[id].conn {
-            self.close(now, old, close::SUPERSEDED);
+            self.close(now, old, close::SUPERSEDED, Cause::ReplacedByNewerLogin);
         }
         self.resume_from(now, id, cursor);
         let session_id = self.new_id(now).to_string().into();
@@ -228,12 +246,13 @@ impl Hub {
         };
         session.armed_ms = None;
         if now.mono_ms >= session.deadline_ms {
-            let code = match session.state {
-                State::Waiting => close::INTERNAL,
-                State::Closing(code) => code,
-                _ => close::TIMEOUT,
+            let (code, cause) = match session.state {
+                State::Waiting => (close::INTERNAL, Cause::StoreUnavailable),
+                State::Challenged(_) => (close::TIMEOUT, Cause::LoginTooSlow),
+                State::Open(_) => (close::TIMEOUT, Cause::PeerSilent),
+                State::Closing(code, cause) => (code, cause),
             };
-            return self.close_now(conn, code, fx);
+            return self.close_now(conn, code, cause, fx);
         }
         if now.mono_ms >= session.ping_ms {
             session.ping_ms = now.mono_ms + self.config.ping_interval_ms;
@@ -256,12 +275,12 @@ impl Hub {
                     reason: "shutdown".into(),
                 },
             );
-            self.close(now, conn, close::SHUTDOWN);
+            self.close(now, conn, close::SHUTDOWN, Cause::RelayStopping);
         }
     }
 
     /// Sends a fatal error and closes.
-    pub(super) fn fail(&mut self, now: Now, conn: ConnId, code: Code) {
+    pub(super) fn fail(&mut self, now: Now, conn: ConnId, code: Code, cause: Cause) {
         let unauthenticated = code == Code::AuthFailed;
         self.metrics.auth_failures.add(unauthenticated.into());
         self.reply(conn, &Frame::error(code));
@@ -273,14 +292,15 @@ impl Hub {
             } else {
                 close::PROTOCOL
             },
+            cause,
         );
     }
 
     /// Stops reading and delivering, and closes after the outstanding replies.
-    pub(super) fn close(&mut self, now: Now, conn: ConnId, code: u16) {
+    pub(super) fn close(&mut self, now: Now, conn: ConnId, code: u16, cause: Cause) {
         self.detach(conn);
         if let Some(session) = self.sessions.get_mut(conn).filter(|s| !s.is_closing()) {
-            session.state = State::Closing(code);
+            session.state = State::Closing(code, cause);
             (session.deadline_ms, session.ping_ms) = (now.mono_ms + CLOSE_TIMEOUT_MS, u64::MAX);
             self.writable.insert(conn);
             self.arm(conn);
@@ -295,7 +315,7 @@ impl Hub {
         }
     }
 
-    pub(super) fn close_now(&mut self, conn: ConnId, code: u16, fx: &mut dyn Effects) {
+    pub(super) fn close_now(&mut self, conn: ConnId, code: u16, cause: Cause, fx: &mut dyn Effects) {
         self.detach(conn);
         let welcomed = self.sessions.remove(conn).is_some_and(|session| session.welcomed);
         let reason = match code {
@@ -306,7 +326,7 @@ impl Hub {
             close::TIMEOUT => CloseReason::HandshakeDeadline,
             _ => CloseReason::Protocol,
         };
-        fx.close_with(conn, CloseHow::Flush, reason, code);
+        fx.internal_close_with(conn, CloseHow::Flush, reason, code, cause);
     }
 
     /// Marks the connection's edge as offline.

@@ -5,7 +5,7 @@ use super::edge::EdgeId;
 use super::outbox::{Entry, Source};
 use super::records::{Change, Route};
 use super::session::Reply;
-use crate::core::{ConnId, Now};
+use crate::core::{Cause, ConnId, Now};
 use drover_wire::federation::{CONTROL_PLANE, Code, Envelope, Frame, Uuid, close, json};
 
 /// Permanent refusals per minute that a connection survives.
@@ -23,7 +23,25 @@ pub(super) fn refusal(id: &str, event_id: Option<&str>, code: Code, retry_after_
         retryable: code.is_retryable(),
         retry_after_ms,
     };
-    Reply::Other(frame.to_string())
+    Reply::Refused(frame.to_string(), code)
+}
+
+/// The cause of a refusal that leaves the connection open. This protocol's codes are specific enough to tell it.
+pub(super) fn cause_of(code: Code) -> Cause {
+    match code {
+        Code::RateLimited => Cause::SubmitRate,
+        Code::TooLarge => Cause::EventTooLarge,
+        Code::OriginMismatch => Cause::EventOriginMismatch,
+        Code::UntrustedOrigin => Cause::EdgeNotTrusted,
+        Code::ExpiredKey => Cause::EdgeKeyExpired,
+        Code::BadSignature | Code::BadSignatureEncoding => Cause::EventSignatureInvalid,
+        Code::UnknownTarget => Cause::EventTargetUnknown,
+        Code::OutboxFull => Cause::TargetOutboxFull,
+        Code::Unavailable => Cause::EventNotTaken,
+        Code::Internal => Cause::StoreUnavailable,
+        Code::UnknownFrame => Cause::FrameMalformed,
+        _ => Cause::EventMalformed,
+    }
 }
 
 impl Hub {
@@ -70,7 +88,7 @@ impl Hub {
                 self.reply_after(conn, 0, refusal(&id, event_id.as_deref(), code, token.err()));
                 let session = self.sessions.get_mut(conn).filter(|_| !code.is_retryable());
                 if session.is_some_and(|session| !session.refusals.charge(now.wall_ms, REFUSALS_MAX)) {
-                    self.close(now, conn, close::FLOODING);
+                    self.close(now, conn, close::FLOODING, Cause::TooManyRefusals);
                 }
             }
         }

@@ -9,7 +9,7 @@ use super::records::{Change, Header, MemberKind, Membership, PairingWindow, Queu
 use super::session::{End, encoded};
 use super::sweep;
 use crate::core::refusal_log::FIXED;
-use crate::core::{Caller, CloseHow, ConnId, Request};
+use crate::core::{Caller, Cause, CloseHow, ConnId, Request};
 use drover_storage::Partition;
 use drover_storage::control::ControlBatch;
 use drover_wire::id::PublicKey;
@@ -21,6 +21,8 @@ use std::collections::BTreeSet;
 const MEMBERS_MAX: usize = 4096;
 /// A login that changes nothing else updates a device's record at most this often.
 const SEEN_PRECISION_MS: u64 = 3_600_000;
+
+const NO_NAMESPACE: End = End::Error(Code::NotFound, Cause::NamespaceUnknown);
 
 /// A connection's request that reads or changes its namespace's records.
 pub(super) enum Command {
@@ -81,7 +83,7 @@ impl Namespace {
                 };
                 match self.plan(&job, cx) {
                     Ok(plan) => (changes, outcome) = plan,
-                    Err(code) => job.refuse(End::Error(code), cx),
+                    Err(end) => job.refuse(end, cx),
                 }
             }
             if changes.is_empty() {
@@ -161,7 +163,7 @@ impl Namespace {
         Vec::from_iter(self.set_header(self.header.map(|header| Header { window, ..header })))
     }
 
-    fn plan(&mut self, job: &Job, cx: &mut Context) -> Result<Plan, Code> {
+    fn plan(&mut self, job: &Job, cx: &mut Context) -> Result<Plan, End> {
         let (conn, command) = match job {
             Job::Command(conn, command) if cx.shard.sessions.get(*conn).is_some() => (*conn, command),
             Job::Command(..) => return Ok((Vec::new(), Outcome::Nothing)),
@@ -195,7 +197,8 @@ impl Namespace {
                 ),
             },
             Command::OpenPipe(hello) => {
-                self.routable(&hello.key).ok_or(Code::Unauthorized)?;
+                self.routable(&hello.key)
+                    .ok_or_else(|| self.not_authorized(&hello.key))?;
                 (Vec::new(), Outcome::OpenPipe(conn, *hello))
             }
             Command::Authorize { list, is_first } => self.authorize(conn, list, *is_first),
@@ -223,18 +226,28 @@ impl Namespace {
         })
     }
 
-    fn agent_login(&self, key: PublicKey, may_create: bool, cx: &mut Context) -> Result<Vec<Change>, Code> {
+    /// How the login or pipe of a device ends that the agent has not authorized.
+    fn not_authorized(&self, key: &PublicKey) -> End {
+        let cause = match self.member(key) {
+            _ if self.header.is_none() => Cause::NamespaceUnknown,
+            Some(member) if member.is(MemberKind::Pending) => Cause::PhoneNotAuthorized,
+            _ => Cause::PhoneNotPaired,
+        };
+        End::Error(Code::Unauthorized, cause)
+    }
+
+    fn agent_login(&self, key: PublicKey, may_create: bool, cx: &mut Context) -> Result<Vec<Change>, End> {
         if let Some(header) = self.header {
             self.member(&key)
                 .filter(|member| member.is(MemberKind::Agent))
-                .ok_or(Code::NotFound)?;
+                .ok_or(End::Error(Code::NotFound, Cause::PhoneNotPaired))?;
             return Ok(Vec::from_iter(self.set_header(Some(Header {
                 idle_since_ms: None,
                 ..header
             }))));
         }
         if !may_create {
-            return Err(Code::Unauthorized);
+            return Err(End::Error(Code::Unauthorized, Cause::NamespaceTokenWrong));
         }
         let header = Header {
             created_ms: cx.now.wall_ms,
@@ -252,15 +265,15 @@ impl Namespace {
         ])
     }
 
-    fn client_login(&self, key: &PublicKey, device: &Device, cx: &Context) -> Result<Vec<Change>, Code> {
+    fn client_login(&self, key: &PublicKey, device: &Device, cx: &Context) -> Result<Vec<Change>, End> {
         let header = Header {
             idle_since_ms: None,
-            ..self.header.ok_or(Code::NotFound)?
+            ..self.header.ok_or(NO_NAMESPACE)?
         };
         let member = self
             .member(key)
             .filter(|member| member.is(MemberKind::Authorized));
-        let change = update(member.ok_or(Code::Unauthorized)?, |record| {
+        let change = update(member.ok_or_else(|| self.not_authorized(key))?, |record| {
             set_device(record, device);
             if record.seen_ms + SEEN_PRECISION_MS <= cx.now.wall_ms {
                 record.seen_ms = cx.now.wall_ms;
@@ -277,21 +290,29 @@ impl Namespace {
         x25519: [u8; 32],
         token: &[u8; 32],
         cx: &mut Context,
-    ) -> Result<Vec<Change>, Code> {
-        let (header, known) = (self.header.ok_or(Code::NotFound)?, self.member(&key));
+    ) -> Result<Vec<Change>, End> {
+        let (header, known) = (self.header.ok_or(NO_NAMESPACE)?, self.member(&key));
         if known.is_some_and(|member| member.is(MemberKind::Agent)) {
-            return Err(Code::BadRequest);
+            return Err(End::Error(Code::BadRequest, Cause::PhoneNotPaired));
         }
         // `blake3::Hash` compares in constant time.
         let is_open = |window: PairingWindow| {
             blake3::hash(token) == window.token_hash && cx.now.wall_ms < window.expires_ms
         };
         if !header.window.is_some_and(is_open) {
-            return Err(Code::PairingClosed);
+            let has_window = header
+                .window
+                .is_some_and(|window| cx.now.wall_ms < window.expires_ms);
+            let cause = if has_window {
+                Cause::PairingTokenWrong
+            } else {
+                Cause::PairingClosed
+            };
+            return Err(End::Error(Code::PairingClosed, cause));
         }
         if known.is_none() && self.members.len() > MEMBERS_MAX {
             cx.log_limit("paired_devices", FIXED);
-            return Err(Code::PairingClosed);
+            return Err(End::Error(Code::PairingClosed, Cause::NamespaceFull));
         }
         let mut record = Membership {
             kind: MemberKind::Pending,
@@ -358,7 +379,7 @@ impl Namespace {
     fn remove(&mut self, at: usize, cx: &mut Context) {
         // What returns to the queue of a removed device causes no push.
         self.members[at].record.push_token.clear();
-        self.disconnect(at, End::Evicted, cx);
+        self.disconnect(at, End::Evicted(Cause::DeviceRemoved), cx);
         let member = self.members.remove(at);
         self.close_pipes_of(&member.key, cx);
         if !member.is(MemberKind::Pending) {

@@ -8,7 +8,7 @@ use super::namespace::Namespace;
 use super::queue::{messages_of, stream};
 use super::records::QueueKey;
 use super::session::{End, Session, encoded};
-use crate::core::{ConnId, Request};
+use crate::core::{Cause, ConnId, RefusedRequest, Request};
 use drover_storage::StoreError;
 use drover_storage::log::Record;
 use drover_storage::stream::{Delete, Part};
@@ -30,8 +30,15 @@ const TRIM_DELAY_MS: u64 = 10;
 
 impl Namespace {
     /// Accepts a message from the member on `conn`, or answers that a live one cannot be delivered.
-    pub(super) fn route(&mut self, conn: ConnId, message: Sealed<'_>, cx: &mut Context) -> Result<(), Code> {
-        let at = self.routable(&message.peer).ok_or(Code::NotFound)?;
+    pub(super) fn route(
+        &mut self,
+        conn: ConnId,
+        message: Sealed<'_>,
+        cx: &mut Context,
+    ) -> Result<(), (Code, Cause)> {
+        let at = self
+            .routable(&message.peer)
+            .ok_or((Code::NotFound, Cause::RecipientUnknown))?;
         let (recipient, horizon, shard) = (&mut self.members[at], cx.horizon(), &mut *cx.shard);
         let Some(sender) = shard.sessions.get_mut(conn).and_then(Session::link) else {
             return Ok(());
@@ -43,6 +50,8 @@ impl Namespace {
         );
         if message.live {
             if !is_online || !queue.has_live_room() {
+                cx.fx
+                    .internal_refused(conn, RefusedRequest::new(Cause::RecipientOffline));
                 cx.reply(
                     conn,
                     encoded(&Frame::PeerOffline(proto::PeerOffline {
@@ -57,7 +66,7 @@ impl Namespace {
             queue.expire(horizon);
             if queue.stored_messages() >= limit && (!is_online || queue.backlog(horizon.durable) >= limit) {
                 cx.log_limit("queue", "DROVER_SKALD_QUEUE_MAX_PER_DEST");
-                return Err(Code::QueueFull);
+                return Err((Code::QueueFull, Cause::RecipientQueueFull));
             }
             let open = &mut shard.commits.open;
             if std::mem::replace(&mut sender.batch, batch) != batch {

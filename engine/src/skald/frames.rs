@@ -4,20 +4,20 @@ use super::context::Context;
 use super::control::{Command, Job};
 use super::namespace::Namespace;
 use super::session::{End, Session, encoded};
-use crate::core::ConnId;
+use crate::core::{Cause, ConnId, RefusedRequest};
 use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, Frame, Sealed, fixed};
 
 /// Why a frame was refused.
 enum Refusal {
     /// The connection stays open.
-    Reply(Code),
+    Reply(Code, Cause),
     Close(End),
 }
 
-impl From<Code> for Refusal {
-    fn from(code: Code) -> Self {
-        Self::Reply(code)
+impl From<(Code, Cause)> for Refusal {
+    fn from((code, cause): (Code, Cause)) -> Self {
+        Self::Reply(code, cause)
     }
 }
 
@@ -26,7 +26,9 @@ impl Namespace {
     pub(super) fn receive(&mut self, conn: ConnId, bytes: &[u8], cx: &mut Context) -> bool {
         match self.dispatch(conn, bytes, cx) {
             Ok(()) => return true,
-            Err(Refusal::Reply(code)) => {
+            Err(Refusal::Reply(code, cause)) => {
+                cx.fx
+                    .internal_refused(conn, RefusedRequest::with_code(cause, code.as_str()));
                 cx.shard.metrics.errors.add(1);
                 cx.reply(conn, encoded(&code.frame(true)));
             }
@@ -40,7 +42,8 @@ impl Namespace {
             return Ok(());
         };
         let (config, is_agent) = (&cx.shard.config, link.is_agent);
-        let fatal = |code| Refusal::Close(End::Error(code));
+        let fatal = |code, cause| Refusal::Close(End::Error(code, cause));
+        let malformed = |code| Refusal::Reply(code, Cause::FrameMalformed);
         let log = |limit, setting| cx.shard.refusals.refused(cx.now.mono_ms, limit, setting);
         let check_size = |live| {
             let (limit, setting) = if live {
@@ -50,7 +53,7 @@ impl Namespace {
             };
             (bytes.len() <= limit)
                 .then_some(())
-                .ok_or(fatal(Code::PayloadTooLarge))
+                .ok_or(fatal(Code::PayloadTooLarge, Cause::MessageTooLarge))
                 .inspect_err(|_| log("frame_bytes", setting))
         };
         let mut charge = || {
@@ -63,12 +66,12 @@ impl Namespace {
             charge()?;
             return Ok(self.route(conn, message, cx)?);
         }
-        let frame = Frame::decode(bytes).map_err(fatal)?;
+        let frame = Frame::decode(bytes).map_err(|code| fatal(code, Cause::FrameMalformed))?;
         check_size(matches!(&frame, Some(Frame::Message(message)) if message.live))?;
-        let command = match frame.ok_or(Code::BadRequest)? {
+        let command = match frame.ok_or(malformed(Code::BadRequest))? {
             Frame::Message(message) => {
                 charge()?;
-                return Ok(self.route(conn, Sealed::try_from(&message)?, cx)?);
+                return Ok(self.route(conn, Sealed::try_from(&message).map_err(malformed)?, cx)?);
             }
             Frame::PresenceRequest(_) => {
                 charge()?;
@@ -78,12 +81,12 @@ impl Namespace {
             Frame::Authorize(list) => {
                 let keys = list.clients.iter().map(|key| fixed(key).map(PublicKey));
                 Command::Authorize {
-                    list: keys.collect::<Result<_, _>>()?,
+                    list: keys.collect::<Result<_, _>>().map_err(malformed)?,
                     is_first: !std::mem::replace(&mut link.has_authorized, true),
                 }
             }
             Frame::PairingStart(start) => Command::StartPairing {
-                token: fixed(&start.pairing_token)?,
+                token: fixed(&start.pairing_token).map_err(malformed)?,
                 ttl_secs: start.ttl,
             },
             Frame::PairingStop(_) => Command::StopPairing,
@@ -91,7 +94,7 @@ impl Namespace {
             _ => return Ok(()),
         };
         if !is_agent {
-            return Err(Code::BadRequest.into());
+            return Err(Refusal::Reply(Code::BadRequest, Cause::OnlyForAgent));
         }
         link.busy = true;
         self.jobs.push_back(Job::Command(conn, command));

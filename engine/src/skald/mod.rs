@@ -38,8 +38,8 @@ pub use records::{HEADER_KEY, is_namespace, purge_mark, queue_of};
 
 use crate::core::outbox::Outbound;
 use crate::core::{
-    Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Effects, Flow, Held, Inbound, Mail, Migration,
-    Now, Opening, Placement, Protocol, Realms, Rules, Ticket, Tickets, shard_of,
+    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Held, Inbound, Mail,
+    Migration, Now, Opening, Placement, Protocol, Realms, Rules, Ticket, Tickets, shard_of,
 };
 use bytes::Bytes;
 use context::{Common, Context, Pending};
@@ -181,7 +181,12 @@ impl Rules for Skald {
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         match self.shard.sessions.get(conn) {
             Some(_) => self.router(now, fx).close(conn, End::Moved),
-            None => fx.close(conn, CloseHow::Restart, CloseReason::Shutdown),
+            None => fx.internal_close(
+                conn,
+                CloseHow::Restart,
+                CloseReason::Shutdown,
+                Cause::OwnerUnreachable,
+            ),
         }
     }
 
@@ -230,7 +235,7 @@ impl Rules for Skald {
         self.internal_progressed(now, conn, fx);
         let mut router = self.router(now, fx);
         if router.cx.link(conn).is_none() {
-            router.close(conn, End::Error(Code::BadRequest));
+            router.close(conn, End::Error(Code::BadRequest, Cause::WrongMessageType));
         }
     }
 
@@ -244,7 +249,7 @@ impl Rules for Skald {
         if let Some(setting) = setting {
             router.cx.log_limit("frame_bytes", setting);
         }
-        router.close(conn, End::Error(Code::PayloadTooLarge));
+        router.close(conn, End::Error(Code::PayloadTooLarge, Cause::MessageTooLarge));
     }
 
     fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {

@@ -6,7 +6,7 @@ use super::queue::Queue;
 use super::receipt::Receipt;
 use super::records::{Header, MemberKind, Membership, QueueKey};
 use super::session::{End, Link, Stage, encoded, outbound};
-use crate::core::{CloseHow, ConnId, Placement};
+use crate::core::{Cause, CloseHow, ConnId, Placement};
 use drover_storage::cluster::{self, Owner};
 use drover_storage::{Generation, RealmId};
 use drover_wire::id::PublicKey;
@@ -161,7 +161,7 @@ impl Namespace {
     pub(super) fn refusal(&self) -> End {
         match self.stopped {
             true => End::Moved,
-            false => End::Error(Code::Internal),
+            false => End::Error(Code::Internal, Cause::StoreUnavailable),
         }
     }
 
@@ -184,7 +184,7 @@ impl Namespace {
 
     /// Completes a login. An older connection of the member is closed without an OFFLINE.
     pub(super) fn connect(&mut self, at: usize, conn: ConnId, cx: &mut Context) {
-        self.close_member(at, End::Evicted, cx);
+        self.close_member(at, End::Evicted(Cause::ReplacedByNewerLogin), cx);
         let member = &mut self.members[at];
         (member.conn, member.announce_after) = (Some(conn), Some(member.queue.head));
         self.online += 1;
@@ -247,7 +247,7 @@ impl Namespace {
         // Closing before this turn's messages are confirmed as written would repeat them at the next login.
         let just_sent = member.is_some_and(|member| member.queue.sent() > 0 && member.writing.is_none());
         match (end, cx.shard.sessions.get_mut(conn)) {
-            (End::Error(_), Some(session)) if just_sent => {
+            (End::Error(..), Some(session)) if just_sent => {
                 session.deadline_ms = session.deadline_ms.min(cx.now.mono_ms + LAST_WRITE_MS);
                 cx.arm(conn);
             }
@@ -274,7 +274,8 @@ impl Namespace {
         let member = &mut self.members[at];
         let Some(conn) = member.conn.take() else { return };
         // Unwritten messages return to the queue. Only an error frame behind them is worth writing them for.
-        let discard = member.queue.sent() > 0 && matches!(end, End::Evicted | End::SlowReader | End::Idle);
+        let discard =
+            member.queue.sent() > 0 && matches!(end, End::Evicted(_) | End::SlowReader | End::Idle(_));
         let unconfirmed = cx.link(conn).and_then(|link| link.receipt.take_unconfirmed());
         cx.close(conn, end, if discard { CloseHow::Evict } else { CloseHow::Flush });
         member.queue.rewind();
@@ -287,7 +288,7 @@ impl Namespace {
         let is_pushed_anyway = member.queue.has_unannounced() && !self.failed;
         // An evicted phone has either logged in again or been revoked.
         if let Some(run) = unconfirmed
-            && end != End::Evicted
+            && !matches!(end, End::Evicted(_))
             && !is_pushed_anyway
         {
             self.push_unconfirmed(at, &run, cx);

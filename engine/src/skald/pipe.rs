@@ -9,7 +9,7 @@ use super::session::{End, Stage};
 use super::{PROTOCOL, Posted};
 use crate::core::budget::TokenBucket;
 use crate::core::outbox::{self, Outbound};
-use crate::core::{CloseHow, ConnId, Inbound, Mail};
+use crate::core::{Cause, CloseHow, ConnId, Inbound, Mail};
 use drover_wire::id::PublicKey;
 use drover_wire::skald::Code;
 use drover_wire::skald::pipe::Hello;
@@ -19,7 +19,6 @@ use std::time::Duration;
 const READ_BUFFER_BYTES: usize = 128 << 10;
 /// The rate limit allows a burst of this much time's worth.
 const BURST_MS: u64 = 1000;
-const REFUSED: End = End::Error(Code::Unauthorized);
 
 pub(super) struct PipeEnd {
     pub(super) index: NamespaceIdx,
@@ -48,7 +47,12 @@ impl Namespace {
             None => self.pipes.len() < config.pipes_max,
         };
         if !is_admitted {
-            cx.close(conn, REFUSED, CloseHow::Flush);
+            let cause = if peer.is_some() {
+                Cause::PipeEndsMismatch
+            } else {
+                Cause::PipeLimit
+            };
+            cx.close(conn, End::Error(Code::Unauthorized, cause), CloseHow::Flush);
             match peer {
                 // It may belong to another namespace.
                 Some(peer) => cx
@@ -104,7 +108,7 @@ impl Namespace {
 
     /// Closes one end. The other follows once it has been sent everything that was forwarded to it.
     pub(super) fn close_pipe_end(&mut self, conn: ConnId, end: End, cx: &mut Context) {
-        let how = if end == End::Evicted {
+        let how = if matches!(end, End::Evicted(_)) {
             CloseHow::Evict
         } else {
             CloseHow::Flush
@@ -125,7 +129,7 @@ impl Namespace {
     pub(super) fn close_pipes_of(&mut self, key: &PublicKey, cx: &mut Context) {
         for conn in self.pipes.concat() {
             if cx.pipe_end(conn).is_some_and(|end| end.hello.key == *key) {
-                self.close_pipe_end(conn, End::Evicted, cx);
+                self.close_pipe_end(conn, End::Evicted(Cause::DeviceRemoved), cx);
             }
         }
     }

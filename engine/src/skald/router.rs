@@ -10,8 +10,8 @@ use super::remote::{self, Call};
 use super::session::{End, Session, Stage};
 use super::{PROTOCOL, Posted, sweep};
 use crate::core::{
-    Answer, Caller, CloseHow, ConnId, Destination, Flow, Inbound, Mail, Migration, Realms, Request, codec,
-    shard_of,
+    Answer, Caller, Cause, CloseHow, ConnId, Destination, Flow, Inbound, Mail, Migration, Realms, Request,
+    codec, shard_of,
 };
 use drover_storage::StoreError;
 use drover_storage::cluster::Owner;
@@ -120,7 +120,7 @@ impl Router<'_> {
         let placement = &self.cx.shard.placement;
         let generation = match placement.owner(&realm) {
             _ if placement.is_lapsed() || self.cx.shard.held.contains(&realm) => {
-                return job.refuse(End::Error(Code::Internal), &mut self.cx);
+                return job.refuse(End::Error(Code::Internal, Cause::NodeNotServing), &mut self.cx);
             }
             Owner::Here(generation)
                 if !placement.is_shared()
@@ -189,7 +189,10 @@ impl Router<'_> {
             Stage::Challenged { nonce, may_create } => {
                 match Admission::verify(message.payload(), nonce, session.is_pipe, *may_create) {
                     Ok(admission) => self.admit(conn, admission, Arrival::Accepted),
-                    Err(code) => self.close(conn, End::Error(code)),
+                    Err(code @ Code::InvalidSignature) => {
+                        self.close(conn, End::Error(code, Cause::BadLoginSignature))
+                    }
+                    Err(code) => self.close(conn, End::Error(code, Cause::LoginMalformed)),
                 }
             }
             Stage::Admitting => debug_assert!(false, "the connection is paused"),
@@ -331,7 +334,9 @@ impl Router<'_> {
                         .post(shard, Mail::new(PROTOCOL, Posted::PipeMismatch(conn)));
                 }
             }
-            Posted::PipeMismatch(conn) => self.close(conn, End::Error(Code::Unauthorized)),
+            Posted::PipeMismatch(conn) => {
+                self.close(conn, End::Error(Code::Unauthorized, Cause::PipeEndsMismatch))
+            }
             Posted::Sweep(share) => self.cx.shard.sweep.unvisited = Some(share),
             Posted::Reconfigure(config) => self.cx.shard.config = config,
             Posted::Swept => self.cx.shard.sweep.lister.share_done(self.cx.now),
@@ -374,10 +379,11 @@ impl Router<'_> {
         let (now_ms, config) = (self.cx.now.mono_ms, &self.cx.shard.config);
         let session = self.cx.shard.sessions.get_mut(conn)?;
         if session.deadline_ms <= now_ms {
-            return Some(match session.stage {
-                Stage::Challenged { .. } => End::Error(Code::ChallengeTimeout),
-                Stage::Admitting => End::Error(Code::Internal),
-                Stage::Member(_) | Stage::Pipe(_) => End::Idle,
+            return Some(match &session.stage {
+                Stage::Challenged { .. } => End::Error(Code::ChallengeTimeout, Cause::LoginTooSlow),
+                Stage::Admitting => End::Error(Code::Internal, Cause::StoreUnavailable),
+                Stage::Pipe(end) if end.peer.is_none() => End::Idle(Cause::PipePeerMissing),
+                Stage::Member(_) | Stage::Pipe(_) => End::Idle(Cause::PeerSilent),
             });
         }
         let link = session.link().filter(|link| link.ping_ms <= now_ms)?;

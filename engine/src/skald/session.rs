@@ -4,7 +4,7 @@ use super::context::{Context, NamespaceIdx, Timer};
 use super::pipe::PipeEnd;
 use super::receipt::Receipt;
 use crate::core::outbox::{self, Outbound};
-use crate::core::{CloseHow, CloseReason, ConnId, Flow, Replies};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, Replies};
 use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, Frame};
 use drover_wire::ws;
@@ -64,7 +64,7 @@ impl Link {
         self.window.1 += 1;
         (self.window.1 <= limit)
             .then_some(())
-            .ok_or(End::Error(Code::RateLimited))
+            .ok_or(End::Error(Code::RateLimited, Cause::MessageRate))
     }
 }
 
@@ -73,15 +73,28 @@ impl Link {
 pub(super) enum End {
     /// The peer has left, or has finished pairing.
     Done,
-    Error(Code),
-    Idle,
+    Error(Code, Cause),
+    Idle(Cause),
     SlowReader,
     /// Displaced by a newer login, or no longer a member.
-    Evicted,
+    Evicted(Cause),
     StoreFailed,
     Shutdown,
     /// This node does not serve the namespace, or no longer.
     Moved,
+}
+
+impl End {
+    fn cause(self) -> Cause {
+        match self {
+            Self::Error(_, cause) | Self::Idle(cause) | Self::Evicted(cause) => cause,
+            Self::Done => Cause::ClientLeft,
+            Self::SlowReader => Cause::SlowReader,
+            Self::StoreFailed => Cause::StoreUnavailable,
+            Self::Shutdown => Cause::RelayStopping,
+            Self::Moved => Cause::TenantReloaded,
+        }
+    }
 }
 
 impl Session {
@@ -243,19 +256,19 @@ impl Context<'_> {
     /// Closes the socket and forgets the session. The caller updates the namespace.
     pub(super) fn close(&mut self, conn: ConnId, end: End, how: CloseHow) -> Option<Box<Session>> {
         let mut session = self.shard.sessions.remove(conn)?;
-        if let (End::Error(code), false) = (end, session.is_pipe) {
+        if let (End::Error(code, _), false) = (end, session.is_pipe) {
             self.shard.metrics.errors.add(1);
             self.fx.send(conn, encoded(&code.frame(session.link().is_some())));
         }
         let (reason, status) = match end {
             End::Done => (CloseReason::Client, 1000),
-            End::Error(Code::ChallengeTimeout) => (CloseReason::HandshakeDeadline, 1008),
-            End::Error(Code::PayloadTooLarge) => (CloseReason::Protocol, 1009),
-            End::Error(Code::Internal) | End::StoreFailed => (CloseReason::Evicted, 1011),
-            End::Error(_) => (CloseReason::Protocol, 1008),
-            End::Idle => (CloseReason::IdleDeadline, 1001),
+            End::Error(Code::ChallengeTimeout, _) => (CloseReason::HandshakeDeadline, 1008),
+            End::Error(Code::PayloadTooLarge, _) => (CloseReason::Protocol, 1009),
+            End::Error(Code::Internal, _) | End::StoreFailed => (CloseReason::Evicted, 1011),
+            End::Error(..) => (CloseReason::Protocol, 1008),
+            End::Idle(_) => (CloseReason::IdleDeadline, 1001),
             End::SlowReader => (CloseReason::SlowReader, 1008),
-            End::Evicted => (CloseReason::Evicted, 1000),
+            End::Evicted(_) => (CloseReason::Evicted, 1000),
             End::Shutdown => (CloseReason::Shutdown, 1001),
             End::Moved => (CloseReason::Shutdown, 1012),
         };
@@ -265,7 +278,8 @@ impl Context<'_> {
         } else {
             status
         };
-        self.fx.close_with(conn, how, reason, status);
+        self.fx
+            .internal_close_with(conn, how, reason, status, end.cause());
         Some(session)
     }
 }

@@ -8,8 +8,9 @@ use super::deliver::{PAGE_BLOBS, PAGE_BYTES};
 use super::inbox::Inbox;
 use super::index::stream;
 use super::push::Origin;
+use super::push::RefusedPush;
 use super::{Pending, Timer, TrueSeal};
-use crate::core::{Commits, Effects, Now, Request};
+use crate::core::{Cause, Commits, Effects, Now, Request};
 use drover_storage::log::Record;
 use drover_storage::stream::{Append, Delete, Part};
 use drover_storage::{Generation, StoreError};
@@ -167,8 +168,8 @@ impl TrueSeal {
             budget.settle(change.pushers.len(), change.envelope_bytes);
         }
         let outcome = outcome.map_err(|error| match error {
-            StoreError::NotCommitted => Reason::UNAVAILABLE,
-            _ => Reason::INTERNAL,
+            StoreError::NotCommitted => RefusedPush::new(Reason::UNAVAILABLE, Cause::StoreUnavailable),
+            _ => RefusedPush::new(Reason::INTERNAL, Cause::StoreUnavailable),
         });
         for (_, origin) in change.pushers {
             self.answer(origin, outcome);

@@ -6,7 +6,7 @@ use super::inbox::{Inbox, Waiter};
 use super::index::stream;
 use super::session::Run;
 use super::{Pending, TrueSeal};
-use crate::core::{CloseHow, CloseReason, ConnId, Effects, Now, Request, Tickets};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Now, Request, Tickets};
 use drover_storage::StoreError;
 use drover_storage::cluster::Slot;
 use drover_storage::log::Record;
@@ -132,7 +132,14 @@ impl TrueSeal {
                 let key = receiver.key;
                 self.distrust_inbox(key);
             }
-            Err(_) => self.close(now, conn, CloseHow::Flush, CloseReason::Shutdown, fx),
+            Err(_) => self.close(
+                now,
+                conn,
+                CloseHow::Flush,
+                CloseReason::Shutdown,
+                Cause::StoreUnavailable,
+                fx,
+            ),
         }
     }
 

@@ -3,10 +3,11 @@
 use super::index::{Blob, Index};
 use super::placement::realm_of;
 use super::push::Push;
+use super::push::RefusedPush;
 use super::{Config, DiskBudget};
 use crate::core::budget::TokenBucket;
 use crate::core::refusal_log::RefusalLog;
-use crate::core::{Caller, ConnId, Now};
+use crate::core::{Caller, Cause, ConnId, Now};
 use drover_storage::RealmId;
 use drover_storage::cluster::Slot;
 use drover_wire::trueseal::{BlobId, Key, Reason};
@@ -71,10 +72,10 @@ impl Inbox {
         push_interval_ns: u64,
         disk_budget: Option<&DiskBudget>,
         log: &RefusalLog,
-    ) -> Result<Blob, Reason> {
-        let refuse = |reason, limit, setting| {
+    ) -> Result<Blob, RefusedPush> {
+        let refuse = |reason, cause, limit, setting| {
             log.refused(now.mono_ms, limit, setting);
-            reason
+            RefusedPush::new(reason, cause)
         };
         self.pushed_ms = now.mono_ms;
         self.bucket
@@ -82,6 +83,7 @@ impl Inbox {
             .map_err(|_| {
                 refuse(
                     Reason::RATE_LIMITED,
+                    Cause::PushRate,
                     "push_rate",
                     "DROVER_TRUESEAL_PUSH_RATE_PER_SECOND",
                 )
@@ -89,6 +91,7 @@ impl Inbox {
         if self.index.len() >= config.inbox_blobs_max {
             return Err(refuse(
                 Reason::INBOX_FULL,
+                Cause::InboxFull,
                 "inbox_blobs",
                 "DROVER_TRUESEAL_MAX_BLOBS_PER_INBOX",
             ));
@@ -96,6 +99,7 @@ impl Inbox {
         if self.index.bytes() + u64::from(bytes) > config.inbox_bytes_max {
             return Err(refuse(
                 Reason::INBOX_FULL,
+                Cause::InboxFull,
                 "inbox_bytes",
                 "DROVER_TRUESEAL_MAX_BYTES_PER_INBOX",
             ));
@@ -112,6 +116,7 @@ impl Inbox {
         {
             return Err(refuse(
                 Reason::UNAVAILABLE,
+                Cause::AllInboxesFull,
                 "store_bytes",
                 "DROVER_TRUESEAL_MAX_STORE_BYTES",
             ));
@@ -120,6 +125,7 @@ impl Inbox {
             config.store_limit.iter().for_each(|limit| limit.release(blob));
             return Err(refuse(
                 Reason::UNAVAILABLE,
+                Cause::DiskNearlyFull,
                 "free_bytes",
                 "DROVER_TRUESEAL_MIN_FREE_BYTES",
             ));

@@ -4,8 +4,9 @@ use super::commit::{RETRY_MS, change};
 use super::inbox::{Inbox, Waiter};
 use super::index::stream;
 use super::placement::realm_of;
+use super::push::RefusedPush;
 use super::{Pending, Timer, TrueSeal};
-use crate::core::{CloseHow, CloseReason, Effects, Now, Request};
+use crate::core::{Cause, CloseHow, CloseReason, Effects, Now, Request};
 use drover_storage::cluster::Slot;
 use drover_storage::log::IndexEntry;
 use drover_storage::{Generation, StoreError};
@@ -128,11 +129,21 @@ impl TrueSeal {
     /// Closes the sessions of an inbox that has left the table, and refuses what waited for it.
     pub(super) fn turn_away(&mut self, now: Now, inbox: Inbox, fx: &mut dyn Effects) {
         for conn in inbox.sessions {
-            self.close(now, conn, CloseHow::Evict, CloseReason::Shutdown, fx);
+            self.close(
+                now,
+                conn,
+                CloseHow::Evict,
+                CloseReason::Shutdown,
+                Cause::StoreUnavailable,
+                fx,
+            );
         }
         for waiter in inbox.waiters.into_iter().flatten() {
             match waiter {
-                Waiter::Push(push) => self.answer(push.origin, Err(Reason::UNAVAILABLE)),
+                Waiter::Push(push) => self.answer(
+                    push.origin,
+                    Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::StoreUnavailable)),
+                ),
                 // The blob is delivered again.
                 Waiter::Ack(_) => {}
                 Waiter::Sweep(caller) => self.visited(now, caller, fx),

@@ -45,8 +45,8 @@ use crate::core::budget::LogThrottle;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::slot_counts::SlotCounts;
 use crate::core::{
-    Answer, CallError, Caller, CloseHow, CloseReason, Commits, ConnId, Connections, Effects, Flow, Held,
-    Inbound, Mail, Migration, Now, Opening, Placement, Protocol, Rules, Ticket, Tickets, Timers,
+    Answer, CallError, Caller, Cause, CloseHow, CloseReason, Commits, ConnId, Connections, Effects, Flow,
+    Held, Inbound, Mail, Migration, Now, Opening, Placement, Protocol, Rules, Ticket, Tickets, Timers,
 };
 use bytes::Bytes;
 use drover_storage::RealmId;
@@ -232,7 +232,14 @@ impl Rules for TrueSeal {
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         // A push session gets the outcomes that are known.
         self.flush(now, conn, fx);
-        self.close(now, conn, CloseHow::Flush, CloseReason::Shutdown, fx);
+        self.close(
+            now,
+            conn,
+            CloseHow::Flush,
+            CloseReason::Shutdown,
+            Cause::OwnerUnreachable,
+            fx,
+        );
     }
 
     fn placed(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {
@@ -277,7 +284,7 @@ impl Rules for TrueSeal {
     }
 
     fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.finish(now, conn, CloseReason::Client, fx);
+        self.finish(now, conn, CloseReason::Client, Cause::ClientLeft, fx);
     }
 
     fn closed(&mut self, now: Now, conn: ConnId, _: &mut dyn Effects) {
@@ -380,7 +387,7 @@ impl Rules for TrueSeal {
         self.draining = true;
         self.sweep.lister.stop();
         for conn in self.sessions.ids() {
-            self.finish(now, conn, CloseReason::Shutdown, fx);
+            self.finish(now, conn, CloseReason::Shutdown, Cause::RelayStopping, fx);
         }
     }
 

@@ -3,12 +3,25 @@
 use super::TrueSeal;
 use super::commit::change;
 use super::inbox::Waiter;
-use crate::core::{Caller, ConnId, Effects, Now};
+use crate::core::{Caller, Cause, ConnId, Effects, Now};
 use bytes::Bytes;
 use drover_wire::trueseal::{Key, Reason};
 
 /// Stored, or refused.
-pub(super) type Outcome = Result<(), Reason>;
+pub(super) type Outcome = Result<(), RefusedPush>;
+
+/// What a pusher is told, and why.
+#[derive(Clone, Copy)]
+pub(super) struct RefusedPush {
+    pub(super) reason: Reason,
+    pub(super) cause: Cause,
+}
+
+impl RefusedPush {
+    pub(super) const fn new(reason: Reason, cause: Cause) -> Self {
+        Self { reason, cause }
+    }
+}
 
 /// Where the outcome of a push goes.
 #[derive(Clone, Copy)]
@@ -61,7 +74,10 @@ impl TrueSeal {
             let is_here = Self::generation(&self.placement, slot).is_some();
             // If the slot has just come to this node, a push must not overtake those that are still looking for its owner.
             if self.placement.is_lapsed() || is_here && self.remote_pushes.contains(slot) {
-                return self.answer(push.origin, Err(Reason::UNAVAILABLE));
+                return self.answer(
+                    push.origin,
+                    Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::NodeNotServing)),
+                );
             } else if !is_here {
                 return self.call_push(push, slot, fx);
             }
@@ -76,7 +92,10 @@ impl TrueSeal {
     pub(super) fn admit(&mut self, now: Now, push: Push, fx: &mut dyn Effects) {
         let key = push.recipient;
         if !self.serves(key) {
-            return self.answer(push.origin, Err(Reason::UNAVAILABLE));
+            return self.answer(
+                push.origin,
+                Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::NodeNotServing)),
+            );
         }
         let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.waiters.is_none()) else {
             return self.wait(key, Waiter::Push(push), fx);
@@ -96,7 +115,7 @@ impl TrueSeal {
                 }
                 change(&mut self.commits, key, inbox).add(blob.record(key, push.envelope), push.origin);
             }
-            Err(reason) => self.answer(push.origin, Err(reason)),
+            Err(refused) => self.answer(push.origin, Err(refused)),
         }
     }
 

@@ -6,7 +6,7 @@
 
 use super::inbox::Inbox;
 use super::{Pending, TrueSeal};
-use crate::core::{CloseHow, CloseReason, ConnId, Effects, Now, invariant};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Now, invariant};
 use drover_storage::StoreError;
 use drover_wire::trueseal::Key;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,7 +134,14 @@ impl TrueSeal {
         self.recovery.is_new = false;
         for conn in mem::take(&mut self.recovery.sessions) {
             if self.sessions.get(conn).is_some() {
-                self.close(now, conn, CloseHow::Evict, CloseReason::Shutdown, fx);
+                self.close(
+                    now,
+                    conn,
+                    CloseHow::Evict,
+                    CloseReason::Shutdown,
+                    Cause::TenantReloaded,
+                    fx,
+                );
             }
         }
         if !self.recovery.dropped.is_empty() {

@@ -1,9 +1,10 @@
 //! What TrueSeal exchanges with other nodes: receive sessions, pushes, and the visits of the sweep.
 
+use super::push::RefusedPush;
 use super::push::{Origin, Outcome, Push, ReplyTo};
 use super::session::{SHARD_WINDOW_BYTES, Session};
 use super::{Pending, TrueSeal, placement};
-use crate::core::{CallError, Caller, CloseHow, CloseReason, ConnId, Effects, Now, codec, outbox};
+use crate::core::{CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Now, codec, outbox};
 use bytes::Bytes;
 use drover_storage::cluster::Slot;
 use drover_wire::trueseal::{Key, Reason, Variant};
@@ -40,28 +41,34 @@ enum Call<'a> {
 }
 
 #[derive(Encode, Decode)]
-enum Reply {
+enum Reply<'a> {
     #[n(0)]
     Done,
-    /// With a [`Reason`].
+    /// With a [`Reason`] and the name of its cause. Release 0.2 sends no cause.
     #[n(1)]
-    Refused(#[n(0)] u8),
+    Refused(#[n(0)] u8, #[b(1)] Option<&'a str>),
 }
 
 pub(super) fn reply(outcome: Outcome) -> Bytes {
-    codec::encode(&outcome.map_or_else(|reason| Reply::Refused(reason.0), |()| Reply::Done))
+    codec::encode(&match outcome {
+        Ok(()) => Reply::Done,
+        Err(refused) => Reply::Refused(refused.reason.0, Some(refused.cause.name())),
+    })
 }
 
 /// What a pusher is told. [`Reason::UNAVAILABLE`] promises that the blob is not stored.
 pub(super) fn outcome(reply: Result<Bytes, CallError>) -> Outcome {
     match reply {
-        Err(CallError::NotDelivered) => Err(Reason::UNAVAILABLE),
-        Err(CallError::Unknown) => Err(Reason::INTERNAL),
-        Ok(reply) if reply.is_empty() => Err(Reason::UNAVAILABLE),
+        Err(CallError::NotDelivered) => Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::OwnerUnreachable)),
+        Err(CallError::Unknown) => Err(RefusedPush::new(Reason::INTERNAL, Cause::OwnerUnreachable)),
+        Ok(reply) if reply.is_empty() => Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::OwnerUnreachable)),
         Ok(reply) => match codec::decode(&reply, FIELDS_BYTES_MAX) {
             Some(Reply::Done) => Ok(()),
-            Some(Reply::Refused(reason)) => Err(Reason(reason)),
-            None => Err(Reason::INTERNAL),
+            Some(Reply::Refused(reason, cause)) => {
+                let cause = cause.and_then(Cause::named).unwrap_or(Cause::RefusedByOwner);
+                Err(RefusedPush::new(Reason(reason), cause))
+            }
+            None => Err(RefusedPush::new(Reason::INTERNAL, Cause::OwnerUnreachable)),
         },
     }
 }
@@ -113,7 +120,12 @@ impl TrueSeal {
                 session.is_forwarded = true;
                 self.establish(now, conn, Box::new(session), fx);
             }
-            None => fx.close(conn, CloseHow::Evict, CloseReason::Shutdown),
+            None => fx.internal_close(
+                conn,
+                CloseHow::Evict,
+                CloseReason::Shutdown,
+                Cause::OwnerUnreachable,
+            ),
         }
     }
 
@@ -122,10 +134,18 @@ impl TrueSeal {
         match codec::decode(request, self.config.envelope_bytes_max + FIELDS_BYTES_MAX) {
             Some(Call::Push { recipient, envelope }) if is_mine(&recipient) => {
                 if envelope.len() > self.config.envelope_bytes_max {
-                    return fx.reply(caller, reply(Err(Reason::TOO_LARGE)));
+                    return fx.reply(
+                        caller,
+                        reply(Err(RefusedPush::new(Reason::TOO_LARGE, Cause::PushTooLarge))),
+                    );
                 }
                 if self.draining || self.unanswered_bytes >= 2 * SHARD_WINDOW_BYTES {
-                    return fx.reply(caller, reply(Err(Reason::UNAVAILABLE)));
+                    let cause = if self.draining {
+                        Cause::RelayStopping
+                    } else {
+                        Cause::StoreOverloaded
+                    };
+                    return fx.reply(caller, reply(Err(RefusedPush::new(Reason::UNAVAILABLE, cause))));
                 }
                 let origin = Origin {
                     to: ReplyTo::Node(caller),

@@ -1,11 +1,12 @@
 //! A session of either kind: its frames, the replies it is owed in frame order, and its deadlines.
 
 use super::deliver::Receiver;
+use super::push::RefusedPush;
 use super::push::{Origin, Outcome, Push, ReplyTo};
 use super::{Config, Metrics, Timer, TrueSeal};
 use crate::core::outbox::{self, MESSAGES_MAX, Outbound};
 use crate::core::refusal_log::FIXED;
-use crate::core::{CloseHow, CloseReason, ConnId, Effects, Flow, Now, Timers};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Now, RefusedRequest, Timers};
 use bytes::{Buf, Bytes};
 use drover_wire::trueseal::frame::ENVELOPE_OFFSET;
 use drover_wire::trueseal::variant::Refusal;
@@ -33,7 +34,7 @@ enum Reply {
     Waiting,
     Ack,
     Heartbeat,
-    Refused(Reason),
+    Refused(RefusedPush),
 }
 
 /// Output that the socket has not taken yet.
@@ -57,7 +58,7 @@ pub(super) struct Session {
     deadline_ms: u64,
     armed_ms: Option<u64>,
     /// It is no longer read, and closes after its last reply.
-    ending: Option<CloseReason>,
+    ending: Option<(CloseReason, Cause)>,
     is_paused: bool,
     is_dirty: bool,
     /// Its socket is on another node.
@@ -120,7 +121,7 @@ impl Session {
         let place = number.checked_sub(self.replied);
         let Some(reply @ Reply::Waiting) = place.and_then(|place| self.replies.get_mut(place as usize))
         else {
-            self.ending = Some(CloseReason::Shutdown);
+            self.ending = Some((CloseReason::Shutdown, Cause::InternalError));
             self.replies.clear();
             return false;
         };
@@ -151,7 +152,14 @@ impl Session {
     }
 
     /// Moves the replies that are known to `run`, until it has `room` messages.
-    fn send_replies(&mut self, run: &mut Run, room: usize, metrics: &Metrics) {
+    fn send_replies(
+        &mut self,
+        conn: ConnId,
+        run: &mut Run,
+        room: usize,
+        metrics: &Metrics,
+        fx: &mut dyn Effects,
+    ) {
         while run.messages < room
             && let Some(reply) = self.replies.front()
         {
@@ -159,13 +167,14 @@ impl Session {
                 Reply::Waiting => return,
                 Reply::Ack => run.push(Response::Ack),
                 Reply::Heartbeat => run.push(Response::Heartbeat),
-                Reply::Refused(reason) => {
+                Reply::Refused(RefusedPush { reason, cause }) => {
                     metrics.refused.add(1);
+                    fx.internal_refused(conn, RefusedRequest::new(cause));
                     match self.variant.refusal(reason) {
                         Refusal::Reply(error) => run.push(error),
                         Refusal::Ignore => {}
                         Refusal::Close => {
-                            self.ending = Some(CloseReason::Protocol);
+                            self.ending = Some((CloseReason::Protocol, cause));
                             return self.replies.clear();
                         }
                     }
@@ -202,11 +211,16 @@ impl TrueSeal {
         fx: &mut dyn Effects,
     ) {
         if self.draining {
-            return fx.close(conn, CloseHow::Flush, CloseReason::Shutdown);
+            return fx.internal_close(conn, CloseHow::Flush, CloseReason::Shutdown, Cause::RelayStopping);
         }
         if let Some(receiver) = &mut session.receiver {
             if !self.serves(receiver.key) {
-                return fx.close(conn, CloseHow::Evict, CloseReason::Shutdown);
+                return fx.internal_close(
+                    conn,
+                    CloseHow::Evict,
+                    CloseReason::Shutdown,
+                    Cause::NodeNotServing,
+                );
             }
             let sessions_max = self.config.receive_sessions_max;
             let inbox = self.inbox(receiver.key, fx);
@@ -216,7 +230,12 @@ impl TrueSeal {
                     "receivers",
                     "DROVER_TRUESEAL_MAX_RECEIVE_SESSIONS_PER_DEVICE",
                 );
-                return fx.close(conn, CloseHow::Flush, CloseReason::Protocol);
+                return fx.internal_close(
+                    conn,
+                    CloseHow::Flush,
+                    CloseReason::Protocol,
+                    Cause::TooManyReceiveSessions,
+                );
             }
             inbox.sessions.push(conn);
             receiver.slot = inbox.slot;
@@ -251,16 +270,16 @@ impl TrueSeal {
             (Ok(Request::Push(_, envelope)), _) if self.config.exceeded_by(envelope.len()).is_some() => {
                 let setting = self.config.exceeded_by(envelope.len()).unwrap_or(FIXED);
                 self.refusals.refused(now.mono_ms, "envelope_bytes", setting);
-                Reply::Refused(Reason::TOO_LARGE)
+                Reply::Refused(RefusedPush::new(Reason::TOO_LARGE, Cause::PushTooLarge))
             }
             (Ok(Request::Push(recipient, envelope)), _)
                 if !session.variant.accepts_envelope(recipient, envelope) =>
             {
-                Reply::Refused(Reason::MALFORMED)
+                Reply::Refused(RefusedPush::new(Reason::MALFORMED, Cause::PushRecipientMismatch))
             }
             (Ok(Request::Push(..)), _) if self.unanswered_bytes >= 2 * SHARD_WINDOW_BYTES => {
                 self.refusals.refused(now.mono_ms, "uncommitted_bytes", FIXED);
-                Reply::Refused(Reason::UNAVAILABLE)
+                Reply::Refused(RefusedPush::new(Reason::UNAVAILABLE, Cause::StoreOverloaded))
             }
             (Ok(Request::Push(recipient, envelope)), _) => {
                 let (number, cost) = (
@@ -313,7 +332,10 @@ impl TrueSeal {
                 true => Reply::Heartbeat,
                 false => return Flow::Continue,
             },
-            (refused, _) => Reply::Refused(refused.err().unwrap_or(Reason::GENERIC)),
+            (refused, _) => {
+                let reason = refused.err().unwrap_or(Reason::GENERIC);
+                Reply::Refused(RefusedPush::new(reason, Cause::FrameMalformed))
+            }
         };
         session.replies.push_back(reply);
         session.mark(conn, &mut self.dirty);
@@ -347,7 +369,7 @@ impl TrueSeal {
                 receiver.read_page(conn, inbox, &mut self.tickets, fx);
             }
         }
-        session.send_replies(&mut run, room, &self.metrics);
+        session.send_replies(conn, &mut run, room, &self.metrics, fx);
         let Run { bytes, messages } = run;
         if messages > 0 {
             fx.send(
@@ -359,8 +381,8 @@ impl TrueSeal {
                 },
             );
         }
-        if let Some(reason) = session.ending.filter(|_| session.replies.is_empty()) {
-            return self.close(now, conn, CloseHow::Flush, reason, fx);
+        if let Some((reason, cause)) = session.ending.filter(|_| session.replies.is_empty()) {
+            return self.close(now, conn, CloseHow::Flush, reason, cause, fx);
         }
         // A push session has its deadline, and needs watching only when its outbox is full.
         let queued = MESSAGES_MAX - room + messages;
@@ -393,7 +415,11 @@ impl TrueSeal {
         };
         session.armed_ms = None;
         if session.deadline_ms <= now.mono_ms {
-            return self.close(now, conn, CloseHow::Evict, CloseReason::IdleDeadline, fx);
+            let cause = match session.receiver {
+                Some(_) => Cause::PeerSilent,
+                None => Cause::PushSessionTooLong,
+            };
+            return self.close(now, conn, CloseHow::Evict, CloseReason::IdleDeadline, cause, fx);
         }
         if let Some(backlog) = &mut session.backlog {
             let messages = MESSAGES_MAX - fx.room(conn).messages;
@@ -403,7 +429,14 @@ impl TrueSeal {
                     progress_ms: now.mono_ms,
                 };
             } else if backlog.progress_ms + self.config.write_stall_ms <= now.mono_ms {
-                return self.close(now, conn, CloseHow::Evict, CloseReason::SlowReader, fx);
+                return self.close(
+                    now,
+                    conn,
+                    CloseHow::Evict,
+                    CloseReason::SlowReader,
+                    Cause::SlowReader,
+                    fx,
+                );
             }
         }
         if session
@@ -418,13 +451,20 @@ impl TrueSeal {
     }
 
     /// Closes a receive session at once, and a push session after its outstanding replies.
-    pub(super) fn finish(&mut self, now: Now, conn: ConnId, reason: CloseReason, fx: &mut dyn Effects) {
+    pub(super) fn finish(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        reason: CloseReason,
+        cause: Cause,
+        fx: &mut dyn Effects,
+    ) {
         match self.sessions.get_mut(conn) {
             Some(session) if session.receiver.is_none() => {
-                session.ending = Some(reason);
+                session.ending = Some((reason, cause));
                 session.mark(conn, &mut self.dirty);
             }
-            _ => self.close(now, conn, CloseHow::Evict, reason, fx),
+            _ => self.close(now, conn, CloseHow::Evict, reason, cause, fx),
         }
     }
 
@@ -434,9 +474,10 @@ impl TrueSeal {
         conn: ConnId,
         how: CloseHow,
         reason: CloseReason,
+        cause: Cause,
         fx: &mut dyn Effects,
     ) {
-        fx.close(conn, how, reason);
+        fx.internal_close(conn, how, reason, cause);
         self.forget(now, conn);
     }
 

@@ -11,13 +11,14 @@ use crate::core::budget::Window;
 use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::{Flow, Peer};
 use crate::core::outbox::Outbound;
-use crate::core::{ConnId, Replies, Ticket};
+use crate::core::{Cause, ConnId, Replies, Ticket};
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits;
 use crate::weald::limits::ANSWERS_WAITING_MAX;
 use crate::weald::realm::Realm;
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::records::ShelfEntry;
+use crate::weald::refusal::FrameTag;
 use bytes::Bytes;
 use drover_media::Sender;
 use drover_storage::log::Record;
@@ -102,6 +103,21 @@ pub(crate) fn needs_its_answer(frame: &Frame<'_>) -> bool {
             | Frame::Access { body: [] }
             | Frame::Wake(Wake::Query)
     )
+}
+
+/// Why a frame is not [`allowed`] in this state.
+#[cold]
+pub(crate) fn why_not_allowed(state: State, frame: &Frame<'_>) -> Cause {
+    if matches!(frame, Frame::Connect { .. } | Frame::Auth { .. }) && state != State::Fresh {
+        return Cause::LoginRepeated;
+    }
+
+    match state {
+        State::Fresh => Cause::FrameBeforeConnect,
+        State::Challenged | State::Admitting => Cause::FrameBeforeLogin,
+        State::Bootstrapping => Cause::FrameBeforeFounding,
+        State::Ready | State::Closed => Cause::FrameOnlyForRelay,
+    }
 }
 
 /// Picks one of a connection's frame budgets.
@@ -386,7 +402,11 @@ pub(crate) struct Session {
     /// The transport was told to stop reading.
     pub(crate) paused: bool,
     /// How to close the connection once all queued replies are sent.
-    pub(crate) closing: Option<(CloseHow, CloseReason)>,
+    pub(crate) closing: Option<(CloseHow, CloseReason, Cause)>,
+    /// The last frame that had to be answered in order. Only such a frame can be refused after its bytes are gone.
+    pub(crate) awaited_frame: FrameTag,
+    /// The workspace that its JOIN or ACCESS in flight was sent to, which need not be its own.
+    pub(crate) awaited_realm: Option<RealmId>,
     /// The last write batch whose list of waiting connections includes this one. Prevents a second entry in that list.
     pub(crate) listed_in: u64,
     pub(crate) opened_ms: u64,
@@ -428,6 +448,8 @@ impl Session {
             refused: false,
             paused: false,
             closing: None,
+            awaited_frame: FrameTag::UNKNOWN,
+            awaited_realm: None,
             listed_in: 0,
             opened_ms: mono_ms,
             active_ms: mono_ms,

@@ -8,10 +8,10 @@ use crate::core::Replies;
 use crate::core::outbox::{Outbound, cost};
 use crate::weald::connection::Queued;
 use crate::weald::limits::PUSH_HEADS_BYTES_MAX;
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
-use drover_wire::weald::error::Refusal;
 use drover_wire::weald::frame::{Frame, Keys, Wake, encode_refusal, push_head};
 use drover_wire::weald::map;
 use drover_wire::weald::map::MapFrame;
@@ -68,9 +68,9 @@ pub(crate) fn frame(frame: &Frame<'_>) -> Outbound {
 pub(crate) fn refusal(refusal: &Refusal, map: bool) -> Outbound {
     framed(0, 96, |buffer| {
         if map {
-            map::encode_refusal(refusal, buffer)
+            map::encode_refusal(&refusal.for_client(), buffer)
         } else {
-            encode_refusal(refusal, buffer)
+            encode_refusal(&refusal.for_client(), buffer)
         }
     })
 }

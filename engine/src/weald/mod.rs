@@ -14,6 +14,7 @@
 //! | `context` | what a part is given: time, settings, effects, the store and the checks of limits |
 //! | `message`, `connection` | outbound frames; the state of one connection |
 //! | `realm` | the state of workspaces and groups, their records, the access chain and the directory |
+//! | `refusal` | an error for a client, together with its cause for the operator |
 //! | [`metrics`], [`config`], `limits`, `ids` | counters, settings, fixed limits and typed indexes |
 
 mod compat;
@@ -30,6 +31,7 @@ pub mod metrics;
 mod objects;
 pub(crate) mod realm;
 mod realtime;
+pub(crate) mod refusal;
 mod router;
 mod rules;
 mod session;

@@ -4,11 +4,12 @@
 
 use crate::core::outbox::Outbound;
 use crate::core::{
-    Answer, CallError, Caller, CloseReason, ConnId, Effects, Flow, Held, Inbound, Mail, Migration, Now,
-    Opening, Placement, Protocol, Rules, Ticket,
+    Answer, CallError, Caller, Cause, CloseReason, ConnId, Effects, Flow, Held, Inbound, Mail, Migration,
+    Now, Opening, Placement, Protocol, Rules, Ticket,
 };
 use crate::weald::connection::{Session, State, Waiting};
 use crate::weald::ids::PROTOCOL;
+use crate::weald::refusal::Refusal;
 use crate::weald::router::placement;
 use crate::weald::session::forward::forwarded_session;
 use crate::weald::tenant::Tenants;
@@ -273,7 +274,12 @@ impl Rules for Weald {
 
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
-        self.fail(conn, Code::MalformedHeader.into(), CloseReason::Protocol, fx);
+        self.fail(
+            conn,
+            Refusal::malformed(Cause::WrongMessageType),
+            CloseReason::Protocol,
+            fx,
+        );
         self.settle(fx);
     }
 
@@ -284,7 +290,12 @@ impl Rules for Weald {
             .get(conn)
             .is_some_and(|session| session.answers_oversize)
         {
-            self.fail(conn, Code::EnvelopeTooLarge.into(), CloseReason::Protocol, fx);
+            self.fail(
+                conn,
+                Refusal::plain(Code::EnvelopeTooLarge, Cause::MessageTooLarge),
+                CloseReason::Protocol,
+                fx,
+            );
         }
         self.settle(fx);
     }

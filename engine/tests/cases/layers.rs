@@ -39,8 +39,10 @@ fn core_names_no_protocol_and_protocols_import_only_core() {
             }
             let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
             for path in code.flat_map(|line| line.split("crate::").skip(1)) {
+                // The list has the causes of all protocols, so it stands beside `core`, which passes it on.
+                let is_list_of_causes = *own == "core" && path.starts_with("cause::");
                 assert!(
-                    path.starts_with("core") || path.starts_with(own),
+                    path.starts_with("core") || path.starts_with(own) || is_list_of_causes,
                     "{file:?} imports crate::{path}"
                 );
             }

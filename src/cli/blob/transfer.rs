@@ -284,7 +284,11 @@ pub(super) fn get(
             error => explained(&transfer, error),
         })
     })?;
-    let bytes = bytes.ok_or_else(|| Failure::found("the group has no such object"))?;
+    let bytes = bytes.ok_or_else(|| {
+        Failure::found(
+            "the group has no such object; check the hash, and use the device file of its workspace",
+        )
+    })?;
     let _ = out.print(&format!("wrote {} ({bytes} bytes)\n", file.display()));
     Ok(())
 }
@@ -295,7 +299,9 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> Failure {
 
 fn explained(transfer: &Transfer, error: Error) -> Failure {
     match (&error, transfer.server_text()) {
-        (Error::Http(_) | Error::Protocol(_), Some(text)) => Failure::unavailable(format!("{error}: {text}")),
+        (Error::Http(_) | Error::Protocol(_), Some(text)) => {
+            Failure::unavailable(error.internal_explain(Some(text)))
+        }
         _ => failure(error),
     }
 }
@@ -304,8 +310,8 @@ fn failure(error: Error) -> Failure {
     match error {
         Error::Invalid(_) => Failure::usage(error.to_string()),
         Error::File(_) => Failure::output(error.to_string()),
-        _ if error.code() == Some(Code::SeatsExhausted) => Failure::usage(format!(
-            "{error}: the code is wrong, or the invite is used, expired or from another relay"
+        Error::Refused(refusal) if refusal.code == Code::SeatsExhausted => Failure::usage(format!(
+            "refused: {refusal}: the code is wrong, or the invite is used, expired or from another relay"
         )),
         _ => Failure::unavailable(error.to_string()),
     }

@@ -168,6 +168,18 @@ fn told(document: Value) -> Result<Answer, Failure> {
             text += &format!("  {:<24}  {count}\n", limit.replace('_', " "));
         }
     }
+    for (kind, heading) in [
+        ("logins", "failed logins"),
+        ("joins", "failed joins"),
+        ("other", "other failures"),
+    ] {
+        if sum(&document["failures"][kind]) > 0 {
+            text += &format!("{heading}\n");
+        }
+        for (cause, count) in document["failures"][kind].as_object().into_iter().flatten() {
+            text += &format!("  {cause:<24}  {count}\n");
+        }
+    }
     if let Some(certificate) = document.get("certificate") {
         text += "certificate\n";
         for field in ["hostname", "state", "error"] {

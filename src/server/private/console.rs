@@ -9,6 +9,7 @@
 //! | `figures.js` | the plots and the nodes |
 //! | `tenants.js`, `tenant.js` | the list of tenants; the dialog of one |
 //! | `connections.js` | the busiest and slowest connections |
+//! | `failures.js` | why clients have failed, with advice |
 
 use axum::extract::Path;
 use axum::http::{StatusCode, header};
@@ -35,6 +36,7 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
         "tenants.js" => served(SCRIPT, include_str!("console/tenants.js")),
         "tenant.js" => served(SCRIPT, include_str!("console/tenant.js")),
         "connections.js" => served(SCRIPT, include_str!("console/connections.js")),
+        "failures.js" => served(SCRIPT, include_str!("console/failures.js")),
         _ => StatusCode::NOT_FOUND.into_response(),
     }
 }

@@ -95,6 +95,7 @@ impl Detail for Value {
 /// A workspace's document, with what the services know of it.
 pub(super) fn document(running: &Running, realm: &RealmId, tenant: &Tenant) -> Value {
     let mut document = inspect::document(tenant);
+    document["failures"] = super::failures::of_workspace(running, realm);
     for service in running.services() {
         service.describe_workspace(realm, &mut document);
     }

@@ -5,41 +5,12 @@ use super::process;
 use super::ready::Readiness;
 use crate::base::config::Key;
 use crate::server::running::{Counters, Running};
+use drover_engine::internal::{Cause, FRAME_NAMES};
 use drover_engine::weald::metrics::{Counter, Limit, Metrics as EngineMetrics};
 use drover_storage::prometheus::Page;
 use drover_transport::{CLOSE_REASON_LABELS, Relay, Snapshot};
 use drover_wire::weald::error::Code;
 use std::time::UNIX_EPOCH;
-
-/// Frame names by tag. Index 0 counts undecodable frames.
-const TAGS: [&str; 26] = [
-    "undecodable",
-    "CONNECT",
-    "CONNECT_ACK",
-    "AUTH_CHALLENGE",
-    "AUTH",
-    "AUTH_ACK",
-    "ACCESS",
-    "SUB",
-    "SUB_ACK",
-    "RECON",
-    "PUSH",
-    "SEND",
-    "SEND_ACK",
-    "BLOB",
-    "BYE",
-    "ERROR",
-    "WRAP",
-    "HANDSHAKE",
-    "JOIN",
-    "DROP",
-    "INVITE",
-    "LIVE",
-    "KEYS",
-    "CALL",
-    "MEDIA",
-    "WAKE",
-];
 
 /// Renders the `/metrics` page.
 pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -> String {
@@ -115,6 +86,7 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
         collector(&mut page, running, &counters.engines);
     }
     running.with_relay(|relay| shards(&mut page, relay));
+    running.with_relay(|relay| causes(&mut page, relay));
     wakes(&mut page, running);
     page.counter(
         "drover_log_lines_lost_total",
@@ -179,6 +151,12 @@ fn refusals(page: &mut Page, counters: &Counters) {
         "limit",
         counted_apart.chain(others),
     );
+}
+
+fn causes(page: &mut Page, relay: &Relay) {
+    let log = relay.internal_causes();
+    page.by("drover_causes_total", "counter", "Connections that ended and requests that were refused, by cause. A refusal that ends its connection counts once.", "cause",
+        Cause::ALL.iter().map(|&cause| (cause.name(), log.count(cause))));
 }
 
 fn database_pool(page: &mut Page, running: &Running) {
@@ -315,7 +293,7 @@ fn frames(page: &mut Page, counters: &Counters) {
         "counter",
         "Frames received, by type, and frames sent, of all types together.",
     );
-    for (tag, label) in TAGS.iter().enumerate() {
+    for (tag, label) in FRAME_NAMES.iter().enumerate() {
         let count = sum(&counters.engines, |e| &e.frames_in[tag]);
         page.sample(name, &[("direction", "in"), ("tag", label)], count as f64);
     }

@@ -6,8 +6,10 @@ use super::tls::TlsSession;
 use crate::limits::connections::{ConnectionLimit, Permit};
 use crate::limits::half_open::{HalfOpenLimit, HalfOpenPermit};
 use crate::metrics::Metrics;
+use crate::metrics::causes::{CauseLog, ConnFacts};
 use bytes::{Bytes, BytesMut};
 use drover_engine::core::{Opening, Peer, Protocol};
+use drover_engine::internal::Cause;
 use std::any::Any;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -68,12 +70,19 @@ pub(crate) struct Context<'a> {
     pub(crate) now_ms: u64,
     /// The relay opens no connections: it is stopping, or is a node that takes no clients.
     pub(crate) draining: bool,
+    /// Which of those two it is.
+    pub(crate) why_draining: Cause,
 }
 
 /// Applies a listener's limits to new sockets.
 pub(crate) trait Admission: Send + Sync {
-    /// Admits a socket, or counts why it is refused. `is_proxy`: a PROXY protocol header will name the client.
-    fn admit(self: Arc<Self>, peer: SocketAddr, is_proxy: bool, context: &Context<'_>) -> Option<Admitted>;
+    /// Admits a socket, or counts and returns why it is refused. `is_proxy`: a PROXY protocol header will name the client.
+    fn admit(
+        self: Arc<Self>,
+        peer: SocketAddr,
+        is_proxy: bool,
+        context: &Context<'_>,
+    ) -> Result<Admitted, Cause>;
 }
 
 /// The initial state of an admitted connection.
@@ -121,7 +130,7 @@ pub(crate) enum Outcome {
         permit: Option<Permit>,
     },
     /// These bytes are sent, and the connection is closed.
-    Close(Option<Bytes>),
+    Close(Option<Bytes>, Cause),
     /// The connection is dropped because the relay is stopping.
     Stopping,
     /// The connection leaves the loop.
@@ -138,6 +147,9 @@ pub(crate) struct Detached {
     /// The plaintext that was not consumed.
     pub(crate) received: BytesMut,
     pub(crate) half_open: Option<HalfOpenPermit>,
+    pub(crate) facts: ConnFacts,
+    /// Whoever takes the connection over reports its end here.
+    pub(crate) causes: Arc<CauseLog>,
 }
 
 pub(super) fn opening(source: Box<str>, target: Box<str>, identity: Option<[u8; 32]>) -> Opening {

@@ -12,6 +12,9 @@ mod stream;
 pub(crate) use pacer::Pacer;
 
 use crate::front_end::accept::{Detached, TakeOver};
+use crate::metrics::causes::{CauseLog, ConnFacts};
+use drover_engine::internal::{Cause, ConnPhase};
+use drover_storage::RealmId;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write as _};
 use std::net::Shutdown;
@@ -99,6 +102,8 @@ pub struct HttpExchange {
     stream: BufReader<Stream>,
     body: Body,
     expects_continue: bool,
+    /// Why the service has refused the request, and the workspace that it was for.
+    refusal: Option<(Cause, Option<RealmId>)>,
 }
 
 impl HttpExchange {
@@ -131,6 +136,12 @@ impl HttpExchange {
                 let _ = socket.shutdown(Shutdown::Both);
             }
         }
+    }
+
+    /// Says why the request is refused, and for which workspace it was. The operator is told when the exchange ends.
+    #[doc(hidden)]
+    pub fn internal_refuse(&mut self, cause: Cause, tenant: Option<RealmId>) {
+        self.refusal = Some((cause, tenant));
     }
 
     /// Sends the head of the response. Each line of `headers` ends with CRLF.
@@ -221,7 +232,7 @@ impl BulkRequest {
         }
     }
 
-    fn serve(&self, stream: Stream) -> io::Result<()> {
+    fn serve(&self, stream: Stream, mut facts: ConnFacts, causes: &CauseLog) -> io::Result<()> {
         // Linux applies this to the calling thread only.
         #[cfg(target_os = "linux")]
         if drover_storage::internal::priority::may_set_priority() {
@@ -235,11 +246,27 @@ impl BulkRequest {
                 .head
                 .header("expect")
                 .is_some_and(|value| value.eq_ignore_ascii_case("100-continue")),
+            refusal: None,
         };
-        match body {
-            Some(_) => self.service.serve(&self.head, &mut exchange)?,
-            None => exchange.respond("400 Bad Request", "", 0)?,
-        }
+        let served = match body {
+            Some(_) => self.service.serve(&self.head, &mut exchange),
+            None => {
+                exchange.internal_refuse(Cause::BodyMalformed, None);
+                exchange.respond("400 Bad Request", "", 0)
+            }
+        };
+
+        let cause = match exchange.refusal.take() {
+            Some((cause, tenant)) => {
+                facts.tenant = tenant;
+                cause
+            }
+            None if served.is_ok() => Cause::RequestServed,
+            None => Cause::TransferInterrupted,
+        };
+        causes.ended(&facts, ConnPhase::Transfer, cause);
+
+        served?;
         exchange.stream.into_inner().close()
     }
 
@@ -251,14 +278,23 @@ impl BulkRequest {
                 socket,
                 tls,
                 half_open,
+                facts,
+                causes,
                 ..
             } = detached;
-            let _ = std::thread::Builder::new()
+            let causes_without_thread = causes.clone();
+            let spawned = std::thread::Builder::new()
                 .name("drover-transfer".into())
                 .spawn(move || {
                     let _permit = half_open;
-                    self.serve(Stream::new(socket, tls, received, pacer)?)
+                    match Stream::new(socket, tls, received, pacer) {
+                        Ok(stream) => _ = self.serve(stream, facts, &causes),
+                        Err(_) => causes.ended(&facts, ConnPhase::Transfer, Cause::TransferInterrupted),
+                    }
                 });
+            if spawned.is_err() {
+                causes_without_thread.turned_away(ConnPhase::Transfer, Cause::TooManyTransfers);
+            }
         })
     }
 }

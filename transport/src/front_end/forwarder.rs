@@ -11,6 +11,7 @@ use bytes::Bytes;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CallError, Caller, ConnId, Destination, Effects, Flow, Inbound, Protocol, Ticket};
+use drover_engine::internal::Cause;
 use drover_storage::cluster::{NodeId, Slot, View};
 use drover_wire::quic::Features;
 use std::any::Any;
@@ -108,7 +109,7 @@ pub(crate) trait Clients: Effects {
     fn backlog(&self, conn: ConnId) -> Option<Backlog>;
 
     /// Closes the connection as its framing does after this failure.
-    fn fail(&mut self, conn: ConnId, failure: Failure);
+    fn fail(&mut self, conn: ConnId, failure: Failure, cause: Cause);
 }
 
 /// What a [`Forwarder`] has for the shard's protocols.

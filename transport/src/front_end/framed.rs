@@ -4,11 +4,13 @@
 use super::accept::{Admission, Admitted, Attempt, Context, Handshaker, Outcome, opening};
 use super::bound::{Bound, Transport};
 use super::framing::{Framer, Handshake, NewFraming};
+use super::sniff;
 use crate::config::BindError;
 use crate::limits::connections::{ConnectionLimit, Permit};
 use crate::limits::source;
 use bytes::BytesMut;
 use drover_engine::core::Protocol;
+use drover_engine::internal::Cause;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -79,34 +81,34 @@ impl FramedService {
 }
 
 impl Admission for FramedService {
-    fn admit(self: Arc<Self>, peer: SocketAddr, _: bool, context: &Context<'_>) -> Option<Admitted> {
+    fn admit(self: Arc<Self>, peer: SocketAddr, _: bool, context: &Context<'_>) -> Result<Admitted, Cause> {
         let Context { shards, metrics, .. } = context;
         if !shards.half_open_limit().has_descriptor(shards.connections()) {
-            metrics.refused_open_files(1, context.now_ms);
-            return None;
+            return Err(metrics.refused_open_files(1, context.now_ms));
         }
         let permit = self.limit.enter(&source::of_address(peer.ip()));
-        let permit = permit
-            .map_err(|refusal| metrics.refused(refusal, &self.limit, context.now_ms))
-            .ok()?;
-        Some(self.admitted(peer, permit, context.now_ms))
+        let permit = permit.map_err(|refusal| metrics.refused(refusal, &self.limit, context.now_ms))?;
+        Ok(self.admitted(peer, permit, context.now_ms))
     }
 }
 
 impl Handshaker for FramedService {
     fn advance(&self, attempt: Attempt<'_>, data: &mut BytesMut, context: &Context<'_>) -> Outcome {
         let Framer::Other(framed) = attempt.framer else {
-            return Outcome::Close(None);
+            return Outcome::Close(None, Cause::InternalError);
         };
         if context.draining {
             context.metrics.refused_stopping.add(1);
             return Outcome::Stopping;
         }
+        // Now, because the framing consumes what it reads.
+        let mistake = sniff::instead_of_framing(data);
         match framed.framing.handshake(data, &mut framed.unsent) {
             Handshake::Partial => Outcome::Partial,
             Handshake::Refused => {
                 context.metrics.refused_malformed.add(1);
-                Outcome::Close(None)
+                let cause = mistake.unwrap_or_else(|| framed.framing.internal_refusal());
+                Outcome::Close(None, cause)
             }
             Handshake::Open { target, identity } => {
                 let mut opening = opening(source::of_address(attempt.peer.ip()), target, identity);

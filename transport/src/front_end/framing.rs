@@ -9,6 +9,7 @@ use crate::front_end::ws::{Codec, control_frame};
 use bytes::{Bytes, BytesMut};
 use drover_engine::core::outbox::Outbox;
 use drover_engine::core::{CloseHow, Inbound};
+use drover_engine::internal::Cause;
 use drover_wire::quic::Features;
 use drover_wire::ws;
 use std::mem;
@@ -82,6 +83,11 @@ pub trait Framing: Send {
     #[doc(hidden)]
     fn internal_peek<'a>(&self, _data: &'a [u8], _messages: &mut [&'a [u8]]) -> usize {
         0
+    }
+    /// Why [`Self::handshake`] has returned [`Handshake::Refused`].
+    #[doc(hidden)]
+    fn internal_refusal(&self) -> Cause {
+        Cause::HandshakeMalformed
     }
 }
 

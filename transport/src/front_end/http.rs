@@ -5,8 +5,10 @@
 //! [`PublicPages`]. For an upgrade, this module also finds the client's *source*, the key of the per-source limits: the
 //! peer's address, or an entry of `X-Forwarded-For` behind trusted proxies.
 
+use super::sniff;
 use crate::pages::{Page, PublicPages};
 use bytes::Bytes;
+use drover_engine::internal::Cause;
 use std::net::SocketAddr;
 use std::sync::Once;
 use tungstenite::handshake::derive_accept_key;
@@ -40,6 +42,38 @@ pub enum Asked {
     Answer(Bytes),
 }
 
+/// As [`Asked`], with the cause of each answer that closes the connection.
+#[derive(Debug)]
+pub(crate) enum Verdict {
+    Partial,
+    Upgrade {
+        accept: Bytes,
+        source: Box<str>,
+        head_bytes: usize,
+    },
+    Malformed(Bytes, Cause),
+    Answer(Bytes, Cause),
+}
+
+impl Verdict {
+    fn without_cause(self) -> Asked {
+        match self {
+            Self::Partial => Asked::Partial,
+            Self::Upgrade {
+                accept,
+                source,
+                head_bytes,
+            } => Asked::Upgrade {
+                accept,
+                source,
+                head_bytes,
+            },
+            Self::Malformed(answer, _) => Asked::Malformed(answer),
+            Self::Answer(answer, _) => Asked::Answer(answer),
+        }
+    }
+}
+
 /// Parses a request that may be incomplete. `seen` is its length at the last call, which returned [`Asked::Partial`].
 /// `public` supplies pages in addition to the built-in ones.
 pub fn ask(
@@ -55,28 +89,38 @@ pub fn ask(
         }),
         _ => public_page(request, path, public),
     })
+    .without_cause()
 }
 
 /// Parses a request head and, once it is complete, passes it to `respond` with its path and its length.
 pub(crate) fn parse(
     bytes: &[u8],
     seen: usize,
-    respond: impl FnOnce(&httparse::Request<'_, '_>, &str, usize) -> Asked,
-) -> Asked {
+    respond: impl FnOnce(&httparse::Request<'_, '_>, &str, usize) -> Verdict,
+) -> Verdict {
     let plausible = bytes.first().is_none_or(u8::is_ascii_uppercase);
     if plausible && bytes.len() < HEAD_BYTES_MAX && !may_be_complete(bytes, seen) {
-        return Asked::Partial;
+        return Verdict::Partial;
     }
 
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     let head_bytes = match request.parse(bytes) {
         Ok(httparse::Status::Complete(head_bytes)) if head_bytes <= HEAD_BYTES_MAX => head_bytes,
-        Ok(httparse::Status::Partial) if bytes.len() < HEAD_BYTES_MAX => return Asked::Partial,
+        Ok(httparse::Status::Partial) if bytes.len() < HEAD_BYTES_MAX => return Verdict::Partial,
         Ok(_) => {
-            return Asked::Answer(answer("431 Request Header Fields Too Large", "", TEXT, ""));
+            return Verdict::Answer(
+                answer("431 Request Header Fields Too Large", "", TEXT, ""),
+                Cause::HttpHeadTooLarge,
+            );
         }
-        Err(_) => return Asked::Answer(answer("400 Bad Request", "", TEXT, "")),
+        Err(error) => {
+            let cause = match error {
+                httparse::Error::TooManyHeaders => Cause::HttpHeadTooLarge,
+                _ => sniff::instead_of_http(bytes).unwrap_or(Cause::HttpMalformed),
+            };
+            return Verdict::Answer(answer("400 Bad Request", "", TEXT, ""), cause);
+        }
     };
     let path = target(&request);
     let path = path.split_once('?').map_or(path, |(path, _)| path);
@@ -95,13 +139,13 @@ pub(crate) fn public_page(
     request: &httparse::Request<'_, '_>,
     path: &str,
     public: Option<&dyn PublicPages>,
-) -> Asked {
+) -> Verdict {
     let method = request.method.unwrap_or_default();
     match path {
-        "/healthz" => Asked::Answer(page(method, "", TEXT, "ok\n")),
+        "/healthz" => page(method, "", TEXT, "ok\n"),
         _ if path.strip_prefix("/join/").is_some_and(|token| !token.is_empty()) => {
             let more = "X-Robots-Tag: noindex\r\nReferrer-Policy: no-referrer\r\n";
-            Asked::Answer(page(method, more, "text/html; charset=utf-8", JOIN_PAGE))
+            page(method, more, "text/html; charset=utf-8", JOIN_PAGE)
         }
         _ => public_page_or_404(request, path, public),
     }
@@ -112,21 +156,47 @@ pub(crate) fn public_page_or_404(
     request: &httparse::Request<'_, '_>,
     path: &str,
     public: Option<&dyn PublicPages>,
-) -> Asked {
+) -> Verdict {
     let method = request.method.unwrap_or_default();
     let authorization = request
         .headers
         .iter()
         .find(|header| header.name.eq_ignore_ascii_case("authorization"));
     let found = public.and_then(|pages| pages.page(path, authorization.map(|header| header.value)));
-    Asked::Answer(match found {
+    match found {
         Some(Page {
             status,
             content_type,
             body,
         }) => page_with(status, method, "Cache-Control: no-store\r\n", content_type, &body),
-        None => answer("404 Not Found", "", TEXT, ""),
-    })
+        None => Verdict::Answer(
+            answer("404 Not Found", "", TEXT, ""),
+            why_not_found(request, path),
+        ),
+    }
+}
+
+/// What a request for a path that this listener lacks was probably meant to be.
+fn why_not_found(request: &httparse::Request<'_, '_>, path: &str) -> Cause {
+    const PROTOCOL_PATHS: [&str; 4] = [
+        "/relay",
+        drover_wire::skald::PATH,
+        drover_wire::skald::pipe::PATH,
+        drover_wire::federation::PATH,
+    ];
+    const OPERATOR_PATHS: [&str; 4] = ["/console", "/metrics", "/readyz", "/workspaces"];
+
+    if PROTOCOL_PATHS.contains(&path) {
+        Cause::ProtocolNotOnThisPort
+    } else if elements(request.headers, "sec-websocket-key").next().is_some() {
+        Cause::UnknownPath
+    } else if OPERATOR_PATHS.iter().any(|route| path.starts_with(route)) {
+        Cause::OperatorRouteOnPublicPort
+    } else if path.starts_with("/blob") {
+        Cause::UrlMalformed
+    } else {
+        Cause::UnknownPage
+    }
 }
 
 /// Validates an upgrade request, in the order of docs/protocol/session.md. Checks that need more than the request come
@@ -135,9 +205,12 @@ pub(crate) fn upgrade(
     request: &httparse::Request<'_, '_>,
     head_bytes: usize,
     source: impl FnOnce() -> Option<Box<str>>,
-) -> Asked {
+) -> Verdict {
     if request.method != Some("GET") {
-        return Asked::Malformed(answer("405 Method Not Allowed", "Allow: GET\r\n", TEXT, ""));
+        return Verdict::Malformed(
+            answer("405 Method Not Allowed", "Allow: GET\r\n", TEXT, ""),
+            Cause::WrongHttpMethod,
+        );
     }
     let version = request
         .headers
@@ -145,31 +218,45 @@ pub(crate) fn upgrade(
         .find(|header| header.name.eq_ignore_ascii_case("sec-websocket-version"));
     if request.version != Some(1) || version.is_some_and(|version| version.value != b"13") {
         let more = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
-        return Asked::Malformed(answer("426 Upgrade Required", more, TEXT, ""));
+        let cause = if request.version == Some(1) {
+            Cause::WebsocketVersionUnsupported
+        } else {
+            Cause::HttpVersionTooOld
+        };
+        return Verdict::Malformed(answer("426 Upgrade Required", more, TEXT, ""), cause);
     }
     let has =
         |name, token: &[u8]| elements(request.headers, name).any(|item| item.eq_ignore_ascii_case(token));
-    let is_upgrade = version.is_some() && has("connection", b"upgrade") && has("upgrade", b"websocket");
+    let asks_for_upgrade = has("connection", b"upgrade") && has("upgrade", b"websocket");
+    let is_upgrade = asks_for_upgrade && version.is_some();
     let key = elements(request.headers, "sec-websocket-key").next();
     let Some(key) = key.filter(|key| is_upgrade && is_websocket_key(key)) else {
-        return Asked::Malformed(answer("400 Bad Request", "", TEXT, "not a WebSocket upgrade\n"));
+        let cause = if is_upgrade {
+            Cause::WebsocketKeyInvalid
+        } else if asks_for_upgrade {
+            Cause::WebsocketVersionUnsupported
+        } else {
+            Cause::NotAWebsocketUpgrade
+        };
+        return Verdict::Malformed(
+            answer("400 Bad Request", "", TEXT, "not a WebSocket upgrade\n"),
+            cause,
+        );
     };
     let accept = format!(
         "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: {}\r\n\r\n",
         derive_accept_key(key)
     );
     match source() {
-        Some(source) => Asked::Upgrade {
+        Some(source) => Verdict::Upgrade {
             accept: accept.into(),
             source,
             head_bytes,
         },
-        None => Asked::Malformed(answer(
-            "400 Bad Request",
-            "",
-            TEXT,
-            "forwarded chain is not trusted\n",
-        )),
+        None => Verdict::Malformed(
+            answer("400 Bad Request", "", TEXT, "forwarded chain is not trusted\n"),
+            Cause::ForwardedForMissing,
+        ),
     }
 }
 
@@ -267,18 +354,27 @@ pub(crate) fn stopping() -> Bytes {
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-fn page(method: &str, more: &str, kind: &str, body: &str) -> Bytes {
+fn page(method: &str, more: &str, kind: &str, body: &str) -> Verdict {
     page_with("200 OK", method, more, kind, body)
 }
 
-fn page_with(status: &str, method: &str, more: &str, kind: &str, body: &str) -> Bytes {
+fn page_with(status: &str, method: &str, more: &str, kind: &str, body: &str) -> Verdict {
+    let cause = match status.as_bytes() {
+        [b'4', b'0', b'4', ..] => Cause::UnknownPage,
+        [b'4', ..] => Cause::PageRefused,
+        _ => Cause::RequestServed,
+    };
+
     match method {
-        "GET" => answer(status, more, kind, body),
+        "GET" => Verdict::Answer(answer(status, more, kind, body), cause),
         "HEAD" => {
             let whole = answer(status, more, kind, body);
-            whole.slice(..whole.len() - body.len())
+            Verdict::Answer(whole.slice(..whole.len() - body.len()), cause)
         }
-        _ => answer("405 Method Not Allowed", "Allow: GET, HEAD\r\n", TEXT, ""),
+        _ => Verdict::Answer(
+            answer("405 Method Not Allowed", "Allow: GET, HEAD\r\n", TEXT, ""),
+            Cause::WrongHttpMethod,
+        ),
     }
 }
 

@@ -16,6 +16,7 @@
 //! | [`federation`] | the listeners of the federation hub |
 //! | [`link`] | the links between the nodes of a cluster, a multiplexer and a forwarder |
 //! | [`bulk`] | HTTP requests with large bodies, served off the shards |
+//! | [`sniff`] | what a client speaks that has come to the wrong port |
 //! | [`listen`], [`inherited`], [`tls`] | binding TCP ports; sockets from a service manager; certificates and TLS records |
 
 pub(crate) mod accept;
@@ -33,6 +34,7 @@ pub(crate) mod multiplexer;
 pub mod noise;
 pub mod quic;
 pub(crate) mod route;
+pub(crate) mod sniff;
 pub(crate) mod tls;
 pub(crate) mod websocket;
 pub mod ws;

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Protocol};
+use drover_engine::internal::Cause;
 use drover_storage::cluster::Slot;
 use std::any::Any;
 use std::io;
@@ -62,6 +63,8 @@ pub(crate) enum Input {
     Written,
     /// The peer has broken a rule of the front end.
     Violation,
+    /// The front end has refused a request of the peer, and the channel stays open.
+    Refused(Cause),
     /// The peer sends nothing more.
     Ended,
     /// The peer is gone. Like [`Input::Ended`], it follows all of the stream's bytes, even if the channel is paused.

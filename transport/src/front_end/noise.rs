@@ -3,6 +3,7 @@
 
 use crate::front_end::framing::{Failure, Framing, Handshake, Item, NewFraming};
 use bytes::{Buf, BytesMut};
+use drover_engine::internal::Cause;
 use drover_engine::trueseal::target;
 use drover_wire::trueseal::accept::{Acceptor, Rejected, Responder};
 use drover_wire::trueseal::noise::{Channel, LENGTH_BYTES, TAG_BYTES, whole_record};
@@ -12,18 +13,19 @@ use std::sync::Arc;
 /// The framing for a [`FramedListener`](crate::FramedListener).
 pub fn framing(responder: Responder) -> NewFraming {
     let responder = Arc::new(responder);
-    Arc::new(move || Box::new(Noise::Accepting(responder.clone(), Acceptor::default())))
+    Arc::new(move || Box::new(Noise::Accepting(responder.clone(), Acceptor::default(), None)))
 }
 
 enum Noise {
-    Accepting(Arc<Responder>, Acceptor),
+    /// With the reason, once the handshake is refused.
+    Accepting(Arc<Responder>, Acceptor, Option<Cause>),
     /// Receive sessions are mostly idle, and keep their cipher contexts only while blobs flow.
     Open(Channel, Port),
 }
 
 impl Framing for Noise {
     fn handshake(&mut self, data: &mut BytesMut, reply: &mut Vec<u8>) -> Handshake {
-        let Self::Accepting(responder, acceptor) = self else {
+        let Self::Accepting(responder, acceptor, refusal) = self else {
             return Handshake::Refused;
         };
         match acceptor.advance(responder, data, reply) {
@@ -37,9 +39,13 @@ impl Framing for Noise {
             }
             Err(Rejected::Unsupported) => {
                 reply.extend_from_slice(assigned::UNSUPPORTED);
+                *refusal = Some(Cause::TransportVersionUnsupported);
                 Handshake::Refused
             }
-            Err(Rejected::Handshake(_)) => Handshake::Refused,
+            Err(Rejected::Handshake(_)) => {
+                *refusal = Some(Cause::NoiseHandshakeFailed);
+                Handshake::Refused
+            }
         }
     }
 
@@ -66,6 +72,13 @@ impl Framing for Noise {
             if *port == Port::Receive && message.len() == frame::HEADER_BYTES {
                 channel.shrink();
             }
+        }
+    }
+
+    fn internal_refusal(&self) -> Cause {
+        match self {
+            Self::Accepting(.., Some(cause)) => *cause,
+            _ => Cause::HandshakeMalformed,
         }
     }
 

@@ -15,10 +15,11 @@
 //! | `mapping` | Weald's hello, framing and close codes |
 //! | `padding` | keeps padding away from the frame parser |
 //! | `serve` | the multiplexer, through which the loop serves the links |
-//! | `stats`, `qlog`, `qvis` | what can be observed |
+//! | `stats`, `causes`, `qlog`, `qvis` | what can be observed |
 //! | `simulation` | a link on a simulated network, for tests and fuzzing |
 
 mod bbr;
+mod causes;
 mod ecn;
 mod gate;
 mod ids;

@@ -7,11 +7,12 @@
 use crate::front_end::accept::TakeOver;
 use crate::front_end::bulk::{BulkRequest, BulkService, Pacer};
 use crate::front_end::framing::MESSAGE_BYTES_MAX;
-use crate::front_end::http::{self, Asked};
+use crate::front_end::http::{self, Verdict};
 use crate::front_end::tls::Certificates;
 use crate::limits::connections::ConnectionLimit;
 use crate::pages::{Page, PublicPages};
 use drover_engine::core::Protocol;
+use drover_engine::internal::Cause;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -33,7 +34,7 @@ pub struct Route {
     /// Swaps the two message kinds: text carries the protocol's messages, and binary is unexpected. The protocol must
     /// validate the UTF-8.
     pub text: bool,
-    /// Asked for each well-formed upgrade, before the connection limit.
+    /// Verdict for each well-formed upgrade, before the connection limit.
     pub gate: Option<Gate>,
 }
 
@@ -77,8 +78,14 @@ impl Route {
     }
 
     /// Applies the route's conditions to an upgrade.
-    fn admit(&self, asked: Asked, peer: SocketAddr, tls: bool, headers: &[httparse::Header<'_>]) -> Asked {
-        let Asked::Upgrade {
+    fn admit(
+        &self,
+        asked: Verdict,
+        peer: SocketAddr,
+        tls: bool,
+        headers: &[httparse::Header<'_>],
+    ) -> Verdict {
+        let Verdict::Upgrade {
             mut accept,
             source,
             head_bytes,
@@ -98,7 +105,10 @@ impl Route {
                 .any(|offer| offer == name.as_bytes())
             {
                 let body = format!("the subprotocol {name} is required\n");
-                return Asked::Malformed(http::answer("400 Bad Request", "", http::TEXT, &body));
+                return Verdict::Malformed(
+                    http::answer("400 Bad Request", "", http::TEXT, &body),
+                    Cause::SubprotocolMissing,
+                );
             }
             let header = format!("Sec-WebSocket-Protocol: {name}\r\n\r\n");
             accept = [&accept[..accept.len() - 2], header.as_bytes()].concat().into();
@@ -109,13 +119,25 @@ impl Route {
             .map(|gate| gate(&upgrade))
             .unwrap_or(Ok(source))
         {
-            Ok(source) => Asked::Upgrade {
+            Ok(source) => Verdict::Upgrade {
                 accept,
                 source,
                 head_bytes,
             },
-            Err(page) => Asked::Answer(http::answer(page.status, "", page.content_type, &page.body)),
+            Err(page) => Verdict::Answer(
+                http::answer(page.status, "", page.content_type, &page.body),
+                cause_of_gate(&page),
+            ),
         }
+    }
+}
+
+/// Why a [`Gate`] has answered with this page. Drover's only gate is that of Skald, whose protocol fixes these texts.
+fn cause_of_gate(page: &Page) -> Cause {
+    match page.body.trim_end() {
+        "tls_required" => Cause::TlsRequired,
+        "rate_limited" => Cause::UpgradeRate,
+        _ => Cause::PageRefused,
     }
 }
 
@@ -140,14 +162,14 @@ impl Site {
         bytes: &[u8],
         seen: usize,
         peer: SocketAddr,
-    ) -> Result<(Asked, Option<&Route>), TakeOver> {
+    ) -> Result<(Verdict, Option<&Route>), TakeOver> {
         let (mut route, mut bulk) = (None, None);
         let asked = http::parse(bytes, seen, |request, path, head_bytes| {
             if let Some((services, pacer)) = &self.bulk
                 && let Some(service) = services.iter().rfind(|service| service.serves(path))
             {
                 bulk = Some(BulkRequest::new(service.clone(), request, head_bytes).take_over(pacer.clone()));
-                return Asked::Partial;
+                return Verdict::Partial;
             }
             route = self.routes.iter().find(|route| route.path == path);
             match route {

@@ -9,8 +9,10 @@
 //! | [`dev`] | the self-signed development certificate |
 //! | [`session`] | one connection's handshake and buffers, without I/O |
 //! | [`records`] | its records after the handshake |
+//! | [`causes`] | why a handshake has failed |
 //! | [`key_log`] | secrets for Wireshark |
 
+pub(crate) mod causes;
 pub(crate) mod dev;
 mod folder;
 mod identity;
@@ -22,5 +24,5 @@ mod source;
 
 pub(crate) use records::{RECORD_BYTES, RECORD_OVERHEAD};
 pub use resolver::ChallengeAnswer;
-pub(crate) use session::{Step, TlsSession};
+pub(crate) use session::{Failed, Step, TlsSession};
 pub use source::Certificates;

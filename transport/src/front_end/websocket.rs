@@ -8,7 +8,7 @@
 use super::accept::{Admission, Admitted, Attempt, Context, Handshaker, Outcome, opening};
 use super::bound::{Bound, Transport};
 use super::framing::Framer;
-use super::http::{self, Asked};
+use super::http::{self, Verdict};
 use super::route::{Route, Site};
 use super::tls::TlsSession;
 use super::ws::Codec;
@@ -16,6 +16,7 @@ use crate::config::{BindError, TlsSource};
 use crate::limits::half_open::Refusal;
 use crate::pages::PublicPages;
 use bytes::{Buf as _, BytesMut};
+use drover_engine::internal::Cause;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -46,8 +47,16 @@ impl Transport for PublicListener {
 pub(super) type PublicSite = OnceLock<Arc<Site>>;
 
 impl Admission for PublicSite {
-    fn admit(self: Arc<Self>, peer: SocketAddr, is_proxy: bool, context: &Context<'_>) -> Option<Admitted> {
-        self.get()?.clone().admit(peer, is_proxy, context)
+    fn admit(
+        self: Arc<Self>,
+        peer: SocketAddr,
+        is_proxy: bool,
+        context: &Context<'_>,
+    ) -> Result<Admitted, Cause> {
+        self.get()
+            .ok_or(Cause::InternalError)?
+            .clone()
+            .admit(peer, is_proxy, context)
     }
 }
 
@@ -87,7 +96,12 @@ impl Transport for WebSocketListener {
 
 impl Admission for Site {
     /// Takes only a half-open permit: the request decides which connection limit applies.
-    fn admit(self: Arc<Self>, peer: SocketAddr, is_proxy: bool, context: &Context<'_>) -> Option<Admitted> {
+    fn admit(
+        self: Arc<Self>,
+        peer: SocketAddr,
+        is_proxy: bool,
+        context: &Context<'_>,
+    ) -> Result<Admitted, Cause> {
         let Context { shards, metrics, .. } = context;
         let half_open = shards
             .half_open_limit()
@@ -95,14 +109,17 @@ impl Admission for Site {
             .map_err(|refusal| match refusal {
                 Refusal::HalfOpen => metrics.refused_half_open(context.now_ms),
                 Refusal::Descriptors => metrics.refused_open_files(1, context.now_ms),
-            })
-            .ok()?;
+            })?;
         let tls = self.certificates.as_ref();
         let tls = tls.map(|certificates| TlsSession::new(certificates.for_new_connection(context.now_ms)));
-        Some(Admitted {
+        let tls = tls.transpose().map_err(|_| {
+            metrics.accept_errors.add(1);
+            Cause::InternalError
+        })?;
+        Ok(Admitted {
             peer,
             framer: Framer::WebSocket(Codec::default()),
-            tls: tls.transpose().map_err(|_| metrics.accept_errors.add(1)).ok()?,
+            tls,
             half_open: Some(half_open),
             permit: None,
             accepted_ms: context.now_ms,
@@ -123,27 +140,27 @@ impl Handshaker for Site {
                 return Outcome::TakeOver(take_over);
             }
         };
-        let answer = match asked {
-            Asked::Partial => return Outcome::Partial,
-            Asked::Answer(answer) => {
+        let (answer, cause) = match asked {
+            Verdict::Partial => return Outcome::Partial,
+            Verdict::Answer(answer, cause) => {
                 metrics.http_answers.add(1);
-                answer
+                (answer, cause)
             }
-            Asked::Malformed(answer) => {
+            Verdict::Malformed(answer, cause) => {
                 metrics.refused_malformed.add(1);
-                answer
+                (answer, cause)
             }
-            Asked::Upgrade { .. } if context.draining => {
+            Verdict::Upgrade { .. } if context.draining => {
                 metrics.refused_stopping.add(1);
-                http::stopping()
+                (http::stopping(), context.why_draining)
             }
-            Asked::Upgrade {
+            Verdict::Upgrade {
                 accept,
                 source,
                 head_bytes,
             } => {
                 let Some(route) = route else {
-                    return Outcome::Close(None);
+                    return Outcome::Close(None, Cause::InternalError);
                 };
                 let limit = route.limit.as_ref().unwrap_or(&self.limit);
                 match limit.enter(&source) {
@@ -161,13 +178,13 @@ impl Handshaker for Site {
                         };
                     }
                     Err(refusal) => {
-                        metrics.refused(refusal, limit, context.now_ms);
+                        let cause = metrics.refused(refusal, limit, context.now_ms);
                         context.shards.make_room(limit, context.now_ms);
-                        http::refusal()
+                        (http::refusal(), cause)
                     }
                 }
             }
         };
-        Outcome::Close(Some(answer))
+        Outcome::Close(Some(answer), cause)
     }
 }

@@ -1,16 +1,20 @@
 //! The transport's metrics. Each shard is the only writer of its own [`Metrics`], and these are summed into a
 //! [`Snapshot`] on request. No label ever comes from a peer. [`histogram`] holds the distributions, and
-//! [`connections`] the figures of each connection.
+//! [`connections`] the figures of each connection. All shards share one log of [`causes`].
 
+pub(crate) mod causes;
 pub(crate) mod connections;
 pub(crate) mod histogram;
+pub(crate) mod safe_text;
 
 use crate::driver::Buffers;
 use crate::limits::connections::{ConnectionLimit, Refusal};
 use crate::metrics::histogram::{Buckets, Scale};
+use causes::CauseLog;
 use drover_engine::core::Counter;
 use drover_engine::core::effects::CloseReason;
-use drover_engine::internal::{FIXED, RefusalLog};
+use drover_engine::internal::{Cause, FIXED, RefusalLog};
+use std::sync::Arc;
 
 /// The buckets of [`Metrics::turn_us`]: recorded in microseconds, reported in seconds.
 pub(crate) const TURN_SCALE: Scale = Scale(
@@ -58,30 +62,47 @@ pub(crate) struct Metrics {
     pub(crate) deferred_long: Counter,
     pub(crate) deferred_idle: Counter,
     refusals: RefusalLog,
+    /// The same for all shards.
+    pub(crate) causes: Arc<CauseLog>,
 }
 
 impl Metrics {
-    /// Counts and logs a refusal at a connection limit.
-    pub(crate) fn refused(&self, refusal: Refusal, limit: &ConnectionLimit, now_ms: u64) {
-        let (counter, name) = match refusal {
-            Refusal::Share => (&self.refused_share, "source_share"),
-            Refusal::Ceiling => (&self.refused_ceiling, "connections"),
+    /// The counters of one shard.
+    pub(crate) fn new(causes: Arc<CauseLog>) -> Self {
+        Self {
+            causes,
+            ..Self::default()
+        }
+    }
+
+    /// Counts and logs a refusal at a connection limit, and returns its cause.
+    pub(crate) fn refused(&self, refusal: Refusal, limit: &ConnectionLimit, now_ms: u64) -> Cause {
+        let (counter, name, cause) = match refusal {
+            Refusal::Share => (
+                &self.refused_share,
+                "source_share",
+                Cause::TooManyLoginsFromAddress,
+            ),
+            Refusal::Ceiling => (&self.refused_ceiling, "connections", Cause::ConnectionLimit),
         };
         counter.add(1);
         self.refusals
             .refused(now_ms, name, limit.setting().unwrap_or(FIXED));
+        cause
     }
 
-    /// Counts and logs a refusal at the limit on half-open sockets.
-    pub(crate) fn refused_half_open(&self, now_ms: u64) {
+    /// Counts and logs a refusal at the limit on half-open sockets, and returns its cause.
+    pub(crate) fn refused_half_open(&self, now_ms: u64) -> Cause {
         self.accept_half_open.add(1);
         self.refusals.refused(now_ms, "half_open", FIXED);
+        Cause::TooManyHandshakes
     }
 
-    /// Counts and logs sockets that were closed for lack of descriptors.
-    pub(crate) fn refused_open_files(&self, sockets: u64, now_ms: u64) {
+    /// Counts and logs sockets that were closed for lack of descriptors, and returns their cause.
+    pub(crate) fn refused_open_files(&self, sockets: u64, now_ms: u64) -> Cause {
         self.accept_descriptor_limit.add(sockets);
         self.refusals.refused(now_ms, "open_files", "ulimit -n");
+        Cause::OutOfDescriptors
     }
 
     /// Copies the statistics of the driver's receive pool.
@@ -233,6 +254,7 @@ impl Snapshot {
             deferred_long,
             deferred_idle,
             refusals: _,
+            causes: _,
         } = shard;
         for (sum, counter) in [
             (&mut self.accepted, accepted),

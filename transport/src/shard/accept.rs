@@ -1,6 +1,7 @@
 //! Accepts sockets and takes them through the handshake until a protocol owns the connection. The listener's front end
 //! decides on admission and runs the handshake; this module does the I/O.
 
+use super::causes::Reporting;
 use super::connection::{Conn, PendingHandshake, Phase};
 use super::effects::ShardIo;
 use super::sockets::Socket;
@@ -14,6 +15,7 @@ use crate::limits::source::ProxyHeader;
 use crate::metrics::connections::Meter;
 use bytes::BytesMut;
 use drover_engine::core::{CloseHow, CloseReason, ConnId};
+use drover_engine::internal::{Cause, ConnPhase};
 use std::net::{SocketAddr, TcpStream};
 use std::{io, mem};
 
@@ -49,11 +51,12 @@ impl<D: Driver> ShardIo<D> {
             scanned_bytes: 0,
             proxy_header: is_proxy.then(BytesMut::new),
         }));
+        let reporting = Reporting::new(self.metrics.causes.new_conn(None));
         let id = self.conns.insert(Conn {
             tls: admitted.tls,
             half_open: admitted.half_open,
             permit: admitted.permit,
-            ..Conn::new(socket, admitted.framer, phase)
+            ..Conn::new(socket, admitted.framer, phase, reporting)
         });
         self.metrics.sockets.add(1);
         self.timers.start(
@@ -91,9 +94,10 @@ impl<D: Driver> Turn<D> {
         for _ in 0..ACCEPTS_MAX {
             match accept_one(listener, &mut self.io.sockets.driver) {
                 Ok(Some((socket, peer))) => {
-                    if self.admit(listener, socket, peer).is_none() {
-                        // Closed at once, so that a flood costs neither descriptors nor log lines.
+                    if let Err(cause) = self.admit(listener, socket, peer) {
+                        // Closed at once, so that a flood costs no descriptors.
                         self.io.sockets.driver.close(socket);
+                        self.io.metrics.causes.turned_away(ConnPhase::Accept, cause);
                     }
                 }
                 Ok(None) => return listener.ready = false,
@@ -104,9 +108,13 @@ impl<D: Driver> Turn<D> {
                         let accept =
                             || Ok(accept_one(listener, driver)?.map(|(socket, _)| driver.close(socket)));
                         let (turned_away, none_left) = self.spare.reject_pending(accept);
-                        self.io
+                        let cause = self
+                            .io
                             .metrics
                             .refused_open_files(turned_away, self.io.now.mono_ms);
+                        for _ in 0..turned_away {
+                            self.io.metrics.causes.turned_away(ConnPhase::Accept, cause);
+                        }
                         listener.ready = !none_left;
                     } else {
                         self.io.metrics.accept_errors.add(1);
@@ -118,17 +126,20 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Registers a new socket, or counts why it is refused.
-    fn admit(&mut self, listener: &Listener, socket: D::Socket, peer: SocketAddr) -> Option<()> {
+    /// Registers a new socket, or counts and returns why it is refused.
+    fn admit(&mut self, listener: &Listener, socket: D::Socket, peer: SocketAddr) -> Result<(), Cause> {
         let proxies = &self.io.shared.policy.proxy_protocol_from;
         let is_proxy = proxies.iter().any(|network| network.contains(peer.ip()));
         let (context, sockets, conns) = self.io.split();
         let admitted = listener.admission.clone().admit(peer, is_proxy, &context)?;
         context.metrics.accepted.add(1);
         let watched = sockets.driver.watch(socket, conns.next_id().slot);
-        watched.map_err(|_| context.metrics.accept_errors.add(1)).ok()?;
+        if watched.is_err() {
+            context.metrics.accept_errors.add(1);
+            return Err(Cause::InternalError);
+        }
         self.io.insert(Socket::Stream(socket), admitted, is_proxy);
-        Some(())
+        Ok(())
     }
 
     /// Reads the PROXY protocol header, which precedes TLS. Once it is complete, returns the bytes that follow it.
@@ -140,7 +151,7 @@ impl<D: Driver> Turn<D> {
         };
         let header = pending.proxy_header.as_mut()?;
         header.extend_from_slice(data);
-        match ProxyHeader::parse(header) {
+        let cause = match ProxyHeader::parse(header) {
             Some(ProxyHeader::Partial) => return None,
             Some(ProxyHeader::Complete(length, client)) => {
                 pending.peer = client.unwrap_or(pending.peer);
@@ -156,16 +167,17 @@ impl<D: Driver> Turn<D> {
                     conn.half_open = permit;
                     return Some(pending.proxy_header.take()?.split_off(length));
                 }
-                self.io.metrics.refused_half_open(self.io.now.mono_ms);
+                self.io.metrics.refused_half_open(self.io.now.mono_ms)
             }
             None => {
                 self.io.metrics.refused_malformed.add(1);
                 WARNED.call_once(|| {
                     tracing::warn!("an address in DROVER_PROXY_PROTOCOL_FROM sent no valid PROXY header")
                 });
+                Cause::ProxyHeaderMissing
             }
-        }
-        self.io.end(id);
+        };
+        self.io.end(id, cause);
         None
     }
 
@@ -205,6 +217,7 @@ impl<D: Driver> Turn<D> {
                 // a limit.
                 conn.half_open = None;
                 conn.phase = Phase::Open;
+                conn.reporting.facts.protocol = Some(protocol);
                 if let Some(reply) = reply {
                     conn.force(reply, 0);
                 }
@@ -219,14 +232,14 @@ impl<D: Driver> Turn<D> {
                 self.shard.open(self.io.now, id, protocol, opening, &mut self.io);
                 return Some(data);
             }
-            Outcome::Close(reply) => self.io.close_after_flush(id, reply),
+            Outcome::Close(reply, cause) => self.io.close_after_flush(id, reply, cause),
             Outcome::Stopping => {
                 if let Socket::Channel(channel) = conn.socket {
                     sockets
                         .of(channel)
                         .closing(channel.id, CloseHow::Restart, CloseReason::Shutdown, None);
                 }
-                self.io.end(id);
+                self.io.end(id, self.io.why_draining());
             }
             Outcome::TakeOver(take_over) => {
                 conn.framer.keep(&mut data);

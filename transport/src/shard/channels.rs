@@ -11,6 +11,7 @@ use crate::front_end::multiplexer::{ChannelId, Event as ChannelEvent, Input, Mul
 use bytes::Bytes;
 use drover_engine::ConnId;
 use drover_engine::core::outbox::Outbox;
+use drover_engine::internal::{Cause, RefusedRequest};
 
 impl<D: Driver> Turn<D> {
     /// Handles this turn's input of every multiplexer.
@@ -52,14 +53,18 @@ impl<D: Driver> Turn<D> {
             Input::Activity if is_open => _ = self.deliver(id, ClientEvent::Activity),
             Input::Progress if is_open => _ = self.deliver(id, ClientEvent::Progress),
             // A protocol answers it like a message of the wrong kind.
-            Input::Violation if is_open => _ = self.deliver(id, ClientEvent::Text),
-            Input::Violation if !conn.discards_input() => self.io.end(id),
+            Input::Violation if is_open => {
+                self.io.report_end(id, Cause::QuicMappingViolated);
+                self.deliver(id, ClientEvent::Text);
+            }
+            Input::Violation if !conn.discards_input() => self.io.end(id, Cause::QuicMappingViolated),
             Input::Activity | Input::Progress | Input::Violation => {}
             Input::Writable => self.io.mark_dirty(id),
             Input::Written => self.io.flush(id),
             Input::Ended => self.ended(id.slot),
             Input::Lost => self.lost(id.slot),
-            Input::Failed => self.io.end(id),
+            Input::Refused(cause) => self.io.report_refusal(id, RefusedRequest::new(cause)),
+            Input::Failed => self.io.end(id, Cause::InternalError),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! One connection's state. Most are idle, so rare fields are boxed and empty buffers are freed.
 
+use super::causes::Reporting;
 use crate::front_end::accept::{Handshaker, TakeOver};
 use crate::front_end::forwarder::Client;
 use crate::front_end::framing::Framer;
@@ -91,10 +92,11 @@ pub(crate) struct Conn<S> {
     pub(crate) forwarded: bool,
     /// Its contribution to the pre-authentication total of [`ShardIo::count_preauth_bytes`](crate::shard::effects::ShardIo::count_preauth_bytes).
     pub(crate) preauth_bytes: usize,
+    pub(crate) reporting: Reporting,
 }
 
 impl<S> Conn<S> {
-    pub(crate) fn new(socket: Socket<S>, framer: Framer, phase: Phase) -> Self {
+    pub(crate) fn new(socket: Socket<S>, framer: Framer, phase: Phase, reporting: Reporting) -> Self {
         Self {
             socket,
             outbox: Outbox::default(),
@@ -120,6 +122,7 @@ impl<S> Conn<S> {
             authenticated: false,
             forwarded: false,
             preauth_bytes: 0,
+            reporting,
         }
     }
 

@@ -31,8 +31,10 @@ use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{Caller, Destination, Mail, Migration};
+use drover_engine::internal::{Cause, ConnPhase, RefusedRequest};
 use drover_engine::weald::code;
 use drover_engine::{ConnId, Now};
+use drover_storage::RealmId;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::mem;
@@ -147,6 +149,7 @@ impl<D: Driver> ShardIo<D> {
             metrics: &self.metrics,
             now_ms: self.now.mono_ms,
             draining: self.draining || self.refuses_clients,
+            why_draining: self.why_draining(),
         };
         (context, &mut self.sockets, &mut self.conns)
     }
@@ -168,7 +171,7 @@ impl<D: Driver> ShardIo<D> {
         conn.preauth_bytes = bytes;
         if bytes > 0 && self.preauth_bytes > PREAUTH_BYTES_MAX {
             self.metrics.oversize.add(1);
-            self.end(id);
+            self.end(id, Cause::TooMuchBeforeLogin);
         }
     }
 
@@ -305,7 +308,7 @@ impl<D: Driver> ShardIo<D> {
             .peer_lost
             .add(u64::from(is_new && !conn.discards_input()));
         if conn.left || conn.discards_input() {
-            return self.end(id);
+            return self.end_after_peer(id);
         }
         if is_new {
             let at_ms = self.now.mono_ms + self.shared.policy.dead_after_ms;
@@ -348,7 +351,7 @@ impl<D: Driver> ShardIo<D> {
         };
         conn.phase = Phase::Lingering;
         let Socket::Stream(socket) = conn.socket else {
-            return self.end(id);
+            return self.finish_closing(id);
         };
         if let Some(tls) = &mut conn.tls {
             tls.end();
@@ -360,7 +363,7 @@ impl<D: Driver> ShardIo<D> {
         }
         self.sockets.driver.end_write(socket);
         if conn.ended {
-            self.end(id);
+            self.finish_closing(id);
         } else {
             self.timers
                 .start(Deadline::Linger, self.now.mono_ms + LINGER_MS, id);
@@ -379,8 +382,15 @@ impl<D: Driver> ShardIo<D> {
     }
 
     /// Closes the connection immediately. If it was open, queues the close event for the engine.
-    pub(crate) fn end(&mut self, id: ConnId) {
+    pub(crate) fn end(&mut self, id: ConnId, cause: Cause) {
+        self.report_end(id, cause);
+        self.finish_closing(id);
+    }
+
+    /// [`Self::end`] for a connection that has begun to close, and was given its cause then.
+    pub(crate) fn finish_closing(&mut self, id: ConnId) {
         if let Some(conn) = self.remove(id) {
+            debug_assert!(conn.reporting.has_ended, "a connection ends without a cause");
             if conn.is_open() {
                 self.closed.push_back(id);
             }
@@ -392,7 +402,14 @@ impl<D: Driver> ShardIo<D> {
     }
 
     /// Starts a close that the engine requested. If the protocol gives no `code`, the framing chooses one.
-    fn begin_close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: Option<u16>) {
+    fn begin_close(
+        &mut self,
+        id: ConnId,
+        how: CloseHow,
+        reason: CloseReason,
+        code: Option<u16>,
+        cause: Cause,
+    ) {
         match how {
             CloseHow::Evict => drop(self.hold.take(id)),
             _ => self.release_media(id),
@@ -410,7 +427,7 @@ impl<D: Driver> ShardIo<D> {
             self.sockets.of(channel).closing(channel.id, how, reason, code);
         }
         self.metrics.closed[position(reason)].add(1);
-        self.close_after_flush(id, last);
+        self.close_after_flush(id, last, cause);
         if how == CloseHow::Evict {
             self.flush(id);
             if self
@@ -419,13 +436,14 @@ impl<D: Driver> ShardIo<D> {
                 .is_some_and(|conn| matches!(conn.phase, Phase::Closing))
             {
                 // The socket is full, so the connection closes without its close frame.
-                self.end(id);
+                self.finish_closing(id);
             }
         }
     }
 
     /// Starts a graceful close: writes the queued output, then `last`, and discards all further input.
-    pub(crate) fn close_after_flush(&mut self, id: ConnId, last: Option<Bytes>) {
+    pub(crate) fn close_after_flush(&mut self, id: ConnId, last: Option<Bytes>, cause: Cause) {
+        self.report_end(id, cause);
         self.release_media(id);
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -578,11 +596,40 @@ impl<D: Driver> Effects for ShardIo<D> {
     }
 
     fn close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason) {
-        self.begin_close(id, how, reason, None);
+        self.begin_close(id, how, reason, None, Cause::ClosedByExtension);
     }
 
     fn close_with(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: u16) {
-        self.begin_close(id, how, reason, Some(code));
+        self.begin_close(id, how, reason, Some(code), Cause::ClosedByExtension);
+    }
+
+    fn internal_close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, cause: Cause) {
+        self.begin_close(id, how, reason, None, cause);
+    }
+
+    fn internal_close_with(
+        &mut self,
+        id: ConnId,
+        how: CloseHow,
+        reason: CloseReason,
+        code: u16,
+        cause: Cause,
+    ) {
+        self.begin_close(id, how, reason, Some(code), cause);
+    }
+
+    fn internal_refused(&mut self, id: ConnId, request: RefusedRequest) {
+        self.report_refusal(id, request);
+    }
+
+    fn internal_refused_elsewhere(&mut self, tenant: &RealmId, phase: ConnPhase, cause: Cause) {
+        self.metrics.causes.count_for_tenant(tenant, phase, cause);
+    }
+
+    fn internal_belongs_to(&mut self, id: ConnId, tenant: &RealmId) {
+        if let Some(conn) = self.conns.get_mut(id) {
+            conn.reporting.facts.tenant = Some(tenant.clone());
+        }
     }
 
     fn ping(&mut self, id: ConnId) {

@@ -7,6 +7,7 @@
 //!
 //! [`Forwarder`]: crate::front_end::forwarder::Forwarder
 
+use super::causes::Reporting;
 use super::cluster::ClusterEvent;
 use super::connection::{Conn, Phase};
 use super::effects::ShardIo;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{Caller, CloseHow, CloseReason, Destination, Effects as _, Ticket};
+use drover_engine::internal::Cause;
 use drover_engine::{ConnId, Event, Flow};
 use std::any::Any;
 use std::mem;
@@ -106,7 +108,10 @@ impl<D: Driver> Turn<D> {
                 };
                 forwarder.forward(id, forwarding);
             }
-            (PeerEffect::Forward { conn, .. }, _) => self.strand(conn),
+            (PeerEffect::Forward { conn, .. }, _) if self.io.draining => {
+                self.strand(conn, Cause::RelayStopping)
+            }
+            (PeerEffect::Forward { conn, .. }, _) => self.strand(conn, Cause::OwnerUnreachable),
             (PeerEffect::Call(ticket, to, request), Some(forwarder)) => forwarder.call(ticket, to, request),
             (PeerEffect::Call(ticket, ..), None) => {
                 // Through the mailbox, so that a protocol that calls again at once cannot hold up the turn.
@@ -125,7 +130,7 @@ impl<D: Driver> Turn<D> {
         let now = self.io.now;
         for event in forwarder.posted(message, &mut self.io) {
             match event {
-                PeerEvent::Stranded(conn) => self.strand(conn),
+                PeerEvent::Stranded(conn) => self.strand(conn, Cause::OwnerUnreachable),
                 PeerEvent::Called {
                     protocol,
                     slot,
@@ -163,21 +168,26 @@ impl<D: Driver> Turn<D> {
     }
 
     /// Has the protocol tell an open connection's client to try again, and closes it.
-    pub(crate) fn strand(&mut self, id: ConnId) {
+    pub(crate) fn strand(&mut self, id: ConnId, cause: Cause) {
         let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_open()) else {
             return;
         };
-        if mem::take(&mut conn.forwarded) {
+        let was_forwarded = mem::take(&mut conn.forwarded);
+
+        // First, because the protocol does not know why it is told to close.
+        self.io.report_end(id, cause);
+        if was_forwarded {
             self.deliver(id, ClientEvent::Closed);
         }
         self.shard.stranded(self.io.now, id, &mut self.io);
-        self.io.close(id, CloseHow::Restart, CloseReason::Shutdown);
+        self.io
+            .internal_close(id, CloseHow::Restart, CloseReason::Shutdown, cause);
     }
 
     pub(crate) fn strand_all(&mut self, is_chosen: impl Fn(&Conn<D::Socket>) -> bool) {
         for id in self.io.conns.ids() {
             if self.io.conns.get(id).is_some_and(&is_chosen) {
-                self.strand(id);
+                self.strand(id, self.io.why_draining());
             }
         }
     }
@@ -187,9 +197,10 @@ impl<D: Driver> Turn<D> {
         if self.io.draining || !self.serves(joining.slot) {
             return self.io.sockets.of(channel).close(channel.id, None);
         }
+        let reporting = Reporting::new(self.io.metrics.causes.new_conn(Some(joining.protocol)));
         let id = self.io.conns.insert(Conn {
             paused: joining.is_paused,
-            ..Conn::new(Socket::Channel(channel), joining.framer, Phase::Open)
+            ..Conn::new(Socket::Channel(channel), joining.framer, Phase::Open, reporting)
         });
         self.io
             .meters
@@ -246,11 +257,11 @@ impl<D: Driver> Clients for ShardIo<D> {
         })
     }
 
-    fn fail(&mut self, id: ConnId, failure: Failure) {
+    fn fail(&mut self, id: ConnId, failure: Failure, cause: Cause) {
         if let Some(conn) = self.conns.get(id).filter(|conn| conn.is_open()) {
             match conn.framer.failure_frame(failure) {
-                Some(frame) => self.close_after_flush(id, Some(frame)),
-                None => self.end(id),
+                Some(frame) => self.close_after_flush(id, Some(frame), cause),
+                None => self.end(id, cause),
             }
         }
     }

@@ -8,11 +8,13 @@
 use crate::driver::Driver;
 use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
-use crate::front_end::tls::Step;
+use crate::front_end::tls::{Failed, Step};
+
 use crate::shard::connection::Phase;
 use crate::shard::schedule::Class;
 use crate::shard::turn::Turn;
 use bytes::BytesMut;
+use drover_engine::internal::Cause;
 use drover_engine::{ConnId, Event, Flow};
 use std::time::Instant;
 
@@ -47,7 +49,7 @@ impl<D: Driver> Turn<D> {
                 false => DROPPED_BYTES_MAX.0,
             };
             if conn.dropped_bytes > conn.framer.linger_bytes().unwrap_or(most) {
-                self.io.end(id);
+                self.io.finish_closing(id);
             }
             return;
         }
@@ -100,6 +102,9 @@ impl<D: Driver> Turn<D> {
     /// Handles EOF from the peer.
     pub(crate) fn ended(&mut self, conn_index: u32) {
         if let Some(id) = self.io.conns.id_at(conn_index) {
+            if let Some(conn) = self.io.conns.get_mut(id) {
+                conn.reporting.has_closed_cleanly = true;
+            }
             self.peer_ended(id);
         }
     }
@@ -124,7 +129,7 @@ impl<D: Driver> Turn<D> {
         }
         match conn.is_open() {
             true => self.left(id),
-            false => self.io.end(id),
+            false => self.io.end_after_peer(id),
         }
     }
 
@@ -133,7 +138,7 @@ impl<D: Driver> Turn<D> {
     fn left(&mut self, id: ConnId) {
         match self.io.conns.get_mut(id) {
             Some(conn) if !conn.lost => conn.left = true,
-            _ => return self.io.end(id),
+            _ => return self.io.end_after_peer(id),
         }
         self.deliver(id, ClientEvent::Left);
         self.apply_flow(id, Flow::Pause);
@@ -271,6 +276,12 @@ impl<D: Driver> Turn<D> {
             forwarder.failed(id, failure);
             return self.apply_flow(id, Flow::Pause);
         }
+        let cause = match failure {
+            Failure::Oversize => Cause::MessageTooLarge,
+            Failure::Protocol => Cause::FramingViolated,
+        };
+        self.io.report_end(id, cause);
+
         match failure {
             Failure::Oversize => {
                 self.io.metrics.oversize.add(1);
@@ -280,11 +291,11 @@ impl<D: Driver> Turn<D> {
         }
         match self.io.channel(id) {
             Some(channel) if self.io.sockets.of(channel).fail(channel.id, failure) => {
-                self.io.close_after_flush(id, None);
+                self.io.close_after_flush(id, None, cause);
             }
             // Other channels close gracefully, so outstanding replies are sent first.
             Some(_) => self.left(id),
-            None => self.io.fail(id, failure),
+            None => self.io.fail(id, failure, cause),
         }
     }
 
@@ -341,14 +352,17 @@ impl<D: Driver> Turn<D> {
                     return;
                 }
                 Ok(Step::Ended) => {
+                    conn.reporting.has_closed_cleanly = true;
                     self.peer_ended(id);
                     return;
                 }
-                Err(_) => {
+                Err(Failed(cause)) => {
                     self.io.metrics.tls_failures.add(1);
+                    // Before the alert is written, which may find the peer gone.
+                    self.io.report_end(id, cause);
                     // Sends the TLS alert, best effort.
                     self.io.flush(id);
-                    self.io.end(id);
+                    self.io.finish_closing(id);
                     return;
                 }
             }
@@ -423,6 +437,7 @@ impl<D: Driver> Turn<D> {
                 Item::Close(echo) => {
                     if let Some(conn) = self.io.conns.get_mut(id) {
                         conn.close_reply = Some(Box::new(Framer::close_reply(&echo)));
+                        conn.reporting.has_closed_cleanly = true;
                     }
                     return self.left(id);
                 }

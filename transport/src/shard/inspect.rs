@@ -7,6 +7,7 @@ use crate::driver::Driver;
 use crate::metrics::connections::{ConnectionPage, ConnectionQuery, ConnectionReport, Meter};
 use drover_engine::ConnId;
 use drover_engine::core::Protocol;
+use drover_engine::internal::Cause;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -60,7 +61,7 @@ impl<D: Driver> Turn<D> {
             Inspection::Close(id, protocols, reply) => {
                 let is_there = self.io.conns.get(id).is_some() && self.meter(id.slot, &protocols).is_some();
                 if is_there {
-                    self.strand(id);
+                    self.strand(id, Cause::ClosedByOperator);
                 }
                 reply(is_there);
             }

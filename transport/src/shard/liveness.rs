@@ -10,6 +10,7 @@ use crate::shard::sockets::Socket;
 use crate::shard::timers::Deadline;
 use drover_engine::ConnId;
 use drover_engine::core::effects::{CloseHow, CloseReason, Effects as _};
+use drover_engine::internal::Cause;
 use std::mem;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -192,8 +193,8 @@ impl<D: Driver> ShardIo<D> {
     }
 
     fn drop_dead(&mut self, id: ConnId) {
-        self.close(id, CloseHow::Evict, CloseReason::IdleDeadline);
-        self.end(id);
+        self.internal_close(id, CloseHow::Evict, CloseReason::IdleDeadline, Cause::PeerSilent);
+        self.end(id, Cause::PeerSilent);
     }
 
     /// Sends a ping whose pong is not reported to the protocol as activity.

@@ -5,6 +5,7 @@
 //! input. If either driver fails, the connection is dropped. A socket that a front end takes over, as for a file
 //! transfer, leaves the loop by the same path.
 
+use super::causes::Reporting;
 use crate::driver::Driver;
 use crate::front_end::accept::Detached;
 use crate::front_end::framing::Framer;
@@ -18,6 +19,7 @@ use crate::shard::sockets::Released;
 use crate::shard::turn::Turn;
 use drover_engine::core::Migration;
 use drover_engine::core::outbox::Outbox;
+use drover_engine::internal::{Cause, ConnPhase};
 use drover_engine::{ConnId, Event};
 
 /// A connection in transit between two shards.
@@ -28,6 +30,7 @@ pub(crate) struct MigratingConn {
     outbox: Outbox,
     permit: Option<Permit>,
     meter: Meter,
+    reporting: Reporting,
     session: Box<Migration>,
     /// It stays paused until the engine resumes it.
     paused: bool,
@@ -54,7 +57,13 @@ impl<D: Driver> Turn<D> {
         };
         let (stream, mut rest) = match self.io.sockets.release(conn.socket, shard) {
             Ok(released) => released,
-            Err(error) => return tracing::error!(%error, "a connection can't be moved"),
+            Err(error) => {
+                self.io
+                    .metrics
+                    .causes
+                    .ended(&conn.reporting.facts, ConnPhase::Login, Cause::InternalError);
+                return tracing::error!(%error, "a connection can't be moved");
+            }
         };
         conn.keep(&mut rest);
         let (migrating, stream) = match (conn.phase, stream) {
@@ -65,6 +74,8 @@ impl<D: Driver> Turn<D> {
                     tls: conn.tls,
                     received: conn.framer.take_buffered(),
                     half_open: conn.half_open,
+                    facts: conn.reporting.facts,
+                    causes: self.io.metrics.causes.clone(),
                 });
             }
             _ => return,
@@ -77,6 +88,7 @@ impl<D: Driver> Turn<D> {
             outbox: conn.outbox,
             permit: conn.permit,
             meter,
+            reporting: conn.reporting,
             session: migrating.session,
             paused: conn.paused,
             ended: conn.ended,
@@ -89,7 +101,14 @@ impl<D: Driver> Turn<D> {
         let id = self.io.conns.next_id();
         let socket = match self.io.sockets.adopt(migrant.stream, id) {
             Ok(socket) => socket,
-            Err(error) => return tracing::error!(%error, "cannot adopt a connection from another shard"),
+            Err(error) => {
+                self.io.metrics.causes.ended(
+                    &migrant.reporting.facts,
+                    ConnPhase::Login,
+                    Cause::InternalError,
+                );
+                return tracing::error!(%error, "cannot adopt a connection from another shard");
+            }
         };
         if migrant.paused {
             self.io.sockets.pause(socket);
@@ -100,7 +119,7 @@ impl<D: Driver> Turn<D> {
             permit: migrant.permit,
             paused: migrant.paused,
             ended: migrant.ended,
-            ..Conn::new(socket, migrant.framer, Phase::Open)
+            ..Conn::new(socket, migrant.framer, Phase::Open, migrant.reporting)
         });
         self.io.meters.insert(id, migrant.meter);
         self.io.metrics.sockets.add(1);
@@ -111,7 +130,7 @@ impl<D: Driver> Turn<D> {
         };
         self.shard.handle(self.io.now, arrived, &mut self.io);
         if self.io.refuses_clients && self.io.conns.get(id).is_some_and(|conn| conn.permit.is_some()) {
-            self.strand(id);
+            self.strand(id, Cause::NodeNotServing);
         }
         self.used = Share::default();
         self.resume(id);

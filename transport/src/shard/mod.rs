@@ -8,11 +8,13 @@
 //! | [`effects`], [`liveness`] | the engine's effects on connections and the store; finding dead peers |
 //! | [`media`], [`hold`] | a MEDIA frame's way to its recipient; which frames wait for others under load |
 //! | [`connection`], [`slab`], [`migration`], [`inspect`] | one connection; the table of all; moving one to another shard; ranking them for the operator |
+//! | [`causes`] | reporting why a connection ends or is refused something |
 //! | [`sockets`], [`channels`] | what carries a connection's bytes; the events and output of multiplexers |
 //! | [`cluster`], [`forward`] | a node's views and lease; connections and calls that cross to other nodes |
 //! | [`shared`], [`mailbox`], [`offload`], [`stop`] | what all shards share; messages from other threads; the pool for heavy work; shutdown |
 
 pub(crate) mod accept;
+pub(crate) mod causes;
 mod channels;
 pub(crate) mod cluster;
 pub(crate) mod connection;

@@ -24,6 +24,7 @@ use crate::shard::stop::Stop;
 use crate::shard::timers::Deadline;
 use drover_engine::Event;
 use drover_engine::core::effects::{CloseHow, CloseReason, Effects};
+use drover_engine::internal::Cause;
 use std::io;
 use std::mem;
 use std::sync::Arc;
@@ -143,7 +144,8 @@ impl<D: Driver> Turn<D> {
         }
         // Evicts the connections that remain.
         for id in self.io.conns.ids() {
-            self.io.close(id, CloseHow::Evict, CloseReason::Shutdown);
+            self.io
+                .internal_close(id, CloseHow::Evict, CloseReason::Shutdown, Cause::RelayStopping);
         }
         let (context, sockets, _) = self.io.split();
         for multiplexer in &mut sockets.multiplexers {
@@ -396,11 +398,14 @@ impl<D: Driver> Turn<D> {
             };
             match (deadline, &conn.phase) {
                 (Deadline::Handshake, Phase::Handshake(_)) => {
+                    let cause = conn.why_handshake_is_late();
                     self.io.metrics.head_deadline.add(1);
-                    self.io.end(id);
+                    self.io.end(id, cause);
                 }
-                (Deadline::Flush, Phase::Closing) | (Deadline::Linger, Phase::Lingering) => self.io.end(id),
-                (Deadline::Lost, _) => self.io.end(id),
+                (Deadline::Flush, Phase::Closing) | (Deadline::Linger, Phase::Lingering) => {
+                    self.io.finish_closing(id)
+                }
+                (Deadline::Lost, _) => self.io.end_after_peer(id),
                 (Deadline::Probe, _) => self.io.probe_expired(id),
                 (Deadline::Silence, _) => self.io.check_silence(id),
                 (Deadline::Backlog, _) => self.io.sample_backlog(id),

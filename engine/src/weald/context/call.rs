@@ -1,13 +1,14 @@
 //! The requests that one node makes of another, and their replies. Fields and variants keep their numbers in all releases.
 
 use super::origin::{ControlResponse, ResponseBody};
-use crate::core::codec;
+use crate::core::{Cause, codec};
 use crate::weald::limits::GROUPS_PER_CONNECTION;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::sweep::Depth;
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_wire::id::GroupId;
-use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::error::{Code, Detail};
 use minicbor::bytes::{ByteArray, ByteSlice};
 use minicbor::{Decode, Encode};
 
@@ -107,7 +108,8 @@ pub(crate) fn decode_groups(bytes: &[u8]) -> Option<Box<[GroupId]>> {
 #[derive(Encode, Decode)]
 enum ControlReply<'a> {
     #[n(0)]
-    Join(#[b(0)] &'a ByteSlice),
+    /// With the name of a cause, if the answer is empty because the request was declined.
+    Join(#[b(0)] &'a ByteSlice, #[b(1)] Option<&'a str>),
     #[n(1)]
     Access(#[b(0)] &'a ByteSlice),
     /// The refusals of JOIN and ACCESS have no other details than these two.
@@ -123,12 +125,16 @@ enum ControlReply<'a> {
         number: Option<u64>,
         #[n(4)]
         hash: Option<ByteArray<32>>,
+        /// The name of the cause. Release 0.2 sends none.
+        #[b(5)]
+        cause: Option<&'a str>,
     },
 }
 
 pub(crate) fn encode_response(response: &ControlResponse) -> Bytes {
     codec::encode(&match response {
-        Ok(ResponseBody::Join(body)) => ControlReply::Join(body[..].into()),
+        Ok(ResponseBody::Join(body)) => ControlReply::Join(body[..].into(), None),
+        Ok(ResponseBody::EmptyJoin(body, cause)) => ControlReply::Join(body[..].into(), Some(cause.name())),
         Ok(ResponseBody::Access(body)) => ControlReply::Access(body[..].into()),
         Err(refusal) => {
             let (number, hash) = match refusal.detail {
@@ -142,6 +148,7 @@ pub(crate) fn encode_response(response: &ControlResponse) -> Bytes {
                 retry_after_s: refusal.retry_after_s,
                 number,
                 hash,
+                cause: Some(refusal.cause.name()),
             }
         }
     })
@@ -149,7 +156,8 @@ pub(crate) fn encode_response(response: &ControlResponse) -> Bytes {
 
 pub(crate) fn decode_response(reply: &[u8]) -> Option<ControlResponse> {
     Some(match codec::decode(reply, CALL_BYTES_MAX)? {
-        ControlReply::Join(body) => Ok(ResponseBody::Join(body.to_vec())),
+        ControlReply::Join(body, None) => Ok(ResponseBody::Join(body.to_vec())),
+        ControlReply::Join(body, cause) => Ok(ResponseBody::EmptyJoin(body.to_vec(), owners_cause(cause))),
         ControlReply::Access(body) => Ok(ResponseBody::Access(body.to_vec())),
         ControlReply::Refused {
             class,
@@ -157,13 +165,19 @@ pub(crate) fn decode_response(reply: &[u8]) -> Option<ControlResponse> {
             retry_after_s,
             number,
             hash,
+            cause,
         } => {
             let hash = hash.map(|hash| Detail::Hash(*hash));
-            Err(Refusal {
-                code: Code::lookup(class.as_bytes(), code.as_bytes())?,
-                retry_after_s,
-                detail: number.map(Detail::Number).or(hash).unwrap_or_default(),
-            })
+            let code = Code::lookup(class.as_bytes(), code.as_bytes())?;
+            let detail = number.map(Detail::Number).or(hash).unwrap_or_default();
+            Err(Refusal::plain(code, owners_cause(cause))
+                .after(retry_after_s)
+                .with(detail))
         }
     })
+}
+
+/// The cause that another node has named. It may run a release with other causes, or with none.
+pub(crate) fn owners_cause(name: Option<&str>) -> Cause {
+    name.and_then(Cause::named).unwrap_or(Cause::RefusedByOwner)
 }

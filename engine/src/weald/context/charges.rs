@@ -2,15 +2,17 @@
 //! here, and so does every record that does not fit the log.
 
 use super::env::Env;
+use crate::core::Cause;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::Realm;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
-use drover_wire::weald::error::{Code, Refusal};
+use crate::weald::refusal::Refusal;
+use drover_wire::weald::error::Code;
 
 /// The refusal at a limit on bytes. Waiting does not help what exceeds it alone, so that gets no retry time.
-pub(crate) fn over_bytes(code: Code, limit: u64, bytes: u64, retry_after_s: u32) -> Refusal {
-    Refusal::number(code, limit).after(if bytes > limit { 0 } else { retry_after_s })
+pub(crate) fn over_bytes(code: Code, limit: u64, bytes: u64, retry_after_s: u32, cause: Cause) -> Refusal {
+    Refusal::number(code, limit, cause).after(if bytes > limit { 0 } else { retry_after_s })
 }
 
 /// What a control commit takes of the ingress limit. Founding a workspace takes nothing, so no limit is too low for it.
@@ -30,7 +32,13 @@ impl Env {
             return Ok(());
         }
         self.reached(realm.index, Limit::WorkspaceIngress);
-        Err(over_bytes(Code::GroupIngressLimited, limit, bytes, 60))
+        Err(over_bytes(
+            Code::GroupIngressLimited,
+            limit,
+            bytes,
+            60,
+            Cause::WorkspaceByteRate,
+        ))
     }
 
     /// Checks a control commit, once the realm's census is complete. One that adds nothing fits even over the limit.
@@ -42,13 +50,17 @@ impl Env {
     ) -> Result<(), Refusal> {
         let footprint = &realm.footprint;
         let stored = footprint.bytes(self.directory.group_count(&realm.id));
-        let used = stored.ok_or(Code::Backpressure)? + footprint.pending_bytes;
+        let used = stored.ok_or(Refusal::STORE_UNAVAILABLE)? + footprint.pending_bytes;
         let growth = footprint.growth(commit);
         let log_limit = realm.terms.log_bytes.or(self.config.max_log_bytes);
         let limit = self.directory.defaults().control_limit(log_limit);
         if growth > 0 && !realm.allowances.control.fits(used, growth, limit, purpose) {
             self.reached(realm.index, Limit::ControlBytes);
-            return Err(Refusal::number(Code::LogBudgetExhausted, limit));
+            return Err(Refusal::number(
+                Code::LogBudgetExhausted,
+                limit,
+                Cause::WorkspaceRecordsFull,
+            ));
         }
         self.require_ingress(realm, ingress_of(realm, commit), purpose)
     }

@@ -4,14 +4,14 @@ use super::call::NAME_BYTES_MAX;
 use super::origin::Origin;
 use crate::core::event::ConnId;
 use crate::core::refusal_log::{FIXED, RefusalLog};
-use crate::core::{Held, Now, Placement, shard_of};
+use crate::core::{Cause, Held, Now, Placement, shard_of};
 use crate::weald::config::Config;
 use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::{Limit, LimitMetrics, Metrics};
 use crate::weald::realm::directory::Directory;
+use crate::weald::refusal::Refusal;
 use drover_storage::cluster::Owner;
 use drover_storage::{Generation, RealmId};
-use drover_wire::weald::error::{Code, Refusal};
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -125,13 +125,12 @@ impl Env {
         self.refusals.refused(self.now.mono_ms, limit, setting);
     }
 
-    /// Counts an error, and logs the fixed limits that the error alone identifies.
+    /// Counts an error, and logs the fixed limits that its cause identifies.
     pub(crate) fn note_error(&self, refusal: &Refusal) {
         self.metrics.count_error(refusal.code);
-        let limit = match refusal.code {
-            Code::PushRegistrationRate => "wake_registrations",
-            // Only a device's budgets for objects and retention records answer without stating their limit.
-            _ if *refusal == Refusal::plain(Code::RateLimited).after(60) => "blob_requests",
+        let limit = match refusal.cause {
+            Cause::WakeRegistrationRate => "wake_registrations",
+            Cause::ObjectRequestRate | Cause::DownloadLimit => "blob_requests",
             _ => return,
         };
         self.log_limit(limit, FIXED);

@@ -10,14 +10,14 @@ pub(crate) mod operation;
 pub(crate) mod origin;
 
 use crate::core::outbox::Outbound;
-use crate::core::{Answer, ConnId, Destination, Effects, Mail, Request, codec};
+use crate::core::{Answer, Cause, ConnId, Destination, Effects, Mail, Request, codec};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
+use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
 use call::Call;
 use drover_storage::control::{DirectoryKey, Write};
 use drover_storage::{Partition, RealmId, StoreError};
-use drover_wire::weald::error::Refusal;
 use env::Env;
 use operation::{Commit, Requester};
 use origin::{ControlResponse, Origin};
@@ -122,6 +122,11 @@ impl<'a, P: Part> Context<'a, P> {
     /// Like [`Self::answer`], with an error.
     pub(crate) fn refuse(&mut self, conn: ConnId, refusal: Refusal) {
         self.steps.push(Step::Refuse(conn, refusal));
+    }
+
+    /// Tells the operator why a connection's request gets an answer that is no error, but gives it nothing.
+    pub(crate) fn note_declined(&mut self, conn: ConnId, frame: FrameTag, cause: Cause) {
+        self.effect(move |fx| fx.internal_refused(conn, frame.declined(cause)));
     }
 
     /// Answers a JOIN or ACCESS, which may have come from another shard or node.

@@ -3,6 +3,7 @@
 use super::origin::Origin;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::sweep::Sweep;
+use crate::weald::refusal::Refusal;
 use drover_storage::Partition;
 use drover_storage::control::{ControlBatch, DirectoryKey, Write};
 use drover_wire::weald::error::Code;
@@ -29,7 +30,7 @@ pub(crate) struct Commit {
     pub(crate) requester: Requester,
     pub(crate) batch: ControlBatch,
     pub(crate) partition: Option<Partition>,
-    pub(crate) conflict: Option<Code>,
+    pub(crate) conflict: Option<Refusal>,
     /// Decides how the workspace's limits apply. `None` if they do not.
     pub(crate) purpose: Option<Purpose>,
     pub(crate) claim: Option<DirectoryKey>,
@@ -84,10 +85,10 @@ impl Commit {
         self
     }
 
-    /// Responds with `code` if another realm owns that name, or one of the batch's. Without this, a refused commit
+    /// Responds with `refusal` if another realm owns that name, or one of the batch's. Without this, a refused commit
     /// means that memory and store disagree, and the realm is reloaded.
-    pub(crate) fn on_conflict(mut self, code: Code) -> Self {
-        self.conflict = Some(code);
+    pub(crate) fn on_conflict(mut self, refusal: Refusal) -> Self {
+        self.conflict = Some(refusal);
         self
     }
 }

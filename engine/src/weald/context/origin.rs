@@ -1,8 +1,8 @@
 //! Who has made a control request, and what they are told.
 
-use crate::core::Caller;
 use crate::core::event::ConnId;
-use drover_wire::weald::error::Refusal;
+use crate::core::{Caller, Cause};
+use crate::weald::refusal::Refusal;
 
 /// The shard and connection that receive the response to a control request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,18 @@ impl Origin {
 #[derive(Debug)]
 pub(crate) enum ResponseBody {
     Join(Vec<u8>),
+    /// The empty record or list that a JOIN gets for an invite that cannot be used, and why it cannot.
+    EmptyJoin(Vec<u8>, Cause),
     Access(Vec<u8>),
 }
 
 pub(crate) type ControlResponse = Result<ResponseBody, Refusal>;
+
+/// Why a request was refused or got an empty answer, if it did.
+pub(crate) fn cause_of(response: &ControlResponse) -> Option<Cause> {
+    match response {
+        Ok(ResponseBody::EmptyJoin(_, cause)) => Some(*cause),
+        Ok(_) => None,
+        Err(refusal) => Some(refusal.cause),
+    }
+}

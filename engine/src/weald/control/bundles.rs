@@ -5,14 +5,15 @@
 //! or was uploaded later by a *refresh*. An unknown, expired, spent or revoked invite gets an empty answer, not an error.
 
 use super::Control;
+use crate::core::Cause;
 use crate::weald::context::origin::{Origin, ResponseBody};
 use crate::weald::context::{Context, Part};
 use crate::weald::realm::records::{Invite, Refreshed};
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{GroupId, Token};
-use drover_wire::weald::error::Code;
 use drover_wire::weald::invite::Record;
 use drover_wire::weald::join::{Bundle, Response};
 
@@ -55,7 +56,14 @@ pub(super) fn read_bundles(
         .zip(GroupId::from_slice(group))
         .filter(|((_, invite), g)| invite.has_scope(&g.0));
     let Some(((token, invite), group)) = found else {
-        let answer = Ok(ResponseBody::Join(Response::Bundles(Vec::new()).encode()));
+        let cause = match live {
+            Some(_) => Cause::GroupNotInInvite,
+            None => why_no_invite(realm, token, wall_ms),
+        };
+        let answer = Ok(ResponseBody::EmptyJoin(
+            Response::Bundles(Vec::new()).encode(),
+            cause,
+        ));
         return cx.respond(origin, answer);
     };
     let refreshed: Vec<Refreshed> = invite
@@ -91,7 +99,7 @@ fn bundles_read(
     cx: &mut Context<'_, Control>,
 ) {
     let Ok(values) = values else {
-        return cx.respond(read.origin, Err(Code::Backpressure.into()));
+        return cx.respond(read.origin, Err(Refusal::STORE_UNAVAILABLE));
     };
     let stored = read
         .record
@@ -137,12 +145,27 @@ pub(super) fn read_record(realm: &Realm, origin: Origin, token: &[u8], cx: &mut 
                 record_read(origin, values, cx)
             });
         }
-        live => {
-            let record = live.map_or(&[][..], |(_, invite)| &invite.record);
+        None => {
+            let empty = Response::Record { record: &[] }.encode();
+            cx.respond(
+                origin,
+                Ok(ResponseBody::EmptyJoin(
+                    empty,
+                    why_no_invite(realm, token, wall_ms),
+                )),
+            );
+        }
+        Some((_, invite)) => {
+            let record = &invite.record;
             let answer = Ok(ResponseBody::Join(Response::Record { record }.encode()));
             cx.respond(origin, answer);
         }
     }
+}
+
+/// Why the token of a request leads to no live invite.
+fn why_no_invite(realm: &Realm, token: &[u8], wall_ms: u64) -> Cause {
+    Token::from_slice(token).map_or(Cause::JoinMalformed, |token| realm.why_not_live(&token, wall_ms))
 }
 
 /// Responds with the record. On the embedded store a failed read gives an empty record, like an unknown or
@@ -153,7 +176,7 @@ fn record_read(
     cx: &mut Context<'_, Control>,
 ) {
     if values.is_err() && cx.placement.is_shared() {
-        return cx.respond(origin, Err(Code::Backpressure.into()));
+        return cx.respond(origin, Err(Refusal::STORE_UNAVAILABLE));
     }
     let record = values
         .ok()

@@ -7,17 +7,18 @@
 use super::Control;
 use super::bundles::{invites_partition, record_key};
 use super::invites::invite_frame;
+use crate::core::Cause;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
 use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{Invite, InviteState};
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::control::ControlBatch;
 use drover_wire::id::Token;
-use drover_wire::weald::error::Code;
 use drover_wire::weald::invite_admin::Response;
 
 /// An invite being created.
@@ -100,7 +101,7 @@ fn commit_invite(realm: &Realm, creation: Box<Creation>, cx: &mut Context<'_, Co
         ..ControlBatch::default()
     };
     // Another workspace may claim the token concurrently.
-    let commit = Commit::new(creation.origin, batch).on_conflict(Code::MalformedHeader);
+    let commit = Commit::new(creation.origin, batch).on_conflict(Refusal::malformed(Cause::InviteTokenTaken));
     cx.commit(realm.index, commit, move |_, realm, cx| {
         created(realm, *creation, cx)
     });
@@ -137,7 +138,7 @@ fn recreated_read(
                 }),
             );
         }
-        Ok(_) => cx.refuse(conn, Code::MalformedHeader.into()),
-        Err(_) => cx.refuse(conn, Code::Backpressure.into()),
+        Ok(_) => cx.refuse(conn, Refusal::malformed(Cause::InviteTokenTaken)),
+        Err(_) => cx.refuse(conn, Refusal::STORE_UNAVAILABLE),
     }
 }

@@ -9,7 +9,8 @@
 
 use super::bundles::{read_bundles, read_record};
 use super::seats::{CommitScope, Park, seat_request};
-use super::{Control, JOIN_REFUSED, Notice};
+use super::{Control, Notice, join_refused};
+use crate::core::Cause;
 use crate::core::effects::CodeCheck;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
@@ -18,6 +19,7 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::limits::{CODE_COOLDOWN_MS, CODE_TRIES_PER_SOURCE, CODE_TRIES_PER_TOKEN, RESERVATION_MS};
 use crate::weald::realm::records::{Attempt, Grant, Invite, InviteState, Seat};
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::Refusal;
 use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
 use drover_wire::weald::error::Code;
@@ -45,7 +47,7 @@ impl CodeAttempt {
     pub(crate) fn checked(self, realm: RealmIdx, matches: bool, cx: &mut Context<'_, Control>) {
         match matches {
             true => cx.enqueue(realm, TakeSeat(self.0)),
-            false => cx.respond(self.0.origin, Err(JOIN_REFUSED.into())),
+            false => cx.respond(self.0.origin, Err(join_refused(Cause::WrongCode))),
         }
     }
 
@@ -71,7 +73,7 @@ pub(crate) struct Seated {
     invite: Option<Invite>,
     seats: Vec<(Nonce, Seat)>,
     grant: Option<Grant>,
-    answer: Result<u64, ()>,
+    answer: Result<u64, Cause>,
 }
 
 /// Whether the request stores anything.
@@ -97,7 +99,7 @@ pub(super) fn serve_join(
             device,
         }) => match reserve(realm, origin, source, token, code, nonce, device) {
             Some(reserve) => return cx.enqueue(realm.index, reserve),
-            None => Err(JOIN_REFUSED.into()),
+            None => Err(join_refused(Cause::JoinMalformed)),
         },
         Some(join::Request::Bundles { token, group }) => {
             return read_bundles(realm, origin, token, group, cx);
@@ -112,15 +114,15 @@ pub(super) fn serve_join(
             Some((seat, group)) => {
                 return cx.enqueue(realm.index, CommitScope { seat, group });
             }
-            None => Err(JOIN_REFUSED.into()),
+            None => Err(join_refused(Cause::JoinMalformed)),
         },
         Some(join::Request::Park { token, nonce, device }) => {
             match seat_request(realm, origin, token, nonce, device) {
                 Some(seat) => return cx.enqueue(realm.index, Park(seat)),
-                None => Err(JOIN_REFUSED.into()),
+                None => Err(join_refused(Cause::JoinMalformed)),
             }
         }
-        None => Err(JOIN_REFUSED.into()),
+        None => Err(join_refused(Cause::JoinMalformed)),
     };
     cx.respond(origin, answer);
 }
@@ -139,7 +141,14 @@ fn attempt_counted(realm: &mut Realm, charged: Charged, cx: &mut Context<'_, Con
     realm.attempts.insert((reserve.token, reserve.source), attempt);
     let code_hash = realm.invites.get(&reserve.token).map(|i| i.code_hash);
     let (Some(code), Some(code_hash), true) = (reserve.code, code_hash, proceed) else {
-        return cx.respond(reserve.origin, Err(JOIN_REFUSED.into()));
+        let cause = if !proceed {
+            Cause::TooManyWrongCodes
+        } else if reserve.code.is_none() {
+            Cause::CodeMalformed
+        } else {
+            Cause::InviteUnknown
+        };
+        return cx.respond(reserve.origin, Err(join_refused(cause)));
     };
     let check = CodeCheck {
         code,
@@ -151,7 +160,10 @@ fn attempt_counted(realm: &mut Realm, charged: Charged, cx: &mut Context<'_, Con
 
 fn refunded(realm: &mut Realm, reserve: &Reserve, attempt: Attempt, cx: &mut Context<'_, Control>) {
     realm.attempts.insert((reserve.token, reserve.source), attempt);
-    cx.respond(reserve.origin, Err(Code::Backpressure.into()));
+    cx.respond(
+        reserve.origin,
+        Err(Refusal::plain(Code::Backpressure, Cause::TooManyCodeChecks)),
+    );
 }
 
 fn apply_seat(realm: &mut Realm, seated: Seated, cx: &mut Context<'_, Control>) {
@@ -178,7 +190,7 @@ fn apply_seat(realm: &mut Realm, seated: Seated, cx: &mut Context<'_, Control>) 
     realm.note_founders(&cx.directory, cx.now.wall_ms);
     let answer = match answer {
         Ok(expires_at_ms) => Ok(ResponseBody::Join(Response::Reserved { expires_at_ms }.encode())),
-        Err(()) => Err(JOIN_REFUSED.into()),
+        Err(cause) => Err(join_refused(cause)),
     };
     cx.respond(reserve.origin, answer);
 }
@@ -230,31 +242,38 @@ fn refund(realm: &Realm, reserve: &Reserve) -> Attempt {
 /// Decides whether a request with the correct code gets a seat.
 fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
     let attempt = Some(refund(realm, &reserve));
-    let refused = |reserve: Reserve| Seated {
+    let refused = |reserve: Reserve, cause| Seated {
         reserve,
         attempt,
         invite: None,
         seats: Vec::new(),
         grant: None,
-        answer: Err(()),
+        answer: Err(cause),
     };
     let existing = realm.grants.get(&reserve.device_hash);
     if existing.is_some_and(|g| g.voided.is_some()) {
-        return refused(reserve);
+        let cause = realm.why_not_admitted(&reserve.device_hash);
+        return refused(reserve, cause);
     }
     if let Some(seat) = realm.seats.get(&(reserve.token, reserve.nonce)) {
         // A retry with the same nonce gets the same seat. It is refused if the seat belongs to another device or is no
         // longer reserved.
         let again = seat.is_reserved(wall_ms) && seat.device_hash == reserve.device_hash.0;
         let expires = seat.expires_ms;
-        let mut seated = refused(reserve);
+        let cause = if seat.device_hash == reserve.device_hash.0 {
+            Cause::SeatExpired
+        } else {
+            Cause::SeatNotHeld
+        };
+        let mut seated = refused(reserve, cause);
         if again {
             seated.answer = Ok(expires);
         }
         return seated;
     }
     let Some(invite) = realm.live_invite(&reserve.token, wall_ms) else {
-        return refused(reserve);
+        let cause = realm.why_not_live(&reserve.token, wall_ms);
+        return refused(reserve, cause);
     };
     let mut invite = invite.clone();
     // Release this token's expired reservations, so their seats can be reused.
@@ -276,7 +295,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
         .uses
         .min(invite.remaining.saturating_add(seats.len().min(255) as u8));
     if invite.remaining == 0 || invite.state != InviteState::Live {
-        return refused(reserve);
+        return refused(reserve, Cause::InviteUsedUp);
     }
     invite.remaining -= 1;
     let expires_ms = (wall_ms + RESERVATION_MS).min(invite.expires_ms);
@@ -326,12 +345,17 @@ impl Operation for Reserve {
             .copied()
             .unwrap_or_default();
         let others = failed_attempts(realm, &reserve.token, Some(&reserve.source), wall_ms);
-        let cooling = own.cooldown_until_ms > wall_ms;
-        if cooling
-            || failed_attempts(realm, &reserve.token, None, wall_ms) >= CODE_TRIES_PER_TOKEN
-            || realm.live_invite(&reserve.token, wall_ms).is_none()
-        {
-            return cx.respond(reserve.origin, Err(JOIN_REFUSED.into()));
+        let obstacle = if realm.live_invite(&reserve.token, wall_ms).is_none() {
+            Some(realm.why_not_live(&reserve.token, wall_ms))
+        } else if own.cooldown_until_ms > wall_ms {
+            Some(Cause::TooManyWrongCodes)
+        } else if failed_attempts(realm, &reserve.token, None, wall_ms) >= CODE_TRIES_PER_TOKEN {
+            Some(Cause::InviteLocked)
+        } else {
+            None
+        };
+        if let Some(cause) = obstacle {
+            return cx.respond(reserve.origin, Err(join_refused(cause)));
         }
         let swept: Vec<[u8; 32]> = realm
             .attempts

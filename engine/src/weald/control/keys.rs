@@ -6,6 +6,7 @@
 //! peer is known to be gone by then.
 
 use super::{Control, Notice};
+use crate::core::Cause;
 use crate::core::event::ConnId;
 use crate::weald::connection::Taken;
 use crate::weald::context::operation::{Commit, Requester};
@@ -18,11 +19,12 @@ use crate::weald::limits::{
 use crate::weald::message;
 use crate::weald::realm::records::{Shelf, ShelfEntry};
 use crate::weald::realm::{Admission, Realm, records};
+use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
 use drover_storage::control::Write;
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{Hash, PublicKey};
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 use hashbrown::HashSet;
 use std::sync::{Arc, Weak};
@@ -108,7 +110,7 @@ fn packages_read(
         }
         Err(_) => {
             cx.tell(Notice::Unread(taken));
-            cx.refuse(conn, Code::Backpressure.into());
+            cx.refuse(conn, Refusal::STORE_UNAVAILABLE);
         }
     }
 }
@@ -154,12 +156,14 @@ impl Publish {
             return Err(Refusal::number(
                 Code::EnvelopeTooLarge,
                 KEY_PACKAGE_BYTES_MAX as u64,
+                Cause::KeyPackageTooLarge,
             ));
         }
         if packages.len() > KEY_PACKAGES_PER_SHELF {
             return Err(Refusal::number(
                 Code::SeatsExhausted,
                 KEY_PACKAGES_PER_SHELF as u64,
+                Cause::KeyShelfFull,
             ));
         }
         Ok(Self {
@@ -185,7 +189,11 @@ impl Operation for Publish {
         } = *self;
         let mut record = stored_shelf(realm, &shelf);
         if record.live(cx.now.wall_ms) + packages.len() > KEY_PACKAGES_PER_SHELF {
-            let refusal = Refusal::number(Code::SeatsExhausted, KEY_PACKAGES_PER_SHELF as u64);
+            let refusal = Refusal::number(
+                Code::SeatsExhausted,
+                KEY_PACKAGES_PER_SHELF as u64,
+                Cause::KeyShelfFull,
+            );
             return cx.refuse(origin.conn, refusal);
         }
         let answer = move |realm: &Realm, cx: &mut Context<'_, Control>| {
@@ -224,9 +232,11 @@ pub(crate) struct Fetch {
 /// Refuses a fetch of no package or of too many.
 pub(crate) fn check_count(keys: &Keys<'_>) -> Result<(), Refusal> {
     match keys {
-        Keys::Fetch { count, .. } if !(1..=KEYS_FETCH_MAX).contains(count) => {
-            Err(Refusal::number(Code::EnvelopeTooLarge, u64::from(KEYS_FETCH_MAX)))
-        }
+        Keys::Fetch { count, .. } if !(1..=KEYS_FETCH_MAX).contains(count) => Err(Refusal::number(
+            Code::EnvelopeTooLarge,
+            u64::from(KEYS_FETCH_MAX),
+            Cause::KeyFetchCountInvalid,
+        )),
         _ => Ok(()),
     }
 }
@@ -246,7 +256,7 @@ impl Fetch {
                 shelf: shelf_of(device),
                 count,
             }),
-            _ => Err(Code::WriterNotInAccessSet.into()),
+            _ => Err(Refusal::denied(Cause::KeyOwnerNotAMember)),
         }
     }
 }
@@ -267,6 +277,7 @@ impl Operation for Fetch {
             .extract_if(.., |entry| cx.now.wall_ms < entry.expires_ms);
         let entries: Vec<ShelfEntry> = live.take(count).collect();
         if entries.is_empty() {
+            cx.note_declined(origin.conn, FrameTag::KEYS, Cause::NoKeyPackages);
             return cx.answer(origin.conn, message::frame(&Frame::Keys(Keys::None)));
         }
         commit_shelf(

@@ -26,16 +26,17 @@ mod seats;
 pub(crate) mod wake;
 pub(crate) mod wrap;
 
-use crate::core::ConnId;
 use crate::core::budget::Sliding;
 use crate::core::effects::CodeCheck;
 use crate::core::outbox::Outbound;
+use crate::core::{Cause, ConnId, ConnPhase};
 use crate::weald::connection::Taken;
 use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
 use crate::weald::context::{Context, Part};
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::{WAKE_REGISTRATIONS, WAKE_WINDOW_MS};
 use crate::weald::realm::Realm;
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_wire::id::{EntryHash, GroupId};
 use drover_wire::weald::error::Code;
@@ -57,6 +58,16 @@ pub(crate) enum Request {
     Publish { body: Bytes, groups: Box<[GroupId]> },
 }
 
+impl Request {
+    /// The phase under which its failure is counted.
+    pub(crate) fn phase(&self) -> ConnPhase {
+        match self {
+            Self::Join { .. } => ConnPhase::Join,
+            Self::Query | Self::Publish { .. } => ConnPhase::Session,
+        }
+    }
+}
+
 /// The response when the embedded store cannot load the realm: a retryable error, or an empty invite record.
 pub(super) fn load_failure_response(request: &Request) -> ControlResponse {
     match request {
@@ -66,11 +77,12 @@ pub(super) fn load_failure_response(request: &Request) -> ControlResponse {
                 Some(wire_join::Request::Record { .. })
             ) =>
         {
-            Ok(ResponseBody::Join(
+            Ok(ResponseBody::EmptyJoin(
                 wire_join::Response::Record { record: &[] }.encode(),
+                Cause::StoreUnavailable,
             ))
         }
-        _ => Err(Code::Backpressure.into()),
+        _ => Err(Refusal::STORE_UNAVAILABLE),
     }
 }
 
@@ -93,8 +105,10 @@ pub(crate) fn serve_request(realm: &Realm, origin: Origin, request: Request, cx:
     }
 }
 
-/// The error code of a JOIN that is malformed or that the invite does not allow, whatever the reason.
-pub(crate) const JOIN_REFUSED: Code = Code::SeatsExhausted;
+/// The error for a JOIN that is malformed or that the invite does not allow. The client gets one code whatever the cause.
+pub(crate) const fn join_refused(cause: Cause) -> Refusal {
+    Refusal::plain(Code::SeatsExhausted, cause)
+}
 
 /// Rate limiter for one device's registrations in the last hour.
 type Registered = Sliding<WAKE_REGISTRATIONS, WAKE_WINDOW_MS>;

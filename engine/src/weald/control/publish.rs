@@ -8,6 +8,7 @@
 
 use super::wake::handle_key;
 use super::{Control, Notice};
+use crate::core::Cause;
 use crate::core::event::ConnId;
 use crate::core::wake::WakeHandle;
 use crate::weald::context::operation::{Commit, Requester};
@@ -18,13 +19,13 @@ use crate::weald::realm::chain::{Acceptance, GenesisGate, Head, Probation, Rotat
 use crate::weald::realm::names::group_key;
 use crate::weald::realm::records::{Grant, InviteState, Transparency, VoidReason};
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, Write};
 use drover_wire::cbor::Writer;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, Token};
 use drover_wire::weald::access::{AccessSet, AccessState};
-use drover_wire::weald::error::Refusal;
 
 /// A queued request to publish an access set.
 #[derive(Debug)]
@@ -95,7 +96,7 @@ pub(super) fn enqueue_publication(
                 groups,
             },
         ),
-        Err(code) => cx.respond(origin, Err(code.into())),
+        Err(code) => cx.respond(origin, Err(Refusal::of(code, Cause::AccessSetMalformed))),
     }
 }
 
@@ -187,6 +188,7 @@ fn published(realm: &mut Realm, committing: Committing, cx: &mut Context<'_, Con
     realm.chain.head = Some(Head::new(publication.set));
     if !acceptance.removed.is_empty() {
         realm.allowances.removed_ms = Some(cx.now.mono_ms);
+        realm.note_removed(&acceptance.removed);
     }
     let mut evicted: Vec<ConnId> = Vec::new();
     for entry in &acceptance.removed {

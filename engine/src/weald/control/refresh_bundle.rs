@@ -6,12 +6,14 @@
 use super::Control;
 use super::bundles::{bundle_key, invites_partition};
 use super::invites::refresh_frame;
+use crate::core::Cause;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
 use crate::weald::limits::REFRESHED_KEPT;
 use crate::weald::realm::records::{Invite, Refreshed};
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::FrameTag;
 use bytes::Bytes;
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::invite_admin::RefreshAnswer;
@@ -57,6 +59,11 @@ impl Operation for Refresh {
             Some((invite, scope))
         });
         let Some((invite, scope)) = found else {
+            let cause = match realm.live_invite(&token, wall_ms) {
+                Some(_) => Cause::GroupNotInInvite,
+                None => realm.why_not_live(&token, wall_ms),
+            };
+            cx.note_declined(origin.conn, FrameTag::INVITE, cause);
             return cx.answer(origin.conn, refresh_frame(RefreshAnswer::Refused, cx.env));
         };
         // The bundle that came with the signed record is never overwritten.

@@ -5,7 +5,8 @@
 //! reserved. Both requests can be repeated, but a consumed seat cannot be parked.
 
 use super::bundles::delete_bundles;
-use super::{Control, JOIN_REFUSED};
+use super::{Control, join_refused};
+use crate::core::Cause;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::{Origin, ResponseBody};
 use crate::weald::context::{Context, Operation};
@@ -97,6 +98,18 @@ fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'
     holds.then_some((seat, invite))
 }
 
+/// Why the request's seat can be neither committed nor parked.
+fn why_not_held(realm: &Realm, request: &SeatRequest, wall_ms: u64) -> Cause {
+    if realm.live_invite(&request.token, wall_ms).is_none() {
+        return realm.why_not_live(&request.token, wall_ms);
+    }
+
+    match realm.seats.get(&(request.token, request.nonce)) {
+        Some(seat) if seat.device_hash == request.device_hash.0 && !seat.consumed => Cause::SeatExpired,
+        _ => Cause::SeatNotHeld,
+    }
+}
+
 /// The device's grant, extended to at least `expires_ms`. `None` if it was voided, which parking or committing cannot
 /// undo.
 fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u64) -> Option<Grant> {
@@ -166,7 +179,11 @@ impl Operation for CommitScope {
         let CommitScope { seat: request, group } = &commit;
         let Some((seat, invite)) = held(realm, request, wall_ms).filter(|(_, i)| i.has_scope(&group.0))
         else {
-            return cx.respond(request.origin, Err(JOIN_REFUSED.into()));
+            let cause = match held(realm, request, wall_ms) {
+                Some(_) => Cause::GroupNotInInvite,
+                None => why_not_held(realm, request, wall_ms),
+            };
+            return cx.respond(request.origin, Err(join_refused(cause)));
         };
         let known = realm.commits.contains(&(request.token, request.nonce, *group));
         let done = invite
@@ -247,7 +264,10 @@ impl Operation for Park {
         let found = held(realm, request, wall_ms)
             .filter(|(seat, invite)| seat.is_running(wall_ms) && invite.state == InviteState::Live);
         let Some((seat, invite)) = found else {
-            return cx.respond(request.origin, Err(JOIN_REFUSED.into()));
+            return cx.respond(
+                request.origin,
+                Err(join_refused(why_not_held(realm, request, wall_ms))),
+            );
         };
         if seat.extended {
             let answer = Ok(ResponseBody::Join(

@@ -6,6 +6,7 @@
 //! registration for its category, and have no connection or do not [confirm](crate::weald::realm::receipts) it.
 
 use super::Control;
+use crate::core::Cause;
 use crate::core::wake::WakeHandle;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
@@ -13,12 +14,16 @@ use crate::weald::context::{Context, Operation};
 use crate::weald::message;
 use crate::weald::realm::records::WakeRow;
 use crate::weald::realm::{Admission, Realm, records};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
 use drover_wire::id::EntryHash;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame;
 use drover_wire::weald::frame::Frame;
+
+/// The error for a handle that another device has registered.
+const HANDLE_TAKEN: Refusal = Refusal::plain(Code::PushHandleMalformed, Cause::WakeHandleTaken);
 
 /// A change to a registration, from queueing until its commit.
 #[derive(Clone, Debug)]
@@ -69,14 +74,14 @@ fn wake_committed(realm: &mut Realm, op: WakeOp, cx: &mut Context<'_, Control>) 
 }
 
 /// Builds the commit that stores a registration and replaces the device's previous one.
-fn register(realm: &Realm, entry: &EntryHash, row: &WakeRow, wall_ms: u64) -> Result<ControlBatch, Code> {
+fn register(realm: &Realm, entry: &EntryHash, row: &WakeRow, wall_ms: u64) -> Result<ControlBatch, Refusal> {
     // An access set published while this operation was queued may have removed the device.
     if realm.admits_entry(entry, wall_ms) == Admission::Refused {
-        return Err(Code::WriterNotInAccessSet);
+        return Err(Refusal::denied(realm.why_not_admitted(entry)));
     }
     let handle = WakeHandle(row.handle);
     if realm.wakes.holder(&handle).is_some_and(|holder| holder != *entry) {
-        return Err(Code::PushHandleMalformed); // another device of this workspace has the handle
+        return Err(HANDLE_TAKEN); // another device of this workspace has the handle
     }
     let mut directory = vec![(handle_key(&handle), Some(Bytes::new()))];
     let earlier = realm.wakes.get(entry).map(|row| WakeHandle(row.handle));
@@ -119,7 +124,7 @@ impl Operation for WakeOp {
         let batch = match &op {
             WakeOp::Register { origin, entry, row } => match register(realm, entry, row, wall_ms) {
                 Ok(batch) => batch,
-                Err(code) => return cx.refuse(origin.conn, code.into()),
+                Err(refusal) => return cx.refuse(origin.conn, refusal),
             },
             // Commit even if nothing is registered, so neither the response nor its timing reveals whether anything was.
             WakeOp::Clear { entry, .. } => removal(realm, entry),
@@ -129,7 +134,7 @@ impl Operation for WakeOp {
             },
         };
         // Another workspace may hold the handle.
-        let commit = Commit::new(op.requester(), batch).on_conflict(Code::PushHandleMalformed);
+        let commit = Commit::new(op.requester(), batch).on_conflict(HANDLE_TAKEN);
         cx.commit(realm.index, commit, move |_, realm, cx| {
             wake_committed(realm, op, cx)
         });

@@ -5,6 +5,7 @@
 //! must have a higher epoch than the stored one. The relay cannot decrypt the value.
 
 use super::Control;
+use crate::core::Cause;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
@@ -12,11 +13,12 @@ use crate::weald::limits::PRIOR_WRAP_MS;
 use crate::weald::message;
 use crate::weald::realm::records::{PriorWrap, StoredWrap};
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::control::{DirectoryKey, DirectoryKind};
 use drover_storage::{Partition, RealmId};
 use drover_wire::id::{GroupId, WrapTag};
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 
 /// A WRAP request, from queueing until its commit.
@@ -55,13 +57,15 @@ fn wrap_read(
         .map(|bytes| records::get::<StoredWrap>(&bytes))
         .transpose();
     let validated = match stored {
-        Err(_) => Err(Code::Backpressure.into()),
+        Err(_) => Err(Refusal::STORE_UNAVAILABLE),
         Ok(None) => Ok(()),
         // A tag belongs to one group.
-        Ok(Some(held)) if held.group != wrap_request.group.0 => Err(Code::MalformedHeader.into()),
-        Ok(Some(held)) if held.epoch >= wrap_request.wrap.epoch => {
-            Err(Refusal::number(Code::WrapNotNewer, held.epoch))
-        }
+        Ok(Some(held)) if held.group != wrap_request.group.0 => Err(Refusal::malformed(Cause::WrapTagTaken)),
+        Ok(Some(held)) if held.epoch >= wrap_request.wrap.epoch => Err(Refusal::number(
+            Code::WrapNotNewer,
+            held.epoch,
+            Cause::WrapNotNewer,
+        )),
         Ok(Some(held)) => {
             let expires_ms = wall_ms + PRIOR_WRAP_MS;
             wrap_request.wrap.prior = Some(PriorWrap {
@@ -87,7 +91,9 @@ fn store_wrap(realm: &Realm, wrap_request: Box<WrapRequest>, cx: &mut Context<'_
             kind: DirectoryKind::WrapTag,
             name: wrap_request.tag.0.to_vec(),
         };
-        commit = commit.after_claim(tag).on_conflict(Code::MalformedHeader);
+        commit = commit
+            .after_claim(tag)
+            .on_conflict(Refusal::malformed(Cause::WrapTagTaken));
     }
     cx.commit(realm.index, commit, move |_, _, cx| wrapped(&wrap_request, cx));
 }

@@ -28,6 +28,7 @@ use crate::weald::realm::loads::Loads;
 use crate::weald::realm::retention::destruction_name;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::control::{Outcome, Write};
 use drover_storage::log::IndexEntry;
@@ -35,7 +36,6 @@ use drover_storage::stream::{Delete, Kind, Stream};
 use drover_storage::{Generation, Partition, RealmId, StoreError};
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::drop::{Request, Response, Verdict};
-use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::retention::Destruction;
 use hashbrown::{HashMap, HashSet};
@@ -350,7 +350,7 @@ impl Log {
         }
         let now_s = env.now_s();
         let Loaded::Warm(index) = &self.groups[group].envelopes else {
-            return Err(Code::Backpressure.into());
+            return Err(Refusal::STORE_UNAVAILABLE);
         };
         let barrier = match validate(member.realm, index, request, now_s) {
             Ok(barrier) => barrier,
@@ -416,7 +416,7 @@ impl Log {
             (Stage::Anchors, store::Answer::Load(result)) => {
                 match result.and_then(|stored| read_anchors(&stored, &run.checkpoint)) {
                     Ok((anchors, progress)) => self.anchors_read(group, run, anchors, progress, env, fx),
-                    Err(_) => self.end_run(group, run, Err(Code::Backpressure.into())),
+                    Err(_) => self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE)),
                 }
             }
             (Stage::Listing { anchors, writes }, store::Answer::Index(Ok(entries))) => {
@@ -428,7 +428,7 @@ impl Log {
             }
             // The answer's counts are correct even if the totals could not be stored.
             (Stage::StoringTotals(answer), store::Answer::Commit(_)) => self.end_run(group, run, Ok(answer)),
-            _ => self.end_run(group, run, Err(Code::Backpressure.into())),
+            _ => self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE)),
         }
     }
 
@@ -452,7 +452,7 @@ impl Log {
             None => writes.push(records::put(checkpoint_key(&run.checkpoint), &run.progress)),
         }
         let Loaded::Warm(index) = &self.groups[group].envelopes else {
-            return self.end_run(group, run, Err(Code::Backpressure.into()));
+            return self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE));
         };
         let Ok(held) = anchors
             .iter()
@@ -624,7 +624,7 @@ impl Log {
     pub(crate) fn part_failed(&mut self, group: GroupIdx) {
         self.drops.queue.retain(|queued| *queued != group);
         if let Some(run) = self.drops.runs.remove(&group) {
-            self.end_run(group, run, Err(Code::Backpressure.into()));
+            self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE));
         }
     }
 

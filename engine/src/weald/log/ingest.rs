@@ -17,7 +17,7 @@ use crate::core::event::ConnId;
 use crate::core::index::Index;
 use crate::core::outbox::{Outbound, cost};
 use crate::core::wake::Category;
-use crate::core::{Commits, Request};
+use crate::core::{Cause, Commits, Request};
 use crate::weald::config::Config;
 use crate::weald::connection::{Member, Queued, Waiting};
 use crate::weald::context::charges::over_bytes;
@@ -30,11 +30,12 @@ use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::group::{Group, Loaded, RunItem, SealedRun};
 use crate::weald::realm::tables::GroupTable;
 use crate::weald::realm::{Device, Realm};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::Hash;
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::map::MapFrame;
 
@@ -193,14 +194,18 @@ fn allow_checkpoint(
     }
     realm.allowances.refused.extend(authorizer);
     env.reached(realm.index, Limit::LogBytes);
-    Err(Refusal::number(Code::LogBudgetExhausted, limit))
+    Err(Refusal::number(
+        Code::LogBudgetExhausted,
+        limit,
+        Cause::WorkspaceLogFull,
+    ))
 }
 
 impl Device {
     pub(crate) fn charge_frame(&mut self, config: &Config, wall_ms: u64) -> Result<(), Refusal> {
         let frames = config.send_frames_per_minute;
         if !self.frames.fits(wall_ms, 1, frames) {
-            return Err(Refusal::number(Code::RateLimited, frames).after(60));
+            return Err(Refusal::number(Code::RateLimited, frames, Cause::SendRate).after(60));
         }
         self.frames.add(wall_ms, 1);
         Ok(())
@@ -215,7 +220,13 @@ impl Device {
         let limit = config.send_bytes_per_minute;
         if !self.bytes.fits(wall_ms, ct_bytes, limit) {
             self.frames.refund(wall_ms, 1); // a SEND over the byte limit is not charged
-            return Err(over_bytes(Code::RateLimited, limit, ct_bytes, 60));
+            return Err(over_bytes(
+                Code::RateLimited,
+                limit,
+                ct_bytes,
+                60,
+                Cause::SendByteRate,
+            ));
         }
         self.bytes.add(wall_ms, ct_bytes);
         Ok(())
@@ -263,16 +274,19 @@ impl Log {
         let (wall_ms, ct_bytes) = (env.now.wall_ms, envelope.ct.len() as u64);
         let (device, map) = (member.session.device_idx, member.session.map);
         if envelope.v != 1 {
-            return Err(Code::ProtocolUnsupported.into());
+            return Err(Refusal::plain(
+                Code::ProtocolUnsupported,
+                Cause::EnvelopeVersionUnsupported,
+            ));
         }
         if envelope.enc == 0 && env.config.min_enc_mls {
-            return Err(Code::PlaintextRefused.into());
+            return Err(Refusal::plain(Code::PlaintextRefused, Cause::PlaintextRefused));
         }
         if envelope.ct.len() > CT_BYTES_MAX {
-            return Err(Code::EnvelopeTooLarge.into());
+            return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::CiphertextTooLarge));
         }
         if envelope.ct.is_empty() && !env.config.allow_empty_ct {
-            return Err(Code::MalformedHeader.into());
+            return Err(Refusal::malformed(Cause::CiphertextEmpty));
         }
         let hash = self.hashes.take(envelope).unwrap_or_else(|| {
             self.groups[group_idx].prefetch_id(&envelope.hash);
@@ -280,7 +294,7 @@ impl Log {
         });
         self.groups[group_idx].prefetch_run();
         if hash != envelope.hash {
-            return Err(Code::HashMismatch.into());
+            return Err(Refusal::plain(Code::HashMismatch, Cause::HashMismatch));
         }
         let find = |index: &Index| index.find(&envelope.hash);
         let Some(original) = self.with_index(member, (group_idx, Kind::ENVELOPES), message, env, fx, find)
@@ -313,7 +327,7 @@ impl Log {
         }
         if self.ingest.open.is_full_for(member.realm.index) {
             env.reached(member.realm.index, Limit::UncommittedBytes);
-            return Err(Code::Backpressure.into());
+            return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
         let limit = env.config.max_log_bytes;
         if let Some(limit) = member.realm.terms.log_bytes.or(limit)
@@ -367,7 +381,9 @@ impl Log {
         env: &Env,
     ) -> Result<(), Refusal> {
         let wall_ms = env.now.wall_ms;
-        let over = |limit: u64, after: u32| over_bytes(Code::GroupIngressLimited, limit, ct_bytes, after);
+        let over = |limit: u64, after: u32, cause| {
+            over_bytes(Code::GroupIngressLimited, limit, ct_bytes, after, cause)
+        };
         let own_limit = realm.terms.ingress_bytes_per_minute;
         let (group_limit, realm_limit, backlog_limit) = (
             env.config.group_ingress_bytes_per_minute,
@@ -383,7 +399,7 @@ impl Log {
                 .fits(wall_ms, ct_bytes, limit)
         {
             env.reached(realm.index, Limit::GroupIngress);
-            return Err(over(limit, 60));
+            return Err(over(limit, 60, Cause::GroupByteRate));
         }
         let backlog_reached =
             backlog_limit.filter(|limit| place.backlog.of(device, wall_ms, *limit) + ct_bytes > *limit);
@@ -391,11 +407,11 @@ impl Log {
             && !realm.ingress.fits(wall_ms, ct_bytes, limit)
         {
             env.reached(realm.index, Limit::WorkspaceIngress);
-            return Err(over(limit, 60));
+            return Err(over(limit, 60, Cause::WorkspaceByteRate));
         }
         if let Some(limit) = backlog_reached {
             env.reached(realm.index, Limit::GroupBacklog);
-            return Err(over(limit, 5));
+            return Err(over(limit, 5, Cause::GroupBacklogFull));
         }
         if realm_limit.is_some() {
             realm.ingress.add(wall_ms, ct_bytes);
@@ -456,12 +472,13 @@ impl Log {
     ) -> Result<Acknowledge, Refusal> {
         let group = self.groups[group_idx].id;
         if body.is_empty() {
-            return Err(Code::MalformedHeader.into());
+            return Err(Refusal::malformed(Cause::CiphertextEmpty));
         }
         if body.len() > HANDSHAKE_BYTES_MAX {
             return Err(Refusal::number(
                 Code::EnvelopeTooLarge,
                 HANDSHAKE_BYTES_MAX as u64,
+                Cause::CiphertextTooLarge,
             ));
         }
 
@@ -485,7 +502,7 @@ impl Log {
         }
         if self.ingest.open.is_full_for(member.realm.index) {
             env.reached(member.realm.index, Limit::UncommittedBytes);
-            return Err(Code::Backpressure.into());
+            return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
         let (realm, bytes) = (&mut *member.realm, body.len() as u64);
         let is_authorizer = |device| realm.is_authorizer(&device);
@@ -497,7 +514,11 @@ impl Log {
             && !realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose)
         {
             env.reached(realm.index, Limit::LogBytes);
-            return Err(Refusal::number(Code::LogBudgetExhausted, limit));
+            return Err(Refusal::number(
+                Code::LogBudgetExhausted,
+                limit,
+                Cause::WorkspaceLogFull,
+            ));
         }
         env.require_ingress(realm, bytes, purpose)?;
         realm.ingress.add(env.now.wall_ms, bytes);

@@ -11,13 +11,14 @@ pub(crate) mod reconcile;
 pub(crate) mod replay;
 
 use crate::core::budget::LogThrottle;
-use crate::core::{ConnId, Tickets, invariant};
+use crate::core::{Cause, ConnId, Tickets, invariant};
 use crate::weald::ids::{GroupIdx, PROTOCOL, RealmIdx};
 use crate::weald::realm::tables::GroupTable;
+use crate::weald::refusal::Refusal;
 use drops::Drops;
 use drover_storage::internal::shares::Shares;
 use drover_wire::weald::envelope_hashes::EnvelopeHashes;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use history::{Charge, PageRequest};
 use indexes::IndexMemory;
 use ingest::Ingest;
@@ -83,6 +84,6 @@ impl Log {
     fn broken_group(&mut self, group: GroupIdx, what: &'static str) -> Refusal {
         self.broken.push(self.groups[group].realm);
         invariant::violated(what);
-        Code::Backpressure.into()
+        Refusal::plain(Code::Backpressure, Cause::InternalError)
     }
 }

@@ -12,11 +12,13 @@
 //! signed by an authorizer: either one not on probation, or any if the set carries enough signatures of the previous
 //! set's quorum.
 
+use crate::core::Cause;
 use crate::weald::limits::ROTATION_PAUSE_MS;
+use crate::weald::refusal::Refusal;
 use drover_wire::id::{EntryHash, Hash, PublicKey, Salt};
 use drover_wire::weald::access;
 use drover_wire::weald::access::{AccessSet, Quorum, quorum_message};
-use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::error::{Code, Detail};
 use hashbrown::{HashMap, HashSet};
 
 /// A device that a recovery key added and that has not been confirmed yet.
@@ -98,11 +100,17 @@ pub(crate) struct Chain {
 
 type Validated<T> = Result<T, Refusal>;
 
+/// Checks a rule about what a set may contain or change.
 fn require(holds: bool) -> Validated<()> {
+    require_or(holds, Cause::AccessSetNotAllowed)
+}
+
+/// Checks a rule that has a cause of its own.
+fn require_or(holds: bool, cause: Cause) -> Validated<()> {
     if holds {
         Ok(())
     } else {
-        Err(Code::WriterNotInAccessSet.into())
+        Err(Refusal::denied(cause))
     }
 }
 
@@ -124,7 +132,8 @@ impl Chain {
         wall_ms: u64,
         gate: Option<GenesisGate<'_>>,
     ) -> Validated<Acceptance> {
-        set.check_shape()?;
+        set.check_shape()
+            .map_err(|code| Refusal::of(code, Cause::AccessSetMalformed))?;
         let entries: HashSet<EntryHash> = set.entries.iter().copied().collect();
         let listed = |key: &PublicKey| entries.contains(&EntryHash::of(key, salt));
         let validated = require(set.authorizers.iter().chain(&set.recovery).all(listed)).and_then(|()| {
@@ -148,19 +157,27 @@ impl Chain {
         wall_ms: u64,
         gate: Option<GenesisGate<'_>>,
     ) -> Validated<Acceptance> {
-        require(set.version == 0 && set.prev_hash == Hash([0; 32]) && set.authorizers.contains(&set.signer))?;
+        require_or(
+            set.version == 0 && set.prev_hash == Hash([0; 32]),
+            Cause::AccessSetOutdated,
+        )?;
+        require_or(set.authorizers.contains(&set.signer), Cause::NotAnAdministrator)?;
         verify(set)?;
         require(set.pending.is_empty())?;
         self.validate_quorum_keys(set, salt)?;
         let mut founder = None;
         if let Some(gate) = gate {
             // While the genesis key is unspent, the sole authorizer must be a device that holds a live reservation.
-            require(set.authorizers.len() == 1 && set.authorizers[0] == set.signer)?;
+            require_or(
+                set.authorizers.len() == 1 && set.authorizers[0] == set.signer,
+                Cause::FounderWithoutSeat,
+            )?;
             let entry = EntryHash::of(&set.signer, salt);
-            require(
+            require_or(
                 gate.reservations
                     .iter()
                     .any(|(hash, expires)| *hash == entry && wall_ms < *expires),
+                Cause::FounderWithoutSeat,
             )?;
             founder = Some(entry);
         }
@@ -183,11 +200,17 @@ impl Chain {
         wall_ms: u64,
     ) -> Validated<Acceptance> {
         let prior = &head.set;
-        require(Some(set.version) == prior.version.checked_add(1))?;
-        require(set.prev_hash == head.digest)?;
-        require(set.workspace == prior.workspace)?;
+        require_or(
+            Some(set.version) == prior.version.checked_add(1),
+            Cause::AccessSetOutdated,
+        )?;
+        require_or(set.prev_hash == head.digest, Cause::AccessSetOutdated)?;
+        require_or(set.workspace == prior.workspace, Cause::AccessSetOutdated)?;
         let authorizer = prior.authorizers.contains(&set.signer);
-        require(authorizer || prior.recovery.contains(&set.signer))?;
+        require_or(
+            authorizer || prior.recovery.contains(&set.signer),
+            Cause::NotAnAdministrator,
+        )?;
         verify(set)?;
         let removed: Vec<EntryHash> = prior
             .entries
@@ -347,7 +370,10 @@ fn verify(set: &AccessSet) -> Validated<()> {
     if access::verify(&set.signer, &set.signing_input(), &set.sig) {
         Ok(())
     } else {
-        Err(Code::NoncanonicalCbor.into())
+        Err(Refusal::plain(
+            Code::NoncanonicalCbor,
+            Cause::AccessSetSignatureInvalid,
+        ))
     }
 }
 

@@ -2,14 +2,16 @@
 //! one commit. Usage is derived from the records and therefore always matches them.
 
 use super::records;
+use crate::core::Cause;
 use crate::core::budget::Minute;
 use crate::weald::ids::workspace_name;
 use crate::weald::limits::DAY_MS;
+use crate::weald::refusal::Refusal;
 use drover_storage::StoreError;
 use drover_storage::blob::{URL_LIFETIME_S, UploadId};
 use drover_storage::control::Write;
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use minicbor::{Decode, Encode};
 use std::collections::BTreeMap;
 
@@ -314,7 +316,10 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn request(&mut self, wall_ms: u64) -> Result<(), Refusal> {
-        Self::require(self.requests.fits(wall_ms, 1, REQUESTS_PER_MINUTE))?;
+        Self::require(
+            self.requests.fits(wall_ms, 1, REQUESTS_PER_MINUTE),
+            Cause::ObjectRequestRate,
+        )?;
         self.requests.add(wall_ms, 1);
         Ok(())
     }
@@ -323,13 +328,16 @@ impl Budget {
         if self.day != wall_ms / DAY_MS {
             (self.day, self.downloaded_bytes) = (wall_ms / DAY_MS, 0);
         }
-        Self::require(bytes <= DOWNLOAD_BYTES_PER_DAY - self.downloaded_bytes)?;
+        Self::require(
+            bytes <= DOWNLOAD_BYTES_PER_DAY - self.downloaded_bytes,
+            Cause::DownloadLimit,
+        )?;
         self.downloaded_bytes += bytes;
         Ok(())
     }
 
-    fn require(fits: bool) -> Result<(), Refusal> {
+    fn require(fits: bool, cause: Cause) -> Result<(), Refusal> {
         fits.then_some(())
-            .ok_or(Refusal::plain(Code::RateLimited).after(60))
+            .ok_or(Refusal::plain(Code::RateLimited, cause).after(60))
     }
 }

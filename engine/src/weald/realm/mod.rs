@@ -8,6 +8,7 @@
 
 pub(crate) mod allowance;
 pub mod bootstrap;
+mod causes;
 pub(crate) mod chain;
 pub mod code;
 pub(crate) mod collected;
@@ -30,10 +31,12 @@ pub(crate) mod tables;
 pub(crate) mod terms;
 pub mod wake;
 
+use crate::core::Cause;
 use crate::core::budget::{LogThrottle, Minute};
 use crate::core::event::ConnId;
 use crate::weald::ids::{DeviceIdx, RealmIdx, Table};
 use crate::weald::limits::GROUPS_PER_WORKSPACE;
+use crate::weald::refusal::Refusal;
 use allowance::Allowances;
 use bytes::Bytes;
 use chain::{Chain, Head};
@@ -41,7 +44,6 @@ use directory::Directory;
 use drover_storage::{Generation, RealmId, StoreError};
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Salt, Token};
 use drover_wire::weald::access::AccessSet;
-use drover_wire::weald::error::Refusal;
 use footprint::Footprint;
 use hashbrown::{HashMap, HashSet};
 use ledger::{Budget, Ledger};
@@ -50,6 +52,7 @@ use receipts::{Categories, Receipts};
 use records::{Attempt, Genesis, Grant, Handoff, Invite, InviteState, Seat, Shelf};
 use retention::{Destruction, Retention};
 use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use terms::{State, Terms};
 use wake::Registrations;
@@ -136,6 +139,8 @@ pub(crate) struct Realm {
     pub(crate) is_charged: bool,
     /// Throttles the log line about reaching the group limit.
     pub(crate) groups_full: LogThrottle,
+    /// The devices that were removed last, oldest first. Only the cause of their refusal depends on it.
+    removed: VecDeque<EntryHash>,
 }
 
 impl Realm {
@@ -183,6 +188,7 @@ impl Realm {
             busy: false,
             is_charged: false,
             groups_full: LogThrottle::default(),
+            removed: VecDeque::new(),
         };
         let (mut newest, mut salted, mut head) = (None, false, None);
         for (key, value) in stored {
@@ -471,6 +477,8 @@ pub(crate) const GENERATION: drover_storage::Generation = drover_storage::Genera
 pub(crate) enum Verdict {
     /// The admission, and the device's entry hash in that realm.
     Decided(Admission, EntryHash),
+    /// The device is not admitted.
+    Refused(Cause),
     /// The realm could not be loaded from the store, or its owner was not reached.
     StoreDown,
 }

@@ -4,11 +4,13 @@
 //! It stays in memory, so it holds digests where it can. Whole records are read on demand.
 
 use super::records;
+use crate::core::Cause;
 use crate::weald::limits::{CONFLICTING_CONTROLS_MAX, REFUSED_MANIFESTS_KEPT};
+use crate::weald::refusal::Refusal;
 use drover_storage::control::Write;
 use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::{GroupId, Hash, PublicKey};
-use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::error::{Code, Detail};
 use drover_wire::weald::retention::{Control, Manifest, ManifestFault, Policy};
 use minicbor::{Decode, Encode};
 
@@ -190,7 +192,7 @@ impl Retention {
 
     /// The refusal for a frozen group. It carries the newest control's digest, so the client can find the conflict.
     pub(crate) fn frozen_refusal(&self) -> Refusal {
-        let refusal = Refusal::plain(Code::GroupFrozen);
+        let refusal = Refusal::plain(Code::GroupFrozen, Cause::GroupFrozen);
         match self.digest() {
             Some(digest) => refusal.with(Detail::Hash(digest.0)),
             None => refusal,

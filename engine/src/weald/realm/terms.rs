@@ -2,15 +2,19 @@
 
 use super::ledger::Ledger;
 use super::records;
+use crate::core::Cause;
+use crate::weald::refusal::Refusal;
 use drover_storage::control::Write;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use minicbor::{Decode, Encode};
 
 /// The highest limit. Every JSON reader represents it exactly.
 pub const LIMIT_MAX: u64 = (1 << 53) - 1;
 
 /// What a suspended workspace's clients are told. A `denied` would make an app forget its keys.
-pub(crate) const SUSPENDED: Refusal = Refusal::plain(Code::RateLimited).after(900);
+const fn suspended(cause: Cause) -> Refusal {
+    Refusal::plain(Code::RateLimited, cause).after(900)
+}
 
 /// What a workspace's clients may do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -47,8 +51,11 @@ impl State {
     pub(crate) fn refusal(self, writes: bool) -> Option<Refusal> {
         match self {
             Self::Active => None,
-            Self::ReadOnly => writes.then(|| Code::ServiceReadOnly.into()),
-            Self::Suspended | Self::Deleting => Some(SUSPENDED),
+            Self::ReadOnly => {
+                writes.then_some(Refusal::plain(Code::ServiceReadOnly, Cause::WorkspaceReadOnly))
+            }
+            Self::Suspended => Some(suspended(Cause::WorkspaceSuspended)),
+            Self::Deleting => Some(suspended(Cause::WorkspaceDeleted)),
         }
     }
 }
@@ -169,5 +176,5 @@ impl WorkspaceDefaults {
 const CONNECTION_RETRY_S: u32 = 60;
 
 pub(crate) fn too_many_connections(limit: u64) -> Refusal {
-    Refusal::number(Code::RateLimited, limit).after(CONNECTION_RETRY_S)
+    Refusal::number(Code::RateLimited, limit, Cause::WorkspaceConnectionLimit).after(CONNECTION_RETRY_S)
 }

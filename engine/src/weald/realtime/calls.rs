@@ -8,6 +8,7 @@
 
 use super::Realtime;
 use super::live::send_sheddable;
+use crate::core::Cause;
 use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Inbound};
 use crate::core::refusal_log::FIXED;
@@ -20,11 +21,12 @@ use crate::weald::message;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::group::Group;
 use crate::weald::realm::meter::Meter;
+use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
 use drover_media::limits::{BODY_BYTES_MAX, CT_BYTES_MAX, JOIN_RETRY_S};
 use drover_media::{MediaFrame, Participant};
 use drover_wire::id::{CallId, GroupId};
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 
 /// The first protocol version that is sent CALL and MEDIA.
 const CALL_VERSION: u16 = 3;
@@ -46,13 +48,17 @@ impl Call {
     /// The checks that need no state, which come first. Returns the relay's limit on calls.
     pub(crate) fn check(&self, config: &Config) -> Result<usize, Refusal> {
         let Some(calls_max) = config.max_concurrent_calls else {
-            return Err(Code::ProtocolUnsupported.into());
+            return Err(Refusal::plain(Code::ProtocolUnsupported, Cause::CallsOff));
         };
         if !(OFFER..=BYE).contains(&self.kind) {
-            return Err(Code::MalformedHeader.into());
+            return Err(Refusal::malformed(Cause::FrameMalformed));
         }
         if self.body_bytes > BODY_BYTES_MAX {
-            return Err(Refusal::number(Code::EnvelopeTooLarge, BODY_BYTES_MAX as u64));
+            return Err(Refusal::number(
+                Code::EnvelopeTooLarge,
+                BODY_BYTES_MAX as u64,
+                Cause::CallFrameTooLarge,
+            ));
         }
         Ok(calls_max)
     }
@@ -70,7 +76,7 @@ impl Realtime {
         let (conn, mono_ms) = (member.conn, env.now.mono_ms);
         if matches!(call.kind, DECLINE | BYE) {
             let left = self.calls.leave(mono_ms, call.call_id, call.group, conn);
-            left.map_err(|refused| refused.refusal(calls_max))?;
+            left.map_err(|refused| join_refusal(refused, calls_max))?;
             member.meter.count_calls(&self.calls, mono_ms, None);
         } else {
             debug_assert!(matches!(call.kind, OFFER | ANSWER));
@@ -87,7 +93,7 @@ impl Realtime {
                 if is_share || refused == drover_media::JoinRefused::TableFull {
                     env.reached(member.realm.index, Limit::Calls);
                 }
-                refused.refusal(calls_max)
+                join_refusal(refused, calls_max)
             })?;
             member.meter.count_calls(&self.calls, mono_ms, Some(call.call_id));
         }
@@ -109,7 +115,7 @@ impl Realtime {
                         .any(|open| open == call_id) =>
             {
                 env.reached(member.realm.index, Limit::WorkspaceCalls);
-                Err(Refusal::number(Code::RateLimited, limit).after(JOIN_RETRY_S))
+                Err(Refusal::number(Code::RateLimited, limit, Cause::WorkspaceCallLimit).after(JOIN_RETRY_S))
             }
             _ => Ok(()),
         }
@@ -155,15 +161,19 @@ impl Realtime {
         fx: &mut dyn Effects,
     ) -> Result<usize, Refusal> {
         if env.config.max_concurrent_calls.is_none() {
-            return Err(Code::ProtocolUnsupported.into());
+            return Err(Refusal::plain(Code::ProtocolUnsupported, Cause::CallsOff));
         }
         if frame.ct_bytes > CT_BYTES_MAX {
-            return Err(Refusal::number(Code::EnvelopeTooLarge, CT_BYTES_MAX as u64));
+            return Err(Refusal::number(
+                Code::EnvelopeTooLarge,
+                CT_BYTES_MAX as u64,
+                Cause::CallFrameTooLarge,
+            ));
         }
         let (now, metrics) = (env.now, &env.metrics);
         let sender = session.media.get_or_insert_default();
         let refusal = match sender.charge(now.wall_ms, frame) {
-            Err(refusal) if !env.directory.calls().is_uncapped() => refusal,
+            Err(refusal) if !env.directory.calls().is_uncapped() => Refusal::of(refusal, Cause::MediaRate),
             _ => {
                 let (message, copied) = message.into_framed();
                 let deliver = |to| fx.media(to, &message);
@@ -174,17 +184,18 @@ impl Realtime {
                     return Ok(count * message.len());
                 }
                 metrics.media_denied.add(1);
-                Code::WriterNotInAccessSet.into()
+                Refusal::denied(Cause::NotInCall)
             }
         };
         // Errors about the rate and about not being in the call share one throttle per connection.
         if !sender.may_complain(now.wall_ms) {
+            fx.internal_refused(conn, FrameTag::MEDIA.declined(refusal.cause));
             return Ok(0);
         }
         if refusal.code == Code::GroupIngressLimited {
             env.log_limit("media_rate", FIXED);
         }
-        Err(refusal)
+        Err(refusal.about(FrameTag::MEDIA))
     }
 
     pub(crate) fn is_in_call(&self, conn: ConnId, call_id: CallId) -> bool {
@@ -199,4 +210,15 @@ impl Realtime {
             meter.count_calls(&self.calls, mono_ms, None);
         }
     }
+}
+
+/// The error for a connection that may not join or leave a call.
+fn join_refusal(refused: drover_media::JoinRefused, calls_max: usize) -> Refusal {
+    let cause = match refused {
+        drover_media::JoinRefused::OtherGroup => Cause::CallOfOtherGroup,
+        drover_media::JoinRefused::CallFull => Cause::CallFull,
+        drover_media::JoinRefused::TableFull => Cause::RelayCallLimit,
+        drover_media::JoinRefused::ShareTaken => Cause::ConnectionCallLimit,
+    };
+    Refusal::of(refused.refusal(calls_max), cause)
 }

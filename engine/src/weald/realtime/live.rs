@@ -2,6 +2,7 @@
 //! (docs/protocol/calls.md). It is limited in size and in rate per connection, and is not acknowledged. Subscribers that
 //! are still replaying, have no room, or speak protocol version 1 miss it.
 
+use crate::core::Cause;
 use crate::core::effects::Effects;
 use crate::core::outbox::Outbound;
 use crate::weald::config::Config;
@@ -12,9 +13,10 @@ use crate::weald::limits::LIVE_BYTES_MAX;
 use crate::weald::log::fanout::notify_downgrade;
 use crate::weald::message;
 use crate::weald::realm::group::{Group, Subscriber};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_wire::id::GroupId;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 
 /// The first protocol version that is sent LIVE.
 const LIVE_VERSION: u16 = 2;
@@ -40,13 +42,17 @@ pub(crate) fn send_sheddable(
 /// The checks that need no state, which come first.
 pub(crate) fn check(ct: &[u8], config: &Config) -> Result<(), Refusal> {
     if !config.live {
-        return Err(Code::ProtocolUnsupported.into());
+        return Err(Refusal::plain(Code::ProtocolUnsupported, Cause::LiveOff));
     }
     if ct.is_empty() {
-        return Err(Code::MalformedHeader.into());
+        return Err(Refusal::malformed(Cause::CiphertextEmpty));
     }
     if ct.len() > LIVE_BYTES_MAX {
-        return Err(Refusal::number(Code::EnvelopeTooLarge, LIVE_BYTES_MAX as u64));
+        return Err(Refusal::number(
+            Code::EnvelopeTooLarge,
+            LIVE_BYTES_MAX as u64,
+            Cause::CiphertextTooLarge,
+        ));
     }
     Ok(())
 }

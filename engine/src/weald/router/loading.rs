@@ -8,7 +8,7 @@
 use super::remote;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
-use crate::core::{Answer, Mail, RealmState, Request, Tickets, invariant};
+use crate::core::{Answer, Cause, ConnPhase, Mail, RealmState, Request, Tickets, invariant};
 use crate::weald::control::wake;
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::LOADS_MAX;
@@ -18,14 +18,14 @@ use crate::weald::realm::loads::{PAGE_BYTES, Pages, RealmIo};
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::terms::State;
 use crate::weald::realm::{Admission, Realm, Verdict};
+use crate::weald::refusal::Refusal;
 use crate::weald::session::founders::loaded_for_survey;
 use crate::weald::tenant::{Refused, Tenant, Tenants};
 use crate::weald::{Pending, Posted, Waiter, Weald, control};
 use drover_storage::cluster::Slot;
 use drover_storage::control::Names;
 use drover_storage::{Partition, RealmId, StoreError};
-use drover_wire::id::EntryHash;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use std::collections::VecDeque;
 
 /// The requests of a load. Their answers go to [`Weald::realm_read`].
@@ -257,23 +257,32 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         let is_there = is_there && !self.env.is_lease_overdue();
-        let down = || Refusal::plain(Code::Backpressure);
+        let down = if self.env.is_lease_overdue() {
+            Refusal::LAPSED
+        } else {
+            Refusal::STORE_UNAVAILABLE
+        };
         match waiter {
             Waiter::AdmissionQuery { origin, device } => {
                 let verdict = match self.realms.get(realm_idx).filter(|_| is_there) {
-                    Some(realm) => {
-                        let (admission, entry) = realm.admits(&device, self.env.now.wall_ms);
-                        Verdict::Decided(admission, entry)
-                    }
+                    Some(realm) => match realm.admits(&device, self.env.now.wall_ms) {
+                        (Admission::Refused, entry) => Verdict::Refused(realm.why_not_admitted(&entry)),
+                        (admission, entry) => Verdict::Decided(admission, entry),
+                    },
                     // The asking node's cache is older than the workspace's removal.
                     None if self.loads.io[realm_idx].is_gone && !self.env.is_lease_overdue() => {
-                        Verdict::Decided(Admission::Refused, EntryHash([0; 32]))
+                        Verdict::Refused(Cause::WorkspaceDeleted)
                     }
                     None => Verdict::StoreDown,
                 };
                 let (conn, realm) = (origin.conn, self.realms[realm_idx].id.clone());
                 match origin.caller() {
-                    Some(caller) => fx.reply(caller, remote::encode_verdict(verdict)),
+                    Some(caller) => {
+                        if let Verdict::Refused(cause) = verdict {
+                            fx.internal_refused_elsewhere(&realm, ConnPhase::Login, cause);
+                        }
+                        fx.reply(caller, remote::encode_verdict(verdict))
+                    }
                     None if origin.shard == self.env.shard => self.verdict(conn, realm, verdict, fx),
                     None => fx.post(origin.shard, Mail::from(Posted::Verdict { conn, realm, verdict })),
                 }
@@ -282,7 +291,7 @@ impl Weald {
             Waiter::Finish { conn } if self.env.is_elsewhere(&self.realms[realm_idx].id) => {
                 self.fail_over(conn, fx)
             }
-            Waiter::Finish { conn } => self.fail(conn, down(), CloseReason::Protocol, fx),
+            Waiter::Finish { conn } => self.fail(conn, down, CloseReason::Protocol, fx),
             Waiter::Remote { origin, request } if is_there => self.run_in(realm_idx, fx, |_, realm, cx| {
                 control::serve_request(realm, origin, request, cx)
             }),
@@ -346,7 +355,7 @@ impl Weald {
             }
             // On a shared store the cause may be a failover, which must not make an invite look unknown.
             Waiter::Remote { origin, .. } if self.env.placement.is_shared() => {
-                self.send_response(origin, Err(down()), fx)
+                self.send_response(origin, Err(down), fx)
             }
             Waiter::Remote { origin, request } => {
                 self.send_response(origin, control::load_failure_response(&request), fx)
@@ -410,9 +419,9 @@ impl Weald {
         for conn in conns {
             self.fail_waiting(conn, under_way, fx);
             self.detach(conn);
-            self.refuse(conn, Code::Failover, fx);
+            self.refuse(conn, Refusal::plain(Code::Failover, Cause::TenantReloaded), fx);
             self.sessions
-                .close_when_flushed(conn, how, CloseReason::Shutdown, fx);
+                .close_when_flushed(conn, how, CloseReason::Shutdown, Cause::TenantReloaded, fx);
         }
         // Connections that have left their realm and only wait for replies also get a refusal for each discarded record.
         for conn in self.log.ingest.writers(is_dropped) {

@@ -1,7 +1,7 @@
 //! Runs each realm's [operations](crate::weald::context::operation) one at a time, and makes their commits.
 
 use super::parts::Routed;
-use crate::core::{Answer, ConnId, Effects, Request, Tickets};
+use crate::core::{Answer, Cause, ConnId, Effects, Request, Tickets};
 use crate::weald::connection::Waiting;
 use crate::weald::context::Operation;
 use crate::weald::context::env::Env;
@@ -15,11 +15,11 @@ use crate::weald::realm::footprint::Sizes;
 use crate::weald::realm::loads::Loads;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::terms::State;
+use crate::weald::refusal::Refusal;
 use crate::weald::{Pending, Waiter, Weald};
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, Outcome, Write};
 use drover_storage::{Partition, StoreError};
-use drover_wire::weald::error::{Code, Refusal};
 
 impl<W> RealmTable<W> {
     fn set_busy(&mut self, realm_idx: RealmIdx, busy: bool) {
@@ -104,7 +104,7 @@ impl Weald {
                 (Answer::Claim(Ok(owners)), _) if owners.first() == Some(&main.realm) => {
                     weald.commit(realm_idx, commit.exempt(), fx, answer)
                 }
-                (Answer::Claim(Ok(_)), Some(code)) => weald.refuse_operation(requester, code.into(), fx),
+                (Answer::Claim(Ok(_)), Some(refusal)) => weald.refuse_operation(requester, refusal, fx),
                 _ => weald.operation_failed(realm_idx, requester, fx),
             };
             return self
@@ -115,8 +115,8 @@ impl Weald {
         let then = move |weald: &mut Self, stored, fx: &mut dyn Effects| {
             match (stored, conflict, requester) {
                 (Answer::Commit(Ok(Outcome::Applied)), ..) => answer(weald, fx),
-                (Answer::Commit(Ok(Outcome::Refused)), Some(code), _) => {
-                    weald.refuse_operation(requester, code.into(), fx)
+                (Answer::Commit(Ok(Outcome::Refused)), Some(refusal), _) => {
+                    weald.refuse_operation(requester, refusal, fx)
                 }
                 (Answer::Commit(Err(StoreError::NotCommitted)), ..) => {
                     weald.operation_failed(realm_idx, requester, fx)
@@ -187,7 +187,14 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         match requester {
-            Requester::Client(origin, code) => self.send_response(origin, Err(code.into()), fx),
+            Requester::Client(origin, code) => {
+                let cause = if self.env.is_lease_overdue() {
+                    Cause::NodeNotServing
+                } else {
+                    Cause::StoreUnavailable
+                };
+                self.send_response(origin, Err(Refusal::plain(code, cause)), fx)
+            }
             Requester::Collector(step) => {
                 let realm = self.realms.get(realm_idx).map(|_| realm_idx);
                 self.run(fx, |collector: &mut Collector, cx| {
@@ -201,7 +208,7 @@ impl Weald {
 
 /// Charges a commit of the running operation. Only the first that adds something can be refused.
 fn charge(realm: Option<&mut Realm>, commit: &Sizes, purpose: Purpose, env: &Env) -> Result<(), Refusal> {
-    let realm = realm.ok_or(Code::Backpressure)?;
+    let realm = realm.ok_or(Refusal::STORE_UNAVAILABLE)?;
     if !realm.is_charged {
         env.require_control_room(realm, commit, purpose)?;
         realm.is_charged = realm.footprint.growth(commit) > 0;

@@ -8,6 +8,7 @@
 
 use crate::core::wake::Category;
 use crate::core::{Caller, ConnId, Destination, Effects, Tickets, codec};
+use crate::weald::context::call::owners_cause;
 use crate::weald::context::call::{
     CALL_BYTES_MAX, Call, NAME_BYTES_MAX, decode_groups, decode_response, encode_groups,
 };
@@ -17,22 +18,25 @@ use crate::weald::objects::blob::operator::spend_restore_marker;
 use crate::weald::objects::collector::leader::pass_ended_elsewhere;
 use crate::weald::objects::collector::{Collector, orders};
 use crate::weald::realm::{Admission, Verdict};
+use crate::weald::refusal::Refusal;
 use crate::weald::session::founders::Asker;
 use crate::weald::{Pending, Waiter, Weald};
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_wire::id::{EntryHash, PublicKey};
-use drover_wire::weald::error::Code;
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
-/// [`Verdict::Decided`].
+/// [`Verdict::Decided`] or [`Verdict::Refused`].
 #[derive(Encode, Decode)]
-struct VerdictReply {
+struct VerdictReply<'a> {
     #[n(0)]
     admission: Admission,
     #[n(1)]
     entry: ByteArray<32>,
+    /// The name of the cause of a refusal. Release 0.2 sends none.
+    #[b(2)]
+    cause: Option<&'a str>,
 }
 
 pub(crate) fn encode_verdict(verdict: Verdict) -> Bytes {
@@ -40,13 +44,22 @@ pub(crate) fn encode_verdict(verdict: Verdict) -> Bytes {
         Verdict::Decided(admission, entry) => codec::encode(&VerdictReply {
             admission,
             entry: entry.0.into(),
+            cause: None,
+        }),
+        Verdict::Refused(cause) => codec::encode(&VerdictReply {
+            admission: Admission::Refused,
+            entry: [0; 32].into(),
+            cause: Some(cause.name()),
         }),
         Verdict::StoreDown => Bytes::new(),
     }
 }
 
 fn decode_verdict(reply: &[u8]) -> Option<Verdict> {
-    let reply: VerdictReply = codec::decode(reply, CALL_BYTES_MAX)?;
+    let reply: VerdictReply<'_> = codec::decode(reply, CALL_BYTES_MAX)?;
+    if reply.admission == Admission::Refused {
+        return Some(Verdict::Refused(owners_cause(reply.cause)));
+    }
     Some(Verdict::Decided(reply.admission, EntryHash(*reply.entry)))
 }
 
@@ -119,7 +132,7 @@ impl Tickets<Pending> {
             fx,
             move |weald, reply, fx| {
                 let response = reply.and_then(|reply| decode_response(&reply));
-                weald.receive_response(conn, response.unwrap_or(Err(Code::Failover.into())), fx);
+                weald.receive_response(conn, response.unwrap_or(Err(Refusal::OWNER_UNREACHABLE)), fx);
             },
         );
     }
@@ -196,6 +209,11 @@ impl Weald {
             }
         };
         let realm = self.env.own_realm(realm)?;
+        if let Waiter::Remote { request, .. } = &waiter {
+            self.sessions
+                .calls_in_flight
+                .insert(caller, (realm.clone(), request.phase()));
+        }
         self.when_loaded(&realm, waiter, fx);
         Some(())
     }

@@ -6,18 +6,19 @@
 //! sending, is closed only once this queue is empty.
 
 use super::Sessions;
-use crate::core::Replies;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::{ConnId, Flow};
 use crate::core::outbox::Outbound;
 use crate::core::streams::Lane;
+use crate::core::{Cause, RefusedRequest, Replies};
+use crate::weald::connection::Session;
 use crate::weald::connection::{Queued, State, Taken, Waiting, flow_of};
 use crate::weald::context::env::Env;
 use crate::weald::control::keys::forget_packages;
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::STALL_MS;
+use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Weald, message};
-use drover_wire::weald::error::Refusal;
 use std::sync::Arc;
 
 /// Sends a reply on a group's stream, or on the connection itself if `group` is `None`.
@@ -58,11 +59,21 @@ struct Sent {
 }
 
 impl Sessions {
-    /// Counts an error, and encodes it for this connection.
-    fn error(&mut self, conn: ConnId, refusal: Refusal, env: &Env) -> Outbound {
+    /// Counts an error, reports it to the operator, and encodes it for this connection.
+    #[cold]
+    fn error(&mut self, conn: ConnId, refusal: Refusal, env: &Env, fx: &mut dyn Effects) -> Outbound {
+        self.report(conn, refusal.for_operator(), fx);
         let refusal = self.jitter.apply(refusal);
         env.note_error(&refusal);
         message::refusal(&refusal, self.get(conn).is_some_and(|s| s.map))
+    }
+
+    /// Tells the operator of a refused request, under the workspace that it was sent to.
+    pub(super) fn report(&mut self, conn: ConnId, mut request: RefusedRequest, fx: &mut dyn Effects) {
+        if let Some(session) = self.get_mut(conn) {
+            request.tenant = session.awaited_realm.take();
+            fx.internal_refused(conn, request);
+        }
     }
 
     /// Returns whether the transport should keep reading the connection, and records that in `paused`.
@@ -80,14 +91,15 @@ impl Sessions {
         conn: ConnId,
         how: CloseHow,
         reason: CloseReason,
+        cause: Cause,
         fx: &mut dyn Effects,
     ) {
         if let Some(session) = self.get_mut(conn) {
             if session.replies.is_empty() {
                 session.closing = None;
-                fx.close(conn, how, reason);
+                fx.internal_close(conn, how, reason, cause);
             } else {
-                session.closing = Some((how, reason));
+                session.closing = Some((how, reason, cause));
             }
         }
     }
@@ -180,8 +192,8 @@ impl Sessions {
         }
         if session.replies.is_empty() {
             session.replies.shrink();
-            if let Some((how, reason)) = session.closing.take() {
-                fx.close(conn, how, reason);
+            if let Some((how, reason, cause)) = session.closing.take() {
+                fx.internal_close(conn, how, reason, cause);
                 return;
             }
             if matches!(session.waiting, Waiting::Parked(_)) {
@@ -214,8 +226,8 @@ impl Weald {
         self.flush_replies(conn, fx);
     }
 
-    pub(crate) fn refuse(&mut self, conn: ConnId, refusal: impl Into<Refusal>, fx: &mut dyn Effects) {
-        let out = self.sessions.error(conn, refusal.into(), &self.env);
+    pub(crate) fn refuse(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
+        let out = self.sessions.error(conn, refusal, &self.env, fx);
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
@@ -232,7 +244,7 @@ impl Weald {
         self.detach(conn);
         self.refuse(conn, refusal, fx);
         self.sessions
-            .close_when_flushed(conn, CloseHow::Flush, reason, fx);
+            .close_when_flushed(conn, CloseHow::Flush, reason, refusal.cause, fx);
     }
 
     /// The peer has stopped sending but may still read. Sends all pending replies, including those that wait for a
@@ -241,8 +253,13 @@ impl Weald {
         let is_over = self.sessions.get(conn).is_none_or(|s| s.state == State::Closed);
         if !is_over && !self.sessions.end_read_ahead(conn) {
             self.detach(conn);
-            self.sessions
-                .close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, fx);
+            self.sessions.close_when_flushed(
+                conn,
+                CloseHow::Flush,
+                CloseReason::Client,
+                Cause::ClientLeft,
+                fx,
+            );
         }
     }
 
@@ -298,7 +315,15 @@ impl Weald {
     }
 
     pub(crate) fn answered_refusal(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
-        let out = self.sessions.error(conn, refusal, &self.env);
+        let frame = match self.sessions.get(conn) {
+            Some(Session {
+                waiting: Waiting::Parked(message) | Waiting::Lookup(message),
+                ..
+            }) => FrameTag::of(message),
+            Some(session) => session.awaited_frame,
+            None => FrameTag::UNKNOWN,
+        };
+        let out = self.sessions.error(conn, refusal.about(frame), &self.env, fx);
         self.answered(conn, out, fx);
     }
 

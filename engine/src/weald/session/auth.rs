@@ -16,7 +16,7 @@ use crate::core::effects::{CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
-use crate::core::{Mail, Migration, Request, shard_of};
+use crate::core::{Cause, Mail, Migration, Request, shard_of};
 use crate::weald::connection::{Admitting, Session, State, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::control::keys::shelf_of;
@@ -25,11 +25,12 @@ use crate::weald::limits::{GROUPS_PER_CONNECTION, PROVISIONAL_CHECK_MS};
 use crate::weald::realm::names::group_key;
 use crate::weald::realm::terms::too_many_connections;
 use crate::weald::realm::{Admission, Realm, Verdict};
+use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Pending, Posted, Waiter, Weald, message, metrics};
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Signature};
 use drover_wire::weald::access::verify;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, List32, PROTOCOL_VERSION};
 use drover_wire::weald::map::{AuthState, MapFrame, WriteMode};
 
@@ -43,7 +44,11 @@ pub(super) fn connect(
     let (session, env) = (&mut *incoming.session, incoming.env);
     if groups.len() > GROUPS_PER_CONNECTION {
         env.log_limit("connection_groups", FIXED);
-        let refusal = Refusal::number(Code::RateLimited, GROUPS_PER_CONNECTION as u64);
+        let refusal = Refusal::number(
+            Code::RateLimited,
+            GROUPS_PER_CONNECTION as u64,
+            Cause::TooManyGroups,
+        );
         return Err(Unserved::Fatal(refusal));
     }
     let version = version.min(PROTOCOL_VERSION);
@@ -141,7 +146,10 @@ impl Weald {
         let challenge = session.challenge.take();
         let named = session.named.clone();
         if !challenge.is_some_and(|c| verify(&device, &c[..], signature)) {
-            return self.refuse_auth(conn, Code::WriterNotInAccessSet, fx);
+            if let Some(realm) = self.env.directory.owners(&named).first() {
+                fx.internal_belongs_to(conn, realm);
+            }
+            return self.refuse_auth(conn, Refusal::denied(Cause::BadLoginSignature), fx);
         }
         session.device = Some(device);
         if !self.env.config.access_set {
@@ -180,17 +188,22 @@ impl Weald {
             return;
         };
         match realms {
-            Ok(realms) if realms.is_empty() => self.refuse_auth(conn, Code::GroupUnknown, fx),
+            Ok(realms) if realms.is_empty() => self.refuse_auth(
+                conn,
+                Refusal::plain(Code::GroupUnknown, Cause::NoWorkspaceForGroups),
+                fx,
+            ),
             Ok(realms) => {
+                fx.internal_belongs_to(conn, &realms[0]);
                 admitting.candidates = realms.into();
                 self.query_next_realm(conn, fx);
             }
-            Err(refusal) => self.fail(conn, refusal, CloseReason::Protocol, fx),
+            Err(refusal) => self.refuse_auth(conn, refusal, fx),
         }
     }
 
-    fn refuse_auth(&mut self, conn: ConnId, code: Code, fx: &mut dyn Effects) {
-        self.fail(conn, code.into(), CloseReason::Protocol, fx);
+    fn refuse_auth(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
+        self.fail(conn, refusal.about(FrameTag::AUTH), CloseReason::Protocol, fx);
     }
 
     /// Asks the next candidate realm, on whichever shard or node serves it, whether it admits the device.
@@ -222,11 +235,12 @@ impl Weald {
         // Otherwise only a founder of the first candidate is admitted.
         let load_failed = admitting.load_failed;
         match admitting.first.take() {
-            _ if load_failed => self.refuse_auth(conn, Code::Backpressure, fx),
+            _ if load_failed => self.refuse_auth(conn, Refusal::STORE_UNAVAILABLE, fx),
             Some((realm, Verdict::Decided(Admission::Founding, entry))) => {
                 self.choose(conn, realm, entry, fx)
             }
-            _ => self.refuse_auth(conn, Code::WriterNotInAccessSet, fx),
+            Some((_, Verdict::Refused(cause))) => self.refuse_auth(conn, Refusal::denied(cause), fx),
+            _ => self.refuse_auth(conn, Refusal::denied(Cause::DeviceNotAMember), fx),
         }
     }
 
@@ -251,11 +265,11 @@ impl Weald {
     /// After the first admission check, moves the connection to the realm's shard, or its node, for the second.
     fn choose(&mut self, conn: ConnId, realm: RealmId, entry: EntryHash, fx: &mut dyn Effects) {
         if self.env.is_lease_overdue() {
-            return self.refuse_auth(conn, Code::Backpressure, fx);
+            return self.refuse_auth(conn, Refusal::LAPSED, fx);
         }
         if self.env.is_elsewhere(&realm) {
-            if let Err(code) = self.sessions.forward(conn, &realm, entry, &self.env, fx) {
-                self.refuse_auth(conn, code, fx);
+            if let Err(refusal) = self.sessions.forward(conn, &realm, entry, &self.env, fx) {
+                self.refuse_auth(conn, refusal, fx);
             }
             return;
         }
@@ -291,6 +305,7 @@ impl Weald {
         let Some((id, first_entry)) = admitting.chosen.clone() else {
             return;
         };
+        fx.internal_belongs_to(conn, &id);
         let realm_idx = self.load_realm(&id, fx);
         let wall_ms = self.env.now.wall_ms;
         let Some(realm) = self
@@ -302,12 +317,13 @@ impl Weald {
         };
         let (admission, entry) = realm.admits(&device, wall_ms);
         if entry != first_entry || admission == Admission::Refused {
-            return self.refuse_auth(conn, Code::WriterNotInAccessSet, fx);
+            let cause = realm.why_not_admitted(&entry);
+            return self.refuse_auth(conn, Refusal::denied(cause), fx);
         }
         match self.sessions.make_room_for(realm, &entry, &self.env) {
             Ok(None) => {}
             Ok(Some((other, refusal))) => self.fail(other, refusal, CloseReason::Evicted, fx),
-            Err(refusal) => return self.fail(conn, refusal, CloseReason::Protocol, fx),
+            Err(refusal) => return self.refuse_auth(conn, refusal, fx),
         }
         let (Some(session), Some(realm)) = (self.sessions.get_mut(conn), self.realms.get_mut(realm_idx))
         else {
@@ -357,7 +373,7 @@ impl Weald {
                     self.finish_auth(conn, fx);
                 }
             }
-            Err(_) => self.refuse_auth(conn, Code::Backpressure, fx),
+            Err(_) => self.refuse_auth(conn, Refusal::STORE_UNAVAILABLE, fx),
         }
     }
 

@@ -1,12 +1,13 @@
 //! Passes the end of a batch on: to subscribers, absent devices, running DROPs and the writers, in that order.
 
 use super::Sessions;
-use crate::core::{CloseHow, CloseReason, ConnId, Effects, invariant};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, invariant};
 use crate::weald::connection::Queued;
 use crate::weald::ids::GroupIdx;
 use crate::weald::log::fanout;
 use crate::weald::log::ingest::{Batch, NewHandshake};
 use crate::weald::realm::tables::GroupTable;
+use crate::weald::refusal::Refusal;
 use crate::weald::{Waiter, Weald, message};
 use drover_storage::StoreError;
 use drover_wire::weald::error::Code;
@@ -89,14 +90,14 @@ impl Weald {
                 self.flush_replies(conn, fx);
             } else {
                 self.detach(conn);
-                fx.close(conn, CloseHow::Flush, CloseReason::SlowReader);
+                fx.internal_close(conn, CloseHow::Flush, CloseReason::SlowReader, Cause::SlowReader);
             }
         }
     }
 
     /// Replaces the connection's replies that wait for a batch after `durable_to` with `retry/backpressure`.
     pub(crate) fn fail_waiting(&mut self, conn: ConnId, durable_to: u64, fx: &mut dyn Effects) {
-        let refusal = self.sessions.jitter.apply(Code::Backpressure.into());
+        let refusal = self.sessions.jitter.apply(Refusal::STORE_UNAVAILABLE);
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
@@ -107,6 +108,7 @@ impl Weald {
         });
         for _ in 0..errors {
             self.env.metrics.count_error(Code::Backpressure);
+            fx.internal_refused(conn, refusal.for_operator());
         }
         self.flush_replies(conn, fx);
     }

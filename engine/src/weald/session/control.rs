@@ -6,31 +6,36 @@ use super::lookup::uncached;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
-use crate::core::{Mail, Now, shard_of};
+use crate::core::{Cause, Mail, Now, RefusedRequest, shard_of};
 use crate::weald::connection::{Gate, Queued, Taken, Waiting};
 use crate::weald::context::Operation;
 use crate::weald::context::call::encode_response;
+use crate::weald::context::origin::cause_of;
 use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
 use crate::weald::control::join::writes;
 use crate::weald::control::keys::{self, Fetch, Publish, Restore};
 use crate::weald::control::wake::WakeOp;
 use crate::weald::control::wrap::WrapRequest;
-use crate::weald::control::{Control, JOIN_REFUSED, Request};
+use crate::weald::control::{Control, Request, join_refused};
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::{WAKE_EXPIRY_AHEAD_MS, WAKE_REGISTRATIONS, WAKE_WINDOW_MS};
 use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{StoredWrap, WakeRow};
 use crate::weald::realm::tables::GroupTable;
+use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Posted, Waiter, Weald, message};
 use drover_storage::RealmId;
 use drover_wire::id::{PublicKey, Token};
 use drover_wire::weald::access::AccessSet;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Keys};
 use drover_wire::weald::join::Response;
 use drover_wire::weald::wrap::Wrap;
 use drover_wire::weald::{frame, join};
 use std::sync::Arc;
+
+/// The error for an ACCESS from a connection without a workspace, whose groups and key lead to none.
+const NO_WORKSPACE_FOUND: Refusal = Refusal::plain(Code::GroupUnknown, Cause::NoWorkspaceForGroups);
 
 /// What follows the checks of a control frame.
 pub(super) enum Next {
@@ -38,6 +43,8 @@ pub(super) enum Next {
     Reply(Outbound),
     /// The answer that an operation would otherwise give.
     Answer(Outbound),
+    /// An answer that is no error but gives the client nothing, and what the operator is told about it.
+    Declined(Outbound, RefusedRequest),
     /// An operation in the connection's own realm.
     Operation(RealmIdx, Box<dyn Operation<Part = Control>>),
     /// A request to a realm on any shard or node.
@@ -51,6 +58,7 @@ impl Weald {
         match next {
             Next::Reply(out) => self.reply(conn, out, fx),
             Next::Answer(out) => self.answered(conn, out, fx),
+            Next::Declined(out, request) => self.declined(conn, out, request, fx),
             Next::Operation(realm_idx, op) => self.begin_operation(conn, realm_idx, op, fx),
             Next::Request(realm, request) => self.request(conn, &realm, request, fx),
             Next::FindFounding(founder, request) => {
@@ -58,7 +66,7 @@ impl Weald {
                     session.waiting = Waiting::Working;
                 }
                 self.find_founding(conn, founder, fx, move |weald, realm, fx| {
-                    match realm.and_then(|realm| realm.ok_or(Code::GroupUnknown.into())) {
+                    match realm.and_then(|realm| realm.ok_or(NO_WORKSPACE_FOUND)) {
                         Ok(realm) => weald.request(conn, &realm, request, fx),
                         Err(refusal) => weald.answered_refusal(conn, refusal, fx),
                     }
@@ -67,10 +75,23 @@ impl Weald {
         }
     }
 
+    /// Sends an answer that is no error but gives the client nothing, and tells the operator why.
+    pub(super) fn declined(
+        &mut self,
+        conn: ConnId,
+        out: Outbound,
+        request: RefusedRequest,
+        fx: &mut dyn Effects,
+    ) {
+        self.sessions.report(conn, request, fx);
+        self.answered(conn, out, fx);
+    }
+
     /// Routes a request to the realm's shard. The connection's next frame is not handled until the response arrives.
     pub(crate) fn request(&mut self, conn: ConnId, realm: &RealmId, request: Request, fx: &mut dyn Effects) {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.waiting = Waiting::Working;
+            session.awaited_realm = Some(realm.clone());
         }
         let origin = self.env.origin(conn);
         let shard = shard_of(realm, self.env.config.shards);
@@ -92,6 +113,11 @@ impl Weald {
 
     pub(crate) fn send_response(&mut self, origin: Origin, answer: ControlResponse, fx: &mut dyn Effects) {
         if let Some(caller) = origin.caller() {
+            if let Some((realm, phase)) = self.sessions.calls_in_flight.remove(&caller)
+                && let Some(cause) = cause_of(&answer)
+            {
+                fx.internal_refused_elsewhere(&realm, phase, cause);
+            }
             fx.reply(caller, encode_response(&answer));
         } else if origin.shard == self.env.shard {
             self.receive_response(origin.conn, answer, fx);
@@ -107,7 +133,17 @@ impl Weald {
     }
 
     pub(crate) fn receive_response(&mut self, conn: ConnId, answer: ControlResponse, fx: &mut dyn Effects) {
+        if cause_of(&answer).is_none()
+            && let Some(session) = self.sessions.get_mut(conn)
+        {
+            session.awaited_realm = None;
+        }
+
         match answer {
+            Ok(ResponseBody::EmptyJoin(body, cause)) => {
+                let out = message::frame(&Frame::Join { body: &body });
+                self.declined(conn, out, FrameTag::JOIN.declined(cause), fx)
+            }
             Ok(ResponseBody::Join(body)) => {
                 self.answered(conn, message::frame(&Frame::Join { body: &body }), fx)
             }
@@ -148,7 +184,7 @@ pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
     let set = if body.is_empty() {
         None
     } else {
-        Some(AccessSet::decode(body)?)
+        Some(AccessSet::decode(body).map_err(|code| Refusal::of(code, Cause::AccessSetMalformed))?)
     };
     let groups = incoming.session.named.clone();
     let founder = match &set {
@@ -177,12 +213,12 @@ pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
     };
     Ok(match target {
         Some(target) => Next::Request(target, request),
-        None => Next::FindFounding(founder.ok_or(Code::GroupUnknown)?, request),
+        None => Next::FindFounding(founder.ok_or(NO_WORKSPACE_FOUND)?, request),
     })
 }
 
 pub(super) fn join(incoming: &mut Incoming<'_>, body: &[u8]) -> Result<Next, Unserved> {
-    let request = join::Request::decode(body).ok_or(JOIN_REFUSED)?;
+    let request = join::Request::decode(body).ok_or(join_refused(Cause::JoinMalformed))?;
     // Checked before the token lookup, so the result does not reveal whether the token exists.
     if writes(&request) {
         incoming.pass(&[Gate::Writable])?;
@@ -197,13 +233,19 @@ pub(super) fn join(incoming: &mut Incoming<'_>, body: &[u8]) -> Result<Next, Uns
     let token = Token::from_slice(token);
     incoming.require_names(token.iter().map(token_key).collect())?;
     let Some(realm) = token.and_then(|token| incoming.lookups.token_owner(&token, incoming.env)) else {
+        let cause = if token.is_some() {
+            Cause::InviteUnknown
+        } else {
+            Cause::JoinMalformed
+        };
         // An unknown token gets the same response as an expired or revoked one.
         let body = match request {
             join::Request::Bundles { .. } => Response::Bundles(Vec::new()).encode(),
             join::Request::Record { .. } => Response::Record { record: &[] }.encode(),
-            _ => return Err(JOIN_REFUSED.into()),
+            _ => return Err(join_refused(cause).into()),
         };
-        return Ok(Next::Answer(message::frame(&Frame::Join { body: &body })));
+        let out = message::frame(&Frame::Join { body: &body });
+        return Ok(Next::Declined(out, FrameTag::JOIN.declined(cause)));
     };
     let source = incoming.session.peer.source.clone();
     let body = incoming.message.slice_ref(body);
@@ -213,10 +255,7 @@ pub(super) fn join(incoming: &mut Incoming<'_>, body: &[u8]) -> Result<Next, Uns
 pub(super) fn keys(incoming: &Incoming<'_>, keys: &Keys<'_>) -> Result<Next, Unserved> {
     keys::check_count(keys)?;
     let (session, origin, wall_ms) = (&incoming.session, incoming.origin(), incoming.env.now.wall_ms);
-    let (realm_idx, device) = session
-        .realm
-        .zip(session.device)
-        .ok_or(Code::WriterNotInAccessSet)?;
+    let (realm_idx, device) = session.realm.zip(session.device).ok_or(Refusal::NO_WORKSPACE)?;
     match keys {
         Keys::Publish { packages } => {
             let packages = packages.iter().map(|p| incoming.message.slice_ref(p)).collect();
@@ -224,7 +263,7 @@ pub(super) fn keys(incoming: &Incoming<'_>, keys: &Keys<'_>) -> Result<Next, Uns
             Ok(Next::Operation(realm_idx, Box::new(publish)))
         }
         Keys::Fetch { device, count } => {
-            let realm = incoming.realm.as_deref().ok_or(Code::Backpressure)?;
+            let realm = incoming.realm.as_deref().ok_or(Refusal::STORE_UNAVAILABLE)?;
             let fetch = Fetch::checked(origin, realm, device, usize::from(*count), wall_ms)?;
             Ok(Next::Operation(realm_idx, Box::new(fetch)))
         }
@@ -252,13 +291,13 @@ pub(super) fn wake(
     if let frame::Wake::Register { expires_at_ms, .. } = wake
         && !(wall_ms + 1..=wall_ms + WAKE_EXPIRY_AHEAD_MS).contains(expires_at_ms)
     {
-        return Err(Code::PushHandleMalformed.into());
+        return Err(Refusal::plain(Code::PushHandleMalformed, Cause::WakeExpiryInvalid).into());
     }
     if config.push.is_none() {
-        return Err(Code::PushNotConfigured.into());
+        return Err(Refusal::plain(Code::PushNotConfigured, Cause::PushOff).into());
     }
     let bound = incoming.session.realm.zip(incoming.session.entry);
-    let (realm_idx, entry) = bound.ok_or(Code::WriterNotInAccessSet)?;
+    let (realm_idx, entry) = bound.ok_or(Refusal::NO_WORKSPACE)?;
     incoming.pass(&[Gate::Granted])?;
     let origin = incoming.origin();
     let op = match *wake {
@@ -270,9 +309,11 @@ pub(super) fn wake(
             if !control.charge_registration(entry, mono_ms) {
                 let limit = WAKE_REGISTRATIONS as u64;
                 let retry_after_s = (WAKE_WINDOW_MS / 1000) as u32;
-                return Err(Refusal::number(Code::PushRegistrationRate, limit)
-                    .after(retry_after_s)
-                    .into());
+                return Err(
+                    Refusal::number(Code::PushRegistrationRate, limit, Cause::WakeRegistrationRate)
+                        .after(retry_after_s)
+                        .into(),
+                );
             }
             let row = WakeRow {
                 handle,
@@ -295,7 +336,7 @@ pub(super) fn wrap(incoming: &Incoming<'_>, groups: &mut GroupTable, body: &[u8]
         epoch,
         tag,
         ct,
-    } = Wrap::decode(body)?;
+    } = Wrap::decode(body).map_err(Refusal::undecodable)?;
     let group_idx = incoming.authorize_or_wait(&group, groups)?;
     let wrap = StoredWrap {
         group: group.0,

@@ -6,6 +6,7 @@
 //! tick starts the collector when it is due, and evicts index pages.
 
 use super::Sessions;
+use crate::core::Cause;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::weald::connection::{Session, State};
@@ -14,13 +15,14 @@ use crate::weald::limits::{PROBE_MS, PROVISIONAL_CHECK_MS, STALL_MS};
 use crate::weald::objects::collector::Collector;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::{Admission, Realm};
+use crate::weald::refusal::Refusal;
 use crate::weald::{SWEEP_MS, Waiter, Weald};
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 
 /// Why a session has to end.
 enum Expired {
     /// The deadline of its handshake, or of its idle probe.
-    Deadline(CloseReason),
+    Deadline(CloseReason, Cause),
     /// The handshake's deadline of a peer that does not read. It is closed without an ERROR.
     UnreadHandshake,
     /// The grant that admitted its device.
@@ -59,18 +61,23 @@ impl Weald {
             self.on_room(conn, fx);
             if self.sessions.get_mut(conn).and_then(stalled) == Some(since) {
                 self.detach(conn);
-                fx.close(conn, CloseHow::Flush, CloseReason::SlowReader);
+                fx.internal_close(conn, CloseHow::Flush, CloseReason::SlowReader, Cause::SlowReader);
                 return;
             }
         }
-        let late = Refusal::plain(Code::RateLimited).after(5);
+        let late = |cause| Refusal::plain(Code::RateLimited, cause).after(5);
         match self.sessions.check_deadlines(conn, &self.realms, &self.env, fx) {
-            Some(Expired::Deadline(reason)) => self.fail(conn, late, reason, fx),
+            Some(Expired::Deadline(reason, cause)) => self.fail(conn, late(cause), reason, fx),
             Some(Expired::UnreadHandshake) => {
                 self.detach(conn);
-                fx.close(conn, CloseHow::Flush, CloseReason::HandshakeDeadline);
+                fx.internal_close(
+                    conn,
+                    CloseHow::Flush,
+                    CloseReason::HandshakeDeadline,
+                    Cause::SlowReader,
+                );
             }
-            Some(Expired::Grant) => self.evict(conn, fx),
+            Some(Expired::Grant) => self.evict_after_grant(conn, fx),
             None => {}
         }
     }
@@ -103,7 +110,10 @@ impl Sessions {
                     if session.stalled_ms.is_some() {
                         return Some(Expired::UnreadHandshake);
                     }
-                    return Some(Expired::Deadline(CloseReason::HandshakeDeadline));
+                    return Some(Expired::Deadline(
+                        CloseReason::HandshakeDeadline,
+                        Cause::LoginTooSlow,
+                    ));
                 }
                 next = next.min(session.opened_ms + handshake_ms);
             }
@@ -114,7 +124,7 @@ impl Sessions {
                 }
                 next = next.min(match session.probe_ms {
                     Some(sent) if now >= sent + PROBE_MS.min(idle_ms) => {
-                        return Some(Expired::Deadline(CloseReason::IdleDeadline));
+                        return Some(Expired::Deadline(CloseReason::IdleDeadline, Cause::PeerSilent));
                     }
                     Some(sent) => sent + PROBE_MS.min(idle_ms),
                     None if now >= session.active_ms + idle_ms => {

@@ -7,26 +7,41 @@
 
 use super::incoming::{Incoming, Unserved, is_read_only};
 use super::{auth, control, invites, log, objects, realtime};
+use crate::core::Cause;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::refusal_log::FIXED;
-use crate::weald::connection::{Allowed, Budget, Gate, Waiting, allowed, gates, needs_its_answer};
+use crate::weald::connection::{
+    Allowed, Budget, Gate, Waiting, allowed, gates, needs_its_answer, why_not_allowed,
+};
 use crate::weald::context::env::Env;
 use crate::weald::log::ingest::Acknowledge;
 use crate::weald::realtime::calls;
+use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Weald, message};
 use bytes::Bytes;
 use drover_media::MediaFrame;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{DecodeError, Frame, Wake};
 
 /// Counts a message that does not decode as a frame, in either form.
 pub(super) fn undecodable(error: DecodeError, env: &Env) -> Unserved {
     env.metrics.frames_in[0].add(1);
     match error.closes {
-        true => Unserved::Fatal(error.refusal),
-        false => Unserved::Refused(error.refusal),
+        true => Unserved::Fatal(Refusal::undecodable(error.refusal)),
+        false => Unserved::Refused(Refusal::undecodable(error.refusal)),
     }
+}
+
+/// The error for a write while the relay, or else the workspace, is read-only.
+#[cold]
+fn read_only(env: &Env) -> Refusal {
+    let cause = if env.config.read_only {
+        Cause::RelayReadOnly
+    } else {
+        Cause::WorkspaceReadOnly
+    };
+    Refusal::plain(Code::ServiceReadOnly, cause)
 }
 
 impl Incoming<'_> {
@@ -53,12 +68,12 @@ impl Incoming<'_> {
         let wall_ms = self.env.now.wall_ms;
         match frame {
             Frame::Connect { .. } | Frame::Bye { .. } | Frame::Wake(Wake::Query) => Ok(()),
-            Frame::Auth { .. } => Err(Unserved::Fatal(Code::Backpressure.into())),
-            Frame::Wake(_) => Err(Code::PushBackpressure.into()),
+            Frame::Auth { .. } => Err(Unserved::Fatal(Refusal::LAPSED)),
+            Frame::Wake(_) => Err(Refusal::plain(Code::PushBackpressure, Cause::NodeNotServing).into()),
             Frame::Media { .. } if !self.session.media.get_or_insert_default().may_complain(wall_ms) => {
                 Err(Unserved::Ignored)
             }
-            _ => Err(Code::Backpressure.into()),
+            _ => Err(Refusal::LAPSED.into()),
         }
     }
 
@@ -69,8 +84,8 @@ impl Incoming<'_> {
             let realm = self.realm.as_deref();
             let is_founded = || realm.is_some_and(|realm| realm.chain.head.is_some());
             match *gate {
-                Gate::Writable if is_read_only(realm, self.env) => return Err(Code::ServiceReadOnly.into()),
-                Gate::RelayWritable if self.env.config.read_only => return Err(Code::ServiceReadOnly.into()),
+                Gate::Writable if is_read_only(realm, self.env) => return Err(read_only(self.env).into()),
+                Gate::RelayWritable if self.env.config.read_only => return Err(read_only(self.env).into()),
                 Gate::Granted if self.session.is_grant_over(realm, wall_ms) => {
                     return Err(Unserved::GrantOver);
                 }
@@ -78,8 +93,11 @@ impl Incoming<'_> {
                     return Err(Unserved::GrantOver);
                 }
                 Gate::Rate(budget, limit) => self.charge_frame(budget, limit)?,
-                Gate::InOrder if self.session.park_behind_replies(self.message) => {
-                    return Err(Unserved::Parked);
+                Gate::InOrder => {
+                    self.session.awaited_frame = FrameTag::of(self.message);
+                    if self.session.park_behind_replies(self.message) {
+                        return Err(Unserved::Parked);
+                    }
                 }
                 _ => {}
             }
@@ -89,15 +107,15 @@ impl Incoming<'_> {
 
     /// Charges a per-connection frame budget whose limit is fixed.
     pub(super) fn charge_frame(&mut self, pick: Budget, limit: u32) -> Result<(), Refusal> {
-        self.charge_window(pick, limit)
+        self.charge_window(pick, limit, Cause::FrameRate)
             .inspect_err(|_| self.env.log_limit("connection_frames", FIXED))
     }
 
     /// Charges a per-connection frame budget, and leaves the log line to the caller.
-    pub(super) fn charge_window(&mut self, pick: Budget, limit: u32) -> Result<(), Refusal> {
+    pub(super) fn charge_window(&mut self, pick: Budget, limit: u32, cause: Cause) -> Result<(), Refusal> {
         match self.session.charge(pick, self.env.now.wall_ms, limit) {
             true => Ok(()),
-            false => Err(Refusal::number(Code::RateLimited, u64::from(limit)).after(60)),
+            false => Err(Refusal::number(Code::RateLimited, u64::from(limit), cause).after(60)),
         }
     }
 }
@@ -139,9 +157,14 @@ impl Weald {
     /// Acts on the reason why a frame was not served.
     pub(super) fn unserved(&mut self, conn: ConnId, why: Unserved, message: &Bytes, fx: &mut dyn Effects) {
         match why {
-            Unserved::Refused(refusal) => self.refuse(conn, refusal, fx),
-            Unserved::Fatal(refusal) => self.fail(conn, refusal, CloseReason::Protocol, fx),
-            Unserved::GrantOver => self.evict(conn, fx),
+            Unserved::Refused(refusal) => self.refuse(conn, refusal.about(FrameTag::of(message)), fx),
+            Unserved::Fatal(refusal) => self.fail(
+                conn,
+                refusal.about(FrameTag::of(message)),
+                CloseReason::Protocol,
+                fx,
+            ),
+            Unserved::GrantOver => self.evict_after_grant(conn, fx),
             Unserved::Lookup(keys) => self.await_names(conn, keys, message, fx),
             Unserved::Parked | Unserved::Ignored => {}
         }
@@ -155,7 +178,8 @@ impl Weald {
             .incoming(conn, message, realms, tenants, &self.env)?;
         incoming.count(&frame);
         if allowed(incoming.session.state, &frame) == Allowed::No {
-            return Err(Unserved::Fatal(Code::MalformedHeader.into()));
+            let cause = why_not_allowed(incoming.session.state, &frame);
+            return Err(Unserved::Fatal(Refusal::malformed(cause)));
         }
         if needs_its_answer(&frame) && fx.internal_is_lost(conn) {
             return Err(Unserved::Ignored);
@@ -222,8 +246,13 @@ impl Weald {
             Frame::Bye { .. } => {
                 self.reply(conn, message::frame(&Frame::Bye { reason: &[] }), fx);
                 self.detach(conn);
-                self.sessions
-                    .close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, fx);
+                self.sessions.close_when_flushed(
+                    conn,
+                    CloseHow::Flush,
+                    CloseReason::Client,
+                    Cause::ClientLeft,
+                    fx,
+                );
             }
             Frame::Wake(wake) => {
                 let next = control::wake(incoming, &mut self.control, &wake)?;

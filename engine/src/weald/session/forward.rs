@@ -5,11 +5,12 @@
 //! *stranded*: it gets `retry/failover` and is closed.
 
 use super::Sessions;
-use crate::core::{CloseHow, CloseReason, ConnId, Destination, Effects, Peer, codec};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Destination, Effects, Peer, codec};
 use crate::weald::connection::{Admitting, Session, State, Waiting};
 use crate::weald::context::call::{NAME_BYTES_MAX, decode_groups, encode_groups};
 use crate::weald::context::env::Env;
 use crate::weald::limits::JOIN_PER_MINUTE;
+use crate::weald::refusal::Refusal;
 use crate::weald::{Weald, message};
 use drover_storage::RealmId;
 use drover_wire::id::{EntryHash, PublicKey};
@@ -59,13 +60,16 @@ impl Sessions {
         entry: EntryHash,
         env: &Env,
         fx: &mut dyn Effects,
-    ) -> Result<(), Code> {
+    ) -> Result<(), Refusal> {
         let Some(session) = self.get(conn) else {
             return Ok(());
         };
         // Queued frames do not travel. There are some only if the client has stopped reading.
         let is_idle = session.replies.is_empty() && matches!(session.waiting, Waiting::No);
-        let device = session.device.filter(|_| is_idle).ok_or(Code::Backpressure)?;
+        let device = session
+            .device
+            .filter(|_| is_idle)
+            .ok_or(Refusal::plain(Code::Backpressure, Cause::FrameBeforeLogin))?;
         let budgets = session.budgets.as_ref();
         let encoded = codec::encode(&Forwarded {
             realm: &realm.0,
@@ -124,16 +128,21 @@ impl Weald {
                 self.fail_waiting(conn, self.log.ingest.done(), fx);
                 // A closed session has had its last frame queued.
                 if state != State::Closed {
-                    self.refuse(conn, Code::Failover, fx);
+                    self.refuse(conn, Refusal::OWNER_UNREACHABLE, fx);
                 }
             }
             None => {
                 let map = self.sessions.forwarded_maps.remove(conn).is_some();
-                let refusal = self.sessions.jitter.apply(Code::Failover.into());
+                let refusal = self.sessions.jitter.apply(Refusal::OWNER_UNREACHABLE);
                 self.env.metrics.count_error(refusal.code);
                 fx.send(conn, message::refusal(&refusal, map));
             }
         }
-        fx.close(conn, CloseHow::Restart, CloseReason::Shutdown);
+        fx.internal_close(
+            conn,
+            CloseHow::Restart,
+            CloseReason::Shutdown,
+            Cause::OwnerUnreachable,
+        );
     }
 }

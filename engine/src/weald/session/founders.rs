@@ -12,12 +12,12 @@ use crate::weald::context::call::{Call, NAME_BYTES_MAX};
 use crate::weald::context::env::Env;
 use crate::weald::realm::loads::RealmIo;
 use crate::weald::realm::records;
+use crate::weald::refusal::Refusal;
 use crate::weald::{Pending, Posted, Then, Waiter, Weald};
 use drover_storage::cluster::{Owner, SLOTS, Slot, SlotSet};
 use drover_storage::control::Names;
 use drover_storage::{Generation, Partition, RealmId};
 use drover_wire::id::PublicKey;
-use drover_wire::weald::error::{Code, Refusal};
 use hashbrown::HashMap;
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
@@ -163,7 +163,7 @@ impl Weald {
         }
         match then {
             Some(then) if is_certain => then(self, Ok(founding.realm), fx),
-            Some(then) => then(self, Err(Code::Failover.into()), fx),
+            Some(then) => then(self, Err(Refusal::OWNER_UNREACHABLE), fx),
             None => {}
         }
     }

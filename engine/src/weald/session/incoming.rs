@@ -2,7 +2,7 @@
 
 use super::Sessions;
 use super::lookup::Lookups;
-use crate::core::ConnId;
+use crate::core::{Cause, ConnId};
 use crate::weald::Waiter;
 use crate::weald::connection::{Member, Session};
 use crate::weald::context::env::Env;
@@ -13,11 +13,12 @@ use crate::weald::realm::meter::Meter;
 use crate::weald::realm::names::group_key;
 use crate::weald::realm::tables::{GroupTable, RealmTable};
 use crate::weald::realm::{Device, Realm, terms};
+use crate::weald::refusal::Refusal;
 use crate::weald::tenant::Tenants;
 use bytes::Bytes;
 use drover_storage::control::DirectoryKey;
 use drover_wire::id::GroupId;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 
 /// A frame that is being handled, with its session and the realm that this is bound to, if any.
 pub(super) struct Incoming<'a> {
@@ -46,9 +47,9 @@ pub(super) enum Unserved {
     Ignored,
 }
 
-impl<T: Into<Refusal>> From<T> for Unserved {
-    fn from(refusal: T) -> Self {
-        Self::Refused(refusal.into())
+impl From<Refusal> for Unserved {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
     }
 }
 
@@ -96,8 +97,8 @@ impl Incoming<'_> {
         Ok(Member {
             conn: self.conn,
             session: self.session,
-            realm: self.realm.as_deref_mut().ok_or(Code::Backpressure)?,
-            meter: self.meter.as_deref_mut().ok_or(Code::Backpressure)?,
+            realm: self.realm.as_deref_mut().ok_or(Refusal::STORE_UNAVAILABLE)?,
+            meter: self.meter.as_deref_mut().ok_or(Refusal::STORE_UNAVAILABLE)?,
         })
     }
 
@@ -133,16 +134,20 @@ impl Incoming<'_> {
 
     /// Checks that the session may use the group, and returns the group's index. It knows only the names in memory.
     pub(super) fn authorize(&self, group: &GroupId, groups: &mut GroupTable) -> Result<GroupIdx, Refusal> {
-        let bound = self.realm.as_deref().ok_or(Code::WriterNotInAccessSet)?;
+        let bound = self.realm.as_deref().ok_or(Refusal::NO_WORKSPACE)?;
         if let Some(group_idx) = groups.find(group) {
             return match groups[group_idx].realm == bound.index {
                 true => Ok(group_idx),
-                false => Err(Code::WriterNotInAccessSet.into()),
+                false => Err(Refusal::denied(Cause::GroupOfOtherWorkspace)),
             };
         }
-        let owner = self.env.directory.group(group).ok_or(Code::GroupUnknown)?;
+        let owner = self
+            .env
+            .directory
+            .group(group)
+            .ok_or(Refusal::plain(Code::GroupUnknown, Cause::GroupUnknown))?;
         if bound.id != owner {
-            return Err(Code::WriterNotInAccessSet.into());
+            return Err(Refusal::denied(Cause::GroupOfOtherWorkspace));
         }
         Ok(groups.add(Group::new(*group, bound.index, self.env.now.mono_ms)))
     }

@@ -5,6 +5,7 @@
 use super::control::Next;
 use super::incoming::{Incoming, Unserved};
 use super::lookup::uncached;
+use crate::core::Cause;
 use crate::weald::control::create_invite::Creation;
 use crate::weald::control::invites::{invite_frame, list, refresh_frame};
 use crate::weald::control::refresh_bundle::Refresh;
@@ -12,21 +13,19 @@ use crate::weald::control::revoke_invite::Revocation;
 use crate::weald::limits::RECORD_INLINE_BYTES;
 use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{Invite, InviteState};
+use crate::weald::refusal::{FrameTag, Refusal};
 use drover_storage::RealmId;
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Token};
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::invite::Fault;
 use drover_wire::weald::invite::{BUNDLE_BYTES_MAX, Record};
 use drover_wire::weald::invite_admin::{RefreshAnswer, Request, Response};
 
 pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unserved> {
-    let request = Request::decode(body)?;
+    let request = Request::decode(body).map_err(Refusal::undecodable)?;
     let (session, origin, env) = (&incoming.session, incoming.origin(), incoming.env);
-    let (realm_idx, device) = session
-        .realm
-        .zip(session.device)
-        .ok_or(Code::WriterNotInAccessSet)?;
+    let (realm_idx, device) = session.realm.zip(session.device).ok_or(Refusal::NO_WORKSPACE)?;
     let bare_refresh = env.directory.bare_refresh();
-    let realm = incoming.realm.as_deref().ok_or(Code::Backpressure)?;
+    let realm = incoming.realm.as_deref().ok_or(Refusal::STORE_UNAVAILABLE)?;
     let head = realm.chain.head.as_ref();
     let authority = realm.is_authorizer(&device);
     let member = head.is_some_and(|h| h.entries.contains(&EntryHash::of(&device, &realm.salt)));
@@ -40,7 +39,7 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
         _ => authority,
     };
     if !entitled {
-        return Err(Code::WriterNotInAccessSet.into());
+        return Err(Refusal::denied(Cause::NotAnAdministrator).into());
     }
     Ok(match request {
         Request::Authority => Next::Answer(invite_frame(&Response::Authority(authority))),
@@ -73,7 +72,10 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
                     };
                     Next::Operation(realm_idx, Box::new(refresh))
                 }
-                None => Next::Answer(refresh_frame(RefreshAnswer::Refused, env)),
+                None => Next::Declined(
+                    refresh_frame(RefreshAnswer::Refused, env),
+                    FrameTag::INVITE.declined(Cause::InviteInvalid),
+                ),
             }
         }
     })
@@ -88,9 +90,9 @@ fn creation(
     body: &[u8],
 ) -> Result<Creation, Unserved> {
     let (env, wall_ms) = (incoming.env, incoming.env.now.wall_ms);
-    let record = Record::decode(body)?;
+    let record = Record::decode(body).map_err(|error| Refusal::of(error, Cause::InviteInvalid))?;
     if record.issuer != *device {
-        return Err(Code::WriterNotInAccessSet.into());
+        return Err(Refusal::denied(Cause::InviteInvalid).into());
     }
     let root = GroupId(record.workspace);
     let mut names = uncached(std::iter::once(&root).chain(&record.scopes), env);
@@ -100,17 +102,17 @@ fn creation(
         .chain(&record.scopes)
         .any(|group| env.directory.group(group).is_some_and(|owner| owner != *id));
     if foreign {
-        return Err(Code::WriterNotInAccessSet.into());
+        return Err(Refusal::denied(Cause::GroupOfOtherWorkspace).into());
     }
     record
         .judge(false, wall_ms)
-        .map_err(|fault| Refusal::plain(fault.code()))?;
+        .map_err(|fault| Refusal::plain(fault.code(), cause_of_fault(fault)))?;
     if incoming
         .lookups
         .token_owner(&record.token, env)
         .is_some_and(|owner| owner != *id)
     {
-        return Err(Code::MalformedHeader.into());
+        return Err(Refusal::malformed(Cause::InviteTokenTaken).into());
     }
     let invite = Invite {
         record: if body.len() <= RECORD_INLINE_BYTES {
@@ -135,4 +137,12 @@ fn creation(
         body: incoming.message.slice_ref(body),
         invite,
     })
+}
+
+fn cause_of_fault(fault: Fault) -> Cause {
+    match fault {
+        Fault::Signature => Cause::InviteSignatureInvalid,
+        Fault::Expired => Cause::InviteAlreadyExpired,
+        _ => Cause::InviteInvalid,
+    }
 }

@@ -4,7 +4,7 @@
 use super::incoming::{Incoming, Unserved};
 use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
-use crate::core::{Answer, ConnId, Effects, Request, Ticket};
+use crate::core::{Answer, Cause, ConnId, Effects, Request, Ticket};
 use crate::weald::connection::{Computation, Waiting};
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE};
@@ -16,6 +16,7 @@ use crate::weald::log::{Log, drops};
 use crate::weald::metrics::Limit;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
+use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Weald, message};
 use bytes::Bytes;
 use drover_storage::StoreError;
@@ -24,7 +25,7 @@ use drover_storage::log::Record;
 use drover_storage::stream::Kind;
 use drover_wire::id::GroupId;
 use drover_wire::weald::envelope::Envelope;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use drover_wire::weald::map::{ListAnswering, Span};
 use drover_wire::weald::recon::Answering;
 use drover_wire::weald::{drop, recon};
@@ -37,7 +38,7 @@ pub(super) fn send(
     fx: &mut dyn Effects,
 ) -> Result<Acknowledge, Unserved> {
     let seen_before = charge_send(incoming)?;
-    let envelope = Envelope::decode(bytes).map_err(|e| e.refusal)?;
+    let envelope = Envelope::decode(bytes).map_err(|e| Refusal::of(e.refusal, Cause::EnvelopeMalformed))?;
     accept_envelope(incoming, log, &envelope, seen_before, fx)
 }
 
@@ -95,11 +96,16 @@ fn check_sub(
         && known.is_none_or(|group_idx| !subscribed.contains(&group_idx))
     {
         env.log_limit("connection_groups", FIXED);
-        return Err(Refusal::number(Code::RateLimited, GROUPS_PER_CONNECTION as u64).into());
+        return Err(Refusal::number(
+            Code::RateLimited,
+            GROUPS_PER_CONNECTION as u64,
+            Cause::TooManyGroups,
+        )
+        .into());
     }
     incoming.charge_frame(|b| &mut b.sub, SUB_PER_MINUTE)?;
     if env.is_lease_overdue() {
-        return Err(Code::Backpressure.into());
+        return Err(Refusal::LAPSED.into());
     }
     let group_idx = incoming.authorize_or_wait(&group, &mut log.groups)?;
     let member = &mut incoming.member()?;
@@ -120,7 +126,7 @@ pub(super) fn recon(
 ) -> Result<Reconciled, Unserved> {
     let (message, env) = (incoming.message, incoming.env);
     let group = incoming.authorize_or_wait(&group, &mut log.groups)?;
-    let ranges = recon::decode(payload)?;
+    let ranges = recon::decode(payload).map_err(Refusal::undecodable)?;
     let begin = |head, sends| Computation::Payload(Answering::up_to(head, ranges, sends));
     Ok(log.begin_recon(&mut incoming.member()?, group, message, env, fx, begin))
 }
@@ -147,9 +153,12 @@ pub(super) fn drop_below(
     fx: &mut dyn Effects,
 ) -> Result<Option<Outbound>, Unserved> {
     let (message, env) = (incoming.message, incoming.env);
-    let request = drop::Request::decode(payload)?;
+    let request = drop::Request::decode(payload).map_err(Refusal::undecodable)?;
     let group = incoming.authorize_or_wait(&request.group, &mut log.groups)?;
     let verdict = log.drop_below(&mut incoming.member()?, group, &request, message, env, fx)?;
+    if verdict.is_some() {
+        fx.internal_refused(incoming.conn, FrameTag::DROP.declined(Cause::DropRefused));
+    }
     Ok(verdict.map(|verdict| drops::frame(&drop::Response::Against(verdict))))
 }
 
@@ -207,7 +216,7 @@ impl Weald {
             Replayed::Stalled => return self.sessions.arm(conn, self.env.now.mono_ms + STALL_MS),
             Replayed::Ended { group, needs_recon } => (group, needs_recon),
             Replayed::Failed(group) => {
-                self.refuse(conn, Code::Backpressure, fx);
+                self.refuse(conn, Refusal::STORE_UNAVAILABLE, fx);
                 (group, false)
             }
         };
@@ -250,7 +259,7 @@ impl Weald {
         match reconciled {
             Reconciled::Waiting => {}
             Reconciled::Answer(group, out) => self.answered_on(conn, Some(group), out, fx),
-            Reconciled::Failed => self.answered_refusal(conn, Code::Backpressure.into(), fx),
+            Reconciled::Failed => self.answered_refusal(conn, Refusal::STORE_UNAVAILABLE, fx),
         }
     }
 
@@ -280,7 +289,7 @@ impl Weald {
                 Some(Waiting::Parked(_)) if is_read => self.sessions.retry.push(conn),
                 Some(Waiting::ReconJob(_)) if is_read => self.log.answering.push(realm_idx, conn),
                 Some(Waiting::Parked(_) | Waiting::ReconJob(_)) => {
-                    self.answered_refusal(conn, Code::Backpressure.into(), fx)
+                    self.answered_refusal(conn, Refusal::STORE_UNAVAILABLE, fx)
                 }
                 _ => {}
             }
@@ -306,12 +315,12 @@ impl Weald {
         if commit.adds && self.realms.needs_census(realm_idx) {
             return self.after_census(realm_idx, fx, move |weald, is_counted, fx| match is_counted {
                 true => weald.commit_anchors(commit, fx),
-                false => weald.drop_stored(ticket, group, Err(Code::Backpressure.into()), fx),
+                false => weald.drop_stored(ticket, group, Err(Refusal::STORE_UNAVAILABLE), fx),
             });
         }
         if commit.adds {
             let sizes = Sizes::of(&commit.partition, &commit.writes);
-            let realm = self.realms.get_mut(realm_idx).ok_or(Code::Backpressure.into());
+            let realm = self.realms.get_mut(realm_idx).ok_or(Refusal::STORE_UNAVAILABLE);
             let charged = realm.and_then(|realm| {
                 self.env.require_control_room(realm, &sizes, Purpose::Drop)?;
                 self.env.charge_ingress(realm, &sizes);
@@ -341,6 +350,12 @@ impl Weald {
         while let Some(Ended { waiting, answer }) = self.log.drops.ended.pop_front() {
             self.sessions.retry.extend(waiting);
             match answer {
+                Some((conn, Ok(response @ drop::Response::Against(_)))) => self.declined(
+                    conn,
+                    drops::frame(&response),
+                    FrameTag::DROP.declined(Cause::DropRefused),
+                    fx,
+                ),
                 Some((conn, Ok(response))) => self.answered(conn, drops::frame(&response), fx),
                 Some((conn, Err(refusal))) => self.answered_refusal(conn, refusal, fx),
                 None => {}

@@ -7,17 +7,18 @@
 
 use super::Sessions;
 use crate::core::refusal_log::FIXED;
-use crate::core::{Answer, ConnId, Effects, Request};
+use crate::core::{Answer, Cause, ConnId, Effects, Request};
 use crate::weald::Weald;
 use crate::weald::connection::Waiting;
 use crate::weald::context::env::Env;
 use crate::weald::limits::{LOOKUPS_MAX, LOOKUPS_PER_SOURCE};
 use crate::weald::realm::names::{group_key, token_key};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::control::DirectoryKey;
 use drover_wire::id::{GroupId, Token};
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 use hashbrown::HashMap;
 
 /// The owner of each name that was looked up.
@@ -102,7 +103,7 @@ impl Sessions {
         let charge = self.lookups.charge(&session.peer.source, requests);
         charge.map(Some).ok_or_else(|| {
             env.log_limit("lookups", FIXED);
-            Code::Backpressure.into()
+            Refusal::plain(Code::Backpressure, Cause::TooManyLookups)
         })
     }
 }
@@ -132,7 +133,7 @@ impl Weald {
                         let owners = entries.into_iter().map(|entry| Some(entry?.realm));
                         then(weald, Ok(keys.into_iter().zip(owners).collect()), fx);
                     }
-                    _ => then(weald, Err(Code::Backpressure.into()), fx),
+                    _ => then(weald, Err(Refusal::STORE_UNAVAILABLE), fx),
                 }
             });
     }

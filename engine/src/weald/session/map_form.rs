@@ -6,10 +6,12 @@
 use super::dispatch::undecodable;
 use super::incoming::Unserved;
 use super::{auth, log};
+use crate::core::Cause;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
-use crate::weald::connection::{Allowed, State, Waiting, allowed, needs_its_answer};
+use crate::weald::connection::{Allowed, State, Waiting, allowed, needs_its_answer, why_not_allowed};
 use crate::weald::log::ingest::Acknowledge;
+use crate::weald::refusal::Refusal;
 use crate::weald::{Weald, message};
 use bytes::Bytes;
 use drover_storage::StoreError;
@@ -29,7 +31,7 @@ impl Weald {
     ) -> Result<(), Unserved> {
         if !self.env.config.map_dialect {
             self.env.metrics.frames_in[0].add(1);
-            return Err(Code::NoncanonicalCbor.into());
+            return Err(Refusal::plain(Code::NoncanonicalCbor, Cause::MapFormOff).into());
         }
         let (realms, tenants, log) = (&mut self.realms, &mut self.tenants, &mut self.log);
         let incoming = &mut self
@@ -53,10 +55,13 @@ impl Weald {
             }),
             other => other.to_frame(),
         };
-        let Some(counterpart) = counterpart.filter(|f| allowed(incoming.session.state, f) == Allowed::Yes)
-        else {
-            return Err(Unserved::Fatal(Code::MalformedHeader.into()));
+        let Some(counterpart) = counterpart else {
+            return Err(Unserved::Fatal(Refusal::malformed(Cause::FrameOnlyForRelay)));
         };
+        if allowed(incoming.session.state, &counterpart) == Allowed::No {
+            let cause = why_not_allowed(incoming.session.state, &counterpart);
+            return Err(Unserved::Fatal(Refusal::malformed(cause)));
+        }
         incoming.count(&counterpart);
         if needs_its_answer(&counterpart) && fx.internal_is_lost(conn) {
             return Err(Unserved::Ignored);
@@ -134,7 +139,7 @@ impl Weald {
         let read = result.ok().and_then(|mut records| records.pop());
         match read.and_then(|record| message::map_push(&record.bytes)) {
             Some(out) => self.answered(conn, out, fx),
-            None => self.answered_refusal(conn, Code::Backpressure.into(), fx),
+            None => self.answered_refusal(conn, Refusal::STORE_UNAVAILABLE, fx),
         }
     }
 }

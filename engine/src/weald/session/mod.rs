@@ -21,20 +21,24 @@ pub(crate) mod objects;
 pub(crate) mod read_ahead;
 pub(crate) mod realtime;
 
+use crate::core::Caller;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
-use crate::core::{Connections, Timers};
+use crate::core::{Cause, ConnPhase, Connections, Timers};
 use crate::weald::Weald;
 use crate::weald::connection::{Member, Session, State, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::context::origin::Origin;
 use crate::weald::log::Log;
-use crate::weald::realm::terms::{SUSPENDED, too_many_connections};
-use crate::weald::realm::{Realm, terms};
+use crate::weald::realm::Realm;
+use crate::weald::realm::terms::too_many_connections;
+use crate::weald::refusal::Refusal;
 use answers::Jitter;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_storage::RealmId;
+use drover_wire::weald::error::Code;
 use founders::Founders;
 use lookup::Lookups;
+use std::collections::HashMap;
 
 /// A shard's connections, and what they wait for.
 pub(crate) struct Sessions {
@@ -42,6 +46,8 @@ pub(crate) struct Sessions {
     /// The forwarded connections that speak the map form, for the error they get if their owner goes.
     forwarded_maps: Connections<()>,
     lookups: Lookups,
+    /// The workspace and phase of each JOIN or ACCESS that another node waits for, so that a failure is counted here.
+    pub(crate) calls_in_flight: HashMap<Caller, (RealmId, ConnPhase)>,
     pub(crate) founders: Founders,
     /// Connections whose parked frame is ready to be dispatched again.
     pub(crate) retry: Vec<ConnId>,
@@ -55,6 +61,7 @@ impl Sessions {
             table: Connections::default(),
             forwarded_maps: Connections::default(),
             lookups: Lookups::default(),
+            calls_in_flight: HashMap::new(),
             founders: Founders::default(),
             retry: Vec::new(),
             timers: Timers::default(),
@@ -75,8 +82,8 @@ impl Sessions {
     /// The connections that the realm's terms no longer allow, each with its error. The oldest stay.
     pub(crate) fn excess(&self, realm: &Realm, env: &Env) -> Vec<(ConnId, Refusal)> {
         let limit = realm.terms.connections.or(env.directory.defaults().connections);
-        let (kept, refusal) = match (realm.terms.state, limit) {
-            (terms::State::Suspended | terms::State::Deleting, _) => (0, SUSPENDED),
+        let (kept, refusal) = match (realm.terms.state.refusal(false), limit) {
+            (Some(refusal), _) => (0, refusal),
             (_, Some(limit)) => (limit, too_many_connections(limit)),
             (_, None) => return Vec::new(),
         };
@@ -122,13 +129,21 @@ impl Weald {
     }
 
     /// Disconnects a revoked device at once, without sending a frame.
-    fn evict(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+    fn evict(&mut self, conn: ConnId, cause: Cause, fx: &mut dyn Effects) {
         self.detach(conn);
         if let Some(session) = self.sessions.get_mut(conn) {
             let owed = std::mem::take(&mut session.replies);
             self.undelivered(owed, fx);
-            fx.close(conn, CloseHow::Evict, CloseReason::Evicted);
+            fx.internal_close(conn, CloseHow::Evict, CloseReason::Evicted, cause);
         }
+    }
+
+    /// Disconnects a device whose grant has ended.
+    fn evict_after_grant(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        let cause = self
+            .member(conn)
+            .and_then(|(member, ..)| Some(member.realm.why_not_admitted(&member.session.entry?)));
+        self.evict(conn, cause.unwrap_or(Cause::AdmissionExpired), fx);
     }
 
     /// Ends a session with `retry/failover`, after the replies already queued for it.
@@ -137,9 +152,14 @@ impl Weald {
         let is_due = |s: &mut Session| s.state != State::Closed && !matches!(s.waiting, Waiting::Working);
         if self.sessions.get_mut(conn).is_some_and(is_due) {
             self.detach(conn);
-            self.refuse(conn, Code::Failover, fx);
+            let cause = if self.env.draining {
+                Cause::RelayStopping
+            } else {
+                Cause::TenantReloaded
+            };
+            self.refuse(conn, Refusal::plain(Code::Failover, cause), fx);
             self.sessions
-                .close_when_flushed(conn, CloseHow::Restart, CloseReason::Shutdown, fx);
+                .close_when_flushed(conn, CloseHow::Restart, CloseReason::Shutdown, cause, fx);
         }
     }
 
@@ -147,10 +167,15 @@ impl Weald {
     pub(crate) fn evict_after_response(&mut self, conn: ConnId, origin: Origin, fx: &mut dyn Effects) {
         if origin == self.env.origin(conn) {
             self.detach(conn);
-            self.sessions
-                .close_when_flushed(conn, CloseHow::Flush, CloseReason::Evicted, fx);
+            self.sessions.close_when_flushed(
+                conn,
+                CloseHow::Flush,
+                CloseReason::Evicted,
+                Cause::DeviceRemoved,
+                fx,
+            );
         } else {
-            self.evict(conn, fx);
+            self.evict(conn, Cause::DeviceRemoved, fx);
         }
     }
 

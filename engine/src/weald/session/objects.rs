@@ -2,7 +2,7 @@
 
 use super::incoming::{Incoming, Unserved};
 use super::lookup::uncached;
-use crate::core::Effects;
+use crate::core::{Cause, Effects};
 use crate::weald::connection::Gate;
 use crate::weald::context::Operation;
 use crate::weald::ids::RealmIdx;
@@ -11,10 +11,11 @@ use crate::weald::objects::blob::task::{Objects, Task};
 use crate::weald::objects::blob::{multipart, object, task};
 use crate::weald::objects::retention::{Kind, RetentionRequest};
 use crate::weald::realm::tables::GroupTable;
+use crate::weald::refusal::Refusal;
 use drover_storage::blob::UploadId;
 use drover_wire::id::GroupId;
 use drover_wire::weald::blob::Request;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 
 /// An operation, and the realm in which it is to be queued.
 type Checked = (RealmIdx, Box<dyn Operation<Part = Objects>>);
@@ -57,7 +58,7 @@ pub(super) fn blob(
     payload: &[u8],
     fx: &dyn Effects,
 ) -> Result<Checked, Unserved> {
-    let request = Request::decode(payload)?;
+    let request = Request::decode(payload).map_err(Refusal::undecodable)?;
     if needs_its_answer(&request) && fx.internal_is_lost(incoming.conn) {
         return Err(Unserved::Ignored);
     }
@@ -77,14 +78,14 @@ pub(super) fn blob(
     };
     let group_idx = incoming.authorize(&group, groups).map_err(|refusal| match kind {
         // For controls and resolutions, the error does not reveal why the group was refused.
-        Kind::Control(_) | Kind::Resolution(_) => Code::WriterNotInAccessSet.into(),
+        Kind::Control(_) | Kind::Resolution(_) => Refusal::denied(refusal.cause),
         _ => refusal,
     })?;
     charge_chain(incoming)?;
     let request = RetentionRequest {
         origin: incoming.origin(),
         group,
-        device: incoming.session.device.ok_or(Code::WriterNotInAccessSet)?,
+        device: incoming.session.device.ok_or(Refusal::NO_WORKSPACE)?,
         kind,
     };
     Ok((groups[group_idx].realm, Box::new(request)))
@@ -95,7 +96,7 @@ fn charge_chain(incoming: &mut Incoming<'_>) -> Result<(), Refusal> {
     let wall_ms = incoming.env.now.wall_ms;
     if let Some(device) = incoming.device() {
         if !device.chain.fits(wall_ms, 1, CHAIN_PER_MINUTE) {
-            return Err(Refusal::plain(Code::RateLimited).after(60));
+            return Err(Refusal::plain(Code::RateLimited, Cause::ObjectRequestRate).after(60));
         }
         device.chain.add(wall_ms, 1);
     }
@@ -109,10 +110,7 @@ fn object_request(
     request: Request<'_>,
 ) -> Result<Checked, Refusal> {
     let (conn, session, env) = (incoming.conn, &incoming.session, incoming.env);
-    let (realm_idx, entry) = session
-        .realm
-        .zip(session.entry)
-        .ok_or(Code::WriterNotInAccessSet)?;
+    let (realm_idx, entry) = session.realm.zip(session.entry).ok_or(Refusal::NO_WORKSPACE)?;
     let client = object::Client {
         conn,
         entry,
@@ -129,12 +127,15 @@ fn object_request(
     if is_abort {
         charge_chain(incoming)?;
     }
-    let blobs = env.directory.blobs().ok_or(Code::Backpressure)?;
+    let blobs = env
+        .directory
+        .blobs()
+        .ok_or(Refusal::plain(Code::Backpressure, Cause::ObjectStoreUnavailable))?;
     let upload = |session: &[u8]| {
         session
             .try_into()
             .map(UploadId)
-            .map_err(|_| Code::MalformedHeader)
+            .map_err(|_| Refusal::malformed(Cause::MultipartUnknown))
     };
     let step: task::Step = match request {
         Request::Put {
@@ -155,9 +156,9 @@ fn object_request(
             multipart::complete(upload(session)?, parts.iter().map(|part| part.0).collect())
         }
         Request::MultipartAbort { session } => multipart::abort(upload(session)?),
-        _ => return Err(Code::MalformedHeader.into()),
+        _ => return Err(Refusal::malformed(Cause::FrameOnlyForRelay)),
     };
-    let realm = incoming.realm.as_deref_mut().ok_or(Code::Backpressure)?;
+    let realm = incoming.realm.as_deref_mut().ok_or(Refusal::STORE_UNAVAILABLE)?;
     if !is_abort {
         client.budget(realm)?.request(env.now.wall_ms)?;
     }

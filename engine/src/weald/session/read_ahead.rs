@@ -12,7 +12,7 @@
 use super::Sessions;
 use crate::core::{ConnId, Effects, Inbound, Ticket};
 use crate::weald::connection::{Session, State};
-use crate::weald::objects::blob::task::UNAVAILABLE;
+use crate::weald::objects::blob::task::BUSY;
 use crate::weald::{MEDIA_TAG, Weald};
 use bytes::Bytes;
 use drover_media::MediaFrame;
@@ -97,7 +97,7 @@ impl Weald {
             && let Some(job) = read.copy.take()
             && self.objects.cancel(job)
         {
-            self.answered_refusal(conn, UNAVAILABLE, fx);
+            self.answered_refusal(conn, BUSY, fx);
         }
     }
 

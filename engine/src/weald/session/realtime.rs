@@ -1,7 +1,7 @@
 //! Checks CALL, MEDIA and LIVE against their session, and hands them to [`realtime`](crate::weald::realtime).
 
 use super::incoming::{Incoming, Unserved};
-use crate::core::{ConnId, Effects, Inbound};
+use crate::core::{Cause, ConnId, Effects, Inbound};
 use crate::weald::Weald;
 use crate::weald::limits::CALL_PER_MINUTE;
 use crate::weald::realm::tables::GroupTable;
@@ -37,7 +37,11 @@ pub(super) fn live(
     let (message, env) = (incoming.message, incoming.env);
     live::check(ct, &env.config)?;
     incoming
-        .charge_window(|b| &mut b.live, env.config.live_frames_per_minute)
+        .charge_window(
+            |b| &mut b.live,
+            env.config.live_frames_per_minute,
+            Cause::LiveRate,
+        )
         .inspect_err(|_| env.log_limit("live_frames", "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE"))?;
     let group = incoming.authorize_or_wait(&group, groups)?;
     let member = &mut incoming.member()?;

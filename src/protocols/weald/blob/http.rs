@@ -11,6 +11,7 @@ use super::moved::Moved;
 use super::places::{Place, Places, Workspace};
 use crate::protocols::weald::workspace::now_ms;
 use drover_backends::objects::{BlobStore, Directory};
+use drover_engine::internal::Cause;
 use drover_engine::weald::blob::References;
 use drover_engine::weald::metrics::Limit;
 use drover_engine::weald::tenant::allows_transfer;
@@ -56,6 +57,24 @@ struct Response {
     body: Option<(ObjectName, File, Range<u64>)>,
 }
 
+/// An error response, and what the operator is told about it.
+struct Refused {
+    response: Response,
+    cause: Cause,
+    /// The workspace of a request that has got no place.
+    workspace: Workspace,
+}
+
+impl Refused {
+    fn new(response: impl Into<Response>, cause: Cause) -> Box<Self> {
+        Box::new(Self {
+            response: response.into(),
+            cause,
+            workspace: None,
+        })
+    }
+}
+
 impl Response {
     fn new(status: &'static str, headers: impl Into<String>) -> Self {
         Self {
@@ -85,14 +104,14 @@ impl From<&'static str> for Response {
 }
 
 /// An error of the store.
-impl From<io::Error> for Response {
+impl From<io::Error> for Box<Refused> {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            ErrorKind::InvalidInput => BAD_REQUEST.into(),
-            ErrorKind::ResourceBusy => CONFLICT.into(),
+            ErrorKind::InvalidInput => Refused::new(BAD_REQUEST, Cause::ObjectSizeChanged),
+            ErrorKind::ResourceBusy => Refused::new(CONFLICT, Cause::ObjectBusy),
             kind => {
                 tracing::warn!(%kind, "the blob directory failed a transfer");
-                Self::unavailable()
+                Refused::new(Response::unavailable(), Cause::ObjectStoreUnavailable)
             }
         }
     }
@@ -145,11 +164,7 @@ impl Endpoints {
     }
 
     fn workspace_of(&self, name: &ObjectName) -> Workspace {
-        // Only a part of an upload, or a name with a hashed workspace, has to be looked up in the store.
-        let is_spelled_out = name
-            .split()
-            .is_some_and(|(prefix, ..)| ObjectName::realm_hash(prefix).is_none());
-        if !is_spelled_out && !self.has_records() {
+        if !spells_out_workspace(name) && !self.has_records() {
             return None;
         }
         References(&*self.records).internal_user_of(name).ok().flatten()
@@ -174,47 +189,81 @@ impl Endpoints {
         head: &RequestHead,
         exchange: &mut HttpExchange,
         place: &mut Option<Place<'a>>,
-    ) -> Result<Response, Response> {
+    ) -> Result<Response, Box<Refused>> {
         match head.method.as_str() {
             "GET" | "HEAD" | "PUT" => {}
             "OPTIONS" => return Ok(Response::new("204 No Content", PREFLIGHT)),
             _ => {
-                return Err(Response::new(
-                    "405 Method Not Allowed",
-                    "Allow: GET, HEAD, PUT, OPTIONS\r\n",
-                ));
+                let response = Response::new("405 Method Not Allowed", "Allow: GET, HEAD, PUT, OPTIONS\r\n");
+                return Err(Refused::new(response, Cause::WrongHttpMethod));
             }
         }
-        let directory = self.store.as_directory().ok_or_else(Response::unavailable)?;
-        let (grant, signature) = parse_target(&head.target, head.method == "PUT").ok_or(BAD_REQUEST)?;
-        let accepts = |signer: &UrlSigner| signer.verify(&grant, signature, now_ms() / 1000);
-        if !self.signers.iter().any(accepts) {
-            return Err(FORBIDDEN.into());
+        let directory = self
+            .store
+            .as_directory()
+            .ok_or_else(|| Refused::new(Response::unavailable(), Cause::ObjectStoreUnavailable))?;
+        let (grant, signature) = parse_target(&head.target, head.method == "PUT")
+            .ok_or_else(|| Refused::new(BAD_REQUEST, Cause::UrlMalformed))?;
+        let is_valid_at = |time_s| {
+            self.signers
+                .iter()
+                .any(|signer| signer.verify(&grant, signature, time_s))
+        };
+        if !is_valid_at(grant.expires_s) {
+            return Err(Refused::new(FORBIDDEN, Cause::UrlSignatureInvalid));
+        }
+        if !is_valid_at(now_ms() / 1000) {
+            return Err(self.refused_without_place(FORBIDDEN, Cause::UrlExpired, &grant.name));
         }
 
         // Only the signature proves whose transfer this is. The place comes next, so that it limits the reads of the state.
         *place = self.take_place(media, &grant.name, exchange);
-        let workspace = place
-            .as_ref()
-            .ok_or_else(Response::unavailable)?
-            .workspace
-            .clone();
+        let Some(Place { workspace, .. }) = place else {
+            return Err(self.refused_without_place(
+                Response::unavailable(),
+                Cause::TooManyTransfers,
+                &grant.name,
+            ));
+        };
         if self.is_barred(&grant.name, head.method == "PUT") {
-            return Err(FORBIDDEN.into());
+            return Err(Refused::new(FORBIDDEN, Cause::TransferBarred));
         }
+
         match grant.access {
             Access::Get => download(directory, &grant.name, head),
-            Access::Put(_) if self.read_only => Err(Response::unavailable()),
+            Access::Put(_) if self.read_only => {
+                Err(Refused::new(Response::unavailable(), Cause::RelayReadOnly))
+            }
             Access::Put(total) => upload(
                 directory,
                 &grant.name,
                 total,
                 head,
                 exchange,
-                Moved::new(media, &grant.name, workspace),
+                Moved::new(media, &grant.name, workspace.clone()),
             ),
         }
     }
+
+    /// The refusal of a URL that the relay has signed. It names the workspace only if that takes no read of the store.
+    fn refused_without_place(
+        &self,
+        response: impl Into<Response>,
+        cause: Cause,
+        name: &ObjectName,
+    ) -> Box<Refused> {
+        let mut refused = Refused::new(response, cause);
+        if spells_out_workspace(name) {
+            refused.workspace = self.workspace_of(name);
+        }
+        refused
+    }
+}
+
+/// Only a part of an upload, or a name with a hashed workspace, has to be looked up in the store.
+fn spells_out_workspace(name: &ObjectName) -> bool {
+    name.split()
+        .is_some_and(|(prefix, ..)| ObjectName::realm_hash(prefix).is_none())
 }
 
 impl BulkService for Endpoints {
@@ -229,7 +278,12 @@ impl BulkService for Endpoints {
     fn serve(&self, head: &RequestHead, exchange: &mut HttpExchange) -> io::Result<()> {
         let media = self.media.upgrade().ok_or(ErrorKind::NotConnected)?;
         let mut place = None;
-        let (Ok(response) | Err(response)) = self.respond(&media, head, exchange, &mut place);
+        let outcome = self.respond(&media, head, exchange, &mut place);
+        let response = outcome.unwrap_or_else(|refused| {
+            let workspace = place.as_ref().and_then(|place| place.workspace.clone());
+            exchange.internal_refuse(refused.cause, workspace.or(refused.workspace));
+            refused.response
+        });
         let bytes = response
             .body
             .as_ref()
@@ -242,6 +296,7 @@ impl BulkService for Endpoints {
             for start in range.clone().step_by(PIECE_BYTES as usize) {
                 if checked.elapsed() >= CHECK_EVERY {
                     if self.is_barred(&name, false) {
+                        exchange.internal_refuse(Cause::TransferBarred, None);
                         return Err(ErrorKind::PermissionDenied.into());
                     }
                     checked = Instant::now();
@@ -274,8 +329,10 @@ fn parse_target(target: &str, is_put: bool) -> Option<(Grant, &str)> {
     Some((grant, parameter("sig=")?))
 }
 
-fn download(directory: &Directory, name: &ObjectName, head: &RequestHead) -> Result<Response, Response> {
-    let file = directory.file(name)?.ok_or("404 Not Found")?;
+fn download(directory: &Directory, name: &ObjectName, head: &RequestHead) -> Result<Response, Box<Refused>> {
+    let file = directory
+        .file(name)?
+        .ok_or_else(|| Refused::new("404 Not Found", Cause::ObjectNotFound))?;
     let total = file.metadata()?.len();
     let tag = entity_tag(name);
     let headers = format!("{CONTENT}ETag: {tag}\r\n");
@@ -285,10 +342,11 @@ fn download(directory: &Directory, name: &ObjectName, head: &RequestHead) -> Res
     let (status, headers, range) = match asked.and_then(|range| parse_range(range, total)) {
         None => (OK, headers, 0..total),
         Some(range) if range.is_empty() => {
-            return Err(Response::new(
+            let response = Response::new(
                 "416 Range Not Satisfiable",
                 format!("Content-Range: bytes */{total}\r\n"),
-            ));
+            );
+            return Err(Refused::new(response, Cause::RangeInvalid));
         }
         Some(range) => {
             let headers = format!(
@@ -330,10 +388,10 @@ fn upload(
     head: &RequestHead,
     exchange: &mut HttpExchange,
     mut moved: Moved<'_>,
-) -> Result<Response, Response> {
+) -> Result<Response, Box<Refused>> {
     let declared = exchange.body_bytes();
     if declared.is_some_and(|bytes| bytes > PART_BYTES) {
-        return Err(TOO_LARGE.into());
+        return Err(Refused::new(TOO_LARGE, Cause::ObjectSizeInvalid));
     }
     let stored = Response::new(OK, format!("ETag: {}\r\n", entity_tag(name)));
     let from = match head.header("content-range") {
@@ -344,10 +402,12 @@ fn upload(
                 received => Response::received("308 Resume Incomplete", received),
             });
         }
-        Some(range) => parse_remainder(range, total).ok_or(BAD_REQUEST)?,
+        Some(range) => {
+            parse_remainder(range, total).ok_or_else(|| Refused::new(BAD_REQUEST, Cause::RangeInvalid))?
+        }
     };
     if declared.is_some_and(|bytes| bytes != total - from) {
-        return Err(BAD_REQUEST.into());
+        return Err(Refused::new(BAD_REQUEST, Cause::ObjectSizeChanged));
     }
     let received = if from > 0 {
         directory.received(name, total)?
@@ -359,7 +419,7 @@ fn upload(
     }
     let mut upload = directory
         .upload(name, from, total)?
-        .ok_or_else(|| Response::received(CONFLICT, received))?;
+        .ok_or_else(|| Refused::new(Response::received(CONFLICT, received), Cause::RangeInvalid))?;
     let mut buffer = vec![0; BUFFER_BYTES.min(total as usize + 1)];
     let refusal = loop {
         match exchange
@@ -370,9 +430,11 @@ fn upload(
             Ok((0, _)) => return Ok(upload.finish().map(|()| stored)?),
             Ok((_, Ok(()))) => {}
             Ok((_, Err(error))) => break error.into(),
-            Err(error) if error.kind() == ErrorKind::InvalidData => break BAD_REQUEST.into(),
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                break Refused::new(BAD_REQUEST, Cause::BodyMalformed);
+            }
             // The connection broke: dropping the upload keeps its bytes.
-            Err(_) => return Err(BAD_REQUEST.into()),
+            Err(_) => return Err(Refused::new(BAD_REQUEST, Cause::TransferInterrupted)),
         }
     };
     upload.discard();

@@ -1,6 +1,7 @@
 // Signing in, and the polling that keeps the page current.
 
 import * as connections from './connections.js';
+import * as failures from './failures.js';
 import * as figures from './figures.js';
 import { ask, hasToken, setToken } from './relay.js';
 import * as tenant from './tenant.js';
@@ -52,7 +53,7 @@ async function refreshFigures() {
 }
 
 /** A hidden tab asks only for the figures, which its plots need. */
-const refreshLists = () => document.hidden || Promise.all([tenants, connections, tenant].map((part) => part.refresh()));
+const refreshLists = () => document.hidden || Promise.all([tenants, connections, failures, tenant].map((part) => part.refresh()));
 
 async function start() {
   $('#sign-in').hidden = true;

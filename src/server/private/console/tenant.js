@@ -1,6 +1,7 @@
 // The dialog of one tenant: its state, usage, limits and connections, and deleting it.
 
 import { closeOnClick, showOfTenant } from './connections.js';
+import * as failures from './failures.js';
 import { ask, latest, list, pathOf } from './relay.js';
 import * as tenants from './tenants.js';
 import { $, bytes, defaultLimits, exact, exactBytes, facts, mayChange, parseBytes, reporting, returnTo, update } from './view.js';
@@ -41,6 +42,7 @@ function show(tenant) {
   ]);
   const refusals = Object.entries(tenant.refusals ?? {}).filter(([, times]) => times);
   facts($('#refusals'), refusals.map(([limit, times]) => [limit.replaceAll('_', ' '), exact(times)]));
+  failures.showOfTenant($('#tenant-failures'), tenant.failures);
   for (const field of fields) {
     const limit = limits[field.name];
     if (field.name in defaultLimits) field.placeholder = `default: ${limitText(field, defaultLimits[field.name] ?? UNLIMITED)}`;
@@ -74,7 +76,7 @@ export function open(button) {
   dialog.onclose = returnTo(button);
   $('#suspension').hidden = true;
   shown = finalUsage = undefined;
-  for (const part of ['#state', '#usage', '#refusals', '#saved', '#tenant table', '#tenant .error']) $(part).replaceChildren();
+  for (const part of ['#state', '#usage', '#refusals', '#tenant-failures', '#saved', '#tenant table', '#tenant .error']) $(part).replaceChildren();
   for (const control of dialog.querySelectorAll('[data-changes]')) control.disabled = true;
   for (const input of dialog.querySelectorAll('input')) input.value = input.defaultValue = '';
   for (const button of $('#states').children) button.ariaPressed = false;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{Caller, ConnId, Connections, Destination, Flow, Ticket};
+use drover_engine::internal::Cause;
 use hashbrown::HashMap;
 use std::any::Any;
 use std::collections::VecDeque;
@@ -169,10 +170,10 @@ impl Forwarded {
                     clients.flush_soon(conn);
                 }
                 Record::Close { how, reason, code } => match code {
-                    Some(code) => clients.close_with(conn, how, reason, code),
-                    None => clients.close(conn, how, reason),
+                    Some(code) => clients.internal_close_with(conn, how, reason, code, Cause::ClosedByOwner),
+                    None => clients.internal_close(conn, how, reason, Cause::ClosedByOwner),
                 },
-                Record::Failed { failure } => clients.fail(conn, failure),
+                Record::Failed { failure } => clients.fail(conn, failure, Cause::ClosedByOwner),
                 _ => return None,
             }
         }

@@ -3,6 +3,7 @@
 //! CONNECTION_CLOSE discards stream data in flight. So a link first finishes its streams, or resets them for an eviction,
 //! and sends the close code once the peer has acknowledged that.
 
+use super::causes;
 use super::ecn::EcnFallback;
 use super::links::LinkId;
 use super::listener::QuicListener;
@@ -16,6 +17,7 @@ use crate::limits::half_open::HalfOpenPermit;
 use crate::limits::timeouts::{FLUSH_MS, LINGER_MS};
 use bytes::{Bytes, BytesMut};
 use drover_engine::ConnId;
+use drover_engine::internal::Cause;
 use drover_wire::quic::CloseCode;
 use quinn_proto::crypto::rustls::HandshakeData;
 use quinn_proto::{
@@ -52,6 +54,8 @@ pub(super) enum Input {
     Writable,
     /// The peer has broken a rule of the mapping.
     Violation,
+    /// A WebTransport request was answered with 404.
+    UnknownPath,
     /// The peer sends nothing more.
     Ended,
     /// The connection is gone.
@@ -79,6 +83,7 @@ struct Due {
     data: bool,
     writable: bool,
     violation: bool,
+    unknown_path: bool,
     ended: bool,
     lost: bool,
 }
@@ -115,6 +120,8 @@ pub(crate) struct Link {
     pub(super) code: u32,
     /// The loop has said why it closes. Violations no longer matter then.
     pub(super) has_close_reason: bool,
+    /// The cause to report if the link ends now. `None` once its handshake is complete: the loop reports its end then.
+    pub(super) handshake_failure: Option<Cause>,
     /// The time that closing may take.
     pub(super) grace: Duration,
     pub(super) sampled: Sampled,
@@ -176,6 +183,7 @@ impl Link {
             has_received: false,
             broken: false,
             has_close_reason: false,
+            handshake_failure: Some(Cause::HandshakeTooSlow),
             grace: Duration::from_millis(FLUSH_MS),
             sampled: Sampled::default(),
             datagrams_read: 0,
@@ -247,6 +255,9 @@ impl Link {
                     return Some(self.connected());
                 }
                 Event::ConnectionLost { reason } => {
+                    if let Some(cause) = &mut self.handshake_failure {
+                        *cause = causes::of_handshake_error(&reason);
+                    }
                     self.due.ended |= matches!(reason, ConnectionError::ApplicationClosed(_));
                     (self.due.lost, self.state) = (true, State::Gone);
                     // Output that waits must fail, or the protocol might never resume the input.
@@ -278,6 +289,7 @@ impl Link {
         }
         let is_read = !self.due.data || self.due.violation;
         Some(match () {
+            () if mem::take(&mut self.due.unknown_path) => Input::UnknownPath,
             () if is_read && mem::take(&mut self.due.ended) => Input::Ended,
             () if is_read && mem::take(&mut self.due.lost) => Input::Lost,
             () if mem::take(&mut self.due.violation) => Input::Violation,
@@ -288,6 +300,7 @@ impl Link {
 
     fn connected(&mut self) -> Input {
         (self.state, self.permit) = (State::Open, None);
+        self.handshake_failure = None;
         window_floor::set_handshaking(&self.quic, false);
         let data = self.quic.crypto_session().handshake_data();
         let alpn = data.and_then(|data| data.downcast::<HandshakeData>().ok()?.protocol);
@@ -301,7 +314,13 @@ impl Link {
 
     /// Finds the control stream and refuses all others.
     fn accept_streams(&mut self) {
-        let control = match self.web.as_mut().map(|web| web.advance(&mut self.quic)) {
+        let progress = self.web.as_mut().map(|web| web.advance(&mut self.quic));
+        self.due.unknown_path |= self
+            .web
+            .as_mut()
+            .is_some_and(|web| mem::take(&mut web.has_refused_path));
+
+        let control = match progress {
             None if self.output.control.id.is_none() => self.quic.streams().accept(Dir::Bi),
             None | Some(Progress::Nothing) => None,
             Some(Progress::Control { session, stream }) => {

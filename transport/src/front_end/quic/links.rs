@@ -276,6 +276,9 @@ impl Links {
     /// Drops a link and its connection ids.
     pub(super) fn forget(&mut self, id: LinkId) {
         if let Some(mut link) = self.release(id) {
+            self.ports[usize::from(id.port)]
+                .failed_handshakes
+                .extend(link.handshake_failure);
             let stats = self.ports[usize::from(id.port)].stats();
             let stand_in = link.stand_in;
             catch_panic(move || stats.sample_last(&mut link));

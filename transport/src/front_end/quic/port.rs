@@ -1,5 +1,6 @@
 //! One shard's endpoint of a listener. It matches packets to connections and admits new handshakes.
 
+use super::causes;
 use super::ids::{self, ShardIds, shard_of};
 use super::link::Link;
 use super::links::LinkId;
@@ -11,6 +12,7 @@ use crate::driver::PacketSender;
 use crate::limits::connections::Permit;
 use crate::limits::half_open::HalfOpenPermit;
 use aws_lc_rs::hmac;
+use drover_engine::internal::Cause;
 use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::{
     ConnectionEvent, ConnectionHandle, DatagramEvent, Endpoint, EndpointConfig, Incoming, ServerConfig, Side,
@@ -48,6 +50,8 @@ pub(crate) struct Port {
     pub(super) routes: Vec<(LinkId, u16)>,
     /// Admitted handshakes for which no TLS work was done yet.
     pub(super) waiting: VecDeque<(Incoming, HalfOpenPermit, Permit, Instant, u64)>,
+    /// Why handshakes have failed, until the end of the turn reports them.
+    pub(super) failed_handshakes: Vec<Cause>,
     /// What `server` was made from.
     tls: Arc<rustls::ServerConfig>,
     server: Arc<ServerConfig>,
@@ -92,6 +96,7 @@ impl Port {
             batch_bytes: Vec::new(),
             routes: Vec::new(),
             waiting: VecDeque::new(),
+            failed_handshakes: Vec::new(),
             tls,
             server,
         }
@@ -232,6 +237,7 @@ impl Port {
         }
         let (Ok(permit), Ok(counted)) = (permit, handshakes.enter("")) else {
             self.stats()[Count::HandshakesRefused].add(1);
+            self.failed_handshakes.push(Cause::TooManyHandshakes);
             return Some(self.endpoint.refuse(incoming, buffer));
         };
         self.waiting.push_back((incoming, permit, counted, now, bytes));
@@ -273,6 +279,8 @@ impl Port {
                 Some((handle, link))
             }
             Err(error) => {
+                self.failed_handshakes
+                    .push(causes::of_handshake_error(&error.cause));
                 self.send(&error.response?, buffer);
                 None
             }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CloseHow, CloseReason, ConnId};
+use drover_engine::internal::{Cause, ConnPhase};
 use drover_wire::quic::CloseCode;
 use std::any::Any;
 use std::os::fd::OwnedFd;
@@ -104,6 +105,12 @@ impl Quic {
                 .shards
                 .post(shard, self.index, Box::new(Posted::Messages(messages)))
         });
+
+        for port in &mut self.links.ports {
+            while let Some(cause) = port.failed_handshakes.pop() {
+                context.metrics.causes.turned_away(ConnPhase::Tls, cause);
+            }
+        }
     }
 
     /// Takes one step through the turn's input: a packet, a port's new handshakes, or at last the timers. `false` when all
@@ -184,6 +191,7 @@ impl Quic {
                 self.stats(id)[Count::Violations].add(1);
                 Input::Violation
             }
+            link::Input::UnknownPath => Input::Refused(Cause::UnknownPath),
             link::Input::Activity => Input::Activity,
             link::Input::Writable => Input::Writable,
             link::Input::Ended => Input::Ended,
@@ -199,15 +207,15 @@ impl Quic {
         );
         let (link, service) = (self.links.get(id)?, &profile.service);
         profile.stats[shard].connected(link);
-        link.code = match service.limit.enter(&source::of_address(link.peer.ip())) {
+        let (code, cause) = match service.limit.enter(&source::of_address(link.peer.ip())) {
             _ if context.draining => {
                 context.metrics.refused_stopping.add(1);
-                CloseCode::Draining.code()
+                (CloseCode::Draining, context.why_draining)
             }
             Err(refusal) => {
-                context.metrics.refused(refusal, &service.limit, context.now_ms);
+                let cause = context.metrics.refused(refusal, &service.limit, context.now_ms);
                 context.shards.make_room(&service.limit, context.now_ms);
-                CloseCode::AtCapacity.code()
+                (CloseCode::AtCapacity, cause)
             }
             Ok(permit) => {
                 let admitted = service
@@ -216,6 +224,8 @@ impl Quic {
                 return Some(Event::Admitted(id.into(), admitted));
             }
         };
+        context.metrics.causes.turned_away(ConnPhase::Handshake, cause);
+        link.code = code.code();
         link.close(Instant::now());
         None
     }

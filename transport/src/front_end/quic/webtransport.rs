@@ -42,6 +42,8 @@ pub(super) struct WebTransport {
     path: &'static str,
     session: Option<StreamId>,
     has_control: bool,
+    /// A request was answered with 404, and that is yet to be reported.
+    pub(super) has_refused_path: bool,
     /// The bidirectional stream whose beginning is being collected in `buffer`.
     pending: Option<StreamId>,
     buffer: Vec<u8>,
@@ -120,6 +122,7 @@ impl WebTransport {
                 return Progress::Control { session, stream };
             } else if let Some(request) = headers_frame(&self.buffer) {
                 self.session = self.respond(quic, stream, request).then_some(stream);
+                self.has_refused_path |= self.session.is_none();
                 (self.pending, self.buffer) = (None, Vec::new());
             } else if ended || wanted == 0 {
                 return Progress::Violation;

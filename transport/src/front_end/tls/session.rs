@@ -1,8 +1,10 @@
 //! The TLS state of one connection, without I/O: rustls's unbuffered interface during the handshake, and [`Records`]
 //! after it. An idle connection holds its keys and no buffers.
 
+use super::causes;
 use super::records::{self, Content, Fatal, Records, Sealed};
 use bytes::{Buf, BytesMut};
+use drover_engine::internal::Cause;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, UnbufferedStatus};
 use rustls::{AlertDescription, ServerConfig};
@@ -26,7 +28,7 @@ pub(crate) enum Step {
 
 /// A fatal TLS error. [`TlsSession::take_unsent`] may hold an alert to send.
 #[derive(Debug)]
-pub(crate) struct Failed;
+pub(crate) struct Failed(pub(crate) Cause);
 
 enum Stage {
     Handshake(Box<Handshake>),
@@ -52,6 +54,8 @@ impl TlsSession {
             stage: Stage::Handshake(Box::new(Handshake {
                 rustls: UnbufferedServerConnection::new(config)?,
                 whole_bytes: 0,
+                has_input: false,
+                failure: None,
             })),
             incoming: BytesMut::new(),
             unsent: Vec::new(),
@@ -64,12 +68,21 @@ impl TlsSession {
         matches!(self.stage, Stage::Established(_))
     }
 
+    /// Whether the peer has sent nothing at all.
+    pub(crate) fn is_untouched(&self) -> bool {
+        matches!(&self.stage, Stage::Handshake(handshake) if !handshake.has_input)
+    }
+
     /// Processes `cipher` up to the next record of plaintext, which is decrypted in place. Call it again while it returns
     /// [`Step::Plain`]. On [`Step::Blocked`] it has buffered any incomplete record.
     pub(crate) fn open(&mut self, cipher: &mut BytesMut) -> Result<Step, Failed> {
         self.step(cipher).map_err(|Fatal(alert)| {
+            let failure = match &self.stage {
+                Stage::Handshake(handshake) => handshake.failure,
+                _ => None,
+            };
             self.finish(alert);
-            Failed
+            Failed(failure.unwrap_or(Cause::TlsFailed))
         })
     }
 
@@ -139,12 +152,12 @@ impl TlsSession {
         wire: &mut [u8],
     ) -> Result<Sealed, Failed> {
         let Stage::Established(records) = &mut self.stage else {
-            return Err(Failed);
+            return Err(Failed(Cause::TlsFailed));
         };
         // After an error the peer would miss records, so nothing more is sent.
         records.seal(pieces, wire).map_err(|_| {
             self.finish(None);
-            Failed
+            Failed(Cause::TlsFailed)
         })
     }
 
@@ -204,12 +217,17 @@ struct Handshake {
     rustls: UnbufferedServerConnection,
     /// The whole records at the front of the input that rustls has seen and still needs.
     whole_bytes: usize,
+    /// The peer has sent something.
+    has_input: bool,
+    /// Why rustls has ended the handshake.
+    failure: Option<Cause>,
 }
 
 impl Handshake {
     /// Returns whether the handshake is complete. rustls gets one record at a time, so that all after the peer's Finished
     /// stay in `cipher`.
     fn advance(&mut self, cipher: &mut BytesMut, unsent: &mut Vec<u8>) -> Result<bool, Fatal> {
+        self.has_input |= !cipher.is_empty();
         let mut offered = self.whole_bytes;
         loop {
             let UnbufferedStatus { discard, state } = self.rustls.process_tls_records(&mut cipher[..offered]);
@@ -223,7 +241,7 @@ impl Handshake {
                 Ok(ConnectionState::WriteTraffic(_)) => Some(true),
                 // Early data is never accepted.
                 Ok(_) => return Err(Fatal(None)),
-                Err(_) => {
+                Err(error) => {
                     // The alert, and any handshake messages before it.
                     while self.rustls.wants_write()
                         && let Ok(ConnectionState::EncodeTlsData(data)) =
@@ -231,6 +249,7 @@ impl Handshake {
                     {
                         encode(data, unsent)?;
                     }
+                    self.failure = Some(causes::of_error(&error, cipher));
                     return Err(Fatal(None));
                 }
             };

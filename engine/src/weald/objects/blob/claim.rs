@@ -6,11 +6,13 @@
 
 use super::deletion::lock_unmarked;
 use super::task::{Objects, Running, StepResult, Task, UNAVAILABLE};
+use crate::core::Cause;
 use crate::weald::context::Context;
 use crate::weald::context::origin::Origin;
 use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::{Key, Object};
 use crate::weald::realm::object_store::Unmoved;
+use crate::weald::refusal::Refusal;
 use drover_storage::blob::Output;
 use drover_storage::control::Write;
 use drover_wire::id::{GroupId, Hash};
@@ -56,7 +58,7 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, may_wait: bool, then: WithClaims
                 let mut claims = Vec::new();
                 for ((key, mut object), length) in reserved.into_iter().zip(lengths) {
                     if length > Some(object.bytes) {
-                        return Err(Code::HashMismatch.into());
+                        return Err(Refusal::plain(Code::HashMismatch, Cause::ObjectSizeChanged));
                     }
                     object.claimed_ms = Some(cx.wall_ms);
                     object.was_stored = Some(length == Some(object.bytes));

@@ -20,6 +20,7 @@ use crate::weald::realm::object_store::Blobs;
 use crate::weald::realm::retention::{chains_partition, destruction_name, manifest_key};
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::Refusal;
 use drover_storage::blob;
 use drover_storage::blob::{Job, ObjectName, Output, UploadId};
 use drover_wire::id::{GroupId, Hash};
@@ -233,7 +234,10 @@ fn collect(
             let Answer::Get(Ok(Some(manifest))) = answer else {
                 return Err(UNAVAILABLE);
             };
-            for hash in Manifest::decode(&manifest)?.blobs {
+            for hash in Manifest::decode(&manifest)
+                .map_err(|_| Refusal::STORE_UNAVAILABLE)?
+                .blobs
+            {
                 keys.remove(&(group, hash));
             }
             delete(cx, keys, then)

@@ -5,6 +5,7 @@
 //! The task that made a mark removes it once it knows that the object is gone. Whoever else finds it cannot know where
 //! that request is: it deletes the object itself, and keeps refusing the name for [`REFUSAL_MS`].
 
+use super::task::BUSY;
 use super::task::{Notice, Running, Step, StepResult, UNAVAILABLE};
 use crate::weald::context::operation::Requester;
 use crate::weald::realm::collected::Collected;
@@ -95,7 +96,7 @@ pub(super) fn lock_unmarked(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) ->
         let marks = locked_marks(&cx);
         match marks.iter().all(|(_, mark)| mark.has_expired(cx.wall_ms)) {
             true => then(cx),
-            false => finish(cx, &marks, Box::new(|_| Err(UNAVAILABLE))),
+            false => finish(cx, &marks, Box::new(|_| Err(BUSY))),
         }
     };
     cx.lock(keys, Box::new(check))

@@ -30,8 +30,8 @@ pub use operator::{RESTORE_MARKER_PASSES, References, restore_marker_realm, set_
 use crate::weald::context::Context;
 use crate::weald::context::origin::Origin;
 use crate::weald::message;
+use crate::weald::refusal::Refusal;
 use drover_wire::weald::blob::Response;
-use drover_wire::weald::error::Refusal;
 use drover_wire::weald::frame::Frame;
 use task::Objects;
 

@@ -6,15 +6,18 @@
 
 use super::deletion::lock_unmarked;
 use super::task::{Running, Step, StepResult, UNAVAILABLE};
+use crate::core::Cause;
 use crate::weald::realm::ledger::{LIFETIME_MS, Object, Upload, UploadState};
 use crate::weald::realm::records;
+use crate::weald::refusal::Refusal;
 use drover_storage::RealmId;
 use drover_storage::blob::{Access, Job, Output, PART_BYTES, UploadId};
 use drover_wire::id::Hash;
 use drover_wire::weald::blob::Response;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 
-const MALFORMED: Refusal = Refusal::plain(Code::MalformedHeader);
+const UNKNOWN_UPLOAD: Refusal = Refusal::malformed(Cause::MultipartUnknown);
+const INVALID_PARTS: Refusal = Refusal::malformed(Cause::MultipartPartsInvalid);
 
 /// A new id in the form of a version 4 UUID.
 pub(super) fn new_id(cx: &Running<'_>) -> Result<UploadId, Refusal> {
@@ -39,8 +42,8 @@ fn find(cx: &Running<'_>, id: UploadId) -> Result<Upload, Refusal> {
     let own = tagged(id, &cx.realm.id);
     match cx.ledger().uploads.get(&id) {
         Some(upload) => Ok(upload.clone()),
-        None if own != id && own.0[..13] == id.0[..13] => Err(Code::WriterNotInAccessSet.into()),
-        None => Err(MALFORMED),
+        None if own != id && own.0[..13] == id.0[..13] => Err(Refusal::denied(Cause::MultipartUnknown)),
+        None => Err(UNKNOWN_UPLOAD),
     }
 }
 
@@ -67,16 +70,20 @@ fn with_upload(
 
 pub(crate) fn part(id: UploadId, number: u32, bytes: u64) -> Step {
     with_upload(id, move |cx, mut upload, object| {
-        let (key, mut object) = (upload.object(), object.ok_or(MALFORMED)?);
+        let (key, mut object) = (upload.object(), object.ok_or(UNKNOWN_UPLOAD)?);
         let is_changed = upload
             .parts
             .insert(number, bytes)
             .is_some_and(|issued| issued != bytes);
         if upload.state != UploadState::Open || number == 0 || bytes == 0 || is_changed {
-            return Err(MALFORMED);
+            return Err(if upload.state == UploadState::Open {
+                INVALID_PARTS
+            } else {
+                UNKNOWN_UPLOAD
+            });
         }
         if u64::from(number) > object.bytes.div_ceil(PART_BYTES) || bytes > PART_BYTES {
-            return Err(Code::EnvelopeTooLarge.into());
+            return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::ObjectSizeInvalid));
         }
         object.expires_ms = cx.wall_ms + LIFETIME_MS;
         upload.expires_ms = object.expires_ms;
@@ -90,22 +97,23 @@ pub(crate) fn part(id: UploadId, number: u32, bytes: u64) -> Step {
 
 pub(crate) fn complete(id: UploadId, mut numbers: Vec<u32>) -> Step {
     with_upload(id, move |cx, upload, object| {
-        let object = object.ok_or(MALFORMED)?;
+        let object = object.ok_or(UNKNOWN_UPLOAD)?;
         numbers.sort_unstable();
         let are_issued = numbers.is_sorted_by(|a, b| a < b)
             && numbers.iter().all(|number| upload.parts.contains_key(number));
         match upload.state {
             UploadState::Completed => return cx.answer(Response::Completed),
             UploadState::Open if are_issued => {}
-            _ => return Err(MALFORMED),
+            UploadState::Open => return Err(INVALID_PARTS),
+            UploadState::Aborted => return Err(UNKNOWN_UPLOAD),
         }
         cx.lengths(
             numbers.iter().map(|number| id.part(*number)).collect(),
             move |cx, lengths| {
-                let lengths: Vec<u64> = lengths.into_iter().collect::<Option<_>>().ok_or(MALFORMED)?;
+                let lengths: Vec<u64> = lengths.into_iter().collect::<Option<_>>().ok_or(INVALID_PARTS)?;
                 match lengths.iter().sum::<u64>() == object.bytes {
                     true => assemble(cx, id, upload, numbers.into_iter().zip(lengths).collect()),
-                    false => Err(Code::HashMismatch.into()),
+                    false => Err(Refusal::plain(Code::HashMismatch, Cause::ObjectSizeChanged)),
                 }
             },
         )
@@ -130,7 +138,7 @@ pub(crate) fn abort(id: UploadId) -> Step {
         let object = match (upload.state, object) {
             (UploadState::Aborted, _) => return cx.answer(Response::Aborted),
             (UploadState::Open, Some(object)) => object,
-            _ => return Err(MALFORMED),
+            _ => return Err(UNKNOWN_UPLOAD),
         };
         upload.state = UploadState::Aborted;
         let mut writes = vec![upload.record(id)];

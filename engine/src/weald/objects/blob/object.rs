@@ -8,19 +8,20 @@
 use super::deletion::lock_unmarked;
 use super::task::{Notice, Running, StepResult, UNAVAILABLE, require_room};
 use super::{OBJECT_BYTES_MAX, multipart};
-use crate::core::ConnId;
+use crate::core::{Cause, ConnId};
 use crate::weald::ids::DeviceIdx;
 use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::{Budget, Key, LIFETIME_MS, Object, Upload};
+use crate::weald::refusal::Refusal;
 use drover_storage::blob::{Access, Job, ObjectName, Output, PART_BYTES, URL_LIFETIME_S};
 use drover_wire::id::{EntryHash, GroupId, Hash};
 use drover_wire::weald::access::LIST_MAX;
 use drover_wire::weald::blob::Response;
-use drover_wire::weald::error::{Code, Refusal};
+use drover_wire::weald::error::Code;
 
 pub(crate) fn put(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     if !(1..=OBJECT_BYTES_MAX).contains(&bytes) {
-        return Err(Code::EnvelopeTooLarge.into());
+        return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::ObjectSizeInvalid));
     }
     let name = cx.name(key)?;
     let look = move |cx: Running<'_>| {
@@ -48,12 +49,12 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     let ledger = cx.ledger();
     let reserved = ledger.reservation(key);
     if reserved.is_some_and(|reserved| reserved.bytes != bytes) {
-        return Err(Code::MalformedHeader.into());
+        return Err(Refusal::malformed(Cause::ObjectSizeChanged));
     }
     // An earlier URL could still store the larger size, of which the quota would know nothing.
     let may_be_larger = |before: &Object| before.bytes > bytes && cx.wall_ms <= before.expires_ms;
     if ledger.objects.get(&key).is_some_and(may_be_larger) && ledger.limit(cx.task.blobs.limit()).is_some() {
-        return Err(UNAVAILABLE);
+        return Err(Refusal::plain(Code::Backpressure, Cause::ObjectSizeChanged));
     }
     require_room(&cx, key, bytes)?;
     let new_bytes = if reserved.is_none() { bytes } else { 0 };
@@ -95,6 +96,7 @@ pub(crate) fn get(cx: Running<'_>, client: Client, key: Key) -> StepResult {
     let name = cx.name(key)?;
     cx.lengths(vec![name.clone()], move |mut cx, lengths| {
         let [Some(bytes)] = lengths[..] else {
+            cx.note_declined(client.conn, Cause::ObjectNotFound);
             return cx.answer(Response::NotFound);
         };
         client.budget(cx.realm)?.download(cx.wall_ms, bytes)?;
@@ -149,6 +151,8 @@ impl Client {
             .get(&self.entry)
             .is_some_and(|conns| conns.contains(&self.conn));
         let device = realm.devices.get_mut(self.device).filter(|_| is_connected);
-        Ok(&mut device.ok_or(Code::Backpressure)?.blobs)
+        Ok(&mut device
+            .ok_or(Refusal::plain(Code::Backpressure, Cause::ClientLeft))?
+            .blobs)
     }
 }

@@ -5,7 +5,7 @@
 //! a manifest is claiming. A step ends with a method that consumes its [`Running`], or with a refusal.
 
 use super::answer_blob;
-use crate::core::{Answer, ConnId, Request, Ticket, Tickets};
+use crate::core::{Answer, Cause, ConnId, Request, Ticket, Tickets};
 use crate::weald::context::env::Env;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::{Context, Operation, Part};
@@ -15,11 +15,12 @@ use crate::weald::realm::Realm;
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::ledger::{Key, Ledger};
 use crate::weald::realm::object_store::{Blobs, Completion, Unmoved};
+use crate::weald::refusal::{FrameTag, Refusal};
 use drover_storage::Generation;
 use drover_storage::blob::{Access, Job, ObjectName, Output, url_lifetime_s};
 use drover_storage::control::Write;
 use drover_wire::weald::blob::Response;
-use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::error::{Code, Detail};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
@@ -28,7 +29,9 @@ pub(crate) type Step = Box<dyn FnOnce(Running<'_>) -> StepResult + Send>;
 type AfterJob = Box<dyn FnOnce(Running<'_>, Output) -> StepResult + Send>;
 
 /// The refusal when the object store fails.
-pub(crate) const UNAVAILABLE: Refusal = Refusal::plain(Code::Backpressure);
+pub(crate) const UNAVAILABLE: Refusal = Refusal::plain(Code::Backpressure, Cause::ObjectStoreUnavailable);
+/// The refusal while an object is being deleted or moved.
+pub(crate) const BUSY: Refusal = Refusal::plain(Code::Backpressure, Cause::ObjectBusy);
 
 /// The state of media objects on a shard: the tasks that are outside their realm's queue. They outlive a reload of the realm, and so do their locks.
 pub(crate) struct Objects {
@@ -190,6 +193,11 @@ impl Running<'_> {
         self.cx.tell(notice);
     }
 
+    /// See [`Context::note_declined`].
+    pub(super) fn note_declined(&mut self, conn: ConnId, cause: Cause) {
+        self.cx.note_declined(conn, FrameTag::BLOB, cause);
+    }
+
     /// Ends the task, and continues the realm's running operation with `then`. The lock is held until that returns.
     pub(super) fn hand_back(
         mut self,
@@ -220,7 +228,7 @@ impl Running<'_> {
     }
 
     pub(super) fn name(&self, (group, hash): Key) -> Result<ObjectName, Refusal> {
-        Ok(ObjectName::new(&self.realm.id, &group.0, &hash.0).ok_or(Code::MalformedHeader)?)
+        ObjectName::new(&self.realm.id, &group.0, &hash.0).ok_or(Refusal::malformed(Cause::InternalError))
     }
 
     /// Continues once no other task holds any of `keys`. A task has one lock at a time, so none can deadlock.
@@ -375,7 +383,7 @@ pub(crate) fn require_room(cx: &Running<'_>, key: Key, bytes: u64) -> StepResult
     match ledger.limit(cx.task.blobs.limit()) {
         Some(limit) if !ledger.has_room(key, bytes, limit) => {
             cx.env().reached(cx.realm.index, Limit::MediaBytes);
-            Err(Refusal::plain(Code::StorageExhausted)
+            Err(Refusal::plain(Code::StorageExhausted, Cause::WorkspaceMediaFull)
                 .after(60)
                 .with(Detail::Number(limit)))
         }

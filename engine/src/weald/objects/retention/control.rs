@@ -7,15 +7,17 @@
 //! the accepted or of a conflicting control of the epoch that it names.
 
 use super::{Change, Kind, RetentionRequest, read_chain, store_change};
+use crate::core::Cause;
 use crate::weald::context::Context;
 use crate::weald::objects::blob::answer_blob;
 use crate::weald::objects::blob::task::Objects;
 use crate::weald::realm::retention::{ChainPosition, Retention, control_key};
 use crate::weald::realm::{Admission, Realm, records};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_wire::weald::blob::Response;
-use drover_wire::weald::error::{Code, Detail, Refusal};
+use drover_wire::weald::error::Detail;
 use drover_wire::weald::retention::{Control, Resolution};
 
 /// Decodes a control read from the store. Its epoch is known to have one, so a missing record means corruption.
@@ -31,7 +33,11 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
     };
     // Only a device in the access set may send the first control. An invite's grant is not enough.
     if control.epoch == 0 && realm.admits(&pending.device, wall_ms).0 != Admission::InSet {
-        return answer_blob(pending.origin, Err(Code::WriterNotInAccessSet.into()), cx);
+        return answer_blob(
+            pending.origin,
+            Err(Refusal::denied(Cause::RetentionNotAuthorized)),
+            cx,
+        );
     }
     let newest = realm.retention(&pending.group).and_then(|r| r.control.clone());
     let newest = match newest {
@@ -76,7 +82,7 @@ pub(super) fn control_read(
         (Ok(accepted), Ok(before)) => {
             control_validated(realm, pending, control, Some(&accepted), before.as_ref(), cx);
         }
-        _ => answer_blob(pending.origin, Err(Code::Backpressure.into()), cx),
+        _ => answer_blob(pending.origin, Err(Refusal::STORE_UNAVAILABLE), cx),
     }
 }
 
@@ -94,7 +100,11 @@ fn control_validated(
     let now = realm.retention(&pending.group).cloned().unwrap_or_default();
     let ack = Ok(Response::Ack(control.digest()));
     match Retention::validate_control(control, accepted, before) {
-        Err(code) => answer_blob(pending.origin, Err(code.into()), cx),
+        Err(code) => answer_blob(
+            pending.origin,
+            Err(Refusal::of(code, Cause::RetentionRecordInvalid)),
+            cx,
+        ),
         Ok(ChainPosition::Repeated) => answer_blob(pending.origin, ack, cx),
         Ok(ChainPosition::Next) => {
             let mut next = now;
@@ -121,7 +131,11 @@ pub(super) fn start_resolution(realm: &Realm, pending: Box<RetentionRequest>, cx
         return;
     };
     if !resolution.verifies() {
-        return answer_blob(pending.origin, Err(Code::MalformedHeader.into()), cx);
+        return answer_blob(
+            pending.origin,
+            Err(Refusal::malformed(Cause::RetentionRecordInvalid)),
+            cx,
+        );
     }
     let chain = realm.retention(&pending.group);
     let newest = chain.and_then(|r| r.control.as_ref());
@@ -146,7 +160,7 @@ pub(super) fn resolution_read(
         Ok(control) => {
             resolution_validated(realm, pending, control.verifier == resolution.verifier, cx);
         }
-        Err(_) => answer_blob(pending.origin, Err(Code::Backpressure.into()), cx),
+        Err(_) => answer_blob(pending.origin, Err(Refusal::STORE_UNAVAILABLE), cx),
     }
 }
 
@@ -154,7 +168,7 @@ pub(super) fn resolution_read(
 fn resolution_validated(realm: &Realm, pending: &RetentionRequest, may: bool, cx: &mut Context<'_, Objects>) {
     if !may {
         let refusal =
-            Refusal::plain(Code::WriterNotInAccessSet).with(Detail::Word("unknown_retention_verifier"));
+            Refusal::denied(Cause::RetentionNotAuthorized).with(Detail::Word("unknown_retention_verifier"));
         return answer_blob(pending.origin, Err(refusal), cx);
     }
     let now = realm.retention(&pending.group).cloned().unwrap_or_default();

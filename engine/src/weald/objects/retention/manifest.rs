@@ -6,15 +6,16 @@
 //! next control and manifest must follow, and which objects the latest manifest lists.
 
 use super::{Change, RetentionRequest, read_chain, store_change};
+use crate::core::Cause;
 use crate::weald::context::Context;
 use crate::weald::objects::blob::answer_blob;
 use crate::weald::objects::blob::task::Objects;
 use crate::weald::realm::retention::manifest_key;
 use crate::weald::realm::{Realm, records};
+use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_storage::control::Write;
 use drover_wire::weald::blob::{Position, Response};
-use drover_wire::weald::error::Code;
 use drover_wire::weald::retention::{FIRST_SEQUENCE, Manifest};
 
 /// Commits a manifest together with its claims. It may also name objects that nobody reserved.
@@ -34,7 +35,7 @@ pub(super) fn start_manifest(
     let mut next = now.clone();
     if let Err(fault) = manifest.check(now.control.as_ref(), now.manifest) {
         next.refuse(manifest, &digest, fault, wall_ms);
-        let refused = Err(Code::MalformedHeader.into());
+        let refused = Err(Refusal::malformed(Cause::RetentionRecordInvalid));
         if next == now {
             return answer_blob(pending.origin, refused, cx);
         }
@@ -79,7 +80,7 @@ pub(super) fn position_read(
     };
     let latest = chain.and_then(|r| r.manifest);
     let answer = match blobs {
-        None => Err(Code::Backpressure.into()),
+        None => Err(Refusal::STORE_UNAVAILABLE),
         Some(blobs) => Ok(Response::Position(Position {
             control_epoch: chain.and_then(|r| r.control.as_ref()).map_or(0, |c| c.epoch),
             control_digest: chain.and_then(|r| r.digest()),

@@ -6,14 +6,15 @@
 //! check the age of what it deletes.
 
 use super::{Change, RetentionRequest, store_change};
+use crate::core::Cause;
 use crate::weald::context::Context;
 use crate::weald::objects::blob::answer_blob;
 use crate::weald::objects::blob::task::Objects;
 use crate::weald::realm::Realm;
 use crate::weald::realm::retention::{Destruction as Stored, destruction_name};
+use crate::weald::refusal::Refusal;
 use drover_wire::id::PublicKey;
 use drover_wire::weald::blob::Response;
-use drover_wire::weald::error::{Code, Refusal};
 use drover_wire::weald::retention::{Destruction, Policy};
 
 /// The authorizers of the current access set.
@@ -35,15 +36,18 @@ pub(super) fn start_policy(
     let ack = Ok(Response::Ack(policy.digest()));
     let active = now.policy.as_ref();
     let validated = if policy.media_after_days < Policy::MEDIA_DAYS_MIN {
-        Err(Code::MalformedHeader.into())
+        Err(Refusal::malformed(Cause::RetentionRecordInvalid))
     } else if active.is_some_and(|active| policy.repeats(active)) {
         return answer_blob(pending.origin, ack, cx);
     } else {
-        policy.check_terms(active).map_err(Refusal::from).and_then(|()| {
-            policy
-                .authorize(authorizers(realm), cx.now_s())
-                .map_err(Refusal::from)
-        })
+        policy
+            .check_terms(active)
+            .map_err(|code| Refusal::of(code, Cause::RetentionRecordInvalid))
+            .and_then(|()| {
+                policy
+                    .authorize(authorizers(realm), cx.now_s())
+                    .map_err(|refused| Refusal::of(refused, Cause::RetentionNotAuthorized))
+            })
     };
     if let Err(refusal) = validated {
         return answer_blob(pending.origin, Err(refusal), cx);
@@ -77,7 +81,11 @@ pub(super) fn start_destruction(
         return answer_blob(pending.origin, ack, cx);
     }
     if let Err(refused) = destruction.authorize(authorizers(realm), cx.now_s()) {
-        return answer_blob(pending.origin, Err(refused.into()), cx);
+        return answer_blob(
+            pending.origin,
+            Err(Refusal::of(refused, Cause::RetentionNotAuthorized)),
+            cx,
+        );
     }
     if known.is_some() {
         return answer_blob(pending.origin, ack, cx);

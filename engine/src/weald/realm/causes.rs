@@ -1,0 +1,52 @@
+//! Why a workspace refuses a device or an invite. The decisions are made elsewhere; this only explains them to the operator.
+
+use super::Realm;
+use super::records::{InviteState, VoidReason};
+use super::terms::State;
+use crate::core::Cause;
+use drover_wire::id::{EntryHash, Token};
+
+/// Removed devices that a workspace remembers while it is in memory. The store has no list of them, so any other device
+/// looks like a stranger.
+const REMOVED_KEPT: usize = 256;
+
+impl Realm {
+    /// Remembers that an access set has removed these devices.
+    pub(crate) fn note_removed(&mut self, entries: &[EntryHash]) {
+        self.removed.extend(entries.iter().take(REMOVED_KEPT));
+        let surplus = self.removed.len().saturating_sub(REMOVED_KEPT);
+        self.removed.drain(..surplus);
+    }
+
+    /// Why a device is not [admitted](Self::admits_entry).
+    #[cold]
+    pub(crate) fn why_not_admitted(&self, entry: &EntryHash) -> Cause {
+        if self.terms.state == State::Deleting {
+            return Cause::WorkspaceDeleted;
+        }
+        if self.removed.contains(entry) {
+            return Cause::DeviceRemoved;
+        }
+
+        let Some(grant) = self.grants.get(entry) else {
+            return Cause::DeviceNotAMember;
+        };
+        match grant.voided {
+            Some(VoidReason::Revoked) => Cause::InviteRevoked,
+            Some(VoidReason::Superseded) => Cause::DeviceRemoved,
+            None => Cause::AdmissionExpired,
+        }
+    }
+
+    /// Why a token has no [live invite](Self::live_invite).
+    #[cold]
+    pub(crate) fn why_not_live(&self, token: &Token, wall_ms: u64) -> Cause {
+        match self.invites.get(token) {
+            None => Cause::InviteUnknown,
+            Some(invite) if invite.state == InviteState::Revoked => Cause::InviteRevoked,
+            // The collector marks an expired invite as spent, so the time decides between the two.
+            Some(invite) if invite.expires_ms <= wall_ms => Cause::InviteExpired,
+            Some(_) => Cause::InviteUsedUp,
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Why clients fail (docs/troubleshooting.md): `/failures`, which the console shows, and the counts in a workspace's
+//! document. In a cluster, the node that is asked adds up what every node knows.
+
+use super::{Surface, peers};
+use crate::base::http::body::Refusal;
+use crate::base::http::query::Query;
+use crate::base::http::sorted;
+use crate::protocols::weald::inspect;
+use crate::server::running::Running;
+use axum::Router;
+use axum::extract::{RawQuery, State};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::Json;
+use axum::routing::get;
+use drover_engine::core::Destination;
+use drover_engine::internal::{Cause, ConnPhase};
+use drover_storage::RealmId;
+use drover_transport::Relay;
+use drover_transport::internal::RecentFailure;
+use drover_transport::link::Link;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Where a node answers other nodes about its own failures.
+const PEER_PATH: &str = "/peer/failures";
+/// A node that takes longer is left out, because the others' failures matter most while one is down.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: usize = 1000;
+
+/// The failures of one node, or of several.
+#[derive(Default, Serialize, Deserialize)]
+struct Failures {
+    /// Each cause that has occurred.
+    causes: Vec<CauseCount>,
+    recent: Vec<Recent>,
+}
+
+/// It carries its own texts, since another node's release may know causes that this one lacks.
+#[derive(Serialize, Deserialize)]
+struct CauseCount {
+    cause: String,
+    count: u64,
+    is_failure: bool,
+    meaning: String,
+    advice: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Recent {
+    cause: String,
+    phase: String,
+    conn: u64,
+    node: Option<String>,
+    protocol: Option<String>,
+    workspace: Option<String>,
+    frame: Option<String>,
+    code: Option<String>,
+    at_ms: u64,
+    age_seconds: u64,
+    times: u64,
+}
+
+impl Recent {
+    fn new(failure: &RecentFailure, node: Option<String>) -> Self {
+        Self {
+            cause: failure.cause.name().into(),
+            phase: failure.phase.name().into(),
+            conn: failure.conn,
+            node,
+            protocol: failure.protocol.map(Into::into),
+            workspace: failure.tenant.as_ref().map(|realm| inspect::name(realm).into()),
+            frame: failure.frame.map(Into::into),
+            code: failure.code.map(Into::into),
+            at_ms: failure
+                .at
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_millis() as u64,
+            age_seconds: failure.at.elapsed().unwrap_or_default().as_secs(),
+            times: failure.times,
+        }
+    }
+}
+
+impl Failures {
+    /// What this node knows.
+    fn local(running: &Running) -> Self {
+        let Some(log) = running.with_relay(Relay::internal_causes) else {
+            return Self::default();
+        };
+        let node = running
+            .link()
+            .and_then(Link::view)
+            .map(|view| view.me.to_string());
+
+        // The recent failures are read first, so that the counts, which hold the advice, cover them all.
+        let recent = log.recent();
+        let has_occurred =
+            |cause: &&Cause| log.count(**cause) > 0 || recent.iter().any(|failure| failure.cause == **cause);
+        let causes = Cause::ALL.iter().filter(has_occurred).map(|&cause| CauseCount {
+            cause: cause.name().into(),
+            count: log.count(cause),
+            is_failure: cause.is_failure(),
+            meaning: cause.meaning().into(),
+            advice: cause.advice().into(),
+        });
+
+        Self {
+            causes: causes.collect(),
+            recent: recent
+                .iter()
+                .map(|failure| Recent::new(failure, node.clone()))
+                .collect(),
+        }
+    }
+
+    fn add(&mut self, other: Self) {
+        for theirs in other.causes {
+            match self.causes.iter_mut().find(|ours| ours.cause == theirs.cause) {
+                Some(ours) => ours.count = ours.count.saturating_add(theirs.count),
+                None => self.causes.push(theirs),
+            }
+        }
+        self.recent.extend(other.recent);
+    }
+}
+
+/// The routes that only other nodes reach.
+pub(super) fn peer_routes() -> Router<Arc<Surface>> {
+    let local = async |State(surface): State<Arc<Surface>>| Json(Failures::local(&surface.running));
+    Router::new().route(PEER_PATH, get(local))
+}
+
+/// The failures of every other node. `None` stands for one that has not answered.
+async fn of_peers(link: &Link) -> Vec<Option<Failures>> {
+    let Some(view) = link.view() else {
+        return Vec::new();
+    };
+    let others = view
+        .map
+        .members
+        .iter()
+        .map(|member| member.id)
+        .filter(|id| *id != view.me);
+
+    join_all(others.map(|id| async move {
+        let asked = peers::ask(link, Destination::Node(id), &Method::GET, PEER_PATH, b"");
+        let response = tokio::time::timeout(PEER_TIMEOUT, asked).await.ok()?;
+        serde_json::from_slice(response.body()).ok()
+    }))
+    .await
+}
+
+pub(super) async fn list(
+    State(surface): State<Arc<Surface>>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<Value>, Refusal> {
+    let query = Query::parse(query.as_deref(), &["limit"])?;
+    let limit = query.number("limit", 1..=LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
+
+    let mut all = Failures::local(&surface.running);
+    let mut missing_nodes = 0;
+    if let Some(link) = surface.running.link() {
+        for answer in of_peers(link).await {
+            match answer {
+                Some(failures) => all.add(failures),
+                None => missing_nodes += 1,
+            }
+        }
+    }
+
+    all.causes.sort_by_key(|cause| Reverse(cause.count));
+    let recent = newest_of_each_cause_first(all.recent, limit);
+    Ok(sorted(
+        json!({ "causes": all.causes, "recent": recent, "missing_nodes": missing_nodes }),
+    ))
+}
+
+/// Chooses `limit` failures and orders them by time, newest first. Every cause gets one place before any gets a second, so
+/// that a flood hides no other cause.
+fn newest_of_each_cause_first(mut recent: Vec<Recent>, limit: usize) -> Vec<Recent> {
+    recent.sort_by_key(|failure| Reverse(failure.at_ms));
+
+    let mut places_taken: BTreeMap<String, usize> = BTreeMap::new();
+    let mut ranked = Vec::new();
+    for failure in recent {
+        let taken = places_taken.entry(failure.cause.clone()).or_default();
+        *taken += 1;
+        ranked.push((*taken, failure));
+    }
+    ranked.sort_by_key(|(place, _)| *place);
+
+    let mut chosen = Vec::from_iter(ranked.into_iter().take(limit).map(|(_, failure)| failure));
+    chosen.sort_by_key(|failure| Reverse(failure.at_ms));
+    chosen
+}
+
+/// The field `failures` of a workspace's document.
+pub(super) fn of_workspace(running: &Running, realm: &RealmId) -> Value {
+    let counts = running.with_relay(|relay| relay.internal_causes().of_tenant(realm));
+
+    let mut failures = json!({ "logins": {}, "joins": {}, "other": {} });
+    for (phase, cause, count) in counts.unwrap_or_default() {
+        let kind = match phase {
+            ConnPhase::Login => "logins",
+            ConnPhase::Join => "joins",
+            _ => "other",
+        };
+        let sum = &mut failures[kind][cause.name()];
+        *sum = (sum.as_u64().unwrap_or(0) + count).into();
+    }
+    failures
+}
+
+/// Answers a request for a path that the private listener lacks. An upgrade comes from a client that has the wrong port.
+pub(super) async fn not_found(State(surface): State<Arc<Surface>>, headers: HeaderMap) -> StatusCode {
+    if headers.contains_key(header::SEC_WEBSOCKET_KEY)
+        && let Some(log) = surface.running.with_relay(Relay::internal_causes)
+    {
+        log.turned_away(ConnPhase::Handshake, Cause::ClientOnPrivatePort);
+    }
+    StatusCode::NOT_FOUND
+}

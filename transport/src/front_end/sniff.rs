@@ -1,0 +1,64 @@
+//! Recognises what a client speaks that has come to the wrong port, from its first bytes. It is asked only once a
+//! handshake has failed, and decides nothing but the cause that the operator sees.
+
+use drover_engine::internal::Cause;
+
+/// What a connection's first bytes look like.
+#[derive(Clone, Copy)]
+enum Greeting {
+    Http,
+    Http2,
+    Tls,
+    ProxyHeader,
+    TrueSeal,
+}
+
+const PREFIXES: [(&[u8], Greeting); 12] = [
+    (b"GET ", Greeting::Http),
+    (b"HEAD ", Greeting::Http),
+    (b"POST ", Greeting::Http),
+    (b"PUT ", Greeting::Http),
+    (b"OPTIONS ", Greeting::Http),
+    (b"CONNECT ", Greeting::Http),
+    (b"PRI * ", Greeting::Http2),
+    (b"\x16\x03", Greeting::Tls),
+    (b"PROXY ", Greeting::ProxyHeader),
+    (b"\r\n\r\n\0\r\nQUIT\n", Greeting::ProxyHeader),
+    (b"TSP", Greeting::TrueSeal),
+    (b"TSEAL", Greeting::TrueSeal),
+];
+
+fn greeting(bytes: &[u8]) -> Option<Greeting> {
+    let (_, greeting) = PREFIXES.iter().find(|(prefix, _)| bytes.starts_with(prefix))?;
+    Some(*greeting)
+}
+
+/// The mistake of a client that sent these bytes where TLS was expected, if they show one.
+pub(crate) fn instead_of_tls(bytes: &[u8]) -> Option<Cause> {
+    match greeting(bytes)? {
+        Greeting::Http | Greeting::Http2 => Some(Cause::PlainHttpOnTlsPort),
+        Greeting::ProxyHeader => Some(Cause::ProxyHeaderUnexpected),
+        Greeting::TrueSeal => Some(Cause::WrongProtocolForPort),
+        Greeting::Tls => None,
+    }
+}
+
+/// The mistake of a client that sent these bytes where HTTP/1.1 was expected, if they show one.
+pub(crate) fn instead_of_http(bytes: &[u8]) -> Option<Cause> {
+    match greeting(bytes)? {
+        Greeting::Tls => Some(Cause::TlsOnPlainPort),
+        Greeting::Http2 => Some(Cause::Http2NotSupported),
+        Greeting::ProxyHeader => Some(Cause::ProxyHeaderUnexpected),
+        Greeting::TrueSeal => Some(Cause::WrongProtocolForPort),
+        Greeting::Http => None,
+    }
+}
+
+/// The mistake of a client that sent these bytes to a listener with a framing of its own, if they show one.
+pub(crate) fn instead_of_framing(bytes: &[u8]) -> Option<Cause> {
+    match greeting(bytes)? {
+        Greeting::Http | Greeting::Http2 | Greeting::Tls => Some(Cause::WrongProtocolForPort),
+        Greeting::ProxyHeader => Some(Cause::ProxyHeaderUnexpected),
+        Greeting::TrueSeal => None,
+    }
+}

@@ -1,0 +1,4 @@
+//! What Drover's other crates need of the transport. It is no part of the public interface, and may change in any release.
+
+pub use crate::metrics::causes::{CauseLog, RecentFailure};
+pub use crate::metrics::safe_text::{Safe, take_safe_texts};

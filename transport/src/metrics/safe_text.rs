@@ -1,0 +1,35 @@
+//! Marks the fields of a log line that the program's scrubber must leave alone.
+
+use std::cell::RefCell;
+use std::fmt;
+
+thread_local! {
+    /// Texts marked safe in the line this thread is formatting. A line is formatted and written by one thread.
+    static SAFE: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A field the scrubber must leave alone: `info!(listen = %Safe(address))`.
+pub struct Safe<T>(pub T);
+
+impl<T: fmt::Display> fmt::Display for Safe<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = self.0.to_string();
+        f.write_str(&text)?;
+        SAFE.with_borrow_mut(|safe| {
+            // Without a scrubber nobody takes them.
+            if safe.len() == TEXTS_MAX {
+                safe.remove(0);
+            }
+            safe.push(text);
+        });
+        Ok(())
+    }
+}
+
+/// More than any line has fields.
+const TEXTS_MAX: usize = 64;
+
+/// The texts that were marked [`Safe`] on this thread since the last call.
+pub fn take_safe_texts() -> Vec<String> {
+    SAFE.take()
+}

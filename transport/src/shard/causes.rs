@@ -1,0 +1,141 @@
+//! Reports why a connection ends, and why its requests are refused, to the [`CauseLog`](crate::metrics::causes::CauseLog).
+//!
+//! Every connection's end is reported once. The first cause counts, because what follows it, such as a reset while the
+//! last frames are written, is only a consequence. A refusal that ends the connection is one event, and not two.
+
+use super::connection::{Conn, Phase};
+use super::effects::ShardIo;
+use super::sockets::Socket;
+use crate::driver::Driver;
+use crate::front_end::framing::Framer;
+use crate::front_end::sniff;
+use crate::metrics::causes::ConnFacts;
+use drover_engine::core::ConnId;
+use drover_engine::internal::{Cause, ConnPhase, RefusedRequest};
+
+/// What has been reported of one connection, and what a report may say.
+#[derive(Default)]
+pub(crate) struct Reporting {
+    pub(crate) facts: ConnFacts,
+    last_refusal: Option<Cause>,
+    /// Its end has been reported.
+    pub(crate) has_ended: bool,
+    /// The peer has ended its stream, or sent a close frame, so a reset that follows is no failure.
+    pub(crate) has_closed_cleanly: bool,
+}
+
+impl Reporting {
+    pub(crate) fn new(facts: ConnFacts) -> Self {
+        Self {
+            facts,
+            ..Self::default()
+        }
+    }
+}
+
+impl<S> Conn<S> {
+    fn reported_phase(&self) -> ConnPhase {
+        let is_in_tls = self.tls.as_ref().is_some_and(|tls| !tls.is_established());
+        match &self.phase {
+            Phase::Handshake(pending) if pending.proxy_header.is_some() => ConnPhase::Accept,
+            Phase::Handshake(_) if is_in_tls => ConnPhase::Tls,
+            Phase::Handshake(_) => ConnPhase::Handshake,
+            Phase::Detaching(_) => ConnPhase::Transfer,
+            _ if self.authenticated => ConnPhase::Session,
+            _ => ConnPhase::Login,
+        }
+    }
+
+    /// The cause of the end of a connection whose peer has closed or reset it.
+    pub(crate) fn why_peer_left(&mut self) -> Cause {
+        let Phase::Handshake(pending) = &self.phase else {
+            return if self.reporting.has_closed_cleanly {
+                Cause::ClientLeft
+            } else {
+                Cause::ConnectionLost
+            };
+        };
+        if pending.scanned_bytes > 0 {
+            return self.mistaken_port().unwrap_or(Cause::HandshakeAbandoned);
+        }
+
+        match &self.tls {
+            Some(tls) if tls.is_established() => Cause::ClosedAfterTls,
+            Some(tls) if !tls.is_untouched() => Cause::TlsAbandoned,
+            None if matches!(self.socket, Socket::Channel(_)) => Cause::ClosedAfterTls,
+            _ => Cause::ClosedWithoutRequest,
+        }
+    }
+
+    /// The cause of the end of a connection whose handshake has missed its deadline.
+    pub(crate) fn why_handshake_is_late(&mut self) -> Cause {
+        let Phase::Handshake(pending) = &self.phase else {
+            return Cause::HandshakeTooSlow;
+        };
+        if pending.proxy_header.is_some() {
+            return Cause::ProxyHeaderMissing;
+        }
+        if pending.scanned_bytes > 0 {
+            return self.mistaken_port().unwrap_or(Cause::HandshakeTooSlow);
+        }
+
+        match &self.tls {
+            Some(tls) if !tls.is_untouched() && !tls.is_established() => Cause::HandshakeTooSlow,
+            _ => Cause::ClientSentNothing,
+        }
+    }
+
+    /// The first bytes of another protocol can look like the beginning of a handshake, whose rest never comes.
+    fn mistaken_port(&mut self) -> Option<Cause> {
+        match self.framer {
+            Framer::WebSocket(_) => sniff::instead_of_http(self.framer.buffered()),
+            Framer::Other(_) => sniff::instead_of_framing(self.framer.buffered()),
+        }
+    }
+}
+
+impl<D: Driver> ShardIo<D> {
+    /// Reports that a connection ends, unless that has been reported.
+    pub(crate) fn report_end(&mut self, id: ConnId, cause: Cause) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+        let is_reported = conn.reporting.has_ended || conn.reporting.last_refusal == Some(cause);
+        conn.reporting.has_ended = true;
+
+        if !is_reported {
+            self.metrics
+                .causes
+                .ended(&conn.reporting.facts, conn.reported_phase(), cause);
+        }
+    }
+
+    /// Reports a refused request, unless it only follows from the connection's end.
+    #[cold]
+    pub(crate) fn report_refusal(&mut self, id: ConnId, request: RefusedRequest) {
+        let Some(conn) = self.conns.get_mut(id).filter(|conn| !conn.reporting.has_ended) else {
+            return;
+        };
+        conn.reporting.last_refusal = Some(request.cause);
+        self.metrics
+            .causes
+            .refused(&conn.reporting.facts, conn.reported_phase(), request);
+    }
+
+    /// Closes a connection at once, because its peer has closed or reset it.
+    pub(crate) fn end_after_peer(&mut self, id: ConnId) {
+        if let Some(cause) = self.conns.get_mut(id).map(|conn| conn.why_peer_left()) {
+            self.end(id, cause);
+        }
+    }
+
+    /// Why this shard takes no clients, when it does not.
+    #[inline]
+    pub(crate) fn why_draining(&self) -> Cause {
+        if self.draining {
+            Cause::RelayStopping
+        } else {
+            Cause::NodeNotServing
+        }
+    }
+}
