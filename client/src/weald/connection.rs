@@ -25,6 +25,9 @@ use crate::weald::envelope::SealedEnvelope;
 use crate::weald::recon::{Next, Reconciled, Reconciler};
 use crate::weald::store::Store;
 
+/// The length of every AUTH challenge.
+const CHALLENGE_BYTES: usize = 32;
+
 /// The parameters of CONNECT.
 #[derive(Clone, Debug)]
 pub struct Hello {
@@ -243,6 +246,11 @@ impl Connection {
         let Frame::AuthChallenge { challenge } = challenge.frame()? else {
             return Err(Error::Protocol("no challenge"));
         };
+        // The device key also signs payloads, access sets and MLS messages, all of which are longer than a challenge.
+        // Signing whatever the relay sends would let it forge those.
+        if challenge.len() != CHALLENGE_BYTES {
+            return Err(Error::Protocol("a challenge that is not 32 bytes long"));
+        }
         let signature = identity.sign(challenge);
         self.send(&Frame::Auth {
             device_key: identity.public(),

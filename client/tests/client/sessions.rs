@@ -233,6 +233,14 @@ async fn a_relay_below_the_floor_is_left_for_good() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_challenge_that_could_be_a_payload_is_not_signed() {
+    let relay = FakeRelay::start().await;
+    relay.lock().challenge = vec![0x11; 150];
+    let connected = Connection::connect(&relay.endpoint(), &Identity::generate(), &Hello::groups([G])).await;
+    assert!(matches!(connected, Err(Error::Protocol(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_takes_plaintext_is_left_when_encryption_is_demanded() {
     let relay = FakeRelay::start().await;
     let hello = Hello {

@@ -37,6 +37,8 @@ pub struct State {
     /// Added to the relay's clock, milliseconds.
     pub clock_ahead_ms: i64,
     pub min_enc: u8,
+    /// What the relay asks devices to sign.
+    pub challenge: Vec<u8>,
     /// Upgrades to refuse with 503.
     pub refuse_upgrades: u32,
     /// Nobody else may connect, if set.
@@ -65,6 +67,7 @@ impl FakeRelay {
             next_peer: 1,
             advertise_version: 4,
             clock_ahead_ms: 0,
+            challenge: vec![0x11; 32],
             min_enc: 0,
             refuse_upgrades: 0,
             admitted: None,
@@ -187,7 +190,7 @@ struct Handshake {
 
 impl Handshake {
     fn frame(&mut self, state: &mut State, peer: u64, message: &[u8]) -> (Out, bool) {
-        let challenge = [0x11; 32];
+        let challenge = state.challenge.clone();
         let Ok(frame) = Frame::decode(message) else {
             return (Out::new(), true);
         };
