@@ -16,9 +16,14 @@ fn a_build_and_the_tests_of_one_package_use_the_features_of_all_tests() {
     let all = built(&["--workspace"]);
     let members = built(&["--workspace", "--depth", "0"]);
     let names = members.iter().filter_map(|line| line.split(' ').next());
-    // These two have no tests, and the third only needs the C library.
-    let tested =
-        names.filter(|name| !["drover-test-features", "drover-test-support", "drover-faults"].contains(name));
+    // The first three have no tests, and the last only needs the C library.
+    let exempt = [
+        "drover-chat",
+        "drover-test-features",
+        "drover-test-support",
+        "drover-faults",
+    ];
+    let tested = names.filter(|name| !exempt.contains(name));
     for selection in tested.map(|name| ["-p", name]).chain([["--edges", "no-dev"]]) {
         let own = built(&selection);
         let other: Vec<_> = own.difference(&all).collect();
