@@ -13,12 +13,16 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(root().join(path)).unwrap()
 }
 
-/// The files below `folder` with one of these extensions. Skips hidden folders and build caches.
+/// The files below `folder` with one of these extensions. Skips hidden folders, build caches and npm's packages.
 fn files(folder: &Path, extensions: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in folder.read_dir().unwrap().map(Result::unwrap) {
         let (name, path) = (entry.file_name(), entry.path());
-        if path.is_dir() && name != "target" && !name.to_string_lossy().starts_with('.') {
+        if path.is_dir()
+            && name != "target"
+            && name != "node_modules"
+            && !name.to_string_lossy().starts_with('.')
+        {
             found.extend(files(&path, extensions));
         } else if extensions
             .iter()

@@ -18,7 +18,8 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The Rust files at or below `path`, with their text.
 fn sources(path: &Path) -> Vec<(PathBuf, String)> {
     let name = path.file_name().unwrap().to_str().unwrap();
-    if path.is_dir() && (path == Path::new(ROOT) || name != "target" && !name.starts_with('.')) {
+    let is_skipped = ["target", "node_modules"].contains(&name) || name.starts_with('.');
+    if path.is_dir() && (path == Path::new(ROOT) || !is_skipped) {
         let entries = path.read_dir().unwrap();
         entries
             .flat_map(|entry| sources(&entry.unwrap().path()))

@@ -1,0 +1,176 @@
+// The microphone and the speakers, with Opus through WebCodecs in between.
+
+import type { CallFrame } from "../src/index.js";
+import { JitterBuffer } from "./jitter.js";
+
+const SAMPLE_RATE = 48_000;
+const FRAME_US = 20_000;
+const OPUS = { codec: "opus", sampleRate: SAMPLE_RATE, numberOfChannels: 1 };
+const BITS_PER_SECOND = 32_000;
+
+/** Frames that have waited this long for the page's thread are too old to be worth sending. */
+const CAPTURE_AGE_S_MAX = 0.2;
+
+export class Audio {
+  /** Receives the microphone's frames. */
+  onFrame: (frame: Uint8Array) => void = () => undefined;
+  isMuted = false;
+
+  private readonly output: AnalyserNode;
+  private readonly encoder: AudioEncoder;
+  private readonly speakers = new Map<string, Speaker>();
+
+  private constructor(
+    private readonly context: AudioContext,
+    private readonly microphone: MediaStream,
+    onFailure: (message: string) => void,
+  ) {
+    this.output = new AnalyserNode(context);
+    this.output.connect(context.destination);
+
+    this.encoder = new AudioEncoder({
+      output: (chunk) => {
+        const frame = new Uint8Array(chunk.byteLength);
+        chunk.copyTo(frame);
+        this.onFrame(frame);
+      },
+      error: () => onFailure("The audio encoder has failed."),
+    });
+    // A constant bit rate keeps the frames' sizes from revealing anything about the speech.
+    const opus = { frameDuration: FRAME_US };
+    this.encoder.configure({ ...OPUS, bitrate: BITS_PER_SECOND, bitrateMode: "constant", opus });
+
+    const capture = new AudioWorkletNode(context, "capture", {
+      numberOfOutputs: 0,
+      channelCountMode: "explicit",
+      channelCount: 1,
+    });
+    capture.port.onmessage = ({ data }: MessageEvent<Captured>) => this.encode(data);
+    context.createMediaStreamSource(microphone).connect(capture);
+    for (const track of microphone.getTracks())
+      track.onended = () => onFailure("The microphone has been disconnected.");
+  }
+
+  static async open(onFailure: (message: string) => void): Promise<Audio> {
+    if (typeof AudioEncoder === "undefined") {
+      throw new Error("This browser cannot encode audio. Use one with WebCodecs, such as a current Chrome.");
+    }
+    const microphone = await openMicrophone();
+    const context = new AudioContext({ sampleRate: SAMPLE_RATE });
+    await context.audioWorklet.addModule("capture.js");
+    return new Audio(context, microphone, onFailure);
+  }
+
+  readonly play = (frame: CallFrame): void => {
+    const speaker = this.speakers.get(frame.device) ?? new Speaker(this.context, this.output);
+    this.speakers.set(frame.device, speaker);
+    speaker.play(frame);
+  };
+
+  /** Releases the decoders of those who have left. */
+  keepOnly(devices: string[]): void {
+    for (const [device, speaker] of this.speakers) {
+      if (devices.includes(device)) continue;
+      speaker.close();
+      this.speakers.delete(device);
+    }
+  }
+
+  /** A muted microphone sends silence, so the others' figures for the loss stay meaningful. */
+  toggleMute(): void {
+    this.isMuted = !this.isMuted;
+    for (const track of this.microphone.getTracks()) track.enabled = !this.isMuted;
+  }
+
+  /** The peak of what is being played, from 0 to 1. */
+  level(): number {
+    const samples = new Float32Array(this.output.fftSize);
+    this.output.getFloatTimeDomainData(samples);
+    return Math.max(...samples);
+  }
+
+  close(): void {
+    for (const track of this.microphone.getTracks()) track.stop();
+    if (this.encoder.state !== "closed") this.encoder.close();
+    this.keepOnly([]);
+    void this.context.close();
+  }
+
+  private encode({ samples, time }: Captured): void {
+    if (this.encoder.state !== "configured" || this.context.currentTime - time > CAPTURE_AGE_S_MAX) return;
+    const shape = { sampleRate: SAMPLE_RATE, numberOfChannels: 1, numberOfFrames: samples.length };
+    const data = new AudioData({ ...shape, format: "f32", timestamp: Math.round(time * 1e6), data: samples });
+    this.encoder.encode(data);
+    data.close();
+  }
+}
+
+/** What capture.js posts. `time` is in seconds of the audio context. */
+interface Captured {
+  samples: Float32Array<ArrayBuffer>;
+  time: number;
+}
+
+async function openMicrophone(): Promise<MediaStream> {
+  try {
+    return await navigator.mediaDevices.getUserMedia({ audio: { echoCancellation: true, noiseSuppression: false } });
+  } catch (cause) {
+    const isRefused = cause instanceof DOMException && cause.name === "NotAllowedError";
+    const refused = "The microphone is blocked. Allow it for this page in the browser's site settings, and try again.";
+    const missing = "No microphone can be used. Connect one, close other programs that use it, and try again.";
+    throw new Error(isRefused ? refused : missing, { cause });
+  }
+}
+
+/** Decodes and plays the frames of one participant. */
+class Speaker {
+  private readonly buffer = new JitterBuffer();
+  private decoder: AudioDecoder | undefined;
+  /** When each frame in the decoder is to be played. */
+  private playTimes: number[] = [];
+  private timer: ReturnType<typeof setTimeout> | undefined;
+
+  constructor(
+    private readonly context: AudioContext,
+    private readonly output: AudioNode,
+  ) {}
+
+  play({ seq, data }: CallFrame): void {
+    this.buffer.add(seq, data, this.context.currentTime);
+    this.decodeDue();
+  }
+
+  close(): void {
+    clearTimeout(this.timer);
+    if (this.decoder?.state === "configured") this.decoder.close();
+  }
+
+  private decodeDue(): void {
+    for (const { seq, data, playAt } of this.buffer.takeDue(this.context.currentTime)) {
+      const decoder = this.decoder?.state === "configured" ? this.decoder : this.newDecoder();
+      this.playTimes.push(playAt);
+      decoder.decode(new EncodedAudioChunk({ type: "key", timestamp: seq * FRAME_US, data }));
+    }
+
+    clearTimeout(this.timer);
+    if (!this.buffer.isEmpty) this.timer = setTimeout(() => this.decodeDue(), 10);
+  }
+
+  /** A frame that is not Opus closes the decoder, and the next frame then gets a new one. */
+  private newDecoder(): AudioDecoder {
+    this.playTimes = [];
+    this.decoder = new AudioDecoder({ output: (data) => this.schedule(data), error: () => undefined });
+    this.decoder.configure(OPUS);
+    return this.decoder;
+  }
+
+  private schedule(data: AudioData): void {
+    const buffer = new AudioBuffer({ length: data.numberOfFrames, sampleRate: data.sampleRate });
+    data.copyTo(buffer.getChannelData(0), { planeIndex: 0, format: "f32-planar" });
+    data.close();
+
+    const source = new AudioBufferSourceNode(this.context, { buffer });
+    source.connect(this.output);
+    source.start(this.playTimes.shift());
+  }
+}

@@ -1,0 +1,74 @@
+// The call's controls and figures.
+
+import type { Call, Room, Transport } from "../src/index.js";
+import { Audio } from "./audio.js";
+import { attempt, byId, setText } from "./dom.js";
+
+const TRANSPORT_NAMES = { websocket: "WebSocket", webtransport: "WebTransport" };
+const FIGURES_MS = 250;
+
+/** Sets the controls up, and returns the function that brings them up to date. */
+export function showCall(room: Room): () => void {
+  const toggle = byId("toggle-call", HTMLButtonElement);
+  const mute = byId("mute");
+  const transport = byId("choose-transport", HTMLSelectElement);
+  let active: { call: Call; audio: Audio; timer: ReturnType<typeof setInterval> } | undefined;
+  let isJoining = false;
+
+  async function join(): Promise<void> {
+    isJoining = true;
+    let audio: Audio | undefined;
+    try {
+      audio = await Audio.open((error) => setText("error", `${error} Leave the call and join it again.`));
+      const call = await room.joinCall(audio.play);
+      audio.onFrame = (frame) => call.send(frame);
+      active = { call, audio, timer: setInterval(render, FIGURES_MS) };
+    } finally {
+      if (!active) audio?.close();
+      isJoining = false;
+      render();
+    }
+  }
+
+  function leave(): void {
+    clearInterval(active?.timer);
+    active?.audio.close();
+    void active?.call.leave();
+    active = undefined;
+    render();
+  }
+
+  function render(): void {
+    const hasEnded = room.status === "removed" || room.status === "closed";
+    if (active && hasEnded) return leave();
+
+    const callers = room.members.filter((member) => member.isInCall);
+    const joinLabel = callers.length > 0 ? "Join call" : "Start call";
+    setText("callers", callers.length > 0 ? `${callers.length} in it` : "");
+    setText("toggle-call", active ? "Leave" : joinLabel);
+    toggle.className = active ? "danger" : "";
+    toggle.classList.toggle("primary", !active && callers.length > 0);
+    toggle.disabled = !active && room.status !== "online";
+    mute.hidden = !active;
+
+    // The choice of transport stays within reach if it is what keeps the device from connecting.
+    byId("figures").hidden = !active && (transport.value === "" || room.status === "online");
+    if (!active) return;
+
+    const stats = active.call.stats();
+    mute.ariaPressed = String(active.audio.isMuted);
+    setText("transport", stats.transport ? TRANSPORT_NAMES[stats.transport] : "offline");
+    setText("loss", `${(100 * stats.loss).toFixed(1)} %`);
+    setText("round-trip", `${stats.roundTripMs.toFixed(0)} ms`);
+    setText("dropped", String(stats.dropped));
+    byId("level", HTMLMeterElement).value = active.audio.level();
+    active.audio.keepOnly(callers.map((member) => member.device));
+  }
+
+  toggle.onclick = () => {
+    if (!isJoining) attempt(active ? leave : join);
+  };
+  mute.onclick = () => active?.audio.toggleMute();
+  transport.onchange = () => room.useTransport(transport.value === "" ? undefined : (transport.value as Transport));
+  return render;
+}

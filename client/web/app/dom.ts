@@ -1,0 +1,50 @@
+// Helpers for the page. Text always becomes a text node, so nothing that a member writes is ever parsed as HTML.
+
+export function byId<T extends HTMLElement>(id: string, type: new () => T): T;
+export function byId(id: string): HTMLElement;
+export function byId(id: string, type: new () => HTMLElement = HTMLElement): HTMLElement {
+  const element = document.getElementById(id);
+  if (!(element instanceof type)) throw new Error(`the page lacks #${id}`);
+  return element;
+}
+
+export function create<Tag extends keyof HTMLElementTagNameMap>(
+  tag: Tag,
+  className: string,
+  ...children: (Node | string)[]
+) {
+  const element = document.createElement(tag);
+  element.className = className;
+  element.append(...children);
+  return element;
+}
+
+/** Leaves an unchanged text alone, so that a screen reader does not repeat it and a selection in it survives. */
+export function setText(id: string, text: string): void {
+  const element = byId(id);
+  if (element.textContent !== text) element.textContent = text;
+}
+
+/** A member's name, isolated so that its writing direction cannot reorder the text around it. */
+export function nameOf({ name, device }: { name: string; device: string }): HTMLElement {
+  return Object.assign(create("bdi", "name", name), { title: `Device ${device}` });
+}
+
+/** The colour comes from the device's key, so two members who have chosen one name most likely look different. */
+export function avatarOf({ name, device }: { name: string; device: string }): HTMLElement {
+  const [initial = "?"] = name;
+  const avatar = create("span", "avatar", initial.toUpperCase());
+  avatar.style.setProperty("--hue", String(parseInt(device.slice(0, 4), 16) % 360));
+  avatar.ariaHidden = "true";
+  return avatar;
+}
+
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}
+
+/** Runs something that the user has asked for, and shows its failure. */
+export function attempt(action: () => unknown, errorId = "error"): void {
+  setText(errorId, "");
+  (async () => await action())().catch((error: unknown) => setText(errorId, messageOf(error)));
+}

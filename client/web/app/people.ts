@@ -1,0 +1,78 @@
+// The list of members, and the dialogs for inviting and removing one.
+
+import type { Member, Room } from "../src/index.js";
+import { attempt, avatarOf, byId, create, nameOf, setText } from "./dom.js";
+
+/** Sets the list up, and returns the function that brings it up to date. */
+export function showPeople(room: Room): () => void {
+  const invite = byId("invite", HTMLButtonElement);
+  invite.onclick = () => attempt(() => showInvite(room, false));
+  byId("invite-host").onclick = () => attempt(() => showInvite(room, true));
+
+  for (const button of document.querySelectorAll<HTMLElement>("[data-copy]")) {
+    const field = byId(button.dataset.copy ?? "", HTMLInputElement);
+    button.onclick = () => {
+      field.select();
+      attempt(() => navigator.clipboard.writeText(field.value));
+    };
+  }
+
+  // On a phone the list starts folded, to leave the room to the messages.
+  byId("people", HTMLDetailsElement).open = matchMedia("(min-width: 761px)").matches;
+
+  let shown = "";
+  return () => {
+    const { members } = room;
+    const isHost =
+      members.some((member) => member.device === room.device && member.isHost) && room.status !== "removed";
+    invite.hidden = !isHost;
+    setText("count", `${members.filter((member) => member.isOnline).length} of ${members.length} online`);
+    setText("safety-code", room.safetyCode);
+
+    // The rows are replaced only when they differ, because that takes the keyboard's focus away from them.
+    const current = JSON.stringify([members, isHost]);
+    if (current === shown) return;
+    shown = current;
+    byId("members").replaceChildren(...members.map((member) => memberRow(room, member, isHost)));
+  };
+}
+
+function memberRow(room: Room, member: Member, mayRemove: boolean): HTMLElement {
+  const isSelf = member.device === room.device;
+  const presence = member.isOnline ? "online" : "away";
+  const facts = [isSelf ? "you" : presence, ...(member.isHost ? ["host"] : []), member.device.slice(0, 8)];
+  const label = create("span", "gap", nameOf(member), create("span", "key quiet", facts.join(" · ")));
+
+  const row = create("li", `bar ${presence}`, avatarOf(member), label);
+  if (member.isInCall) row.append(create("span", "badge good", "in call"));
+  if (mayRemove && !isSelf) {
+    const remove = create("button", "", "Remove");
+    remove.ariaLabel = `Remove ${member.name}`;
+    remove.onclick = () => confirmRemoval(room, member);
+    row.append(remove);
+  }
+  return row;
+}
+
+async function showInvite(room: Room, host: boolean): Promise<void> {
+  const dialog = byId("invitation", HTMLDialogElement);
+  dialog.close();
+  setText("invite", "Inviting…");
+  const { link, code } = await room.invite({ host }).finally(() => setText("invite", "Invite"));
+
+  setText("invitation-title", host ? "Invite a host, who can invite and remove others" : "Invite a device");
+  byId("invite-host").hidden = host;
+  byId("invite-link", HTMLInputElement).value = `${location.origin}${location.pathname}#${link}`;
+  byId("invite-code", HTMLInputElement).value = code;
+  dialog.showModal();
+}
+
+function confirmRemoval(room: Room, member: Member): void {
+  const dialog = byId("removal", HTMLDialogElement);
+  byId("removal-title").replaceChildren("Remove ", create("bdi", "", member.name), "?");
+  dialog.returnValue = "";
+  dialog.onclose = () => {
+    if (dialog.returnValue === "remove") attempt(() => room.remove(member.device));
+  };
+  dialog.showModal();
+}

@@ -1,0 +1,91 @@
+// The cryptographic primitives, which all come from WebCrypto, ts-mls and noble.
+
+import { blake3 } from "@noble/hashes/blake3.js";
+import { getCiphersuiteFromName, getCiphersuiteImpl, type CiphersuiteImpl } from "ts-mls";
+import { concat, EMPTY, fromBase64url, unhex, unshared, utf8, type Bytes } from "./bytes.js";
+
+/** What precedes an Ed25519 seed in PKCS #8, the only form in which WebCrypto imports one. */
+const PKCS8_PREFIX = "302e020100300506032b657004220420";
+const HPKE_KEY_BYTES = 32;
+
+export const NONCE_BYTES = 12;
+export const TAG_BYTES = 16;
+
+let loadedSuite: Promise<CiphersuiteImpl> | undefined;
+
+/** Cipher suite 1 of MLS. */
+export function suite(): Promise<CiphersuiteImpl> {
+  loadedSuite ??= getCiphersuiteImpl(getCiphersuiteFromName("MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519"));
+  return loadedSuite;
+}
+
+export function random(length: number): Bytes {
+  return crypto.getRandomValues(new Uint8Array(length));
+}
+
+/** BLAKE3 over the concatenation of the parts. */
+export function hash(...parts: Bytes[]): Bytes {
+  return blake3(concat(...parts));
+}
+
+/** An Ed25519 key pair. */
+export class Identity {
+  private constructor(
+    readonly seed: Bytes,
+    readonly publicKey: Bytes,
+    private readonly privateKey: CryptoKey,
+  ) {}
+
+  static async fromSeed(seed: Bytes): Promise<Identity> {
+    const encoded = concat(unhex(PKCS8_PREFIX), seed);
+    const privateKey = await crypto.subtle.importKey("pkcs8", unshared(encoded), "Ed25519", true, ["sign"]);
+    const { x = "" } = await crypto.subtle.exportKey("jwk", privateKey);
+    return new Identity(seed, fromBase64url(x), privateKey);
+  }
+
+  async sign(message: Bytes): Promise<Bytes> {
+    return new Uint8Array(await crypto.subtle.sign("Ed25519", this.privateKey, unshared(message)));
+  }
+}
+
+export async function verify(publicKey: Bytes, message: Bytes, signature: Bytes): Promise<boolean> {
+  return (await suite()).signature.verify(publicKey, message, signature);
+}
+
+/** A key for AES-256-GCM. */
+export class Cipher {
+  private constructor(private readonly key: CryptoKey) {}
+
+  static async fromKey(key: Bytes): Promise<Cipher> {
+    return new Cipher(await crypto.subtle.importKey("raw", unshared(key), "AES-GCM", false, ["encrypt", "decrypt"]));
+  }
+
+  async encrypt(nonce: Bytes, plaintext: Bytes): Promise<Bytes> {
+    const algorithm = { name: "AES-GCM", iv: unshared(nonce) };
+    return new Uint8Array(await crypto.subtle.encrypt(algorithm, this.key, unshared(plaintext)));
+  }
+
+  async decrypt(nonce: Bytes, ciphertext: Bytes): Promise<Bytes> {
+    const algorithm = { name: "AES-GCM", iv: unshared(nonce) };
+    return new Uint8Array(await crypto.subtle.decrypt(algorithm, this.key, unshared(ciphertext)));
+  }
+}
+
+export async function hpkePublicKey(seed: Bytes): Promise<Bytes> {
+  const { hpke } = await suite();
+  return hpke.exportPublicKey((await hpke.deriveKeyPair(seed)).publicKey);
+}
+
+/** Encrypts with HPKE for the key pair of this seed. The result begins with the encapsulated key. */
+export async function hpkeSeal(seed: Bytes, info: string, plaintext: Bytes): Promise<Bytes> {
+  const { hpke } = await suite();
+  const { publicKey } = await hpke.deriveKeyPair(seed);
+  const { enc, ct } = await hpke.seal(publicKey, plaintext, utf8(info), EMPTY);
+  return concat(enc, ct);
+}
+
+export async function hpkeOpen(seed: Bytes, info: string, sealed: Bytes): Promise<Bytes> {
+  const { hpke } = await suite();
+  const { privateKey } = await hpke.deriveKeyPair(seed);
+  return hpke.open(privateKey, sealed.slice(0, HPKE_KEY_BYTES), sealed.slice(HPKE_KEY_BYTES), utf8(info), EMPTY);
+}

@@ -1,0 +1,173 @@
+// One connection to a relay: authentication, and the matching of answers to requests (docs/protocol/session.md).
+//
+// Answers come in the order of the requests, without an id. Some frames are answered only if they fail. Each of those is
+// followed by a ping, so that an error that arrives before the ping's answer is known to be theirs.
+
+import type { Bytes } from "../bytes.js";
+import type { Identity } from "../crypto.js";
+import { asRoomError, malformed, type RoomError } from "../error.js";
+import { asArray, asBytes, asUint, decode, encode, type Value } from "./cbor.js";
+import { decodeFrame, encodeFrame, refusal, Tag, type Frame } from "./frames.js";
+import { dial, unreachable, type Channel, type ConnectOptions, type Transport } from "./transport.js";
+import { Uplink } from "./uplink.js";
+
+const PROTOCOL_VERSION = 4;
+const CHALLENGE_BYTES = 32;
+
+/** The protocol has no ping, but a WAKE query is always answered and counts against no limit. */
+const PING: Frame = { tag: Tag.WAKE, fields: [5, []] };
+
+/** A connection that is silent for one interval is pinged, and is given up after a second one. */
+const SILENCE_MS = 10_000;
+
+/** The frames that a relay sends without having been asked. */
+const EVENT_TAGS: number[] = [Tag.SUB_ACK, Tag.PUSH, Tag.HANDSHAKE, Tag.LIVE, Tag.CALL, Tag.MEDIA];
+
+interface Request {
+  answerTag: number;
+  resolve(fields: Value[]): void;
+  reject(error: RoomError): void;
+}
+
+export class Connection {
+  /** Receives the frames that answer no request. If it throws, the connection is closed. */
+  onEvent: (frame: Frame) => void = () => undefined;
+  onClose: () => void = () => undefined;
+  /** Why the connection has ended, once it has. */
+  failure: RoomError | undefined;
+  /** How many of this device's key packages the relay held at authentication. */
+  keyPackages = 0;
+  roundTripMs = 0;
+
+  private channel!: Channel;
+  private uplink!: Uplink;
+  private readonly requests: Request[] = [];
+  private watchdog: ReturnType<typeof setInterval> | undefined;
+  private hasHeard = true;
+  private hasUnconfirmedMedia = false;
+
+  private constructor(private readonly relay: string) {}
+
+  static async open(relay: string, options: ConnectOptions): Promise<Connection> {
+    const connection = new Connection(relay);
+    connection.channel = await dial(relay, options, {
+      receive: (bytes) => connection.receive(bytes),
+      ended: () => connection.close(),
+    });
+    connection.uplink = new Uplink(connection.transport);
+    connection.watchdog = setInterval(() => connection.checkSilence(), SILENCE_MS);
+    return connection;
+  }
+
+  get transport(): Transport {
+    return this.channel.transport;
+  }
+
+  async authenticate(device: Identity, group: Bytes): Promise<void> {
+    const hello = { tag: Tag.CONNECT, fields: [PROTOCOL_VERSION, [group], Date.now()] };
+    const [challenge] = await this.request(hello, Tag.AUTH_CHALLENGE);
+
+    // The device key also signs payloads, access sets and MLS messages, all of which are longer than a challenge.
+    // Signing whatever the relay sends would let it forge those.
+    const signature = await device.sign(asBytes(challenge, CHALLENGE_BYTES));
+    const [keyPackages] = await this.request({ tag: Tag.AUTH, fields: [device.publicKey, signature] }, Tag.AUTH_ACK);
+    this.keyPackages = asUint(keyPackages);
+  }
+
+  /** Sends a frame and returns the fields of its answer. */
+  request(frame: Frame, answerTag = frame.tag): Promise<Value[]> {
+    this.confirmMedia();
+    return new Promise((resolve, reject) => {
+      if (this.failure) throw this.failure;
+      this.requests.push({ answerTag, resolve, reject });
+      this.channel.send(encodeFrame(frame));
+    });
+  }
+
+  /** Makes a request whose only field, like that of its answer, is a byte string with a CBOR array in it. */
+  async ask(tag: number, body: Value[]): Promise<Value[]> {
+    const [answer] = await this.request({ tag, fields: [encode(body)] });
+    return asArray(decode(asBytes(answer)));
+  }
+
+  /** Sends a frame that has no answer of its own, and waits until the relay has dealt with it. */
+  async post(frame: Frame): Promise<void> {
+    if (this.failure) throw this.failure;
+    this.confirmMedia();
+    this.channel.send(encodeFrame(frame));
+    await this.ping();
+  }
+
+  /** Sends a MEDIA frame, unless it would have to queue behind too many others. Returns whether it was sent. */
+  sendMedia(fields: Value[]): boolean {
+    if (this.failure || !this.uplink.admit(performance.now())) return false;
+
+    this.channel.sendMedia(encodeFrame({ tag: Tag.MEDIA, fields }));
+    this.hasUnconfirmedMedia = true;
+    if (this.uplink.needsPing) this.confirmMedia();
+    return true;
+  }
+
+  close(failure = unreachable(this.relay)): void {
+    if (this.failure) return;
+    this.failure = failure;
+    clearInterval(this.watchdog);
+    this.channel.close();
+    for (const request of this.requests.splice(0)) request.reject(failure);
+    this.onClose();
+  }
+
+  private async ping(): Promise<void> {
+    const sentAt = performance.now();
+    await this.request(PING);
+
+    const sampleMs = performance.now() - sentAt;
+    this.roundTripMs = this.roundTripMs === 0 ? sampleMs : this.roundTripMs + (sampleMs - this.roundTripMs) / 8;
+    this.uplink.measured(sampleMs);
+  }
+
+  /** Sends a ping behind the latest MEDIA frames, whose answer shows that they have left the uplink. */
+  private confirmMedia(): void {
+    if (!this.hasUnconfirmedMedia) return;
+    this.hasUnconfirmedMedia = false;
+
+    // A refused frame has left the uplink too, and a call repeats its signals until the relay accepts it again.
+    const frames = this.uplink.takeUnpinged();
+    const confirm = () => this.uplink.confirmed(frames, performance.now());
+    this.ping().then(confirm, confirm);
+  }
+
+  private checkSilence(): void {
+    if (!this.hasHeard && this.requests.length > 0) this.close();
+    if (this.requests.length === 0) this.ping().catch(() => undefined);
+    this.hasHeard = false;
+  }
+
+  private receive(bytes: Bytes): void {
+    if (this.failure) return;
+    this.hasHeard = true;
+    try {
+      this.dispatch(decodeFrame(bytes));
+    } catch (error) {
+      this.close(asRoomError(error));
+    }
+  }
+
+  private dispatch(frame: Frame): void {
+    const [request] = this.requests;
+    if (EVENT_TAGS.includes(frame.tag)) {
+      this.onEvent(frame);
+    } else if (frame.tag === Tag.CONNECT_ACK) {
+      if (frame.fields[0] !== PROTOCOL_VERSION) throw malformed("an older version of the protocol");
+    } else if (frame.tag === Tag.ERROR) {
+      request?.reject(refusal(frame.fields));
+      // A ping's own answer is still to come, so the ping keeps its place.
+      if (request?.answerTag !== PING.tag) this.requests.shift();
+    } else if (frame.tag === request?.answerTag) {
+      this.requests.shift();
+      request.resolve(frame.fields);
+    } else {
+      throw malformed("an unexpected frame");
+    }
+  }
+}

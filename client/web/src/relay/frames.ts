@@ -1,0 +1,100 @@
+// Frames, envelopes and the relay's errors (docs/protocol/frames.md and errors.md).
+
+import { equal, fromUtf8, type Bytes } from "../bytes.js";
+import { hash } from "../crypto.js";
+import { malformed, RoomError } from "../error.js";
+import { asArray, asBytes, asUint, decode, encode, type Value } from "./cbor.js";
+
+export const Tag = {
+  CONNECT: 1,
+  CONNECT_ACK: 2,
+  AUTH_CHALLENGE: 3,
+  AUTH: 4,
+  AUTH_ACK: 5,
+  ACCESS: 6,
+  SUB: 7,
+  SUB_ACK: 8,
+  PUSH: 10,
+  SEND: 11,
+  SEND_ACK: 12,
+  BLOB: 13,
+  BYE: 14,
+  ERROR: 15,
+  HANDSHAKE: 17,
+  JOIN: 18,
+  INVITE: 20,
+  LIVE: 21,
+  KEYS: 22,
+  CALL: 23,
+  MEDIA: 24,
+  WAKE: 25,
+} as const;
+
+export const FRAME_BYTES_MAX = 1024 * 1024 + 4096;
+export const ENVELOPE_VERSION = 1;
+export const ENC_MLS = 1;
+
+export const NOT_ADMITTED = "denied/writer_not_in_access_set";
+export const JOIN_REFUSED = "quota/seats_exhausted";
+
+/** A hostile relay could otherwise ask for a wait that overflows a timer. */
+const RETRY_AFTER_S_MAX = 300;
+
+export interface Frame {
+  tag: number;
+  fields: Value[];
+}
+
+export function encodeFrame({ tag, fields }: Frame): Bytes {
+  return encode([tag, fields]);
+}
+
+export function decodeFrame(bytes: Bytes): Frame {
+  if (bytes.length > FRAME_BYTES_MAX) throw malformed("a frame that is too long");
+  const [tag, fields] = asArray(decode(bytes), 2);
+  return { tag: asUint(tag), fields: asArray(fields) };
+}
+
+/** An MLS ciphertext as the relay stores it. */
+export interface Envelope {
+  group: Bytes;
+  epoch: number;
+  /** The relay's number for the envelope, or 0 before it is sent. */
+  seq: number;
+  hash: Bytes;
+  ct: Bytes;
+}
+
+export function contentHash(version: Value, enc: Value, group: Bytes, epoch: Value, ct: Bytes): Bytes {
+  return hash(...[version, enc, group, epoch, ct].map(encode));
+}
+
+export function newEnvelope(group: Bytes, epoch: number, ct: Bytes): Envelope {
+  return { group, epoch, seq: 0, hash: contentHash(ENVELOPE_VERSION, ENC_MLS, group, epoch, ct), ct };
+}
+
+export function encodeEnvelope({ group, epoch, seq, hash, ct }: Envelope): Bytes {
+  return encode([ENVELOPE_VERSION, ENC_MLS, group, epoch, seq, 0, hash, ct]);
+}
+
+/** Returns the envelope's number, and the envelope itself unless it is something that no member would send. */
+export function decodeEnvelope(bytes: Bytes): { seq: number; envelope?: Envelope } {
+  const [version, enc, group, epoch, number, , claimedHash, ct] = asArray(decode(bytes), 8);
+  const seq = asUint(number);
+  if (version !== ENVELOPE_VERSION || enc !== ENC_MLS || typeof epoch !== "number") return { seq };
+
+  const envelope = { ...newEnvelope(asBytes(group, 32), epoch, asBytes(ct)), seq };
+  return equal(envelope.hash, asBytes(claimedHash)) ? { seq, envelope } : { seq };
+}
+
+/** The error that an ERROR frame stands for. */
+export function refusal([errorClass, code, retryAfterS]: Value[]): RoomError {
+  const relayCode = `${fromUtf8(asBytes(errorClass))}/${fromUtf8(asBytes(code))}`;
+  if (!/^[a-z]{1,16}\/[a-z_]{1,40}$/.test(relayCode)) return malformed("an unknown error");
+
+  const retryAfterMs = 1000 * Math.min(asUint(retryAfterS), RETRY_AFTER_S_MAX);
+  const retryable = retryAfterMs > 0 || relayCode.startsWith("retry/");
+  const advice = retryable ? "Try again in a moment." : "Ask the relay's operator about it.";
+  const message = `The relay refused the request (${relayCode}). ${advice}`;
+  return new RoomError("refused", message, { relayCode, retryable, retryAfterMs });
+}

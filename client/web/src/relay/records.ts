@@ -1,0 +1,112 @@
+// The signed records that the relay checks: access sets, invites and their codes (docs/protocol/access.md, invites.md).
+
+import { argon2idAsync } from "@noble/hashes/argon2.js";
+import { hex, unhex, utf8, type Bytes } from "../bytes.js";
+import { hash, random, type Identity } from "../crypto.js";
+import { asArray, asBytes, decode, encode, type Value } from "./cbor.js";
+
+const CODE_ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ";
+const CODE_SYMBOLS = 12;
+
+/** Appends a signature over the array of the fields, which is how every record is signed. */
+export async function signed(signer: Identity, fields: Value[]): Promise<Value[]> {
+  return [...fields, await signer.sign(encode(fields))];
+}
+
+export interface AccessSet {
+  workspace: Bytes;
+  salt: Bytes;
+  /** The relay's newest set, unless this is the first. */
+  previous: { version: number; digest: Bytes } | undefined;
+  issuedAt: number;
+  /** Every key that may connect, which includes the authorizers and the recovery key. */
+  admitted: Bytes[];
+  authorizers: Bytes[];
+  recovery: Bytes;
+}
+
+export async function encodeAccessSet(set: AccessSet, signer: Identity): Promise<Bytes> {
+  const { previous } = set;
+  const fields = [
+    set.workspace,
+    previous ? previous.version + 1 : 0,
+    previous?.digest ?? new Uint8Array(32),
+    set.issuedAt,
+    sorted(set.admitted.map((key) => hash(key, set.salt))),
+    sorted(set.authorizers),
+    [set.recovery],
+    null, // no recovery quorum
+    [], // no pending removals
+    signer.publicKey,
+  ];
+  return encode(await signed(signer, fields));
+}
+
+function sorted(keys: Bytes[]): Bytes[] {
+  return [...new Set(keys.map(hex))].sort().map(unhex);
+}
+
+/** An invite with one seat, for one group. */
+export interface InviteRecord {
+  token: Bytes;
+  group: Bytes;
+  issuedAt: number;
+  expiresAt: number;
+  codeHash: Bytes;
+  sealKey: Bytes;
+  epoch: number;
+  bundle: Bytes;
+}
+
+export async function encodeInvite(invite: InviteRecord, issuer: Identity): Promise<Bytes> {
+  const fields = [
+    invite.token,
+    invite.group,
+    issuer.publicKey,
+    invite.issuedAt,
+    invite.expiresAt,
+    1, // seats
+    invite.codeHash,
+    [invite.group],
+    [utf8("chat.read"), utf8("chat.write")],
+    invite.sealKey,
+    [[invite.group, invite.epoch, invite.bundle]],
+  ];
+  return encode(await signed(issuer, fields));
+}
+
+/**
+ * What a joiner needs of an invite. A relay's first invite has no bundle. The signature is not checked, because the
+ * joiner does not know whose it should be: it is the proof inside the bundle that vouches for the group.
+ */
+export function decodeInvite(bytes: Bytes): { group: Bytes; codeHash: Bytes; bundle: Bytes | undefined } {
+  const [, group, , , , , codeHash, , , , bundles] = asArray(decode(bytes), 12);
+  const [first] = asArray(bundles);
+  return {
+    group: asBytes(group, 32),
+    codeHash: asBytes(codeHash, 32),
+    bundle: first === undefined ? undefined : asBytes(asArray(first, 3)[2]),
+  };
+}
+
+export function newCode(): string {
+  return Array.from(random(CODE_SYMBOLS), (byte) => CODE_ALPHABET.charAt(byte % CODE_ALPHABET.length)).join("");
+}
+
+/** The twelve symbols of a code as a person typed it, or `undefined` if the text cannot be a code. */
+export function parseCode(text: string): string | undefined {
+  const symbols = text
+    .toUpperCase()
+    .replace(/[\s\p{Dash}]/gu, "")
+    .replace(/[IL]/g, "1")
+    .replaceAll("O", "0");
+  return new RegExp(`^[${CODE_ALPHABET}]{${CODE_SYMBOLS}}$`).test(symbols) ? symbols : undefined;
+}
+
+export function formatCode(symbols: string): string {
+  return symbols.replace(/(.{4})(?=.)/g, "$1-");
+}
+
+export function hashCode(symbols: string, token: Bytes): Promise<Bytes> {
+  return argon2idAsync(symbols, token, { m: 19 * 1024, t: 2, p: 1, dkLen: 32 });
+}

@@ -1,0 +1,192 @@
+// Carries frames to a relay and back, over WebSocket or WebTransport (docs/quic.md).
+
+import { concat, EMPTY, unhex, unshared, type Bytes } from "../bytes.js";
+import { malformed, RoomError } from "../error.js";
+import { FRAME_BYTES_MAX } from "./frames.js";
+
+export type Transport = "websocket" | "webtransport";
+
+export interface ConnectOptions {
+  /** Forces a transport. By default a browser tries WebTransport to a relay with TLS, and then WebSocket. */
+  transport?: Transport | undefined;
+  /** Where WebTransport is served, if not at the relay's address, and a self-signed certificate's SHA-256 in hex. */
+  webTransport?: { url: string; certificateHash?: string } | undefined;
+}
+
+export interface Channel {
+  readonly transport: Transport;
+  /** Sends reliably and in order. */
+  send(frame: Bytes): void;
+  /** Sends a MEDIA frame, as a datagram if possible. */
+  sendMedia(frame: Bytes): void;
+  close(): void;
+}
+
+export interface Receiver {
+  receive(frame: Bytes): void;
+  ended(): void;
+}
+
+const CONNECT_TIMEOUT_MS = 10_000;
+
+/** A network that blocks UDP drops it silently, so WebTransport gets only this long if WebSocket may follow. */
+const FALLBACK_AFTER_MS = 2000;
+
+const MAPPING_VERSION = 1;
+const MEDIA_IN_DATAGRAMS = 2;
+const DATAGRAM_AGE_MS_MAX = 100;
+
+/** Connects to the relay with this origin, such as `https://relay.example`. */
+export async function dial(relay: string, options: ConnectOptions, receiver: Receiver): Promise<Channel> {
+  const { transport, webTransport } = options;
+  const mayUseQuic = typeof WebTransport !== "undefined" && (webTransport !== undefined || relay.startsWith("https:"));
+  if (transport === "webtransport" && !mayUseQuic) {
+    throw new RoomError("invalid", "WebTransport needs a browser that has it and a relay with TLS. Use WebSocket.");
+  }
+
+  try {
+    if (transport !== "websocket" && mayUseQuic) {
+      try {
+        const timeoutMs = transport ? CONNECT_TIMEOUT_MS : FALLBACK_AFTER_MS;
+        return await openWebTransport(webTransport ?? { url: `${relay}/v1` }, timeoutMs, receiver);
+      } catch (error) {
+        if (transport) throw error;
+      }
+    }
+    return await openWebSocket(`${relay.replace(/^http/, "ws")}/relay`, receiver);
+  } catch (cause) {
+    throw unreachable(relay, cause);
+  }
+}
+
+export function unreachable(relay: string, cause?: unknown): RoomError {
+  const message = `The relay at ${relay} cannot be reached. Check your network and that the relay is running.`;
+  return new RoomError("unreachable", message, { cause });
+}
+
+async function openWebSocket(url: string, receiver: Receiver): Promise<Channel> {
+  // Node has a WebSocket of its own only from version 22 on.
+  const Socket =
+    typeof WebSocket === "undefined" ? ((await import("ws")).default as unknown as typeof WebSocket) : WebSocket;
+  const socket = new Socket(url);
+  socket.binaryType = "arraybuffer";
+
+  const opened = new Promise((resolve, reject) => {
+    socket.onopen = resolve;
+    socket.onerror = reject;
+  });
+  await within(CONNECT_TIMEOUT_MS, opened, () => socket.close());
+
+  socket.onmessage = ({ data }) => receiver.receive(data instanceof ArrayBuffer ? new Uint8Array(data) : EMPTY);
+  socket.onclose = () => receiver.ended();
+  const send = (frame: Bytes) => socket.send(unshared(frame));
+  const close = () => {
+    socket.close();
+    // The package `ws` would otherwise keep the process alive for 30 s while it waits for a silent relay.
+    (socket as { terminate?: () => void }).terminate?.();
+  };
+  return { transport: "websocket", send, sendMedia: send, close };
+}
+
+async function openWebTransport(
+  { url, certificateHash }: NonNullable<ConnectOptions["webTransport"]>,
+  timeoutMs: number,
+  receiver: Receiver,
+): Promise<Channel> {
+  const pinned = certificateHash ? [{ algorithm: "sha-256", value: unshared(unhex(certificateHash)) }] : undefined;
+  const session = new WebTransport(url, pinned ? { serverCertificateHashes: pinned } : {});
+  session.closed.catch(() => {
+    // The same failure also ends the control stream, which reports it.
+  });
+
+  const opened = session.ready.then(() => session.createBidirectionalStream());
+  const control = await within(timeoutMs, opened, () => session.close());
+  const controlWriter = (control.writable as WritableStream<Bytes>).getWriter();
+  const datagramWriter = (session.datagrams.writable as WritableStream<Bytes>).getWriter();
+  session.datagrams.outgoingMaxAge = DATAGRAM_AGE_MS_MAX;
+
+  // Group streams are not requested: a room has one group, and its frames must stay in order with the answers.
+  const ended = () => receiver.ended();
+  const receive = (frame: Bytes) => receiver.receive(frame);
+  controlWriter.write(Uint8Array.of(MAPPING_VERSION, MEDIA_IN_DATAGRAMS)).catch(ended);
+  readControlStream(new StreamReader(control.readable as ReadableStream<Bytes>), receive).catch(ended);
+  session.datagrams.readable.pipeTo(new WritableStream({ write: receive })).catch(() => {
+    // The control stream may still hold an ERROR frame, so its end is the one that counts.
+  });
+
+  return {
+    transport: "webtransport",
+    send: (frame) => void controlWriter.write(concat(varint(frame.length), frame)).catch(ended),
+    sendMedia: (frame) => void datagramWriter.write(frame).catch(ended),
+    close: () => session.close(),
+  };
+}
+
+/** Reads the relay's hello and then its frames. Only an error ends it. */
+async function readControlStream(stream: StreamReader, receive: (frame: Bytes) => void): Promise<never> {
+  const version = await stream.varint();
+  const features = await stream.varint();
+  if (version !== MAPPING_VERSION || features !== MEDIA_IN_DATAGRAMS) throw malformed("an unexpected hello");
+
+  for (;;) {
+    const length = await stream.varint();
+    if (length > FRAME_BYTES_MAX) throw malformed("a frame that is too long");
+    receive(await stream.take(length));
+  }
+}
+
+class StreamReader {
+  private readonly reader: ReadableStreamDefaultReader<Bytes>;
+  private chunk = EMPTY;
+
+  constructor(stream: ReadableStream<Bytes>) {
+    this.reader = stream.getReader();
+  }
+
+  async take(length: number): Promise<Bytes> {
+    const taken = new Uint8Array(length);
+    for (let filled = 0; filled < length;) {
+      if (this.chunk.length === 0) {
+        const { value } = await this.reader.read();
+        if (!value) throw new Error("the stream has ended");
+        this.chunk = value;
+      }
+      const part = this.chunk.subarray(0, length - filled);
+      taken.set(part, filled);
+      filled += part.length;
+      this.chunk = this.chunk.subarray(part.length);
+    }
+    return taken;
+  }
+
+  /** Reads a QUIC integer, whose first two bits give its length. */
+  async varint(): Promise<number> {
+    const [first = 0] = await this.take(1);
+    const rest = await this.take(2 ** (first >> 6) - 1);
+    return rest.reduce((sum, byte) => sum * 256 + byte, first & 0x3f);
+  }
+}
+
+/** Writes a QUIC integer in its four-byte form, which holds the length of any frame. */
+function varint(value: number): Bytes {
+  const bytes = new Uint8Array(4);
+  new DataView(bytes.buffer).setUint32(0, 0x8000_0000 + value);
+  return bytes;
+}
+
+/** Waits for a connection attempt, and calls `abort` if it fails or takes too long. */
+async function within<T>(timeoutMs: number, attempt: Promise<T>, abort: () => void): Promise<T> {
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  const timeout = new Promise<never>((_, reject) => {
+    timer = setTimeout(() => reject(new Error("no answer in time")), timeoutMs);
+  });
+
+  try {
+    return await Promise.race([attempt, timeout]);
+  } catch (error) {
+    abort();
+    throw error;
+  } finally {
+    clearTimeout(timer);
+  }
+}

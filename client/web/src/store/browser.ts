@@ -1,0 +1,78 @@
+// A store in IndexedDB. A Web Lock keeps a second tab from continuing the same author chain.
+
+import { RoomError } from "../error.js";
+import type { Store } from "./store.js";
+
+/** A page that is being reloaded gives up its lock a moment after its successor has started. */
+const LOCK_WAIT_MS = 1500;
+
+const STATE = "state";
+const JOURNAL = "journal";
+
+/** A store in this browser profile, under a name that is unique within the page's origin. */
+export function browserStore(name: string): Store {
+  const fullName = `drover-${name}`;
+  let database: IDBDatabase | undefined;
+  let unlock: (() => void) | undefined;
+
+  async function transact<T>(work: (state: IDBObjectStore, journal: IDBObjectStore) => T): Promise<T> {
+    if (!database) throw new Error("the store is not open");
+    const transaction = database.transaction([STATE, JOURNAL], "readwrite", { durability: "strict" });
+    const result = work(transaction.objectStore(STATE), transaction.objectStore(JOURNAL));
+    await new Promise((resolve, reject) => {
+      transaction.oncomplete = resolve;
+      transaction.onabort = () => reject(transaction.error ?? new Error("the transaction was aborted"));
+    });
+    return result;
+  }
+
+  return {
+    async open() {
+      unlock = await lock(fullName);
+      database = await openDatabase(fullName);
+      const read = await transact((state, journal) => ({ state: state.get(STATE), journal: journal.getAll() }));
+      return { state: read.state.result as string | undefined, journal: read.journal.result as string[] };
+    },
+
+    save: (text, records) =>
+      transact((state, journal) => {
+        state.put(text, STATE);
+        for (const record of records) journal.add(record);
+      }),
+
+    clear: () =>
+      transact((state, journal) => {
+        state.clear();
+        journal.clear();
+      }),
+
+    close() {
+      database?.close();
+      unlock?.();
+      return Promise.resolve();
+    },
+  };
+}
+
+/** Takes a lock, and returns the function that releases it. */
+function lock(name: string): Promise<() => void> {
+  return new Promise((resolve, reject) => {
+    const hold = () => new Promise<void>((release) => resolve(release));
+    navigator.locks.request(name, { signal: AbortSignal.timeout(LOCK_WAIT_MS) }, hold).catch((cause: unknown) => {
+      const message = "This device is open in another tab or window. Use that one, or close it and try again.";
+      reject(new RoomError("store-in-use", message, { cause, retryable: true }));
+    });
+  });
+}
+
+function openDatabase(name: string): Promise<IDBDatabase> {
+  return new Promise((resolve, reject) => {
+    const request = indexedDB.open(name);
+    request.onupgradeneeded = () => {
+      request.result.createObjectStore(STATE);
+      request.result.createObjectStore(JOURNAL, { autoIncrement: true });
+    };
+    request.onsuccess = () => resolve(request.result);
+    request.onerror = () => reject(request.error ?? new Error("the database could not be opened"));
+  });
+}

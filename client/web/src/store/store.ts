@@ -1,0 +1,11 @@
+/** Where a device keeps its keys and history. It holds them unencrypted, and serves one `Room` at a time. */
+export interface Store {
+  /** Locks the store and reads it. Fails with `store-in-use` while another room has it open. */
+  open(): Promise<{ state: string | undefined; journal: string[] }>;
+  /** Replaces the state and appends to the journal, in one atomic and durable step. No record has a line break. */
+  save(state: string, records: string[]): Promise<void>;
+  /** Deletes the contents of the open store. */
+  clear(): Promise<void>;
+  /** Releases the lock. */
+  close(): Promise<void>;
+}

@@ -1,0 +1,248 @@
+// The app in Chromium, with a real relay and the Rust example.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { readdir, readFile, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { test } from "node:test";
+import type { Browser } from "playwright-core";
+import { Tag } from "../src/relay/frames.js";
+import { program } from "../tools/relay.js";
+import { App, launch, serve } from "./browser.js";
+import { SLOW, until, World } from "./support.js";
+
+const chatProgram = program("CHAT_PROGRAM", ["--example", "chat"], "examples/chat");
+
+async function launchFor(world: World, flags: string[] = []): Promise<Browser> {
+  const browser = await launch(flags);
+  world.atEnd(() => browser.close());
+  return browser;
+}
+
+async function found(world: World, browser: Browser, site: string): Promise<App> {
+  const { link, code } = world.relay.firstInvite;
+  return (await App.open(await browser.newContext(), `${site}#${link}&code=${code}`)).enter("Alice Adams");
+}
+
+async function add(browser: Browser, host: App, name: string): Promise<App> {
+  const { link, code } = await host.invite();
+  return (await App.open(await browser.newContext(), link)).enter(name, code);
+}
+
+function startChat(world: World, name: string, { link, code }: { link: string; code: string }) {
+  const child = spawn(chatProgram, [name, link, code]);
+  world.atEnd(() => child.kill());
+  const chat = { output: "", exited: once(child, "close"), say: (text: string) => child.stdin.write(`${text}\n`) };
+  for (const stream of [child.stdout, child.stderr])
+    stream.on("data", (chunk: Buffer) => (chat.output += chunk.toString()));
+  return chat;
+}
+
+test(
+  "two browsers and the Rust example see every message once and in order, across a crash of the relay",
+  SLOW,
+  async (t) => {
+    const world = await World.start(t, { WEALD_RELAY_LOG_LEVEL: "debug" });
+    const browser = await launchFor(world);
+    const alice = await found(world, browser, await serve(world));
+    await alice.say("a secret from before");
+    const rust = startChat(world, "Rusty Ferris", await alice.invite());
+    await until("the example is in", () => rust.output.includes("you are in the room with Alice Adams"));
+    const bob = await add(browser, alice, "Bobby Brown");
+
+    // Alice's first message is from before the others joined, so they cannot read it.
+    const speakers = { "Alice Adams": alice, "Bobby Brown": bob, "Rusty Ferris": rust };
+    const said: string[] = [];
+    const round = async () => {
+      for (let turn = 0; turn < 3; turn++) {
+        for (const [name, speaker] of Object.entries(speakers)) {
+          const text = `<b>secret</b> number ${said.length} é`;
+          said.push(`${name}: ${text}`);
+          await speaker.say(text);
+        }
+      }
+    };
+    await round();
+    await world.relay.kill();
+    await alice.shows("#problem", /cannot be reached. Check your network/);
+    await round();
+    await bob.shows(".pending", `number ${said.length - 2} `);
+    await bob.page.reload();
+    await world.relay.run();
+    await round();
+
+    const rustLines = () => rust.output.split("\n").filter((line) => line.includes(": "));
+    for (const [reader, lines] of [
+      ["Alice Adams", async () => (await alice.lines()).slice(1)],
+      ["Bobby Brown", () => bob.lines()],
+      ["Rusty Ferris", rustLines],
+    ] as const) {
+      for (const author of Object.keys(speakers).filter((name) => reader !== "Rusty Ferris" || name !== reader)) {
+        const of = (all: string[]) => all.filter((line) => line.startsWith(author));
+        await until(`${reader} has the last of ${author}`, async () => of(await lines()).at(-1) === of(said).at(-1));
+        assert.deepEqual(of(await lines()), of(said));
+      }
+    }
+
+    // A picture crosses too, and its bytes are searched for below.
+    const picture = Buffer.concat([await alice.page.locator("header img").screenshot(), Buffer.from("secret")]);
+    await alice.page.locator("#picture").setInputFiles({ name: "secret.png", mimeType: "image/png", buffer: picture });
+    await bob.page.waitForFunction(() => document.querySelector<HTMLImageElement>(".message img")?.naturalWidth === 24);
+
+    // OpenMLS follows a removal, whose commit has a path, and is then removed itself.
+    const remove = async (name: string) => {
+      await alice.page.getByLabel(`Remove ${name}`).click();
+      await alice.page.locator("#confirm-removal").click();
+      await alice.shows(".notice", `${name} was removed`);
+    };
+    await remove("Bobby Brown");
+    await bob.shows("#problem", /removed from the room.*ask a host/);
+    await alice.say("a secret without Bob");
+    await until("the example has it", () => rust.output.includes("Alice Adams: a secret without Bob"));
+    await remove("Rusty Ferris");
+    assert.deepEqual(await rust.exited, [1, null]);
+
+    assert.doesNotMatch(rust.output, /withheld|contradicts|could not be read/);
+    for (const app of [alice, bob]) {
+      assert.equal(await app.page.locator(".warning, .message b").count(), 0);
+      assert.deepEqual(app.errors, []);
+    }
+
+    await world.relay.kill();
+    const files = await readdir(join(world.relay.folder, "data"), { recursive: true, withFileTypes: true });
+    const contents = await Promise.all(
+      files.filter((file) => file.isFile()).map((file) => readFile(join(file.parentPath, file.name), "latin1")),
+    );
+    assert.ok(
+      contents.some((text) => text.length === picture.length + 16),
+      "the encrypted picture is among the files",
+    );
+    for (const text of [...contents, world.relay.log])
+      assert.ok(!/secret<|a secret|secret\.png|secret$|Adams|Brown|Ferris/.test(text));
+  },
+);
+
+const TONE_HZ = 880;
+
+/** A second of a sine wave, as a WAV file. */
+function tone(): Buffer {
+  const rate = 48_000;
+  const samples = Int16Array.from({ length: rate }, (_, at) => 12_000 * Math.sin((2 * Math.PI * TONE_HZ * at) / rate));
+  const header = Buffer.from("RIFF____WAVEfmt ____________________data____");
+  header.writeUInt32LE(36 + samples.byteLength, 4);
+  // The format's length, PCM with one channel, the samples and bytes a second, and 2 bytes of 16 bits a sample.
+  [16, 0x1_0001, rate, 2 * rate, 0x10_0002].forEach((field, at) => header.writeUInt32LE(field, 16 + 4 * at));
+  header.writeUInt32LE(samples.byteLength, 40);
+  return Buffer.concat([header, new Uint8Array(samples.buffer)]);
+}
+
+/** Runs in the page, and notes the node that the app connects to the speakers. */
+const TAP_SPEAKERS = `{
+  const connect = AudioNode.prototype.connect;
+  AudioNode.prototype.connect = function (target) {
+    if (target instanceof AudioDestinationNode) connect.call(this, (window.tap = new AnalyserNode(this.context)));
+    return connect.call(this, target);
+  };
+}`;
+
+/** The frequency that a page's speakers play loudest, or 0 if they are silent. */
+function heard(app: App): Promise<number> {
+  return app.page.evaluate(() => {
+    const { tap } = window as unknown as { tap: AnalyserNode };
+    const decibels = new Float32Array(tap.frequencyBinCount);
+    tap.getFloatFrequencyData(decibels);
+    const peak = Math.max(...decibels);
+    return peak < -50 ? 0 : (decibels.indexOf(peak) * tap.context.sampleRate) / tap.fftSize;
+  });
+}
+
+test("a tone played into one browser's microphone is heard in the other, over each transport", SLOW, async (t) => {
+  const world = await World.start(t);
+  const wav = join(world.relay.folder, "tone.wav");
+  await writeFile(wav, tone());
+  const microphone = [
+    "--use-fake-ui-for-media-stream",
+    "--use-fake-device-for-media-stream",
+    `--use-file-for-fake-audio-capture=${wav}`,
+  ];
+  const browser = await launchFor(world, microphone);
+  const alice = await found(world, browser, await serve(world, { webTransport: await world.relay.webTransport() }));
+  const bob = await add(browser, alice, "Bob");
+
+  await bob.page.evaluate(TAP_SPEAKERS);
+  await alice.page.getByRole("button", { name: "Start call" }).click();
+  await bob.page.getByRole("button", { name: "Join call" }).click();
+  await bob.page.locator("#mute").click();
+  await alice.shows("#transport", "WebTransport");
+
+  for (const transport of ["WebSocket", "WebTransport"]) {
+    await alice.page.locator("#mute").click();
+    await until("Bob hears nothing", async () => (await heard(bob)) === 0);
+    for (const app of [alice, bob]) {
+      await app.page.getByLabel("Connect over").selectOption({ label: transport });
+      await app.shows("#transport", transport);
+    }
+
+    await alice.page.locator("#mute").click();
+    await until(`Bob hears the tone over ${transport}`, async () => Math.abs((await heard(bob)) - TONE_HZ) < 25);
+    await bob.shows("#loss", /^\d+\.\d %$/);
+    await bob.shows("#round-trip", /^\d+ ms$/);
+  }
+
+  // The call's keys change with the epoch, and the call goes on.
+  await alice.page.locator("#mute").click();
+  await until("Bob hears nothing", async () => (await heard(bob)) === 0);
+  await (await world.redeem("Carol", await alice.invite())).ready();
+  await alice.page.locator("#mute").click();
+  await until("Bob hears the tone in the next epoch", async () => Math.abs((await heard(bob)) - TONE_HZ) < 25);
+  assert.deepEqual([...alice.errors, ...bob.errors], []);
+});
+
+test("the app shows a withheld message as a gap, and says what to do when something fails", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const browser = await launchFor(world, ["--use-fake-device-for-media-stream", "--deny-permission-prompts"]);
+  const site = await serve(world, { relay: proxy.url });
+  const alice = await world.found("Alice");
+  const { link, code } = await alice.invite();
+
+  const context = await browser.newContext();
+  const bob = await App.open(context, `${site}#${link}`);
+  await bob.submit("Bob", "0000-0000-0000");
+  await bob.shows("#join-error", /Check the code/);
+  await bob.enter("Bob", code);
+  assert.doesNotMatch(bob.page.url(), /join/);
+
+  let pushes = 0;
+  proxy.toClient = (frame) => (frame.tag === Tag.PUSH && ++pushes === 2 ? [] : [frame]);
+  for (const text of ["one", "two", "three"]) await alice.send(text);
+  await bob.shows(".warning", "Alice sent a message here that the relay has not delivered");
+  assert.deepEqual(await bob.lines(), ["Alice: one", "Alice: three"]);
+
+  await bob.page.getByRole("button", { name: "Start call" }).click();
+  await bob.shows("#error", /microphone is blocked. Allow it/);
+
+  // A second tab gets the device only when the first has let go of it, and then continues its chain.
+  await bob.say("from the first tab");
+  await bob.shows(".message:not(.pending)", "from the first tab");
+  const second = await App.open(context, bob.page.url());
+  await second.shows("#join-error", /open in another tab/);
+  await bob.page.close();
+  await second.page.getByRole("button", { name: "Continue as Bob" }).click();
+  await second.say("from the second tab");
+  await until("Alice has both", () =>
+    alice.history.some((entry) => entry.type === "message" && entry.text.includes("second tab")),
+  );
+  assert.deepEqual(
+    alice.history.slice(-2).map((entry) => entry.type),
+    ["message", "message"],
+  );
+
+  const carol = await App.open(await browser.newContext(), `${site}#${link}`);
+  await carol.submit("Carol", code);
+  await carol.shows("#join-error", /has been used.*Ask a host/);
+  proxy.close();
+  await carol.submit("Carol", code);
+  await carol.shows("#join-error", /cannot be reached. Check your network/);
+});

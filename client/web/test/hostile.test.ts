@@ -1,0 +1,272 @@
+// What a hostile relay, a stranger whom it admits, and a member who cheats cannot do. A proxy plays the relay's part.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import * as mls from "ts-mls";
+import { EMPTY, hex, utf8, type Bytes } from "../src/bytes.js";
+import { Identity, random, suite } from "../src/crypto.js";
+import type { Room } from "../src/index.js";
+import { asBytes, encode } from "../src/relay/cbor.js";
+import { Connection } from "../src/relay/connection.js";
+import { decodeEnvelope, encodeEnvelope, newEnvelope, Tag, type Frame } from "../src/relay/frames.js";
+import { Group, newKeyPackage } from "../src/room/group.js";
+import { InviteKeys, parseLink } from "../src/room/invite.js";
+import { encodeContent, signPayload } from "../src/room/payload.js";
+import { names, SLOW, texts, until, warnings, World } from "./support.js";
+
+type Keys = Awaited<ReturnType<World["keysOf"]>>;
+
+async function connect(world: World, identity: Identity, group: Bytes): Promise<Connection> {
+  const connection = await Connection.open(world.relay.url, {});
+  world.atEnd(() => connection.close());
+  await connection.authenticate(identity, group);
+  return connection;
+}
+
+function handshake(group: Bytes, message: Bytes, seq = 0): Frame {
+  return { tag: Tag.HANDSHAKE, fields: [group, seq, message] };
+}
+
+/** An envelope from a device, at a counter of the caller's choice and with no predecessor. */
+async function forge(keys: Keys, text: string, ctr: number, signer = keys.identity): Promise<Bytes> {
+  const { group, state } = keys;
+  const payload = { ...encodeContent({ text }), ctr, previous: new Uint8Array(32), sentAt: 0 };
+  const encrypted = await group.encrypt(await signPayload(payload, state.group, group.epoch, signer));
+  keys.group = encrypted.group;
+  return encodeEnvelope(newEnvelope(state.group, group.epoch, encrypted.ciphertext));
+}
+
+/** Returns when `reader` has dealt with everything that the relay stored before now. */
+async function flush(writer: Room, reader: Room): Promise<void> {
+  const marker = hex(random(4));
+  await writer.send(marker);
+  await until("the marker has arrived", () => texts(reader).includes(marker));
+}
+
+test("a removed device cannot decrypt later envelopes or calls, and cannot write", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob", { relay: proxy.url });
+  const eve = await world.add(alice, "Eve");
+  await eve.close();
+  const keys = await world.keysOf("Eve");
+
+  const seen: Frame[] = [];
+  proxy.toClient = (frame) => (seen.push(frame), [frame]);
+  await alice.send("before");
+  await alice.remove(eve.device);
+  await alice.send("after");
+  await alice.joinCall(() => undefined);
+  await until("Bob has it all", () => texts(bob).includes("after") && bob.members.some((member) => member.isInCall));
+
+  // Eve is handed every frame, and tries the keys from before and after the commit, under the true and the old epoch.
+  const [before, after] = seen
+    .filter(({ tag }) => tag === Tag.PUSH)
+    .map(({ fields }) => decodeEnvelope(asBytes(fields[0])).envelope);
+  assert.ok(before && after);
+  assert.ok(await keys.group.decrypt(before.ct, before.epoch));
+  const commit = asBytes(seen.findLast(({ tag }) => tag === Tag.HANDSHAKE)?.fields[2]);
+  const signal = asBytes(seen.find(({ tag }) => tag === Tag.CALL)?.fields[4]);
+  const [message] = mls.decodeMlsMessage(after.ct, 0) ?? [];
+  assert.equal(message?.wireformat, "mls_private_message");
+  const relabelled = mls.encodeMlsMessage({
+    ...message,
+    privateMessage: { ...message.privateMessage, epoch: BigInt(before.epoch) },
+  });
+
+  for (const group of [keys.group, (await keys.group.applyCommit(commit, keys.state.hosts)).group]) {
+    await assert.rejects(group.decrypt(after.ct, after.epoch));
+    await assert.rejects(group.decrypt(relabelled, before.epoch));
+    await assert.rejects((await group.exportCipher("call signal")).decrypt(signal.slice(0, 12), signal.slice(12)));
+  }
+
+  proxy.inject({ tag: Tag.PUSH, fields: [await forge(keys, "from the old epoch", 0)] });
+  await flush(alice, bob);
+  assert.deepEqual(texts(bob, "Eve"), []);
+  await assert.rejects(connect(world, keys.identity, keys.state.group), {
+    relayCode: "denied/writer_not_in_access_set",
+  });
+  await assert.rejects((await world.reopen("Eve")).ready(), { code: "removed" });
+});
+
+test("a device that the relay admits, but that lacks the link's secret, does not become a member", SLOW, async (t) => {
+  const world = await World.start(t);
+  const first = await world.found("Alice");
+  const bob = await world.add(first, "Bob");
+  const invite = await first.invite();
+  await first.close();
+  const keys = await world.keysOf("Alice");
+  const { group } = keys.state;
+  const alice = await world.reopen("Alice");
+  const safetyCode = alice.safetyCode;
+
+  // The relay knows token and code, so it can give the seat to a device of its own.
+  const stranger = await Identity.fromSeed(random(32));
+  const joining = await Connection.open(world.relay.url, {});
+  await joining.ask(Tag.JOIN, [0, parseLink(invite.link).token, utf8(invite.code), random(16), stranger.publicKey]);
+  joining.close();
+  const connection = await connect(world, stranger, group);
+
+  const guessed = new InviteKeys(random(32), group);
+  const keyPackage = await newKeyPackage(stranger, "Stranger");
+  await connection.request({
+    tag: Tag.KEYS,
+    fields: [1, [await guessed.sealKeyPackage(keyPackage.message), keyPackage.message]],
+  });
+
+  // It is even given a valid GroupInfo, with which plain MLS would let it join by an external commit.
+  const cs = await suite();
+  const [state] = mls.decodeGroupState(keys.group.encode(), 0) ?? [];
+  const [decoded] = mls.decodeMlsMessage(keyPackage.message, 0) ?? [];
+  assert.ok(state && decoded?.wireformat === "mls_key_package");
+  const info = await mls.createGroupInfoWithExternalPubAndRatchetTree(state as mls.ClientState, [], cs);
+  const { publicMessage } = await mls.joinGroupExternal(info, decoded.keyPackage, keyPackage.privateKeys, false, cs);
+  const external = mls.encodeMlsMessage({ version: "mls10", wireformat: "mls_public_message", publicMessage });
+
+  for (const message of [
+    guessed.knock(stranger.publicKey),
+    external,
+    keyPackage.message,
+    random(100),
+    encode([1, EMPTY]),
+  ]) {
+    await connection.post(handshake(group, message));
+  }
+  await flush(bob, alice);
+  await flush(alice, bob);
+  for (const room of [alice, bob]) {
+    assert.deepEqual(names(room), ["Alice", "Bob"]);
+    assert.equal(room.safetyCode, safetyCode);
+  }
+});
+
+test("a guest is not diverted into a group of the relay's making, and an invite admits one device", SLOW, async (t) => {
+  const world = await World.start(t);
+  const first = await world.found("Alice");
+  const invite = await first.invite();
+  await first.close();
+  const waiting = await world.redeem("Bob", invite);
+  await until("Bob waits", () => waiting.status === "waiting");
+  await waiting.close();
+  const { identity, state } = await world.keysOf("Bob");
+  assert.ok(state.joining);
+
+  // Suppose that the relay has Bob's key package. Its Welcome is valid MLS, for a group with the right id.
+  const impostor = await Identity.fromSeed(random(32));
+  const fake = await Group.create(state.group, await newKeyPackage(impostor, "Not Alice"));
+  const { welcome = EMPTY } = await fake.commit({ add: state.joining.keyPackage.message }, []);
+  const connection = await connect(world, identity, state.group);
+  await connection.post(handshake(state.group, new InviteKeys(random(32), state.group).wrapWelcome(welcome, [])));
+  await connection.post(handshake(state.group, welcome));
+
+  const bob = await world.reopen("Bob");
+  const alice = await world.reopen("Alice");
+  await bob.ready();
+  assert.deepEqual(names(bob), ["Alice", "Bob"]);
+
+  // Even a right proof is worth nothing once the invite has been used.
+  await connection.post(
+    handshake(state.group, new InviteKeys(state.joining.secret, state.group).knock(impostor.publicKey)),
+  );
+  await flush(bob, alice);
+  await alice.close();
+  assert.deepEqual((await world.keysOf("Alice")).state.invites, []);
+});
+
+test("a member who is no host cannot change the members, sign for another, or fork unnoticed", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob");
+  await (await world.add(alice, "Eve")).close();
+  const eve = await world.keysOf("Eve");
+  const { group, hosts } = eve.state;
+  const connection = await connect(world, eve.identity, group);
+  const safetyCode = alice.safetyCode;
+
+  const friend = await newKeyPackage(await Identity.fromSeed(random(32)), "Friend");
+  const victim = eve.group.member(bob.device);
+  assert.ok(victim);
+  for (const commit of [
+    await eve.group.commit({ add: friend.message }, hosts),
+    await eve.group.commit({ remove: victim }, hosts),
+    await eve.group.commit("refresh", [...hosts, eve.key]),
+  ]) {
+    await connection.post(handshake(group, commit.message));
+  }
+
+  const other = await Identity.fromSeed(random(32));
+  for (const envelope of [
+    await forge(eve, "yes", 0),
+    await forge(eve, "no", 0),
+    await forge(eve, "not mine", 1, other),
+  ]) {
+    await connection.request({ tag: Tag.SEND, fields: [envelope] }, Tag.SEND_ACK);
+  }
+  await flush(bob, alice);
+  assert.equal(alice.safetyCode, safetyCode);
+  assert.deepEqual(texts(alice, "Eve"), ["yes"]);
+  assert.deepEqual(warnings(alice), ["fork", "unreadable"]);
+});
+
+test(
+  "a withheld envelope is a gap, even a guest's first, and is fetched again; repeats are ignored",
+  SLOW,
+  async (t) => {
+    const world = await World.start(t);
+    const proxy = await world.proxy();
+    const alice = await world.found("Alice");
+    await alice.send("before Bob");
+    const bob = await world.add(alice, "Bob", { relay: proxy.url });
+
+    let pushes = 0;
+    proxy.toClient = (frame) => {
+      if (frame.tag !== Tag.PUSH) return [frame];
+      return [1, 3, 4].includes(++pushes) ? [] : [frame, frame];
+    };
+    for (const text of ["1", "2", "3", "4", "5"]) await alice.send(text);
+    await until("Bob has the last", () => texts(bob).includes("5"));
+    const missing = (room: Room) => room.history.flatMap((entry) => (entry.type === "gap" ? [entry.missing] : []));
+    assert.deepEqual(texts(bob), ["2", "5"]);
+    assert.deepEqual(missing(bob), [1, 2]);
+
+    await bob.close();
+    const again = await world.reopen("Bob");
+    assert.deepEqual(missing(again), [1, 2]);
+    await until("the gaps are filled", () => texts(again).length === 5);
+    assert.deepEqual(texts(again), ["2", "5", "1", "3", "4"]);
+    assert.deepEqual(missing(again), [0, 0]);
+    assert.deepEqual(warnings(again), ["gap", "gap"]);
+  },
+);
+
+test("a withheld commit is noticed, and the relay's notice of skipped envelopes is acted on", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob", { relay: proxy.url });
+
+  proxy.toClient = (frame) => (frame.tag === Tag.PUSH ? [] : [frame]);
+  await alice.send("skipped");
+  proxy.toClient = (frame) => (frame.tag === Tag.HANDSHAKE ? [] : [frame]);
+  proxy.inject({ tag: Tag.SUB_ACK, fields: [random(32), 0] });
+  await until("Bob has fetched it", () => texts(bob).includes("skipped"));
+
+  await alice.refreshKeys();
+  await alice.send("in the next epoch");
+  await until("Bob is warned", () => warnings(bob).includes("unreadable"));
+  assert.notEqual(bob.safetyCode, alice.safetyCode);
+});
+
+test("the relay cannot have a device sign a payload by sending it as the challenge", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  await (await world.found("Alice")).close();
+
+  const sent: number[] = [];
+  proxy.toRelay = (frame) => (sent.push(frame.tag), [frame]);
+  proxy.toClient = (frame) => [frame.tag === Tag.AUTH_CHALLENGE ? { ...frame, fields: [random(150)] } : frame];
+  const alice = await world.reopen("Alice", proxy.url);
+  await until("Alice has given up", () => alice.problem?.code === "protocol");
+  assert.ok(!sent.includes(Tag.AUTH));
+});

@@ -1,0 +1,138 @@
+// A temporary relay on loopback, for `npm start` and the tests.
+
+import { spawn, spawnSync, type ChildProcess } from "node:child_process";
+import { X509Certificate } from "node:crypto";
+import { once } from "node:events";
+import { mkdtemp, readFile, rm } from "node:fs/promises";
+import { createServer, type AddressInfo, type Server } from "node:net";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { pipeline } from "node:stream";
+import { connect } from "node:tls";
+import { fileURLToPath } from "node:url";
+
+const REPOSITORY = fileURLToPath(new URL("../../..", import.meta.url));
+
+/** The path of a program: the one in the environment variable, or else the one that `cargo build` makes. */
+export function program(variable: string, cargoArguments: string[], builtPath: string): string {
+  const given = process.env[variable];
+  if (given) return resolve(given);
+
+  const { status } = spawnSync("cargo", ["build", "--locked", ...cargoArguments], {
+    cwd: REPOSITORY,
+    stdio: ["ignore", 2, 2],
+  });
+  if (status !== 0)
+    throw new Error(`Cargo could not build ${builtPath}. Install Rust, or set ${variable} to the program.`);
+  return resolve(REPOSITORY, process.env.CARGO_TARGET_DIR ?? "target", "debug", builtPath);
+}
+
+let relayProgram: string | undefined;
+
+export class Relay {
+  /** All that the relay has printed, over all its starts. */
+  log = "";
+  private child: ChildProcess | undefined;
+
+  private constructor(
+    readonly folder: string,
+    /** The address without TLS, because a browser accepts a self-signed certificate only for WebTransport. */
+    readonly url: string,
+    private readonly settings: Record<string, string> & { WEALD_RELAY_LISTEN: string },
+    private readonly tunnel: Server,
+  ) {}
+
+  static async start(extraSettings: Record<string, string> = {}): Promise<Relay> {
+    relayProgram ??= program("RELAY_PROGRAM", [], "drover");
+    const folder = await mkdtemp(join(tmpdir(), "drover-web-"));
+    const [plain = "", secure = "", observability = ""] = await freeAddresses(3);
+    const tunnel = await tunnelTo(secure);
+    const settings = {
+      DROVER_DATA_DIR: join(folder, "data"),
+      DROVER_PLAIN_LISTEN: plain,
+      DROVER_PUBLIC_URL: `http://${addressOf(tunnel)}`,
+      DROVER_SHARDS: "1",
+      WEALD_RELAY_LISTEN: secure,
+      WEALD_RELAY_OBSERVABILITY_LISTEN: observability,
+      WEALD_RELAY_TLS: "dev",
+      WEALD_RELAY_MIN_ENC: "mls",
+      ...extraSettings,
+    };
+
+    const relay = new Relay(folder, `http://${plain}`, settings, tunnel);
+    await relay.run(/invite code +\S+\n/).catch(async (error: unknown) => {
+      await relay.remove();
+      throw error;
+    });
+    return relay;
+  }
+
+  get firstInvite(): { link: string; code: string } {
+    const [, token = ""] = /invite link +\S+\/join\/(\w+)/.exec(this.log) ?? [];
+    const [, code = ""] = /invite code +(\S+)/.exec(this.log) ?? [];
+    return { link: `${this.url}/join/${token}`, code };
+  }
+
+  async webTransport(): Promise<{ url: string; certificateHash: string }> {
+    const certificate = new X509Certificate(await readFile(join(this.folder, "data", "dev-cert.pem")));
+    const certificateHash = certificate.fingerprint256.replaceAll(":", "");
+    return { url: `https://${this.settings.WEALD_RELAY_LISTEN}/v1`, certificateHash };
+  }
+
+  /** Starts the process, and waits until it has printed something that matches. */
+  async run(ready = /genesis key already exists/): Promise<void> {
+    const child = spawn(relayProgram ?? "", [], {
+      cwd: this.folder,
+      env: this.settings,
+      stdio: ["ignore", "pipe", "pipe"],
+    });
+    this.child = child;
+    const start = this.log.length;
+
+    await new Promise<void>((resolve, reject) => {
+      let isReady = false;
+      const record = (chunk: Buffer) => {
+        this.log += chunk.toString();
+        isReady ||= ready.test(this.log.slice(start));
+        if (isReady) resolve();
+      };
+      child.stdout.on("data", record);
+      child.stderr.on("data", record);
+      child.on("error", reject);
+      child.on("close", () => reject(new Error(`The relay has stopped:\n${this.log.slice(start)}`)));
+    });
+  }
+
+  async kill(): Promise<void> {
+    if (this.child?.kill("SIGKILL")) await once(this.child, "close");
+  }
+
+  async remove(): Promise<void> {
+    await this.kill();
+    this.tunnel.close();
+    await rm(this.folder, { recursive: true, force: true });
+  }
+}
+
+/** The relay serves files only with TLS. This offers them without, since a browser would refuse its certificate. */
+async function tunnelTo(address: string): Promise<Server> {
+  const { hostname, port } = new URL(`https://${address}`);
+  const server = createServer((client) => {
+    const relay = connect({ host: hostname, port: Number(port), rejectUnauthorized: false });
+    pipeline(client, relay, client, () => undefined);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  return server;
+}
+
+function addressOf(server: Server): string {
+  return `127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+async function freeAddresses(count: number): Promise<string[]> {
+  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
+  await Promise.all(servers.map((server) => once(server, "listening")));
+  const addresses = servers.map(addressOf);
+  await Promise.all(servers.map((server) => once(server.close(), "close")));
+  return addresses;
+}
