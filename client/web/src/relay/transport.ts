@@ -60,7 +60,8 @@ export async function dial(relay: string, options: ConnectOptions, receiver: Rec
 }
 
 export function unreachable(relay: string, cause?: unknown): RoomError {
-  const message = `The relay at ${relay} cannot be reached. Check your network and that the relay is running.`;
+  const certificate = relay.startsWith("https:") ? " with a certificate that this device trusts" : "";
+  const message = `The relay at ${relay} cannot be reached. Check your network, and that it is running${certificate}.`;
   return new RoomError("unreachable", message, { cause });
 }
 

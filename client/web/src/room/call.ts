@@ -79,6 +79,7 @@ export class Calls {
   private readonly signals = new Signals("call signal");
   private readonly participants = new Map<string, Participant>();
   private own: Membership | undefined;
+  /** When the last signal was confirmed. While one is on its way, no other is due, since it might name another key. */
   private signalledAt = 0;
   private owesGreeting = false;
 
@@ -194,16 +195,20 @@ export class Calls {
   private async signal(connection: Connection, own: Membership, kind: number): Promise<void> {
     const { group, identity, state } = this.device;
     if (!group) return;
-    this.signalledAt = Date.now();
+    this.signalledAt = Infinity;
     this.owesGreeting = false;
 
-    // Each key has a fresh salt, so no nonce is ever used twice with one key.
-    const salt = this.currentKey(own)?.salt ?? random(16);
-    const cipher = await mediaCipher(group, identity.publicKey, salt);
-    const fields = [kind, identity.publicKey, own.stream, salt, this.signals.nextTime()];
-    const sealed = await this.signals.seal(group, identity, fields);
-    await connection.post({ tag: Tag.CALL, fields: [this.id, state.group, group.epoch, kind, sealed] });
-    own.key = { connection, epoch: group.epoch, salt, cipher };
+    try {
+      // Each key has a fresh salt, so no nonce is ever used twice with one key.
+      const salt = this.currentKey(own)?.salt ?? random(16);
+      const cipher = await mediaCipher(group, identity.publicKey, salt);
+      const fields = [kind, identity.publicKey, own.stream, salt, this.signals.nextTime()];
+      const sealed = await this.signals.seal(group, identity, fields);
+      await connection.post({ tag: Tag.CALL, fields: [this.id, state.group, group.epoch, kind, sealed] });
+      own.key = { connection, epoch: group.epoch, salt, cipher };
+    } finally {
+      this.signalledAt = Date.now();
+    }
   }
 
   private send(own: Membership, data: Bytes): void {
