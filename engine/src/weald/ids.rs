@@ -103,7 +103,14 @@ impl<I: Idx, T> Table<I, T> {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (I, &mut T)> {
-        (0..).map(I::from_position).zip(&mut self.items)
+        self.iter_mut_from(0)
+    }
+
+    /// The items from this position on, which is at most their number.
+    pub(super) fn iter_mut_from(&mut self, position: usize) -> impl Iterator<Item = (I, &mut T)> {
+        (position..)
+            .map(I::from_position)
+            .zip(&mut self.items[position..])
     }
 }
 

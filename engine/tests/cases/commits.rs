@@ -341,6 +341,29 @@ fn idle_indexes_are_evicted_and_read_again() {
     assert!(got.iter().filter_map(Got::ack_seq).eq([6, 6]), "{got:?}");
 }
 
+/// The periodic sweep takes several turns on a shard with many groups, and still visits each exactly once.
+#[test]
+fn the_memory_of_more_indexes_than_one_turn_sweeps_is_counted() {
+    const GROUPS_PER_LOGIN: u64 = 220;
+    let mut w = World::new();
+    let ws = w.found("ws:one", &[], &[group(0)]);
+    let mut counted = Vec::new();
+    for login in 0..5 {
+        let numbers = 1 + login * GROUPS_PER_LOGIN..=(login + 1) * GROUPS_PER_LOGIN;
+        let named = Vec::from_iter([0].into_iter().chain(numbers).map(group));
+        let c = w.login(&ws.founder, &named);
+        for &g in &named[1..] {
+            w.stored(c, g, b"one");
+        }
+        w.hang_up(c);
+        w.advance(60_000);
+        counted.push(w.directory.index_bytes());
+    }
+
+    assert!(counted[0] > 0);
+    assert_eq!(counted[4], 5 * counted[0]);
+}
+
 /// If a group's index is evicted while a RECON reads its envelopes, the client is told to retry, never that it is done.
 #[test]
 fn recon_survives_the_eviction_of_its_index() {

@@ -4,7 +4,6 @@
 //! can be evicted one by one; its *filter* stays, and tells for most new ids that they are not duplicates. An index is
 //! read one page per store request, so a long history delays only the frames that need it.
 
-use super::drops::Drops;
 use super::{Log, Pending};
 use crate::core::index::{Evicted, Index};
 use crate::core::{Answer, ConnId, Connections, Effects, Request, Ticket};
@@ -28,6 +27,8 @@ const CACHED_MS: u64 = 600_000;
 const RECORD_BYTES: usize = 56;
 /// Minimum growth between two evictions, so that a page is used before it is evicted again.
 const SLACK_BYTES_MIN: usize = 1 << 20;
+/// Groups that the periodic sweep visits in one turn. Each takes a few cache misses.
+const SWEEP_GROUPS: usize = 1024;
 
 /// Memory used by a shard's indexes, in bytes.
 #[derive(Default)]
@@ -36,6 +37,30 @@ pub(crate) struct IndexMemory {
     counted: usize,
     /// An estimate of the bytes added since then.
     grown: usize,
+    sweep: Sweep,
+}
+
+/// How far the periodic sweep has come.
+#[derive(Default)]
+struct Sweep {
+    groups: usize,
+    /// The memory of those groups' indexes.
+    bytes: usize,
+}
+
+impl IndexMemory {
+    /// Notes the result of a count.
+    fn set(&mut self, bytes: usize, env: &Env) {
+        env.directory.count_index_bytes(self.counted, bytes);
+        self.counted = bytes;
+        self.grown = 0;
+    }
+}
+
+/// The memory down to which indexes are evicted. It leaves them some room to grow.
+fn target_bytes(env: &Env) -> usize {
+    let budget = env.config.index_bytes_max;
+    budget - budget / 16
 }
 
 impl Group {
@@ -45,6 +70,18 @@ impl Group {
             .into_iter()
             .filter_map(Loaded::index);
         loaded.chain(partial).map(Index::bytes).sum()
+    }
+
+    /// Evicts the pages that nobody has needed lately. New envelopes need only the filter.
+    fn evict_unused_pages(&mut self, now_ms: u64) {
+        if self.cached_until_ms > now_ms || !self.reads.is_empty() {
+            return;
+        }
+        for loaded in [&mut self.envelopes, &mut self.handshakes] {
+            if let Loaded::Warm(index) = loaded {
+                index.evict_all();
+            }
+        }
     }
 }
 
@@ -61,19 +98,6 @@ impl GroupTable {
             *held.entry(group.realm).or_default() += group.index_bytes();
         }
         in_use.sort_by_cached_key(|(_, group_idx)| Reverse(held[&self[*group_idx].realm]));
-    }
-
-    /// Evicts the pages that nobody has needed lately. New envelopes need only the filter.
-    pub(crate) fn evict_unused_pages(&mut self, drops: &Drops, now_ms: u64) {
-        for (group_idx, group) in self.iter_mut() {
-            if group.cached_until_ms <= now_ms && group.reads.is_empty() && !drops.is_running(group_idx) {
-                for loaded in [&mut group.envelopes, &mut group.handshakes] {
-                    if let Loaded::Warm(index) = loaded {
-                        index.evict_all();
-                    }
-                }
-            }
-        }
     }
 }
 
@@ -304,10 +328,34 @@ impl Log {
     /// Notes new records or cached items, and evicts if they may have exceeded the budget.
     pub(crate) fn indexes_grew(&mut self, records: usize, sessions: &Connections<Session>, env: &Env) {
         self.index_memory.grown += records * RECORD_BYTES;
-        let (IndexMemory { counted, grown }, budget) = (&self.index_memory, env.config.index_bytes_max);
+        let (IndexMemory { counted, grown, .. }, budget) = (&self.index_memory, env.config.index_bytes_max);
         if counted + grown > budget && *grown > SLACK_BYTES_MIN.max(budget / 32) {
             self.evict_indexes(sessions, env);
         }
+    }
+
+    /// Takes one step of the periodic sweep, which evicts unused pages and counts the memory that remains. Returns whether the
+    /// sweep has ended.
+    pub(crate) fn sweep_indexes(&mut self, sessions: &Connections<Session>, env: &Env) -> bool {
+        let sweep = &mut self.index_memory.sweep;
+        for (visited, (group_idx, group)) in self.groups.iter_mut_from(sweep.groups).enumerate() {
+            if visited == SWEEP_GROUPS {
+                return false;
+            }
+            if !self.drops.is_running(group_idx) {
+                group.evict_unused_pages(env.now.mono_ms);
+            }
+            sweep.groups += 1;
+            sweep.bytes += group.index_bytes();
+        }
+
+        let bytes = std::mem::take(sweep).bytes;
+        if bytes > target_bytes(env) {
+            self.evict_indexes(sessions, env);
+        } else {
+            self.index_memory.set(bytes, env);
+        }
+        true
     }
 
     /// Evicts pages, then whole indexes, in the order of [`GroupTable::sort_by_share`]. A subscription needs only the
@@ -316,8 +364,8 @@ impl Log {
     /// A filter stays while a request uses it. So does the one used last, for `PINNED_MS`, or a group that alone exceeds
     /// the budget would be read again for every SEND.
     pub(crate) fn evict_indexes(&mut self, sessions: &Connections<Session>, env: &Env) {
-        let (now_ms, budget) = (env.now.mono_ms, env.config.index_bytes_max);
-        let target = budget - budget / 16;
+        let now_ms = env.now.mono_ms;
+        let target = target_bytes(env);
         let mut total: usize = self.groups.iter().map(|(_, group)| group.index_bytes()).sum();
         let mut by_age: Vec<(u64, GroupIdx)> = Vec::new();
         if total > target {
@@ -358,11 +406,7 @@ impl Log {
                 }
             }
         }
-        env.directory.count_index_bytes(self.index_memory.counted, total);
-        self.index_memory = IndexMemory {
-            counted: total,
-            grown: 0,
-        };
+        self.index_memory.set(total, env);
     }
 }
 

@@ -133,13 +133,14 @@ impl GroupTable {
         self.groups.iter()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (GroupIdx, &mut Group)> {
-        self.groups.iter_mut()
+    /// The groups but for the first `skipped`.
+    pub(crate) fn iter_mut_from(&mut self, skipped: usize) -> impl Iterator<Item = (GroupIdx, &mut Group)> {
+        self.groups.iter_mut_from(skipped)
     }
 
     /// Discards the state of these realms' groups.
     pub(crate) fn reset_realms(&mut self, is_reset: impl Fn(RealmIdx) -> bool, now_ms: u64) {
-        for (_, group) in self.iter_mut().filter(|(_, group)| is_reset(group.realm)) {
+        for (_, group) in self.groups.iter_mut().filter(|(_, group)| is_reset(group.realm)) {
             *group = Group::new(group.id, group.realm, now_ms);
         }
     }

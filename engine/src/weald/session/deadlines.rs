@@ -19,6 +19,9 @@ use crate::weald::refusal::Refusal;
 use crate::weald::{SWEEP_MS, Waiter, Weald};
 use drover_wire::weald::error::Code;
 
+/// Timers that are run in one turn. The others stay due, so the next turn follows at once.
+const TIMERS_MAX: usize = 1024;
+
 /// Why a session has to end.
 enum Expired {
     /// The deadline of its handshake, or of its idle probe.
@@ -32,7 +35,10 @@ enum Expired {
 impl Weald {
     pub(crate) fn run_timers(&mut self, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
-        while let Some((at, conn)) = self.sessions.timers.pop_due(now) {
+        for _ in 0..TIMERS_MAX {
+            let Some((at, conn)) = self.sessions.timers.pop_due(now) else {
+                break;
+            };
             if let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_ms == Some(at)) {
                 session.armed_ms = None;
                 self.deadline(conn, fx);
@@ -40,10 +46,9 @@ impl Weald {
         }
         self.realtime.run_receipt_timers(&mut self.realms, &self.env, fx);
         self.run(fx, Collector::collect_if_due);
-        if now >= self.next_sweep_ms {
+        // The sweep stays due until its last step.
+        if now >= self.next_sweep_ms && self.log.sweep_indexes(&self.sessions.table, &self.env) {
             self.next_sweep_ms = now + SWEEP_MS;
-            self.log.groups.evict_unused_pages(&self.log.drops, now);
-            self.log.evict_indexes(&self.sessions.table, &self.env);
             self.control.sweep_registered(now);
             self.env.limit_metrics.media_bytes.set(self.realms.media_bytes());
         }
