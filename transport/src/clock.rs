@@ -37,6 +37,48 @@ pub(crate) fn boot_ms() -> u64 {
     time.tv_sec as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000
 }
 
+/// A turn that lasts this long has its CPU time measured.
+const LONG_TURN: Duration = Duration::from_millis(1);
+
+/// The CPU time that the calling thread has used.
+fn thread_cpu() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Measures the CPU time of a thread's long turns, which tells a shard that had much to do from one that had no core.
+///
+/// Reading that clock is a system call, so it is read at most once in [`LONG_TURN`]. A result may therefore include that
+/// much of earlier turns, but it is never too low.
+pub(crate) struct TurnCpu {
+    read_at: Instant,
+    used: Duration,
+}
+
+impl TurnCpu {
+    /// Starts to measure the calling thread.
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            read_at: now,
+            used: thread_cpu(),
+        }
+    }
+
+    /// Notes the end of a turn, and returns its CPU time if it was long.
+    pub(crate) fn of_long_turn(&mut self, began: Instant, ended: Instant) -> Option<Duration> {
+        if ended - self.read_at < LONG_TURN {
+            return None;
+        }
+        let earlier = std::mem::replace(self, Self::new(ended));
+
+        let length = ended - began;
+        if length < LONG_TURN {
+            return None;
+        }
+        Some(self.used.saturating_sub(earlier.used).min(length))
+    }
+}
+
 /// Messages per second up to which a shard does not batch.
 const LOW_LOAD_PER_S: u64 = 10_000;
 /// Messages per second from which a turn has its full length. In between the length grows linearly, so that a few clients
@@ -117,6 +159,24 @@ mod tests {
             batching.next_delay(busy, busy + Duration::from_micros(100), 0),
             Duration::ZERO
         );
+    }
+
+    #[test]
+    fn a_long_turn_counts_its_own_work_and_not_the_time_without_a_core() {
+        let work = |length| {
+            let until = thread_cpu() + length;
+            while thread_cpu() < until {}
+        };
+        let start = Instant::now();
+        let second = |number| start + Duration::from_secs(number);
+        let mut cpu = TurnCpu::new(start);
+
+        work(20 * LONG_TURN);
+        assert_eq!(cpu.of_long_turn(second(1), second(1) + LONG_TURN / 2), None);
+
+        work(2 * LONG_TURN);
+        let used = cpu.of_long_turn(second(2), second(9)).unwrap();
+        assert!((2 * LONG_TURN..20 * LONG_TURN).contains(&used), "{used:?}");
     }
 
     #[test]

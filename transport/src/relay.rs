@@ -136,6 +136,12 @@ impl Relay {
         crate::metrics::TURN_SCALE.sum(self.metrics.iter().map(|metrics| &metrics.turn_us))
     }
 
+    /// The CPU time of the turns that took a millisecond or more, in seconds.
+    #[doc(hidden)]
+    pub fn internal_long_turn_cpu(&self) -> Histogram {
+        crate::metrics::LONG_TURN_SCALE.sum(self.metrics.iter().map(|metrics| &metrics.long_turn_cpu_us))
+    }
+
     /// For each shard, the seconds that it has spent in turns.
     pub fn busy_seconds(&self) -> Vec<f64> {
         let shards = self.metrics.iter();

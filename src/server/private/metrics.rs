@@ -113,6 +113,11 @@ fn shards(page: &mut Page, relay: &Relay) {
             relay.turn_durations(),
         ),
         (
+            "drover_shard_long_turn_cpu_seconds",
+            "CPU time of the event loop iterations that took 1 ms or more. It leaves out the time that a shard waited for a core.",
+            relay.internal_long_turn_cpu(),
+        ),
+        (
             "drover_commit_seconds",
             "Time from handing a batch of messages to the store until its answer.",
             relay.commit_durations(),

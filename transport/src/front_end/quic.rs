@@ -6,7 +6,7 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | `listener`, `tuning`, `window_floor`, `bbr` | what the binary configures |
-//! | `udp`, `port` | one shard's socket and endpoint of a listener; admission of handshakes |
+//! | `udp`, `endpoints`, `port` | one shard's socket and endpoints of a listener; admission of handshakes |
 //! | `ids` | connection ids, which steer packets to the connection's shard |
 //! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
@@ -15,17 +15,19 @@
 //! | `mapping` | Weald's hello, framing and close codes |
 //! | `padding` | keeps padding away from the frame parser |
 //! | `serve` | the multiplexer, through which the loop serves the links |
-//! | `stats`, `causes`, `qlog`, `qvis` | what can be observed |
+//! | `stats`, `listing`, `causes`, `qlog`, `qvis` | what can be observed |
 //! | `simulation` | a link on a simulated network, for tests and fuzzing |
 
 mod bbr;
 mod causes;
 mod ecn;
+mod endpoints;
 mod gate;
 mod ids;
 mod link;
 mod links;
 mod listener;
+mod listing;
 mod mapping;
 mod output;
 pub(crate) mod padding;

@@ -24,6 +24,14 @@ pub(crate) const TURN_SCALE: Scale = Scale(
     1e6,
 );
 
+/// The buckets of [`Metrics::long_turn_cpu_us`], in the same units.
+pub(crate) const LONG_TURN_SCALE: Scale = Scale(
+    [
+        1_000, 2_000, 3_000, 4_000, 5_000, 7_000, 10_000, 15_000, 25_000, 100_000,
+    ],
+    1e6,
+);
+
 /// What one shard counts.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
@@ -54,6 +62,7 @@ pub(crate) struct Metrics {
     pub(crate) oversize: Counter,
     pub(crate) turns: Counter,
     pub(crate) turn_us: Buckets,
+    pub(crate) long_turn_cpu_us: Buckets,
     pub(crate) receive_slots: Counter,
     pub(crate) receive_slots_renewed: Counter,
     pub(crate) receive_starved: Counter,
@@ -246,6 +255,7 @@ impl Snapshot {
             oversize,
             turns,
             turn_us: _,
+            long_turn_cpu_us: _,
             receive_slots,
             receive_slots_renewed,
             receive_starved,

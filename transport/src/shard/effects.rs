@@ -86,8 +86,8 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) written: VecDeque<ConnId>,
     /// Connections to report to the engine as active, because a transfer is making progress.
     pub(crate) active: VecDeque<ConnId>,
-    /// When [`ShardIo::keep_alive`] is due.
-    pub(crate) keep_alive_ms: Option<u64>,
+    /// The index in `conns` from which [`ShardIo::probe`] looks next.
+    pub(crate) next_probed_index: u32,
     /// Connections that the engine has resumed.
     pub(crate) resumed: VecDeque<ConnId>,
     /// Connections to move to another shard or to hand over to their front end.
@@ -131,7 +131,7 @@ impl<D: Driver> ShardIo<D> {
             has_room: VecDeque::new(),
             written: VecDeque::new(),
             active: VecDeque::new(),
-            keep_alive_ms: None,
+            next_probed_index: 0,
             resumed: VecDeque::new(),
             migrating: VecDeque::new(),
             scratch: write::Scratch::default(),
@@ -668,13 +668,15 @@ impl<D: Driver> Effects for ShardIo<D> {
             permit.authenticated();
         }
         let socket = conn.socket;
+        let has_ping_frame = conn.framer.ping_frame().is_some();
         self.sockets.mark_authenticated(socket);
         if is_new && matches!(socket, Socket::Channel(_)) {
             let at_ms = self.now.mono_ms + self.shared.policy.dead_after_ms / 2;
             self.timers.start(Deadline::Silence, at_ms, id);
         }
-        self.keep_alive_ms
-            .get_or_insert(self.now.mono_ms + self.shared.policy.ping_interval_ms);
+        if is_new && has_ping_frame {
+            self.schedule_keep_alive(id, self.now.mono_ms);
+        }
     }
 
     fn migrate(&mut self, id: ConnId, shard: usize, session: Box<Migration>) {

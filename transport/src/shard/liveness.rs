@@ -17,6 +17,10 @@ use std::sync::Arc;
 
 /// Connections that one shard probes at a time.
 const PROBES_MAX: usize = 32;
+/// Connections among which it chooses them, so that the choice takes no longer on a large shard.
+const PROBE_CANDIDATES_MAX: usize = 4096;
+/// Keep-alives are due only at so many moments in each ping interval, so that those of many connections share a turn.
+const KEEP_ALIVE_STEPS: u64 = 256;
 /// Time to answer a probe.
 const PROBE_MS: u64 = 2_500;
 /// A connection is probed at most this often, and not this soon after its socket was full.
@@ -223,35 +227,38 @@ impl<D: Driver> ShardIo<D> {
         self.timers.start(Deadline::Probe, by_ms, id);
     }
 
-    /// Pings the authenticated connections that were sent nothing for the ping interval and have nothing queued, and
-    /// schedules the next round.
-    pub(crate) fn keep_alive(&mut self) {
-        let (now_ms, interval_ms) = (self.now.mono_ms, self.shared.policy.ping_interval_ms);
-        let mut next_ms = None;
-        for id in self.conns.ids() {
-            let Some(conn) = self
-                .conns
-                .get(id)
-                .filter(|conn| conn.authenticated && conn.framer.ping_frame().is_some())
-            else {
-                continue;
-            };
-            let mut due_ms = conn.liveness.written_ms + interval_ms;
-            if due_ms <= now_ms {
-                due_ms = now_ms + interval_ms;
-                if !conn.has_output() {
-                    self.own_ping(id);
-                }
-            }
-            next_ms = Some(due_ms.min(next_ms.unwrap_or(u64::MAX)));
-        }
-        // A round visits every connection, so rounds are spaced out.
-        self.keep_alive_ms = next_ms.map(|at_ms| at_ms.max(now_ms + interval_ms / 32));
+    /// Has [`Self::keep_alive`] called one ping interval after the connection was last written to.
+    pub(crate) fn schedule_keep_alive(&mut self, id: ConnId, written_ms: u64) {
+        let interval_ms = self.shared.policy.ping_interval_ms;
+        let step_ms = (interval_ms / KEEP_ALIVE_STEPS).max(1);
+        let at_ms = (written_ms + interval_ms).next_multiple_of(step_ms);
+        self.timers.start(Deadline::KeepAlive, at_ms, id);
     }
 
-    /// Pings up to [`PROBES_MAX`] authenticated connections that count against `limit`, those silent longest.
+    /// Pings the connection if it was sent nothing for the ping interval and has nothing queued, and schedules the next check.
+    pub(crate) fn keep_alive(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get(id) else {
+            return;
+        };
+        let now_ms = self.now.mono_ms;
+        let written_ms = conn.liveness.written_ms;
+        if now_ms < written_ms + self.shared.policy.ping_interval_ms {
+            return self.schedule_keep_alive(id, written_ms);
+        }
+
+        if !conn.has_output() {
+            self.own_ping(id);
+        }
+        self.schedule_keep_alive(id, now_ms);
+    }
+
+    /// Pings up to [`PROBES_MAX`] authenticated connections that count against `limit`: those silent longest among the next
+    /// [`PROBE_CANDIDATES_MAX`] of the shard.
     pub(crate) fn probe(&mut self, limit: &Arc<ConnectionLimit>) {
         let now_ms = self.now.mono_ms;
+        let examined = self
+            .conns
+            .next_ids(&mut self.next_probed_index, PROBE_CANDIDATES_MAX);
         let candidate = |id| {
             let conn = self.conns.get(id)?;
             let can_ping = matches!(conn.socket, Socket::Channel(_)) || conn.framer.ping_frame().is_some();
@@ -262,7 +269,7 @@ impl<D: Driver> ShardIo<D> {
             (can_answer && is_due && conn.permit.as_ref()?.belongs_to(limit))
                 .then_some((conn.liveness.received_ms, id))
         };
-        let mut silent: Vec<_> = self.conns.ids().into_iter().filter_map(candidate).collect();
+        let mut silent: Vec<_> = examined.into_iter().filter_map(candidate).collect();
         if silent.len() > PROBES_MAX {
             silent.select_nth_unstable(PROBES_MAX);
         }

@@ -82,6 +82,14 @@ impl<T> Slab<T> {
         Some(value)
     }
 
+    /// Up to `count` ids in use, from the index `cursor` on and then from the start. Moves `cursor` behind the last of them.
+    pub(crate) fn next_ids(&self, cursor: &mut u32, count: usize) -> Vec<ConnId> {
+        let indexes = (*cursor..self.entries.len() as u32).chain(0..*cursor);
+        let ids = Vec::from_iter(indexes.filter_map(|index| self.id_at(index)).take(count));
+        *cursor = ids.last().map_or(0, |last| last.slot + 1);
+        ids
+    }
+
     /// All ids in use.
     pub(crate) fn ids(&self) -> Vec<ConnId> {
         (0..self.entries.len() as u32)
@@ -105,5 +113,17 @@ mod tests {
         assert!(slab.remove(first).is_none());
         assert_eq!(slab.get_mut(second), Some(&mut "b"));
         assert_eq!(slab.ids(), [second]);
+    }
+
+    #[test]
+    fn a_cursor_visits_every_id_in_turn() {
+        let mut slab = Slab::new();
+        let [a, b, c, d] = ["a", "b", "c", "d"].map(|value| slab.insert(value));
+        slab.remove(b);
+
+        let mut cursor = 0;
+        assert_eq!(slab.next_ids(&mut cursor, 2), [a, c]);
+        assert_eq!(slab.next_ids(&mut cursor, 2), [d, a]);
+        assert_eq!(slab.next_ids(&mut cursor, 9), [c, d, a]);
     }
 }

@@ -19,6 +19,8 @@ pub(crate) enum Deadline {
     Probe,
     /// The peer may have been silent for too long.
     Silence,
+    /// The peer may have been sent nothing for the ping interval.
+    KeepAlive,
     /// The socket was full.
     RetryWrite,
     /// A ping waits in the kernel behind other bytes.

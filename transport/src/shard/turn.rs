@@ -6,14 +6,17 @@
 //! input from sockets and multiplexers, accepts connections, serves the queues of expensive connections
 //! ([`super::schedule`]), fires timers, releases held media that is due, and flushes. Under load, a *batching delay*
 //! before the next turn lets more input collect.
+//!
+//! The mailbox, the timers and a multiplexer's packets each get a bounded part of a turn, and the rest waits for the next.
+//! So a turn stays short when thousands of connections do the same thing at once.
 
-use crate::clock::{self, Batching};
+use crate::clock::{self, Batching, TurnCpu};
 use crate::driver::{Driver, Ready};
 use crate::front_end::accept::Listener;
 use crate::front_end::bound::FrontEnds;
 use crate::front_end::forwarder::{ClientEvent, Forwarder};
 use crate::front_end::listen::SpareDescriptor;
-use crate::metrics::TURN_SCALE;
+use crate::metrics::{LONG_TURN_SCALE, TURN_SCALE};
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterState;
 use crate::shard::connection::Phase;
@@ -38,6 +41,10 @@ const MEDIA_PER_MESSAGE: u64 = 5;
 const FLUSH_MESSAGES: u64 = 1024;
 /// Mailbox events read at a time.
 const EVENTS_MAX: usize = 8_192;
+/// Time for handling them, after which the rest wait. A connection that arrives from another shard costs far more than others.
+const EVENTS_TIME: Duration = Duration::from_millis(1);
+/// The transport's deadlines that are handled in one turn.
+const DEADLINES_MAX: usize = 256;
 
 /// The driver's tokens for watched descriptors: listeners have the first block of this size, each multiplexer a further one.
 const TOKENS_PER_BLOCK: u32 = 1 << 10;
@@ -74,6 +81,7 @@ pub(crate) struct Turn<D: Driver> {
     pub(crate) schedule: Schedule,
     /// What the connection being served has used of its share in this turn.
     pub(crate) used: Share,
+    /// Events that were taken from the mailbox and are not handled yet, the oldest last.
     events: Vec<ShardEvent>,
     batching: Batching,
     /// A multiplexer runs in the loop what the kernel does for TCP, and gains from turns of twice the length.
@@ -118,6 +126,7 @@ impl<D: Driver> Turn<D> {
     /// Only if waiting for events fails, after which the shard cannot continue.
     pub(crate) fn run(mut self) -> io::Result<()> {
         let (mut ended, mut delay) = (Instant::now(), Duration::ZERO);
+        let mut cpu = TurnCpu::new(ended);
         self.place();
         while !self.stop.is_over(clock::mono_ms(ended)) {
             self.wait(ended, delay)?;
@@ -134,6 +143,9 @@ impl<D: Driver> Turn<D> {
             self.io.metrics.count_buffers(self.io.sockets.driver.buffers());
             ended = Instant::now();
             TURN_SCALE.observe(&self.io.metrics.turn_us, (ended - began).as_micros() as u64);
+            if let Some(used) = cpu.of_long_turn(began, ended) {
+                LONG_TURN_SCALE.observe(&self.io.metrics.long_turn_cpu_us, used.as_micros() as u64);
+            }
             let multiplexers = self.io.sockets.multiplexers.iter_mut();
             let work = multiplexers.map(|multiplexer| multiplexer.take_work()).sum();
             let multiplexer_delay = self.multiplexer_batching.next_delay(began, ended, work);
@@ -185,7 +197,6 @@ impl<D: Driver> Turn<D> {
             self.shard.next_wake_ms(),
             self.io.timers.next_ms(),
             self.io.hold.next_ms(),
-            self.io.keep_alive_ms,
             self.cluster.as_ref().and_then(|cluster| cluster.lapse_ms),
             self.io
                 .sockets
@@ -214,6 +225,7 @@ impl<D: Driver> Turn<D> {
             &io.migrating,
         ];
         self.schedule.has_backlog()
+            || !self.events.is_empty()
             || io
                 .sockets
                 .multiplexers
@@ -305,10 +317,14 @@ impl<D: Driver> Turn<D> {
     }
 
     fn read_events(&mut self) {
-        let mut events = mem::take(&mut self.events);
-        self.mailbox.take(EVENTS_MAX, &mut events);
+        if self.events.is_empty() {
+            self.mailbox.take(EVENTS_MAX, &mut self.events);
+            self.events.reverse();
+        }
+
         let now = self.io.now;
-        for event in events.drain(..) {
+        let mut until = None;
+        while let Some(event) = self.events.pop() {
             match event {
                 ShardEvent::Stored(ticket, answer) => {
                     self.shard.stored(now, ticket, answer, &mut self.io);
@@ -335,8 +351,15 @@ impl<D: Driver> Turn<D> {
                 ShardEvent::CheckStop => {}
             }
             self.run_deferred();
+
+            // Most turns have a single event, and need not read the clock.
+            if !self.events.is_empty() {
+                let at = Instant::now();
+                if at >= *until.get_or_insert(at + EVENTS_TIME) {
+                    return;
+                }
+            }
         }
-        self.events = events;
     }
 
     fn readable(&mut self, token: u32) {
@@ -392,7 +415,10 @@ impl<D: Driver> Turn<D> {
 
     fn deadlines(&mut self) {
         let now = self.io.now;
-        while let Some((deadline, id)) = self.io.timers.due(now.mono_ms) {
+        for _ in 0..DEADLINES_MAX {
+            let Some((deadline, id)) = self.io.timers.due(now.mono_ms) else {
+                break;
+            };
             let Some(conn) = self.io.conns.get_mut(id) else {
                 continue;
             };
@@ -408,15 +434,13 @@ impl<D: Driver> Turn<D> {
                 (Deadline::Lost, _) => self.io.end_after_peer(id),
                 (Deadline::Probe, _) => self.io.probe_expired(id),
                 (Deadline::Silence, _) => self.io.check_silence(id),
+                (Deadline::KeepAlive, _) => self.io.keep_alive(id),
                 (Deadline::Backlog, _) => self.io.sample_backlog(id),
                 (Deadline::RetryWrite, _) => self.io.retry_write(id),
                 _ => {}
             }
         }
         self.io.release_due_media();
-        if self.io.keep_alive_ms.is_some_and(|at_ms| at_ms <= now.mono_ms) {
-            self.io.keep_alive();
-        }
         if self
             .shard
             .next_wake_ms()

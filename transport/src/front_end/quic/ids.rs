@@ -9,23 +9,50 @@
 //! its packets as they are encrypted ([`retire_first`]).
 
 use super::padding::{NEW_CONNECTION_ID, skip_frame};
+use hashbrown::DefaultHashBuilder;
 use quinn_proto::crypto::{self, Session};
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{
     ClientConfig, ConnectError, ConnectionHandle, ConnectionId, ConnectionIdGenerator, Endpoint,
     RandomConnectionIdGenerator,
 };
-use std::net::Ipv4Addr;
+use std::hash::BuildHasher;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const ID_BYTES: usize = 8;
+/// The byte of an id that names its endpoint. The two before it name the shard.
+const ENDPOINT_BYTE: usize = 2;
+/// The [endpoints](super::endpoints) of a shard on one port. It is a power of two, so that it takes whole bits of an id.
+pub(super) const ENDPOINTS: usize = 16;
 
-/// Generates random connection ids that name one shard.
-#[derive(Clone, Copy)]
+/// Assigns ids and addresses to a shard's endpoints. The key is random, so that the ids of one connection have no further
+/// bits in common by which an observer could follow it to a new address.
+#[derive(Clone, Default)]
+pub(super) struct EndpointKey(DefaultHashBuilder);
+
+impl EndpointKey {
+    /// The endpoint that issued the id at the start of `bytes`. `None` if they are too few.
+    pub(super) fn endpoint_of_id(&self, bytes: &[u8]) -> Option<usize> {
+        let id: &[u8; ID_BYTES] = bytes.first_chunk()?;
+        let mask = self.0.hash_one(&id[ENDPOINT_BYTE + 1..]) as u8;
+        Some(usize::from(id[ENDPOINT_BYTE] ^ mask) % ENDPOINTS)
+    }
+
+    /// The endpoint that handles the handshakes from this address.
+    pub(super) fn endpoint_of_address(&self, address: SocketAddr) -> usize {
+        self.0.hash_one((address.ip(), address.port())) as usize % ENDPOINTS
+    }
+}
+
+/// Generates random connection ids that name one shard, and one of its endpoints.
+#[derive(Clone)]
 pub(super) struct ShardIds {
     pub(super) shard: usize,
     pub(super) shards: usize,
+    pub(super) endpoint: usize,
+    pub(super) key: EndpointKey,
 }
 
 /// The shard that an id names. [`crate::driver::steer`] computes the same in the kernel.
@@ -36,8 +63,11 @@ pub(super) fn shard_of(id: &[u8], shards: usize) -> Option<usize> {
 impl ConnectionIdGenerator for ShardIds {
     fn generate_cid(&mut self) -> ConnectionId {
         loop {
-            let id = RandomConnectionIdGenerator::new(ID_BYTES).generate_cid();
-            if shard_of(&id, self.shards) == Some(self.shard) {
+            let mut id = RandomConnectionIdGenerator::new(ID_BYTES).generate_cid();
+            if shard_of(&id, self.shards) == Some(self.shard)
+                && let Some(named) = self.key.endpoint_of_id(&id)
+            {
+                id[ENDPOINT_BYTE] ^= (named ^ self.endpoint) as u8;
                 return id;
             }
         }
@@ -93,6 +123,29 @@ pub(super) fn retire_first(mut payload: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn an_id_names_its_shard_and_endpoint_without_showing_the_endpoint() {
+        let key = EndpointKey::default();
+        for endpoint in 0..ENDPOINTS {
+            let mut generator = ShardIds {
+                shard: 2,
+                shards: 3,
+                endpoint,
+                key: key.clone(),
+            };
+            let ids = Vec::from_iter((0..100).map(|_| generator.generate_cid()));
+            for id in &ids {
+                assert_eq!(shard_of(id, 3), Some(2));
+                assert_eq!(key.endpoint_of_id(id), Some(endpoint));
+            }
+
+            let visible = ids.iter().map(|id| usize::from(id[ENDPOINT_BYTE]) % ENDPOINTS);
+            assert!(BTreeSet::from_iter(visible).len() > 1);
+        }
+        assert_eq!(key.endpoint_of_id(&[0; ID_BYTES - 1]), None);
+    }
 
     #[test]
     fn only_the_field_of_new_ids_is_changed() {

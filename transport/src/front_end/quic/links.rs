@@ -6,7 +6,7 @@
 
 use super::link::Link;
 use super::port::Port;
-use super::stats::{Count, PathReport};
+use super::stats::Count;
 use super::udp::{LARGE_BYTES, Packet};
 use crate::clock;
 use crate::driver::PacketSender;
@@ -30,6 +30,12 @@ const SENDS_MAX: usize = 8;
 /// The least time per turn for the links whose output [may wait](super::output::Output::may_wait). A large fan-out takes
 /// many turns: acknowledgements find their link still cached, and new commits join the bursts of the links that wait.
 const QUEUE_TIME_MIN: Duration = Duration::from_micros(100);
+/// The most time per turn for those links.
+const QUEUE_TIME_MAX: Duration = Duration::from_millis(2);
+/// Time per turn for sending, after which links with [little output](super::output::Output::is_small) are postponed.
+const SEND_TIME: Duration = Duration::from_micros(1500);
+/// Timers that are run in one turn.
+const TIMERS_MAX: usize = 256;
 /// Time per port and turn for starting handshakes.
 const ACCEPT_TIME: Duration = Duration::from_micros(500);
 /// Endpoint events that are withheld. A handshake causes two or three; with more, the home issues the ids after all.
@@ -86,7 +92,7 @@ struct Entry {
     link: Box<Link>,
     /// Its entry in `Links::timers`.
     timer_ms: Option<u64>,
-    /// It is in `Links::dirty`.
+    /// It is in `Links::dirty` or `Links::postponed`.
     dirty: bool,
     /// It waits in `Links::queue`.
     is_queued: bool,
@@ -116,6 +122,8 @@ pub(crate) struct Links {
     pub(crate) ready: VecDeque<LinkId>,
     /// They may have packets to send.
     dirty: VecDeque<LinkId>,
+    /// They were dirty when an earlier turn ran out of time, and send first in the next.
+    postponed: VecDeque<LinkId>,
     /// They wait for their turn to send. An id stays if its link sends earlier.
     queue: VecDeque<LinkId>,
     /// When the last turn left links in the queue.
@@ -150,8 +158,8 @@ impl Links {
 
     /// Whether work is left for the next turn.
     pub(crate) fn has_pending_work(&self) -> bool {
-        let is_busy = |port: &Port| port.readable || !port.waiting.is_empty();
-        let lists = [&self.ready, &self.dirty, &self.queue];
+        let is_busy = |port: &Port| port.readable || !port.received.is_empty() || !port.waiting.is_empty();
+        let lists = [&self.ready, &self.dirty, &self.postponed, &self.queue];
         lists.iter().any(|list| !list.is_empty()) || self.ports.iter().any(is_busy)
     }
 
@@ -362,7 +370,7 @@ impl Links {
             }
             ShardMessage::ForEndpoint(id, event) => {
                 let handle = ConnectionHandle(id.handle as usize);
-                if let Some(event) = self.with_port(port, |port| port.endpoint.handle_event(handle, event)) {
+                if let Some(event) = self.with_port(port, |port| port.endpoints.handle_event(handle, event)) {
                     let (id, owner) = self.ports[port].routes[handle.0];
                     self.send_to_shard(owner.into(), ShardMessage::ForConnection(id, event, false));
                 }
@@ -391,11 +399,13 @@ impl Links {
         }
     }
 
-    /// Runs the timers that are due.
+    /// Runs the timers that are due, up to [`TIMERS_MAX`].
     pub(super) fn expire(&mut self, now_ms: u64) {
-        while self.next_ms().is_some_and(|at_ms| at_ms <= now_ms)
-            && let Some((_, id)) = self.timers.pop_first()
-        {
+        for _ in 0..TIMERS_MAX {
+            let Some(&(_, id)) = self.timers.first().filter(|(at_ms, _)| *at_ms <= now_ms) else {
+                return;
+            };
+            self.timers.pop_first();
             self.entries.entry(id).and_modify(|entry| entry.timer_ms = None);
             self.with(id, |link| link.quic.handle_timeout(Instant::now()));
             self.ready.push_back(id);
@@ -408,17 +418,8 @@ impl Links {
         mut sender: Option<&mut (dyn PacketSender + '_)>,
         mut post: impl FnMut(usize, Vec<ShardMessage>),
     ) {
-        for _ in 0..self.dirty.len() {
-            let Some(id) = self.dirty.pop_front() else { break };
-            match self.entries.get_mut(&id) {
-                Some(entry) if entry.link.output.may_wait() && !entry.link.quic.is_closed() => {
-                    entry.dirty = false;
-                    if !mem::replace(&mut entry.is_queued, true) {
-                        self.queue.push_back(id);
-                    }
-                }
-                _ => self.transmit_or_fail(id, sender.as_deref_mut()),
-            }
+        if !self.dirty.is_empty() || !self.postponed.is_empty() {
+            self.transmit_dirty(sender.as_deref_mut());
         }
         if !self.queue.is_empty() {
             self.transmit_queued(sender.as_deref_mut());
@@ -434,10 +435,40 @@ impl Links {
         }
     }
 
-    /// Serves the queue for as long as the shard's other work took, so that it gets at least half of a busy shard.
+    /// Lets the postponed and the dirty links send, or puts them off. An id whose link has sent since it was listed is skipped.
+    fn transmit_dirty(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
+        let until = Instant::now() + SEND_TIME;
+        while Instant::now() < until
+            && let Some(id) = self.postponed.pop_front()
+        {
+            if self.entries.get(&id).is_some_and(|entry| entry.dirty) {
+                self.transmit_or_fail(id, sender.as_deref_mut());
+            }
+        }
+
+        for _ in 0..self.dirty.len() {
+            let Some(id) = self.dirty.pop_front() else { break };
+            let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.dirty) else {
+                continue;
+            };
+            let is_open = !entry.link.quic.is_closed();
+            if is_open && entry.link.output.may_wait() {
+                entry.dirty = false;
+                if !mem::replace(&mut entry.is_queued, true) {
+                    self.queue.push_back(id);
+                }
+            } else if is_open && entry.link.output.is_small() && Instant::now() >= until {
+                self.postponed.push_back(id);
+            } else {
+                self.transmit_or_fail(id, sender.as_deref_mut());
+            }
+        }
+    }
+
+    /// Serves the queue for as long as the shard's other work took, so that it gets about half of a busy shard.
     fn transmit_queued(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         let began = Instant::now();
-        let time = QUEUE_TIME_MIN.max(began - self.queue_left_at.unwrap_or(began));
+        let time = (began - self.queue_left_at.unwrap_or(began)).clamp(QUEUE_TIME_MIN, QUEUE_TIME_MAX);
         while let Some(id) = self.queue.pop_front() {
             if let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.is_queued) {
                 // Marked, so that the work on it does not list it again.
@@ -504,19 +535,16 @@ impl Links {
 
     /// The shard ends: every peer is told to reconnect.
     pub(crate) fn close_all(&mut self) {
-        for id in self.entries.keys().copied().collect::<Vec<_>>() {
+        self.dirty.append(&mut self.postponed);
+        for id in self.ids() {
             self.with(id, |link| {
                 link.close_now(Instant::now(), CloseCode::Draining.code())
             });
         }
     }
 
-    /// The state of every open connection's path.
-    pub(crate) fn paths(&self) -> Vec<PathReport> {
-        let links = self.entries.values().map(|entry| &entry.link);
-        links
-            .filter(|link| link.conn.is_some() && !link.broken)
-            .map(|link| PathReport::of(link, self.me))
-            .collect()
+    /// The ids of all links.
+    pub(super) fn ids(&self) -> Vec<LinkId> {
+        self.entries.keys().copied().collect()
     }
 }

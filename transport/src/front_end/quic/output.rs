@@ -283,6 +283,12 @@ impl Output {
             && !self.gate.as_ref().is_some_and(|gate| gate.limits_streams())
     }
 
+    /// Whether its new output is less than a full send, with no backlog. Its queues are then far from full, so it may be left
+    /// for the next turn.
+    pub(super) fn is_small(&self) -> bool {
+        self.new_bytes < SEND_BYTES && !self.has_backlog()
+    }
+
     /// Media travels on a stream from now on, so the library may buffer little more than it can send.
     pub(super) fn carry_media(&mut self, quic: &mut Connection, now_ms: u64) {
         let downloads = match self.features.contains(Features::GROUP_STREAMS) {

@@ -1,34 +1,36 @@
 //! One shard's endpoint of a listener. It matches packets to connections and admits new handshakes.
 
 use super::causes;
-use super::ids::{self, ShardIds, shard_of};
+use super::endpoints::Endpoints;
+use super::ids::shard_of;
 use super::link::Link;
 use super::links::LinkId;
 use super::listener::{Profile, QuicListener};
 use super::stats::{Count, Stats};
 use super::udp::{Packet, Udp};
 use super::webtransport;
-use crate::driver::PacketSender;
+use crate::driver::{Burst, PacketSender};
 use crate::limits::connections::Permit;
 use crate::limits::half_open::HalfOpenPermit;
 use aws_lc_rs::hmac;
 use drover_engine::internal::Cause;
 use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::{
-    ConnectionEvent, ConnectionHandle, DatagramEvent, Endpoint, EndpointConfig, Incoming, ServerConfig, Side,
-    Transmit,
+    ConnectionEvent, ConnectionHandle, DatagramEvent, EndpointConfig, Incoming, ServerConfig, Side, Transmit,
 };
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Handshakes in progress from which on every address is validated. It is half the smallest per-source limit, so spoofed
 /// packets cannot lock a source out.
 const UNVALIDATED_MAX: u64 = 128;
 /// Packets buffered for a handshake that waits for its turn. A post-quantum ClientHello takes two.
 const WAITING_BYTES_MAX: u64 = 8 << 10;
+/// Packets that the driver has received and that wait for a later turn. The socket's buffer holds about as many.
+const RECEIVED_MAX: usize = 4096;
 /// A batch is sent when it has this many sends or bytes, so that the bytes are still cached.
 const BATCH_SENDS: usize = 128;
 const BATCH_BYTES: usize = 128 << 10;
@@ -45,7 +47,7 @@ pub(crate) struct Port {
     /// Sends that wait for [`Self::send_batch`], and their bytes back to back.
     batch: Vec<Transmit>,
     batch_bytes: Vec<u8>,
-    pub(super) endpoint: Endpoint,
+    pub(super) endpoints: Endpoints,
     /// By connection handle: the link, and the shard that it lives on.
     pub(super) routes: Vec<(LinkId, u16)>,
     /// Admitted handshakes for which no TLS work was done yet.
@@ -68,15 +70,8 @@ pub(super) fn crypto(config: &QuicListener, tls: &rustls::ServerConfig) -> Arc<Q
 
 impl Port {
     pub(super) fn new(profile: Arc<Profile>, shard: usize, udp: Udp, reset_key: &[u8]) -> Self {
-        let ids = ShardIds {
-            shard,
-            shards: profile.stats.len(),
-        };
         let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, reset_key)));
-        // After a restart every former client needs a reset.
         config
-            .cid_generator(move || Box::new(ids))
-            .min_reset_interval(Duration::from_micros(100))
             .max_udp_payload_size(profile.config.tuning.packet_bytes_max())
             .expect("a size that QUIC allows");
         let tls = profile.certificates.current();
@@ -86,7 +81,7 @@ impl Port {
             .incoming_buffer_size(WAITING_BYTES_MAX);
         let server = Arc::new(server);
         Self {
-            endpoint: Endpoint::new(Arc::new(config), Some(server.clone()), udp.can_probe_mtu(), None),
+            endpoints: Endpoints::new(&config, &server, udp.can_probe_mtu(), shard, profile.stats.len()),
             profile,
             shard,
             udp,
@@ -109,6 +104,15 @@ impl Port {
 
     pub(super) fn stats(&self) -> &Stats {
         &self.profile.stats[self.shard]
+    }
+
+    /// Takes packets that the driver has received. Those for which there is no room are lost.
+    pub(super) fn take_burst(&mut self, burst: &Burst) {
+        self.udp.split(&burst.meta, &burst.data, &mut self.received);
+        if self.received.len() > RECEIVED_MAX {
+            self.stats()[Count::PacketsDropped].add((self.received.len() - RECEIVED_MAX) as u64);
+            self.received.truncate(RECEIVED_MAX);
+        }
     }
 
     /// The shard whose endpoint must see a packet. During the handshake the kernel chooses by address, which is fixed.
@@ -182,9 +186,9 @@ impl Port {
         self.routes[handle.0] = route;
     }
 
-    /// See [`ids::stand_in`].
+    /// See [`super::ids::stand_in`].
     pub(super) fn stand_in(&mut self) -> Option<ConnectionHandle> {
-        ids::stand_in(&mut self.endpoint, self.server.crypto.clone(), Instant::now())
+        self.endpoints.stand_in(self.server.crypto.clone())
     }
 
     /// Handles a packet. One that belongs to a connection is returned.
@@ -196,15 +200,11 @@ impl Port {
         self.stats()[Count::PacketsReceived].add(1);
         self.stats()[Count::BytesReceived].add(packet.data.len() as u64);
         let (buffer, bytes) = (&mut Vec::new(), packet.data.len() as u64);
-        let response =
-            match self
-                .endpoint
-                .handle(now, packet.from, packet.to, packet.ecn, packet.data, buffer)?
-            {
-                DatagramEvent::ConnectionEvent(handle, event) => return Some((handle, event)),
-                DatagramEvent::NewConnection(incoming) => self.admit(now, incoming, bytes, buffer)?,
-                DatagramEvent::Response(response) => response,
-            };
+        let response = match self.endpoints.handle(now, packet, buffer)? {
+            DatagramEvent::ConnectionEvent(handle, event) => return Some((handle, event)),
+            DatagramEvent::NewConnection(incoming) => self.admit(now, incoming, bytes, buffer)?,
+            DatagramEvent::Response(response) => response,
+        };
         self.send(&response, buffer);
         None
     }
@@ -233,12 +233,12 @@ impl Port {
                 .is_some_and(|ceiling| unauthenticated > ceiling / 4);
         if is_crowded && !incoming.remote_address_validated() {
             self.stats()[Count::Retries].add(1);
-            return self.endpoint.retry(incoming, buffer).ok();
+            return self.endpoints.of(&incoming).retry(incoming, buffer).ok();
         }
         let (Ok(permit), Ok(counted)) = (permit, handshakes.enter("")) else {
             self.stats()[Count::HandshakesRefused].add(1);
             self.failed_handshakes.push(Cause::TooManyHandshakes);
-            return Some(self.endpoint.refuse(incoming, buffer));
+            return Some(self.endpoints.of(&incoming).refuse(incoming, buffer));
         };
         self.waiting.push_back((incoming, permit, counted, now, bytes));
         None
@@ -269,7 +269,7 @@ impl Port {
             trace
         });
         let buffer = &mut Vec::new();
-        match self.endpoint.accept(incoming, now, buffer, Some(server)) {
+        match self.endpoints.accept(incoming, now, buffer, server) {
             Ok((handle, quic)) => {
                 let mut link = Link::new(quic, config.clone(), serial, began);
                 // The first datagram is not in quinn's count.
@@ -292,6 +292,6 @@ impl Drop for Port {
     fn drop(&mut self) {
         self.waiting
             .drain(..)
-            .for_each(|(incoming, ..)| self.endpoint.ignore(incoming));
+            .for_each(|(incoming, ..)| self.endpoints.of(&incoming).ignore(incoming));
     }
 }

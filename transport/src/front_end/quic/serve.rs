@@ -3,6 +3,7 @@
 use super::link::{self, Link};
 use super::links::{LinkId, Links, ShardMessage};
 use super::listener::Profile;
+use super::listing::Listing;
 use super::mapping::close_code;
 use super::output::SharedChunk;
 use super::stats::{Count, PathReport, Stats};
@@ -21,6 +22,7 @@ use drover_engine::core::{CloseHow, CloseReason, ConnId};
 use drover_engine::internal::{Cause, ConnPhase};
 use drover_wire::quic::CloseCode;
 use std::any::Any;
+use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -28,6 +30,8 @@ use std::{io, mem, vec};
 
 /// Packets per port and turn, rounded up to a whole batch.
 const PACKETS_MAX: usize = 256;
+/// Time per port and turn for handling packets. A packet of a handshake costs twenty times as much as others.
+const READ_TIME: Duration = Duration::from_micros(1500);
 /// A datagram sent counts as this many messages for the length of a turn. It costs about twice a TCP write.
 const DATAGRAM_WEIGHT: u64 = 2;
 /// The same for a packet forwarded to another shard. Alone in its turn, it costs a wake-up of both.
@@ -50,6 +54,20 @@ struct Reading {
     packets: usize,
     /// When the last batch was read.
     at: Instant,
+    /// When that port's remaining packets are left for the next turn.
+    until: Instant,
+}
+
+impl Reading {
+    fn new(port: usize) -> Self {
+        let now = Instant::now();
+        Self {
+            port,
+            packets: 0,
+            at: now,
+            until: now + READ_TIME,
+        }
+    }
 }
 
 /// All QUIC listeners on one shard.
@@ -62,6 +80,8 @@ pub(crate) struct Quic {
     /// Messages from another shard that are not applied yet.
     messages: vec::IntoIter<ShardMessage>,
     reading: Option<Reading>,
+    /// The operator's requests, of which the first advances in each turn.
+    listings: VecDeque<Listing>,
     last_run: SharedChunk,
     work: u64,
 }
@@ -74,6 +94,7 @@ impl Quic {
             serving: None,
             messages: Default::default(),
             reading: None,
+            listings: VecDeque::new(),
             last_run: SharedChunk::default(),
             work: 0,
         }
@@ -123,7 +144,11 @@ impl Quic {
             self.work += FORWARDED_WEIGHT * links.forwarding() as u64;
             links.expire(now_ms);
             self.reading = None;
-        } else if !links.ports[reading.port].received.is_empty() {
+            return true;
+        }
+
+        let has_packets = !links.ports[reading.port].received.is_empty();
+        if has_packets && Instant::now() < reading.until {
             // One burst at a time, so that datagrams and stream data reach the engine in the order they arrived.
             while let Some(packet) = links.ports[reading.port].received.pop_front() {
                 let more = packet.more;
@@ -132,12 +157,12 @@ impl Quic {
                     break;
                 }
             }
-        } else if reading.packets < PACKETS_MAX && links.receive(reading.port) {
+        } else if !has_packets && reading.packets < PACKETS_MAX && links.receive(reading.port) {
             reading.packets += links.ports[reading.port].received.len().max(1);
             reading.at = Instant::now();
         } else {
             links.accept(reading.port);
-            (reading.port, reading.packets) = (reading.port + 1, 0);
+            *reading = Reading::new(reading.port + 1);
         }
         true
     }
@@ -241,24 +266,24 @@ impl Multiplexer for Quic {
     }
 
     fn received(&mut self, index: usize, burst: Burst) {
-        let port = &mut self.links.ports[index];
-        port.udp.split(&burst.meta, &burst.data, &mut port.received);
+        self.links.ports[index].take_burst(&burst);
     }
 
     fn posted(&mut self, message: Box<dyn Any + Send>) {
         match message.downcast::<Posted>().map(|posted| *posted) {
             Ok(Posted::Messages(messages)) => self.messages = messages.into_iter(),
-            Ok(Posted::Paths(reply)) => drop(reply.send(self.links.paths())),
+            Ok(Posted::Paths(reply)) => self.listings.push_back(Listing::new(&self.links, reply)),
             Err(_) => debug_assert!(false, "a message for another multiplexer"),
         }
     }
 
     fn begin_turn(&mut self) {
-        self.reading = Some(Reading {
-            port: 0,
-            packets: 0,
-            at: Instant::now(),
-        });
+        if let Some(listing) = self.listings.pop_front()
+            && let Some(unfinished) = listing.advance(&mut self.links)
+        {
+            self.listings.push_front(unfinished);
+        }
+        self.reading = Some(Reading::new(0));
     }
 
     fn next_event(&mut self, context: &Context<'_>) -> Option<Event> {
@@ -291,7 +316,7 @@ impl Multiplexer for Quic {
     }
 
     fn has_pending_work(&self) -> bool {
-        self.links.has_pending_work()
+        self.links.has_pending_work() || !self.listings.is_empty()
     }
 
     fn is_closing(&self) -> bool {

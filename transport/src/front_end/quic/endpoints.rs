@@ -1,0 +1,123 @@
+//! The endpoints of one shard on one port, which act as one.
+//!
+//! An endpoint of quinn-proto finds connections in hash tables, with several ids for each. A table that grows is rebuilt at
+//! once, which would stop a shard with tens of thousands of connections for tens of milliseconds. So the connections are
+//! spread over several endpoints. During the handshake, the client's address selects the endpoint. After that the
+//! [connection id](super::ids) does, since the address may change.
+
+use super::ids::{self, ENDPOINTS, EndpointKey, ShardIds};
+use super::udp::Packet;
+use quinn_proto::{
+    AcceptError, Connection, ConnectionEvent, ConnectionHandle, DatagramEvent, Endpoint, EndpointConfig,
+    EndpointEvent, Incoming, ServerConfig, crypto,
+};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The average time between two stateless resets of all endpoints together. After a restart every former client needs one.
+const RESET_INTERVAL: Duration = Duration::from_micros(100);
+
+/// The endpoints. The handles that its methods take and return are unique among all of them.
+pub(super) struct Endpoints {
+    endpoints: Vec<Endpoint>,
+    key: EndpointKey,
+    /// The endpoint that makes the next stand-in.
+    next_for_stand_in: usize,
+}
+
+/// The handle among all endpoints of a connection that has `handle` in its own.
+fn common_handle(endpoint: usize, handle: ConnectionHandle) -> ConnectionHandle {
+    ConnectionHandle(handle.0 * ENDPOINTS + endpoint)
+}
+
+impl Endpoints {
+    pub(super) fn new(
+        config: &EndpointConfig,
+        server: &Arc<ServerConfig>,
+        can_probe_mtu: bool,
+        shard: usize,
+        shards: usize,
+    ) -> Self {
+        let key = EndpointKey::default();
+        let new_endpoint = |endpoint| {
+            let ids = ShardIds {
+                shard,
+                shards,
+                endpoint,
+                key: key.clone(),
+            };
+            let mut config = config.clone();
+            config
+                .cid_generator(move || Box::new(ids.clone()))
+                .min_reset_interval(RESET_INTERVAL * ENDPOINTS as u32);
+            Endpoint::new(Arc::new(config), Some(server.clone()), can_probe_mtu, None)
+        };
+
+        Self {
+            endpoints: (0..ENDPOINTS).map(new_endpoint).collect(),
+            key,
+            next_for_stand_in: 0,
+        }
+    }
+
+    /// See [`Endpoint::handle`].
+    pub(super) fn handle(
+        &mut self,
+        now: Instant,
+        packet: Packet,
+        buffer: &mut Vec<u8>,
+    ) -> Option<DatagramEvent> {
+        let index = match packet.data.split_first() {
+            Some((0..0x80, id)) => self.key.endpoint_of_id(id)?,
+            _ => self.key.endpoint_of_address(packet.from),
+        };
+
+        let endpoint = &mut self.endpoints[index];
+        match endpoint.handle(now, packet.from, packet.to, packet.ecn, packet.data, buffer)? {
+            DatagramEvent::ConnectionEvent(handle, event) => Some(DatagramEvent::ConnectionEvent(
+                common_handle(index, handle),
+                event,
+            )),
+            other => Some(other),
+        }
+    }
+
+    /// See [`Endpoint::handle_event`].
+    pub(super) fn handle_event(
+        &mut self,
+        handle: ConnectionHandle,
+        event: EndpointEvent,
+    ) -> Option<ConnectionEvent> {
+        let own_handle = ConnectionHandle(handle.0 / ENDPOINTS);
+        self.endpoints[handle.0 % ENDPOINTS].handle_event(own_handle, event)
+    }
+
+    /// See [`Endpoint::accept`].
+    pub(super) fn accept(
+        &mut self,
+        incoming: Incoming,
+        now: Instant,
+        buffer: &mut Vec<u8>,
+        server: Arc<ServerConfig>,
+    ) -> Result<(ConnectionHandle, Connection), Box<AcceptError>> {
+        let index = self.key.endpoint_of_address(incoming.remote_address());
+        match self.endpoints[index].accept(incoming, now, buffer, Some(server)) {
+            Ok((handle, connection)) => Ok((common_handle(index, handle), connection)),
+            Err(error) => Err(Box::new(error)),
+        }
+    }
+
+    /// The endpoint that has to retry, refuse or ignore this handshake.
+    pub(super) fn of(&mut self, incoming: &Incoming) -> &mut Endpoint {
+        &mut self.endpoints[self.key.endpoint_of_address(incoming.remote_address())]
+    }
+
+    /// See [`ids::stand_in`].
+    pub(super) fn stand_in(&mut self, tls: Arc<dyn crypto::ServerConfig>) -> Option<ConnectionHandle> {
+        let index = self.next_for_stand_in;
+        self.next_for_stand_in = (index + 1) % ENDPOINTS;
+
+        let handle = ids::stand_in(&mut self.endpoints[index], tls, Instant::now())?;
+        Some(common_handle(index, handle))
+    }
+}
