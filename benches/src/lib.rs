@@ -16,6 +16,7 @@
 //! | `link` | one connection over TCP, TLS or QUIC |
 //! | `wsframe` | WebSocket framing: writes masked frames and reads unmasked ones |
 //! | `peer` | one blocking connection: upgrade, CONNECT, AUTH, and requests |
+//! | `login` | logging many devices in on the event loop |
 //! | `wait` | polling with a timeout |
 //! | `workspace` | founding and joining a workspace, admitting devices, files of device keys |
 //! | `keys` | random keys and names |
@@ -28,6 +29,7 @@
 //! | `children` | cleanup of child processes, their folders and keyspaces |
 //! | `interruption` | ending a measurement early on a signal |
 //! | `machine` | the hardware and build that a report describes |
+//! | `resources` | whether the machine has the open files, ports and memory for a measurement |
 //! | `measure` | the results of one run, and medians over runs |
 //! | `settings` | the settings that distinguish a report's rows |
 //! | `series` | a run's time series, and its progress output |
@@ -73,6 +75,7 @@ mod keys;
 mod keyspace;
 mod lane;
 mod link;
+mod login;
 mod machine;
 mod measure;
 mod merge;
@@ -84,6 +87,7 @@ mod peers;
 mod process;
 mod qlog;
 mod report;
+mod resources;
 mod runner;
 mod scenario;
 mod series;

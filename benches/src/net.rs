@@ -4,8 +4,10 @@
 //! writes the load's output with one write per socket.
 
 use crate::error::{Doing, Error};
-use crate::link::Link;
-use crate::peer::Peer;
+use crate::link::shared::{self, CLIENTS_PER_SOCKET, Seat};
+use crate::link::udp::Udp;
+use crate::link::{Link, Target};
+use crate::peer::{Peer, upgrade_request, upgraded};
 use crate::wsframe::{self, Inbound};
 use drover_wire::id::GroupId;
 use mio::unix::SourceFd;
@@ -16,7 +18,9 @@ use rustix::time::{
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io::{self, Read, Write};
+use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The size of one read. It is large enough to drain a socket, and fits the CPU cache.
@@ -34,6 +38,12 @@ pub(crate) trait Load {
     /// Called after all messages of a read were delivered, and by [`Net::nudge`]. Accounts for them and appends the bytes
     /// to send.
     fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error>;
+
+    /// A connection has failed. If the load returns no error, the loop ignores that connection until it is
+    /// [opened](Net::open) again.
+    fn failed(&mut self, _connection: usize, error: Error) -> Result<(), Error> {
+        Err(error)
+    }
 }
 
 struct Conn {
@@ -47,6 +57,11 @@ struct Conn {
     deadline: Option<Instant>,
     /// Whether messages are left unread.
     is_stalled: bool,
+    /// While the upgrade is unanswered, the messages that wait for it.
+    after_upgrade: Option<Vec<u8>>,
+    has_failed: bool,
+    /// The WebSocket pings that have arrived.
+    pings: u64,
 }
 
 /// An epoll loop and its connections.
@@ -54,6 +69,8 @@ pub(crate) struct Net {
     poll: Poll,
     events: Events,
     conns: Vec<Conn>,
+    /// The sockets of the QUIC connections that [`Net::open`] has made.
+    shared: Vec<Arc<Udp>>,
     buffer: Vec<u8>,
     epoch: Instant,
     /// Ends a wait with microsecond precision.
@@ -67,6 +84,8 @@ pub(crate) struct Net {
 
 /// The token of [`Net::timer`].
 const TIMER: Token = Token(usize::MAX);
+/// The token of the first of [`Net::shared`]. Lower ones are the numbers of connections.
+const FIRST_SHARED: usize = usize::MAX / 2;
 
 impl Net {
     /// A loop without connections.
@@ -87,6 +106,7 @@ impl Net {
             messages: 0,
             events: Events::with_capacity(EVENTS_MAX),
             conns: Vec::new(),
+            shared: Vec::new(),
             buffer: vec![0; CARRY_BYTES_MAX + READ_BYTES],
             epoch: Instant::now(),
         })
@@ -97,16 +117,53 @@ impl Net {
         let (mut link, carry) = peer.into_parts();
         let number = self.conns.len();
         link.register(&self.poll, number)?;
-        self.conns.push(Conn {
-            link,
-            carry,
-            out: Vec::new(),
-            written: 0,
-            deadline: None,
-            is_stalled: false,
-        });
+        self.conns.push(Conn::new(link, carry));
         self.flush(number)?;
         Ok(number)
+    }
+
+    /// Makes a new connection, whose handshake begins with the first frame that is sent on it. Over QUIC it shares a socket.
+    /// `number` is the next one, or that of a connection to replace. That one's link is returned, and closes when dropped.
+    pub(crate) fn open(&mut self, number: usize, target: &Target) -> Result<Option<Link>, Error> {
+        let link = target.connect_sharing(|relay| self.seat(number, relay))?;
+        let mut conn = Conn::new(link, Vec::new());
+        if !matches!(conn.link, Link::Quic(_)) {
+            conn.link.register(&self.poll, number)?;
+            conn.out = upgrade_request(target).into_bytes();
+            conn.after_upgrade = Some(Vec::new());
+        }
+
+        if number == self.conns.len() {
+            self.conns.push(conn);
+            return Ok(None);
+        }
+        Ok(Some(std::mem::replace(&mut self.conns[number], conn).link))
+    }
+
+    /// The place of a connection on the shared sockets, which are bound as they are needed.
+    fn seat(&mut self, number: usize, relay: SocketAddr) -> Result<Seat, Error> {
+        let index = number / CLIENTS_PER_SOCKET;
+        while self.shared.len() <= index {
+            let udp = Udp::bind_for(relay).doing("bind a UDP socket")?;
+            let token = Token(FIRST_SHARED + self.shared.len());
+            self.poll
+                .registry()
+                .register(&mut SourceFd(&udp.socket.as_raw_fd()), token, Interest::READABLE)
+                .doing("watch a socket")?;
+            self.shared.push(Arc::new(udp));
+        }
+        Ok(Seat {
+            udp: Arc::clone(&self.shared[index]),
+            number: number as u32,
+        })
+    }
+
+    /// The keep-alives that the relay has sent to the present connections.
+    pub(crate) fn keep_alives(&self) -> u64 {
+        self.conns
+            .iter()
+            .map(|conn| conn.pings + conn.link.keep_alives())
+            .sum()
     }
 
     /// The number of connections.
@@ -162,9 +219,15 @@ impl Net {
             result => result.doing("wait for sockets")?,
         }
         self.ready.clear();
-        let events = self.events.iter().filter(|event| event.token() != TIMER);
-        self.ready
-            .extend(events.map(|event| (event.token().0, event.is_readable() || event.is_read_closed())));
+        for event in self.events.iter().filter(|event| event.token() != TIMER) {
+            let Token(token) = event.token();
+            match token.checked_sub(FIRST_SHARED) {
+                Some(index) => read_shared(&self.shared[index], &mut self.conns, &mut self.ready)?,
+                None => self
+                    .ready
+                    .push((token, event.is_readable() || event.is_read_closed())),
+            }
+        }
         while let Some(&Reverse((at, number))) = self.deadlines.peek()
             && at <= Instant::now()
         {
@@ -179,9 +242,18 @@ impl Net {
             }
         }
         for at in 0..self.ready.len() {
-            match self.ready[at] {
-                (number, true) => self.serve(number, load)?,
-                (number, false) => self.flush(number)?,
+            let (number, is_readable) = self.ready[at];
+            if self.conns[number].has_failed {
+                continue;
+            }
+            let served = if is_readable {
+                self.serve(number, load)
+            } else {
+                self.flush(number)
+            };
+            if let Err(error) = served {
+                load.failed(number, error)?;
+                self.conns[number].has_failed = true;
             }
         }
         Ok(())
@@ -227,7 +299,7 @@ impl Net {
     /// Sends one frame, outside of a read.
     pub(crate) fn send(&mut self, number: usize, frame: &[u8]) -> Result<(), Error> {
         let conn = &mut self.conns[number];
-        wsframe::put_message(frame, &mut conn.out);
+        wsframe::put_message(frame, conn.after_upgrade.as_mut().unwrap_or(&mut conn.out));
         self.flush(number)
     }
 
@@ -240,7 +312,37 @@ impl Net {
     }
 }
 
+/// Gives the packets of a shared socket to their connections, and lists those as ready to be read.
+fn read_shared(udp: &Udp, conns: &mut [Conn], ready: &mut Vec<(usize, bool)>) -> Result<(), Error> {
+    let now = Instant::now();
+    let received = udp.receive(|from, packet| {
+        if let Some(number) = shared::addressee(&packet)
+            && let Some(Link::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.link)
+        {
+            quic.deliver(now, from, packet);
+            if ready.last() != Some(&(number, true)) {
+                ready.push((number, true));
+            }
+        }
+    });
+    received.doing("receive")
+}
+
 impl Conn {
+    fn new(link: Link, carry: Vec<u8>) -> Self {
+        Self {
+            link,
+            carry,
+            out: Vec::new(),
+            written: 0,
+            deadline: None,
+            is_stalled: false,
+            after_upgrade: None,
+            has_failed: false,
+            pings: 0,
+        }
+    }
+
     /// Passes the messages that have arrived to `load`, and returns their number.
     fn receive(&mut self, number: usize, buffer: &mut [u8], load: &mut impl Load) -> Result<u64, Error> {
         let mut messages = 0;
@@ -256,13 +358,24 @@ impl Conn {
             };
             let bytes = &buffer[..held + read];
             let mut at = 0;
-            while let Some((inbound, len)) = wsframe::first(&bytes[at..])? {
+            if self.after_upgrade.is_some()
+                && let Some(end) = upgraded(bytes)?
+            {
+                at = end;
+                self.out.extend(self.after_upgrade.take().unwrap_or_default());
+            }
+            while self.after_upgrade.is_none()
+                && let Some((inbound, len)) = wsframe::first(&bytes[at..])?
+            {
                 match inbound {
                     Inbound::Message(message) => {
                         messages += 1;
                         load.message(number, message)?;
                     }
-                    Inbound::Ping(payload) => wsframe::put_pong(payload, &mut self.out),
+                    Inbound::Ping(payload) => {
+                        self.pings += 1;
+                        wsframe::put_pong(payload, &mut self.out);
+                    }
                     Inbound::Pong => (),
                     Inbound::Close => return Err(Error::Unexpected("the relay closed a connection".into())),
                 }

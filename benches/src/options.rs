@@ -251,7 +251,8 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) envelopes: Option<usize>,
 
-    /// Numbers of workspaces; a list (hosted) or one number (cluster) [default: 100,1000; cluster 1000]
+    /// Numbers of workspaces; a list (hosted) or one number (cluster) [default: 100,1000; cluster 1000; --parts scale
+    /// 10000]
     #[arg(long, value_delimiter = ',', value_parser = at_least_one)]
     pub(crate) workspaces: Vec<usize>,
 

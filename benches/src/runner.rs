@@ -13,7 +13,7 @@ use crate::report::Report;
 use crate::scenario::table::{Measure, Scenario};
 use crate::settings::Settings;
 use crate::spawn::DRIVER;
-use crate::{baseline, compare, competitor, interruption, network, qlog, sweep};
+use crate::{baseline, compare, competitor, interruption, network, qlog, resources, sweep};
 use std::io::Write;
 
 /// Runs the command: measures, prints the tables to `out` and writes the report files, or compares two files.
@@ -136,6 +136,14 @@ fn rounds(
     } else {
         (1, args.runs)
     };
+    variants.retain(|variant| {
+        let Err(error) = resources::check(&variant.args, (scenario.demand)(&variant.args)) else {
+            return true;
+        };
+        report.fail(format!("{} {}", scenario.name, variant.label()).trim(), &error);
+        errors.push(error.in_scenario(scenario.name));
+        false
+    });
     let mut baselines = (!args.no_baselines || args.scenario.name == "peers").then(|| Variant {
         args: args.clone(),
         settings: Settings::new(),

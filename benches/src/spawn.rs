@@ -62,7 +62,7 @@ pub(crate) struct Relay {
 impl Relay {
     /// Starts one with `args.env`, and with a self-signed certificate if the transport needs TLS.
     pub(crate) fn start(args: &Options) -> Result<Self, Error> {
-        let mut relay = Self::spawn(args)?;
+        let mut relay = Self::spawn(args, None)?;
         let deadline = Instant::now() + START_TIMEOUT;
         let printed = relay
             .child
@@ -78,11 +78,21 @@ impl Relay {
 
     /// Starts one and waits until it is ready. For the nodes of a cluster, of which only one prints an invite.
     pub(crate) fn start_without_invite(args: &Options) -> Result<Self, Error> {
-        let mut relay = Self::spawn(args)?;
-        // Only discards its output.
-        let _ = relay.child.await_output(|_| true, Duration::ZERO, drop);
-        relay.await_ready()?;
+        Self::spawn(args, None)?.into_ready()
+    }
+
+    /// Imports a file into a new store, starts one on that, and waits until it is ready.
+    pub(crate) fn start_from(args: &Options, file: &Path) -> Result<Self, Error> {
+        let relay = Self::spawn(args, Some(file))?.into_ready()?;
+        note_quic_profiles(args, &relay.private, Some(&relay.token));
         Ok(relay)
+    }
+
+    fn into_ready(mut self) -> Result<Self, Error> {
+        // Only discards its output.
+        let _ = self.child.await_output(|_| true, Duration::ZERO, drop);
+        self.await_ready()?;
+        Ok(self)
     }
 
     fn await_ready(&mut self) -> Result<(), Error> {
@@ -99,17 +109,13 @@ impl Relay {
         Error::Spawn(format!("{what}\n{}", log_tail(&self.dir.path().join("stderr"))))
     }
 
-    fn spawn(args: &Options) -> Result<Self, Error> {
+    fn spawn(args: &Options, imported: Option<&Path>) -> Result<Self, Error> {
         let tls = args.transport() != Transport::Ws;
         let program = match &args.spawn_command {
             Some(program) => program.clone(),
             None => std::env::current_exe().doing("find this program")?,
         };
-        let dir = match &args.dir {
-            Some(parent) => tempfile::tempdir_in(parent),
-            None => tempfile::tempdir(),
-        }
-        .doing("make a temporary directory")?;
+        let dir = temporary_folder(args)?;
         let log = File::create(dir.path().join("stderr")).doing("make the relay's log")?;
         let address = public_address()?;
         let private = free_address()?;
@@ -133,6 +139,9 @@ impl Relay {
                 name,
                 value.replace("{name}", &format!("bench_{:x}", u64::from_le_bytes(random()))),
             );
+        }
+        if let Some(file) = imported {
+            import(&command, file, dir.path())?;
         }
         let child = network::at_relay(|| Process::start(&mut command).doing("spawn the relay"))?;
         children::remember(child.id(), Some(dir.path()));
@@ -181,13 +190,7 @@ impl Relay {
 
     /// The relay's program with its environment and these arguments.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(self.command.get_program());
-        let environment = self
-            .command
-            .get_envs()
-            .filter_map(|(name, value)| Some((name, value?)));
-        command.args(arguments).envs(environment).stdin(Stdio::null());
-        command
+        with_arguments(&self.command, arguments)
     }
 
     /// Kills it and starts it again on the same data and addresses.
@@ -291,6 +294,41 @@ impl Drop for Relay {
         self.child.end();
         children::forget(self.child.id());
     }
+}
+
+/// A new folder under `--dir`, which is removed when it is dropped.
+pub(crate) fn temporary_folder(args: &Options) -> Result<TempDir, Error> {
+    match &args.dir {
+        Some(parent) => tempfile::tempdir_in(parent),
+        None => tempfile::tempdir(),
+    }
+    .doing("make a temporary directory")
+}
+
+/// The program and environment of `serve`, with other arguments.
+fn with_arguments(serve: &Command, arguments: &[&str]) -> Command {
+    let mut command = Command::new(serve.get_program());
+    let environment = serve.get_envs().filter_map(|(name, value)| Some((name, value?)));
+    command.args(arguments).envs(environment).stdin(Stdio::null());
+    command
+}
+
+/// Imports a file into the store that `serve` will open. `folder` is the relay's.
+fn import(serve: &Command, file: &Path, folder: &Path) -> Result<(), Error> {
+    let mut command = with_arguments(serve, &["import"]);
+    command.arg(file).stdout(Stdio::null()).stderr(Stdio::piped());
+    let child = command.spawn().doing("start the import")?;
+    let pid = child.id();
+
+    children::remember(pid, Some(folder));
+    let ended = child.wait_with_output();
+    children::forget(pid);
+
+    let ended = ended.doing("wait for the import")?;
+    if !ended.status.success() {
+        return Err(Error::Spawn(String::from_utf8_lossy(&ended.stderr).into_owned()));
+    }
+    Ok(())
 }
 
 /// Whether a program accepts [`LAB`] beside these settings. Earlier releases and the hosted profile refuse it.

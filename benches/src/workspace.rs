@@ -101,6 +101,26 @@ impl Workspace {
         })
     }
 
+    /// A workspace that a relay has, or will import, with these devices and this root group.
+    pub(crate) fn of(devices: Vec<SigningKey>, root: GroupId) -> Self {
+        Self {
+            devices,
+            groups: vec![root],
+            creates_groups: true,
+            authority: None,
+        }
+    }
+
+    /// A copy that can connect, but not act as the founder.
+    pub(crate) fn without_founder(&self) -> Self {
+        Self {
+            devices: self.devices.clone(),
+            groups: self.groups.clone(),
+            creates_groups: self.creates_groups,
+            authority: None,
+        }
+    }
+
     /// Reads a file that [`save`](Self::save) wrote.
     fn load(path: &Path) -> Result<Self, Error> {
         let text = fs::read_to_string(path).map_err(|source| Error::File {

@@ -7,6 +7,8 @@ mod bench;
 mod bench_calls;
 #[cfg(feature = "bench")]
 mod bench_results;
+#[cfg(feature = "bench")]
+mod bench_scale;
 mod causes;
 mod clients;
 #[cfg(feature = "conform")]

@@ -1,6 +1,7 @@
 //! One connection over TCP, TLS or QUIC; blocking during set-up, non-blocking in the loop.
 
 mod quic;
+pub(crate) mod shared;
 mod tls;
 mod tls_stream;
 pub(crate) mod turn;
@@ -183,10 +184,25 @@ impl Target {
     pub(crate) fn connect(&self) -> Result<Link, Error> {
         let address = self.address().doing("resolve the relay's address")?;
         if let Some(features) = self.transport.quic() {
-            let link = quic::Quic::connect(self, address, features).doing("connect")?;
+            let link = quic::Quic::connect(self, address, features, None).doing("connect")?;
             return Ok(Link::Quic(Box::new(link)));
         }
         self.secure(TcpStream::connect_timeout(&address, SETUP_TIMEOUT).doing("connect")?)
+    }
+
+    /// As [`Self::connect`], but over QUIC the link gets no socket of its own. It takes the seat that `seat` finds for the
+    /// relay's address, and is not blocking.
+    pub(crate) fn connect_sharing(
+        &self,
+        seat: impl FnOnce(SocketAddr) -> Result<shared::Seat, Error>,
+    ) -> Result<Link, Error> {
+        let Some(features) = self.transport.quic() else {
+            return self.connect();
+        };
+        let address = self.address().doing("resolve the relay's address")?;
+        let mut link = quic::Quic::connect(self, address, features, Some(seat(address)?)).doing("connect")?;
+        link.is_blocking = false;
+        Ok(Link::Quic(Box::new(link)))
     }
 
     /// A link over this TCP connection, with TLS if the relay has it.
@@ -266,6 +282,14 @@ impl Link {
         match self {
             Link::Quic(quic) => quic.deadline(),
             _ => None,
+        }
+    }
+
+    /// The keep-alives that have arrived below the level of WebSocket messages.
+    pub(crate) fn keep_alives(&self) -> u64 {
+        match self {
+            Link::Quic(quic) => quic.keep_alives,
+            _ => 0,
         }
     }
 

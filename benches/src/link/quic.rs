@@ -1,15 +1,17 @@
 //! A QUIC connection that is read and written like a WebSocket, so that every scenario runs over it unchanged.
 //!
 //! Each message written goes to the control stream or into a datagram. Frames from all streams and datagrams are read
-//! as WebSocket messages, in order of arrival. Each connection has its own UDP socket, as a real client does.
+//! as WebSocket messages, in order of arrival. A connection has its own UDP socket, as a real client does,
+//! unless it is given a seat on a [shared](super::shared) one.
 
+use super::shared::{NumberedIds, Seat};
 use super::udp::Udp;
 use super::{SETUP_TIMEOUT, Target};
 use crate::network::{self, Sender};
 use crate::options::quic_client::HandleEvent;
 use crate::wsframe;
 use crate::wsframe::encoded;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use drover_wire::id::GroupId;
 use drover_wire::quic::{self as mapping, CloseCode, Features, StreamHeader};
 use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
@@ -20,12 +22,14 @@ use quinn_proto::{
 };
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The largest packet that the relay may send: a jumbo frame, so that its own setting decides.
 const PACKET_BYTES_MAX: u16 = 9000;
+/// A PING after this much silence is a keep-alive. Earlier ones probe the path, or for lost packets.
+const KEEP_ALIVE_SILENCE: Duration = Duration::from_secs(10);
 
 /// The client configuration for a TLS configuration.
 pub(super) fn config(tls: &rustls::ClientConfig) -> ClientConfig {
@@ -46,7 +50,11 @@ fn with_transport(mut config: ClientConfig, mut transport: TransportConfig) -> C
 
 /// One connection.
 pub(crate) struct Quic {
-    pub(super) udp: Udp,
+    pub(super) udp: Arc<Udp>,
+    /// Whether others use the socket too. Its packets then come through [`Self::deliver`].
+    is_shared: bool,
+    /// The address to send from, if it is not the socket's.
+    source: Option<IpAddr>,
     pub(super) is_blocking: bool,
     endpoint: Endpoint,
     handle: ConnectionHandle,
@@ -67,6 +75,9 @@ pub(crate) struct Quic {
     /// Whether the relay has ended the control stream.
     has_ended: bool,
     lost: Option<ConnectionError>,
+    last_packet_at: Instant,
+    /// The keep-alives that the relay has sent.
+    pub(super) keep_alives: u64,
 }
 
 struct Stream {
@@ -77,22 +88,42 @@ struct Stream {
     partial: Vec<u8>,
 }
 
+/// A socket for one connection.
+fn own_socket(target: &Target, address: SocketAddr) -> io::Result<Udp> {
+    let source = target
+        .forwarded_for
+        .as_deref()
+        .and_then(|source| source.parse::<Ipv4Addr>().ok());
+    let udp = match (address.ip(), source.map(|source| source.octets())) {
+        // QUIC has no proxy header, but the loopback network has enough addresses.
+        (IpAddr::V4(relay), Some([a, _, c, d])) if relay.is_loopback() => {
+            Udp::bind(([127, a, c, d], 0).into())?
+        }
+        _ => Udp::bind_for(address)?,
+    };
+    udp.socket.connect(address)?;
+    Ok(udp)
+}
+
 impl Quic {
-    /// Starts the handshake.
-    pub(super) fn connect(target: &Target, address: SocketAddr, features: Features) -> io::Result<Self> {
-        let source = target
-            .forwarded_for
-            .as_deref()
-            .and_then(|source| source.parse::<Ipv4Addr>().ok());
-        let local: IpAddr = match (address.ip(), source.map(|source| source.octets())) {
-            // QUIC has no proxy header, but the loopback network has enough addresses.
-            (IpAddr::V4(relay), Some([a, _, c, d])) if relay.is_loopback() => [127, a, c, d].into(),
-            (IpAddr::V4(_), _) => Ipv4Addr::UNSPECIFIED.into(),
-            (IpAddr::V6(_), _) => Ipv6Addr::UNSPECIFIED.into(),
-        };
-        let udp = Udp::bind((local, 0).into())?;
-        udp.socket.connect(address)?;
+    /// Prepares the handshake, which leaves with the first flush.
+    pub(super) fn connect(
+        target: &Target,
+        address: SocketAddr,
+        features: Features,
+        seat: Option<Seat>,
+    ) -> io::Result<Self> {
         let mut accepts = EndpointConfig::default();
+        let is_shared = seat.is_some();
+        let source = seat.as_ref().and_then(|seat| seat.source(address));
+        let udp = match seat {
+            Some(Seat { udp, number }) => {
+                accepts.cid_generator(move || Box::new(NumberedIds(number)));
+                udp
+            }
+            None => Arc::new(own_socket(target, address)?),
+        };
+
         accepts
             .max_udp_payload_size(PACKET_BYTES_MAX)
             .map_err(io::Error::other)?;
@@ -115,6 +146,8 @@ impl Quic {
         mapping::put_hello(features, &mut outbound);
         Ok(Self {
             udp,
+            is_shared,
+            source,
             is_blocking: true,
             endpoint,
             handle,
@@ -128,6 +161,8 @@ impl Quic {
             inbound: Vec::new(),
             has_ended: false,
             lost: None,
+            last_packet_at: now,
+            keep_alives: 0,
         })
     }
 
@@ -151,20 +186,34 @@ impl Quic {
         }
     }
 
+    /// Takes one packet. [`Self::receive`] must follow.
+    pub(crate) fn deliver(&mut self, now: Instant, from: SocketAddr, packet: BytesMut) {
+        let event = self
+            .endpoint
+            .handle(now, from, None, None, packet, &mut Vec::new());
+        let Some(DatagramEvent::ConnectionEvent(_, event)) = event else {
+            return;
+        };
+
+        let was_silent = now - self.last_packet_at >= KEEP_ALIVE_SILENCE;
+        let earlier_pings = was_silent.then(|| self.connection.stats().frame_rx.ping);
+        self.last_packet_at = now;
+        match &self.handle_event {
+            Some(handle_event) => handle_event(&mut self.connection, event),
+            None => self.connection.handle_event(event),
+        }
+        if let Some(earlier_pings) = earlier_pings {
+            self.keep_alives += self.connection.stats().frame_rx.ping - earlier_pings;
+        }
+    }
+
     /// Processes received packets and due timers.
     pub(crate) fn receive(&mut self) -> io::Result<()> {
         let now = Instant::now();
-        self.udp.receive(|from, packet| {
-            let event = self
-                .endpoint
-                .handle(now, from, None, None, packet, &mut Vec::new());
-            if let Some(DatagramEvent::ConnectionEvent(_, event)) = event {
-                match &self.handle_event {
-                    Some(handle_event) => handle_event(&mut self.connection, event),
-                    None => self.connection.handle_event(event),
-                }
-            }
-        })?;
+        if !self.is_shared {
+            let udp = Arc::clone(&self.udp);
+            udp.receive(|from, packet| self.deliver(now, from, packet))?;
+        }
         self.connection.handle_timeout(now);
         while let Some(event) = self.connection.poll_endpoint_events() {
             if let Some(event) = self.endpoint.handle_event(self.handle, event) {
@@ -338,7 +387,8 @@ impl Write for Quic {
         {
             self.outbound.drain(..count);
         }
-        self.udp.transmit(&mut self.connection, Instant::now());
+        self.udp
+            .transmit_from(self.source, &mut self.connection, Instant::now());
         if let Some(watched) = &self.watched {
             let path = self.connection.stats().path;
             *watched.lock().unwrap_or_else(PoisonError::into_inner) = Sender {
@@ -357,6 +407,6 @@ impl Drop for Quic {
         let now = Instant::now();
         self.connection
             .close(now, CloseCode::Bye.code().into(), Bytes::new());
-        self.udp.transmit(&mut self.connection, now);
+        self.udp.transmit_from(self.source, &mut self.connection, now);
     }
 }

@@ -5,7 +5,7 @@ use quinn_proto::Connection;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use std::cell::RefCell;
 use std::io::{self, IoSliceMut};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Instant;
 
 /// Reads per system call.
@@ -37,6 +37,14 @@ impl Udp {
         Ok(Self { socket, state })
     }
 
+    /// Binds a socket on all addresses of the same family as `peer`.
+    pub(crate) fn bind_for(peer: SocketAddr) -> io::Result<Self> {
+        match peer {
+            SocketAddr::V4(_) => Self::bind((Ipv4Addr::UNSPECIFIED, 0).into()),
+            SocketAddr::V6(_) => Self::bind((Ipv6Addr::UNSPECIFIED, 0).into()),
+        }
+    }
+
     /// Passes every waiting packet to `handle`.
     pub(crate) fn receive(&self, mut handle: impl FnMut(SocketAddr, BytesMut)) -> io::Result<()> {
         READ_BUFFER.with_borrow_mut(|buffer| {
@@ -63,6 +71,11 @@ impl Udp {
 
     /// Sends all that a connection has to send. A packet that the kernel refuses is lost, and QUIC recovers.
     pub(crate) fn transmit(&self, connection: &mut Connection, now: Instant) {
+        self.transmit_from(None, connection, now);
+    }
+
+    /// As [`Self::transmit`], from one of the socket's addresses. `None` leaves the choice to the kernel.
+    pub(super) fn transmit_from(&self, source: Option<IpAddr>, connection: &mut Connection, now: Instant) {
         let fitting = SEND_BYTES / usize::from(connection.current_mtu());
         let segments = self.state.max_gso_segments().min(fitting);
         SEND_BUFFER.with_borrow_mut(|buffer| {
@@ -72,7 +85,7 @@ impl Udp {
                     ecn: None,
                     contents: &buffer[..transmit.size],
                     segment_size: transmit.segment_size,
-                    src_ip: None,
+                    src_ip: source,
                 };
                 let _ = self.state.send((&self.socket).into(), &transmit);
                 buffer.clear();

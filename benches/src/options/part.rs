@@ -30,6 +30,8 @@ pub(crate) enum Part {
     Flood,
     /// hosted: chat latency while a workspace of --envelopes is deleted
     Delete,
+    /// hosted: 100 000 devices in 10 000 --workspaces, beside a tenth of them with the same traffic
+    Scale,
     /// peers: durable SENDs, beside Redis streams
     Ingest,
     /// peers: saturated fan-out, beside Redis pub/sub
@@ -44,7 +46,7 @@ impl Part {
     /// The scenario that it belongs to.
     pub(crate) fn scenario(self) -> &'static str {
         match self {
-            Self::Console | Self::Pages | Self::Flood | Self::Delete => "hosted",
+            Self::Console | Self::Pages | Self::Flood | Self::Delete | Self::Scale => "hosted",
             Self::Ingest | Self::Fanout | Self::FanoutPaced | Self::Media => "peers",
             _ => "cluster",
         }

@@ -48,6 +48,9 @@ const P99_RATIO: Figure = key!("p99_ratio", "p99 / idle p99", 2);
 const OTHERS_MAX: Figure = key!("others_max_ms", "longest wait of other groups", "ms", 1);
 const RECOVERY: Figure = key!("served_s", "time to recover", "s", 1);
 const AFTER_LEASE: Figure = key!("after_lease_s", "time beyond the lease", "s", 1);
+const LONGEST_TURN: Figure = key!("longest_turn_ms", "longest turn, at most", "ms", 1);
+const LONG_TURNS: Figure = key!("turns_above_10_ms", "turns above 10 ms", 0);
+const CPU_TO_TENTH: Figure = key!("cpu_ratio", "CPU / that of a tenth", 2);
 
 /// The figures of the rows that measure a load: how much of it, how fast, and at what cost.
 pub(super) static LOAD: [Figure; 12] = [
@@ -141,6 +144,42 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
             P99,
             key!("deleting_s", "deletion", "s", 1),
             key!("freed_mib", "space freed", "MiB", 0),
+        ],
+    ),
+    (&["scale-login"], &[CPU, RATE, LONGEST_TURN, LONG_TURNS]),
+    (
+        &["scale-idle"],
+        &[
+            key!("kib_per_device", "memory per device", "KiB", 1),
+            key!("memory_ratio", "memory / that of a tenth", 2),
+            key!("cpu_us_per_device_s", "CPU per device", "µs/s", 2),
+            CPU_TO_TENTH,
+            LONGEST_TURN,
+            LONG_TURNS,
+        ],
+    ),
+    (
+        &["scale-traffic"],
+        &[
+            key!("cpu_us_per_frame", "CPU per frame without keep-alives", "µs", 2),
+            CPU_TO_TENTH,
+            CPU,
+            RATE,
+            LONGEST_TURN,
+            LONG_TURNS,
+        ],
+    ),
+    (
+        &["scale-listings"],
+        &[key!("seconds", "time for all", "s", 1), LONGEST_TURN, LONG_TURNS],
+    ),
+    (
+        &["scale-reconnect"],
+        &[
+            key!("all_back_s", "time until all are back", "s", 1),
+            key!("repeated", "repeated attempts", 0),
+            LONGEST_TURN,
+            LONG_TURNS,
         ],
     ),
     (

@@ -2,10 +2,13 @@
 //!
 //! The total rate of each kind of traffic and the distribution of sizes do not depend on the number of workspaces, so
 //! the CPU time per operation shows what more workspaces and connections cost. An operation is one frame delivered.
-//! [`operating`] has the measurements of `--parts`, and [`routed`] that on a cluster.
+//! [`operating`] and [`scale`] have the measurements of `--parts`, and [`routed`] that on a cluster.
 
+mod dump;
 mod operating;
 pub(super) mod routed;
+pub(super) mod scale;
+mod turns;
 
 use super::cluster::tenants::{FOUNDERS, in_parallel};
 use super::{Bench, WARM_UP, media, row, stamped};
@@ -13,10 +16,12 @@ use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
 use crate::link::Target;
+use crate::login::{Device, Logins};
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;
-use crate::peer::{self, Peer, open_all};
+use crate::peer::{self, Peer};
+use crate::resources::Demand;
 use crate::workspace::Workspace;
 use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
@@ -32,6 +37,7 @@ const WORKSPACES: [usize; 2] = [100, 1000];
 const RATE: f64 = 500.0;
 /// The first workspaces each have a call of up to five.
 const CALLS: usize = 10;
+const CALLERS_MAX: usize = 5;
 const MEDIA_PER_S: u64 = 50;
 const RECONNECT_EVERY: Duration = Duration::from_millis(50);
 /// Envelopes that a device fetches after it has reconnected.
@@ -51,11 +57,56 @@ struct Tenant {
 }
 
 impl Tenant {
-    fn connect(&self, bench: &Bench, turn: usize, device: usize, group: GroupId) -> Result<Peer, Error> {
+    fn target<'a>(&'a self, bench: &'a Bench, turn: usize) -> &'a Target {
         let entry = turn.checked_rem(self.entries.len()).map(|at| &self.entries[at]);
-        self.workspace
-            .connect(entry.unwrap_or(&bench.target), device, group)
+        entry.unwrap_or(&bench.target)
     }
+
+    fn connect(&self, bench: &Bench, turn: usize, device: usize, group: GroupId) -> Result<Peer, Error> {
+        self.workspace.connect(self.target(bench, turn), device, group)
+    }
+}
+
+/// A device that is connected.
+struct Member<'a> {
+    tenant: &'a Tenant,
+    /// The number of its workspace, and its own number there.
+    workspace: usize,
+    device: usize,
+}
+
+impl<'a> Member<'a> {
+    /// How it logs in on the connection with this number. It subscribes to the chat, and joins `call`.
+    fn device(&self, bench: &'a Bench, connection: usize, call: Option<CallId>) -> Device<'a> {
+        let tenant = self.tenant;
+        let chat = tenant.workspace.root();
+        Device {
+            target: tenant.target(bench, connection),
+            key: tenant.workspace.device(self.device),
+            named: tenant.workspace.named(chat),
+            greeting: call.map(|call_id| media::join(chat, call_id)),
+            subscription: Some(chat),
+        }
+    }
+}
+
+/// The first `online(number)` devices of each workspace, in the order of their connections.
+fn roster(tenants: &[Tenant], online: fn(usize) -> usize) -> Vec<Member<'_>> {
+    let mut members = Vec::new();
+    for (workspace, tenant) in tenants.iter().enumerate() {
+        members.extend((0..online(workspace)).map(|device| Member {
+            tenant,
+            workspace,
+            device,
+        }));
+    }
+    members
+}
+
+/// The answer of an operator's route.
+fn request(bench: &Bench, method: &str, path: &str, body: &str) -> Result<String, Error> {
+    let answer = bench.spawned()?.request(method, path, body);
+    answer.ok_or_else(|| Error::Unexpected(format!("{method} {path} failed")))
 }
 
 fn with_limits_lifted(args: &Options) -> Options {
@@ -65,23 +116,57 @@ fn with_limits_lifted(args: &Options) -> Options {
     args
 }
 
-/// Measures each number of workspaces on a relay of its own, in alternation.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+/// The options with which its relays are spawned.
+fn prepared(args: &Options) -> Result<Options, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
             "hosted creates workspaces: --spawn is needed".into(),
         ));
     }
-    let args = with_limits_lifted(args);
+    Ok(with_limits_lifted(args))
+}
+
+/// The numbers of workspaces that the mixed traffic alone is measured with.
+fn counts(args: &Options) -> &[usize] {
+    if args.workspaces.is_empty() {
+        &WORKSPACES
+    } else {
+        &args.workspaces
+    }
+}
+
+/// The number of workspaces of one of the `--parts`.
+fn one_count(args: &Options, default: usize) -> Result<usize, Error> {
+    match args.workspaces[..] {
+        [] => Ok(default),
+        [count] => Ok(count),
+        _ => Err(Error::Usage("--parts takes one number of --workspaces".into())),
+    }
+}
+
+/// The devices that are connected in this many workspaces. `online` must repeat every 500.
+fn devices_in(workspaces: usize, online: fn(usize) -> usize) -> usize {
+    const PERIOD: usize = 500;
+    let of_first = |count: usize| (0..count).map(online).sum::<usize>();
+    let of_whole_periods = of_first(PERIOD).saturating_mul(workspaces / PERIOD);
+    of_whole_periods.saturating_add(of_first(workspaces % PERIOD))
+}
+
+pub(super) fn demand(args: &Options) -> Demand {
+    if !args.parts.is_empty() {
+        return operating::demand(args);
+    }
+    let most = counts(args).iter().max().unwrap_or(&0);
+    Demand::with_shared_sockets(devices_in(*most, size))
+}
+
+/// Measures each number of workspaces on a relay of its own, in alternation.
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let args = prepared(args)?;
     if !args.parts.is_empty() {
         return operating::run(&args);
     }
-    let counts = if args.workspaces.is_empty() {
-        &WORKSPACES[..]
-    } else {
-        &args.workspaces
-    };
-    let tiers: Vec<_> = counts
+    let tiers: Vec<_> = counts(&args)
         .iter()
         .map(|&count| tier(&args, count))
         .collect::<Result<_, _>>()?;
@@ -267,6 +352,25 @@ struct Traffic {
     media_sent: usize,
 }
 
+/// When the next frames are due, by the clock of the [`Net`].
+struct Pace {
+    message_ns: u64,
+    media_ns: u64,
+}
+
+impl Pace {
+    fn from(start_ns: u64) -> Self {
+        Self {
+            message_ns: start_ns,
+            media_ns: start_ns,
+        }
+    }
+
+    fn next_ns(&self) -> u64 {
+        self.message_ns.min(self.media_ns)
+    }
+}
+
 impl Traffic {
     /// Connects `online(number)` devices of each workspace.
     fn connect(
@@ -275,42 +379,25 @@ impl Traffic {
         tenants: &[Tenant],
         online: fn(usize) -> usize,
     ) -> Result<Self, Error> {
-        let devices: Vec<_> = (0..tenants.len())
-            .flat_map(|tenant| (0..online(tenant)).map(move |device| (tenant, device)))
-            .collect();
-        let groups: Vec<_> = devices
-            .iter()
-            .map(|(tenant, _)| tenants[*tenant].workspace.root())
-            .collect();
+        let members = roster(tenants, online);
+        let groups = Vec::from_iter(members.iter().map(|member| member.tenant.workspace.root()));
         let calls: [CallId; CALLS] = std::array::from_fn(|_| CallId(random()));
         let call_of = |number: usize| {
-            calls
-                .get(devices[number].0)
-                .copied()
-                .filter(|_| devices[number].1 < 5)
-        };
-        let peers = open_all(devices.len(), |number| {
-            let (tenant, device) = devices[number];
-            let mut peer = tenants[tenant].connect(bench, number, device, groups[number])?;
-            if let Some(call_id) = call_of(number) {
-                peer.send(&media::join(groups[number], call_id))?;
+            let member = &members[number];
+            if member.device >= CALLERS_MAX {
+                return None;
             }
-            peer.send(&encoded(&Frame::Sub {
-                group: groups[number],
-                // No backfill of earlier runs.
-                from_seq: u32::MAX.into(),
-            }))?;
-            Ok(peer)
-        })?;
+            calls.get(member.workspace).copied()
+        };
+
         let mut net = Net::new()?;
-        for peer in peers {
-            net.add(peer)?;
-        }
+        let describe = |number: usize| members[number].device(bench, number, call_of(number));
+        Logins::in_turn(0..members.len(), &describe).finish(&mut net, &mut Arrivals::new())?;
         Ok(Self {
             net,
             rng: fastrand::Rng::with_seed(args.run_seed()),
             rate: args.rate.unwrap_or(RATE),
-            callers: (0..devices.len())
+            callers: (0..members.len())
                 .filter_map(|number| Some((number, call_of(number)?)))
                 .collect(),
             groups,
@@ -335,7 +422,7 @@ impl Traffic {
         mut each_second: impl FnMut(&[Latencies; 3]),
     ) -> Result<(), Error> {
         let start_ns = self.net.now_ns();
-        let (mut message_ns, mut media_ns) = (start_ns, start_ns);
+        let mut pace = Pace::from(start_ns);
         let mut seconds = 0;
         while let now_ns = self.net.now_ns()
             && goes_on(Duration::from_nanos(now_ns - start_ns))
@@ -344,53 +431,74 @@ impl Traffic {
                 seconds = (now_ns - start_ns) / 1_000_000_000;
                 each_second(&arrivals.latencies);
             }
-            if message_ns <= now_ns {
-                let due_ns = message_ns;
-                record(&mut arrivals.late, now_ns - due_ns, 1);
-                message_ns += stamped::interval_ns(&mut self.rng, 2.0 * self.rate);
-                let number = self.rng.usize(..self.groups.len());
-                let group = self.groups[number];
-                let is_send = self.rng.bool();
-                arrivals.unacknowledged += u64::from(is_send);
-                let frame = match is_send {
-                    true => stamped::send(group, 256, due_ns),
-                    false => encoded(&Frame::Live {
-                        group,
-                        epoch: 1,
-                        ct: &stamped::ciphertext(64, due_ns),
-                    }),
-                };
-                self.net.send(number, &frame)?;
-            }
-            if media_ns <= now_ns {
-                let due_ns = media_ns;
-                record(&mut arrivals.late, now_ns - due_ns, 1);
-                media_ns += 1_000_000_000 / (MEDIA_PER_S * self.callers.len() as u64);
-                let (number, call_id) = self.callers[self.media_sent % self.callers.len()];
-                self.media_sent += 1;
-                let (stream, ct) = ((number as u32).to_be_bytes(), &stamped::ciphertext(160, due_ns));
-                self.net.send(
-                    number,
-                    &encoded(&Frame::Media {
-                        call_id,
-                        stream,
-                        seq: now_ns,
-                        ct,
-                    }),
-                )?;
-            }
-            self.net.turn_until(message_ns.min(media_ns), arrivals)?;
+            self.send_due(&mut pace, arrivals, |_| true)?;
+            self.net.turn_until(pace.next_ns(), arrivals)?;
         }
-        // If the relay has stalled, the slowest frames are still to come. Its acknowledgements show that it runs again.
+        self.await_acknowledgements(arrivals)?;
+        each_second(&arrivals.latencies);
+        Ok(())
+    }
+
+    /// Sends the next message and the next frame of a call, if they are due. A message is left out unless its sender `is_online`.
+    fn send_due(
+        &mut self,
+        pace: &mut Pace,
+        arrivals: &mut Arrivals,
+        is_online: impl Fn(usize) -> bool,
+    ) -> Result<(), Error> {
+        let now_ns = self.net.now_ns();
+        if pace.message_ns <= now_ns {
+            let due_ns = pace.message_ns;
+            record(&mut arrivals.late, now_ns - due_ns, 1);
+            pace.message_ns += stamped::interval_ns(&mut self.rng, 2.0 * self.rate);
+            let number = self.rng.usize(..self.groups.len());
+            if is_online(number) {
+                self.send_message(number, due_ns, arrivals)?;
+            }
+        }
+
+        if pace.media_ns <= now_ns {
+            let due_ns = pace.media_ns;
+            record(&mut arrivals.late, now_ns - due_ns, 1);
+            pace.media_ns += 1_000_000_000 / (MEDIA_PER_S * self.callers.len() as u64);
+            let (number, call_id) = self.callers[self.media_sent % self.callers.len()];
+            self.media_sent += 1;
+            let frame = Frame::Media {
+                call_id,
+                stream: (number as u32).to_be_bytes(),
+                seq: now_ns,
+                ct: &stamped::ciphertext(160, due_ns),
+            };
+            self.net.send(number, &encoded(&frame))?;
+        }
+        Ok(())
+    }
+
+    /// Sends a chat message or a presence frame, with equal chances.
+    fn send_message(&mut self, number: usize, due_ns: u64, arrivals: &mut Arrivals) -> Result<(), Error> {
+        let group = self.groups[number];
+        let frame = if self.rng.bool() {
+            arrivals.unacknowledged += 1;
+            stamped::send(group, 256, due_ns)
+        } else {
+            encoded(&Frame::Live {
+                group,
+                epoch: 1,
+                ct: &stamped::ciphertext(64, due_ns),
+            })
+        };
+        self.net.send(number, &frame)
+    }
+
+    /// If the relay has stalled, the slowest frames are still to come. Its acknowledgements show that it runs again.
+    fn await_acknowledgements(&mut self, arrivals: &mut Arrivals) -> Result<(), Error> {
         super::turn_until(
             &mut self.net,
             arrivals,
             super::DRAIN_TIMEOUT,
             "SEND_ACK",
             |arrivals| arrivals.unacknowledged == 0,
-        )?;
-        each_second(&arrivals.latencies);
-        Ok(())
+        )
     }
 }
 

@@ -1,22 +1,30 @@
 //! Memory and CPU time of authenticated connections that do nothing.
 
-use super::{Bench, row};
+use super::{Bench, TICK, row};
 use crate::baseline::forward::Forwarder;
 use crate::baseline::quic;
 use crate::error::Error;
 use crate::inflight::latencies;
+use crate::login::{Device, Logins};
 use crate::measure::{Row, Run, Window};
+use crate::net::{Load, Net};
 use crate::options::tools::Stack;
 use crate::options::{Options, Transport};
-use crate::peer::{Peer, open_all};
+use crate::peer::{self, Peer, open_all};
 use crate::process::Process;
+use crate::resources::Demand;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The default number of connections.
 const CONNECTIONS: usize = 9000;
 /// The allocator, the kernel and QUIC's path probing get this long to settle.
 const SETTLE: Duration = Duration::from_secs(1);
+
+/// Two batches of connections are open at once.
+pub(super) fn demand(args: &Options) -> Demand {
+    Demand::with_shared_sockets(connections(args).saturating_mul(2))
+}
 
 /// Measures the relay.
 pub(super) fn run(args: &Options) -> Result<Row, Error> {
@@ -28,10 +36,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
             .server
             .as_ref()
             .ok_or_else(|| Error::Usage("idle needs --pid or --spawn".into()))?;
-        let group = bench.workspace.groups(1)[0];
-        measure(args, server, |number| {
-            bench.workspace.connect(&bench.target, number, group)
-        })
+        measure_devices(args, &bench, server)
     });
     let (name, over) = match args.transport() {
         Transport::Ws => ("idle", "plain"),
@@ -49,6 +54,11 @@ pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.has_transport(|transport| transport.quic().is_some()) {
         return Ok(Vec::new());
     }
+    // These clients have a socket each, so a larger number would need more open files than the relay's clients do.
+    let args = &Options {
+        connections: Some(connections(args).min(CONNECTIONS)),
+        ..args.clone()
+    };
     let runs = (0..args.runs).map(|_| {
         let (forwarder, target) = Forwarder::quic(Stack::Proto)?;
         measure(args, &forwarder.process, |number| quic::join(&target, number))
@@ -59,6 +69,65 @@ pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
 
 fn connections(args: &Options) -> usize {
     args.connections.unwrap_or(CONNECTIONS).max(1)
+}
+
+/// The load of connections that expect no message.
+struct Silence;
+
+impl Load for Silence {
+    fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
+        Err(peer::unexpected(&peer::decode(message)?))
+    }
+
+    fn settle(&mut self, _: usize, _: u64, _: &mut Vec<u8>) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// As [`measure`], for the devices of the bench's workspace. They are on the event loop, which answers the relay's pings
+/// however long the logins take.
+fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<Run, Error> {
+    let named = bench.workspace.named(bench.workspace.groups(1)[0]);
+    let describe = |number| Device {
+        target: &bench.target,
+        key: bench.workspace.device(number),
+        named,
+        greeting: None,
+        subscription: None,
+    };
+    let rest = |net: &mut Net, length: Duration| {
+        let began = Instant::now();
+        while began.elapsed() < length {
+            net.turn(Some(TICK), &mut Silence)?;
+        }
+        Ok::<_, Error>(())
+    };
+
+    let mut net = Net::new()?;
+    let mut grow = || {
+        let first = net.connections();
+        Logins::in_turn(first..first + connections(args), &describe).finish(&mut net, &mut Silence)?;
+        rest(&mut net, SETTLE)?;
+        server.resident_bytes()
+    };
+    let before = grow()?;
+    let after = grow()?;
+
+    let window = Window::open(Some(server))?;
+    rest(&mut net, window_length(args))?;
+    close(args, window, after.saturating_sub(before))
+}
+
+fn window_length(args: &Options) -> Duration {
+    Duration::from_secs_f64(args.seconds.min(2.0))
+}
+
+/// Ends a run in which the second batch of connections has added this much memory.
+fn close(args: &Options, window: Window<'_>, added_bytes: u64) -> Result<Run, Error> {
+    let mut run = window.close(0, latencies())?;
+    let each = added_bytes as f64 / connections(args) as f64 / 1024.0;
+    run.extra = vec![("kib_per_connection", each)];
+    Ok(run)
 }
 
 /// The memory that each of the connections from `open` adds to `server`.
@@ -78,9 +147,6 @@ pub(super) fn measure(
     // The first batch absorbs one-time allocations and the memory that the set-up has freed.
     let ((_warm, before), (_idle, after)) = (grow()?, grow()?);
     let window = Window::open(Some(server))?;
-    thread::sleep(Duration::from_secs_f64(args.seconds.min(2.0)));
-    let mut run = window.close(0, latencies())?;
-    let each = after.saturating_sub(before) as f64 / connections(args) as f64 / 1024.0;
-    run.extra = vec![("kib_per_connection", each)];
-    Ok(run)
+    thread::sleep(window_length(args));
+    close(args, window, after.saturating_sub(before))
 }

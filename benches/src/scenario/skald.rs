@@ -9,6 +9,7 @@ use crate::net::{Load, Net};
 use crate::options::Options;
 use crate::peer::{Peer, open_all};
 use crate::process::Process;
+use crate::resources::Demand;
 use crate::spawn::Relay;
 use crate::wsframe;
 use drover_client::Identity;
@@ -92,6 +93,12 @@ pub(super) fn weald(args: &Options) -> Result<Vec<Row>, Error> {
         name: "weald-pairs",
         ..fanout::run(&args)?
     }])
+}
+
+/// Half as many connections again warm the relay up.
+pub(super) fn idle_demand(args: &Options) -> Demand {
+    let measured = args.connections.unwrap_or(IDLE_CONNECTIONS);
+    Demand::with_own_sockets(measured.saturating_add(measured / 2))
 }
 
 /// Resident memory per idle connection, including its half of a namespace.

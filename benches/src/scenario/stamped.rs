@@ -19,9 +19,8 @@ pub(super) fn sent_ns(bytes: &[u8]) -> u64 {
     bytes.last_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
-/// A SEND of such a ciphertext.
-pub(super) fn send(group: GroupId, size_bytes: usize, now_ns: u64) -> Vec<u8> {
-    let ct = &ciphertext(size_bytes, now_ns);
+/// An envelope with its hash.
+pub(super) fn envelope(group: GroupId, ct: &[u8]) -> Envelope<'_> {
     let mut envelope = Envelope {
         v: ENVELOPE_VERSION,
         enc: 1,
@@ -33,8 +32,13 @@ pub(super) fn send(group: GroupId, size_bytes: usize, now_ns: u64) -> Vec<u8> {
         ct,
     };
     envelope.hash = envelope.content_hash();
+    envelope
+}
+
+/// A SEND of such a ciphertext.
+pub(super) fn send(group: GroupId, size_bytes: usize, now_ns: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
-    envelope.encode(&mut bytes);
+    envelope(group, &ciphertext(size_bytes, now_ns)).encode(&mut bytes);
     encoded(&Frame::Send { envelope: &bytes })
 }
 

@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::measure::Row;
 use crate::options::part::Part;
 use crate::options::{Options, Transport};
+use crate::resources::Demand;
 use crate::{baseline, peers};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
@@ -34,6 +35,8 @@ pub(crate) struct Scenario {
     pub(crate) run: Measure,
     /// Measures the same work without the relay, once per round.
     pub(crate) baselines: Measure,
+    /// The clients that one variant has open at once.
+    pub(crate) demand: fn(&Options) -> Demand,
     /// Pairs of row names whose ratio is reported.
     pub(crate) compared: &'static [(&'static str, &'static str)],
     /// The transports it supports; others are reported as skipped.
@@ -58,6 +61,7 @@ impl Scenario {
             about,
             run,
             baselines: nothing,
+            demand: Demand::stated,
             compared: &[],
             transports: Transport::ALL,
             default_transports: &[],
@@ -94,6 +98,10 @@ impl Scenario {
         }
     }
 
+    const fn demanding(self, demand: fn(&Options) -> Demand) -> Self {
+        Self { demand, ..self }
+    }
+
     const fn with_calls(self) -> Self {
         Self {
             has_calls: true,
@@ -115,10 +123,24 @@ impl Scenario {
             "drop" if args.is_spawned() => vec![self, named("compact")],
             "idle" if args.is_spawned() && args.transports.is_empty() => vec![self, named("idle-tls")],
             "cluster" => Vec::from_iter(super::cluster::selected(args).map(|run| Self { run, ..self })),
-            "hosted" if !args.parts.is_empty() => vec![Self {
-                compares_builds: true,
-                ..self
-            }],
+            "hosted" if !args.parts.is_empty() => {
+                let mut parts = Vec::new();
+                if args.parts.iter().any(|part| *part != Part::Scale) {
+                    parts.push(Self {
+                        compares_builds: true,
+                        ..self
+                    });
+                }
+                if Part::Scale.is_selected(args) {
+                    parts.push(Self {
+                        run: hosted::scale::run,
+                        demand: hosted::scale::demand,
+                        default_transports: &[Transport::QuicDatagrams],
+                        ..self
+                    });
+                }
+                parts
+            }
             "peers" => {
                 let beside = |part: Part, name, baselines| {
                     part.is_selected(args).then(|| Self {
@@ -212,8 +234,10 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
     Scenario::new("idle", "Memory of idle connections", |args| {
         idle::run(args).map(one)
     })
+    .demanding(idle::demand)
     .beside(idle::baselines, &[]),
     Scenario::new("idle-tls", "Idle, over TLS only", |args| idle::run(args).map(one))
+        .demanding(idle::demand)
         .over(Transport::ALL, &[Transport::Wss]),
     Scenario::new("open", "Opening and authenticating connections", |args| {
         open::run(args).map(one)
@@ -359,6 +383,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         "Memory of idle Skald connections",
         super::skald::idle,
     )
+    .demanding(super::skald::idle_demand)
     .over(&[Transport::Ws, Transport::Wss], &[]),
     Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
     Scenario::new(
@@ -391,6 +416,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
             "Many workspaces with mixed traffic (needs --spawn)",
             hosted::run,
         )
+        .demanding(hosted::demand)
         .over(Transport::ALL, &[Transport::Wss])
     },
     Scenario {

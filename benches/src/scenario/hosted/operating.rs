@@ -1,13 +1,14 @@
 //! What operating a hosted tier costs its tenants: an open console, pages of workspaces and connections, a neighbour that
 //! floods, and one that is deleted. Each is measured under the mixed traffic, in alternation with its comparison.
 
-use super::{Arrivals, Tenant, Traffic, found, measure, name, size, tier};
+use super::{Arrivals, Tenant, Traffic, devices_in, found, measure, name, one_count, request, size, tier};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::measure::{Row, Run, Window, lateness};
 use crate::options::Options;
 use crate::options::part::Part;
 use crate::peer::Peer;
+use crate::resources::Demand;
 use crate::scenario::ingest::{Ingest, SIZE_BYTES};
 use crate::scenario::{Bench, FILL_TIMEOUT, LOADERS, WARM_UP, joined, row, stamped};
 use crate::wait;
@@ -52,12 +53,21 @@ struct Tier {
     traffic: Traffic,
 }
 
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let count = match args.workspaces[..] {
-        [] => WORKSPACES,
-        [count] => count,
-        _ => return Err(Error::Usage("--parts takes one number of --workspaces".into())),
+/// One relay is always connected. Beside it, the console's part has the other build, and then the pages' part has the tenth.
+pub(super) fn demand(args: &Options) -> Demand {
+    let count = args.workspaces.first().copied().unwrap_or(WORKSPACES);
+    let beside = if args.against.is_some() && Part::Console.is_selected(args) {
+        count
+    } else if Part::Pages.is_selected(args) {
+        count.div_ceil(10)
+    } else {
+        0
     };
+    Demand::with_shared_sockets(devices_in(count, online).saturating_add(devices_in(beside, online)))
+}
+
+pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let count = one_count(args, WORKSPACES)?;
     // Creating the workspaces takes long, and the relay would close connections that are not read meanwhile.
     let older = args.against.as_ref().filter(|_| Part::Console.is_selected(args));
     let older = older.map(|program| {
@@ -112,11 +122,6 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
 fn length(args: &Options) -> Duration {
     Duration::from_secs_f64(args.seconds)
-}
-
-fn request(bench: &Bench, method: &str, path: &str, body: &str) -> Result<String, Error> {
-    let answer = bench.spawned()?.request(method, path, body);
-    answer.ok_or_else(|| Error::Unexpected(format!("{method} {path} failed")))
 }
 
 fn ratio(value: Option<f64>, base: Option<f64>) -> f64 {

@@ -1,0 +1,82 @@
+//! UDP sockets that QUIC clients share, so that their number is not limited by open files or ports.
+//!
+//! The connection ids of such a client begin with its number. The [event loop](crate::net) reads the sockets, and finds
+//! each packet's client by that number.
+
+use super::udp::Udp;
+use quinn_proto::{ConnectionId, ConnectionIdGenerator};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The clients on one socket. Even the kernel's default buffer holds a packet for each.
+pub(crate) const CLIENTS_PER_SOCKET: usize = 128;
+/// The address of the first client of a relay on loopback.
+const FIRST_LOOPBACK_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
+/// Where the destination id begins in a packet with a short header, and in one with a long header (RFC 8999).
+const SHORT_HEADER_ID_AT: usize = 1;
+const LONG_HEADER_ID_AT: usize = 6;
+
+/// A client's place on a shared socket.
+pub(crate) struct Seat {
+    pub(crate) udp: Arc<Udp>,
+    pub(crate) number: u32,
+}
+
+impl Seat {
+    /// The address that the client sends from, if it is not the socket's. The relay keeps state and limits by address, so on
+    /// loopback, which has addresses to spare, each client gets its own.
+    pub(super) fn source(&self, relay: SocketAddr) -> Option<IpAddr> {
+        if !relay.is_ipv4() || !relay.ip().is_loopback() {
+            return None;
+        }
+        Some(Ipv4Addr::from_bits(FIRST_LOOPBACK_SOURCE.to_bits() + self.number).into())
+    }
+}
+
+/// Generates the connection ids of the client with this number.
+pub(super) struct NumberedIds(pub(super) u32);
+
+impl ConnectionIdGenerator for NumberedIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        // The random half tells a client's ids apart, also from those of its earlier connections.
+        let id = u64::from(self.0) << 32 | u64::from(fastrand::u32(..));
+        ConnectionId::new(&id.to_be_bytes())
+    }
+
+    fn cid_len(&self) -> usize {
+        size_of::<u64>()
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
+    }
+}
+
+/// The number of the client that a packet is addressed to. `None` if the packet is too short.
+pub(crate) fn addressee(packet: &[u8]) -> Option<usize> {
+    let has_long_header = packet.first()? & 0x80 != 0;
+    let id_at = if has_long_header {
+        LONG_HEADER_ID_AT
+    } else {
+        SHORT_HEADER_ID_AT
+    };
+    Some(u32::from_be_bytes(*packet.get(id_at..)?.first_chunk()?) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_packet_of_either_form_names_its_client() {
+        let id = NumberedIds(99_999).generate_cid();
+        let short = [&[0x41][..], &id].concat();
+        let long = [&[0xc0, 0, 0, 0, 1, 8][..], &id].concat();
+
+        assert_eq!(addressee(&short), Some(99_999));
+        assert_eq!(addressee(&long), Some(99_999));
+        assert_eq!(addressee(&long[..9]), None);
+        assert_eq!(addressee(&[]), None);
+    }
+}

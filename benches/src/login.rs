@@ -1,0 +1,235 @@
+//! Logs many devices in on the event loop, which meanwhile keeps serving the connections that are open.
+
+use crate::error::Error;
+use crate::inflight::{Latencies, latencies, record};
+use crate::link::Target;
+use crate::net::{Load, Net};
+use crate::peer::{auth_frame, connect_frame, decode};
+use crate::wsframe::{self, encoded};
+use drover_wire::id::GroupId;
+use drover_wire::weald::error::{Class, Code};
+use drover_wire::weald::frame::Frame;
+use ed25519_dalek::SigningKey;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+/// The logins that [`Logins::in_turn`] has under way.
+pub(crate) const IN_TURN_MAX: usize = 64;
+/// The logins have failed if none succeeds for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The range of the random pause before a device that was turned away tries again.
+const RETRY_AFTER_MS: Range<u64> = 500..1500;
+/// The longest wait of the loop, after which due retries begin.
+const TICK_NS: u64 = 5_000_000;
+
+/// What one device does to log in.
+pub(crate) struct Device<'a> {
+    pub(crate) target: &'a Target,
+    pub(crate) key: &'a SigningKey,
+    /// The groups that it names in CONNECT.
+    pub(crate) named: [GroupId; 2],
+    /// A frame that it sends after AUTH_ACK, and whose answer it does not await.
+    pub(crate) greeting: Option<Vec<u8>>,
+    /// A group to whose new envelopes it then subscribes.
+    pub(crate) subscription: Option<GroupId>,
+}
+
+/// The logins of a set of devices. Each device has the number of its connection in the [`Net`].
+pub(crate) struct Logins<'a> {
+    describe: &'a dyn Fn(usize) -> Device<'a>,
+    /// The devices that have not begun.
+    waiting: Range<usize>,
+    /// Those that have begun and not finished, with the time of their first attempt.
+    under_way: HashMap<usize, Instant>,
+    /// When those that were turned away try again. Without it, a failure ends all logins.
+    retries: Option<BinaryHeap<Reverse<(Instant, usize)>>>,
+    /// The messages that answer the current read.
+    answers: Vec<u8>,
+    last_success: Instant,
+    last_failure: Option<Error>,
+    /// The attempts that had to be repeated.
+    pub(crate) repeated: u64,
+    /// The time from each device's first attempt until it was logged in.
+    pub(crate) latencies: Latencies,
+}
+
+impl<'a> Logins<'a> {
+    /// Adds connections with these numbers, [`IN_TURN_MAX`] at a time.
+    pub(crate) fn in_turn(numbers: Range<usize>, describe: &'a dyn Fn(usize) -> Device<'a>) -> Self {
+        Self {
+            describe,
+            waiting: numbers,
+            under_way: HashMap::new(),
+            retries: None,
+            answers: Vec::new(),
+            last_success: Instant::now(),
+            last_failure: None,
+            repeated: 0,
+            latencies: latencies(),
+        }
+    }
+
+    /// Closes these connections and logs their devices in again, all at once. Those that are turned away keep trying.
+    pub(crate) fn all_again(
+        net: &mut Net,
+        numbers: &[usize],
+        describe: &'a dyn Fn(usize) -> Device<'a>,
+    ) -> Result<Self, Error> {
+        // Preparing a handshake takes far longer than sending it, so all are prepared before the relay notices anything.
+        let mut replaced = Vec::new();
+        for &number in numbers {
+            replaced.push(net.open(number, describe(number).target)?);
+        }
+        drop(replaced);
+
+        let mut logins = Self {
+            retries: Some(BinaryHeap::new()),
+            ..Self::in_turn(0..0, describe)
+        };
+        for &number in numbers {
+            logins.under_way.insert(number, logins.last_success);
+            net.send(number, &connect_frame(&describe(number).named))?;
+        }
+        Ok(logins)
+    }
+
+    /// Whether all devices are logged in.
+    pub(crate) fn is_done(&self) -> bool {
+        self.waiting.is_empty() && self.under_way.is_empty()
+    }
+
+    /// Whether this device has begun its login and not finished it.
+    pub(crate) fn is_under_way(&self, number: usize) -> bool {
+        self.under_way.contains_key(&number)
+    }
+
+    /// Runs the loop until all devices are logged in. `load` gets the messages that belong to no login.
+    pub(crate) fn finish(&mut self, net: &mut Net, load: &mut impl Load) -> Result<(), Error> {
+        while !self.is_done() {
+            self.turn_until(net, u64::MAX, load)?;
+        }
+        Ok(())
+    }
+
+    /// Begins the logins that are due, and then acts as [`Net::turn_until`].
+    pub(crate) fn turn_until(
+        &mut self,
+        net: &mut Net,
+        due_ns: u64,
+        load: &mut impl Load,
+    ) -> Result<(), Error> {
+        if self.last_success.elapsed() > STALL_TIMEOUT {
+            let silence = Error::Unexpected(format!("no login succeeded within {STALL_TIMEOUT:?}"));
+            return Err(self.last_failure.take().unwrap_or(silence));
+        }
+
+        while let Some(number) = self.next_due() {
+            let device = (self.describe)(number);
+            self.under_way.entry(number).or_insert_with(Instant::now);
+            net.open(number, device.target)?;
+            net.send(number, &connect_frame(&device.named))?;
+        }
+
+        let due_ns = due_ns.min(net.now_ns() + TICK_NS);
+        net.turn_until(due_ns, &mut LoginsAndLoad { logins: self, load })
+    }
+
+    fn next_due(&mut self) -> Option<usize> {
+        if let Some(retries) = &mut self.retries
+            && retries
+                .peek()
+                .is_some_and(|Reverse((at, _))| *at <= Instant::now())
+        {
+            return retries.pop().map(|Reverse((_, number))| number);
+        }
+        if self.under_way.len() >= IN_TURN_MAX {
+            return None;
+        }
+        self.waiting.next()
+    }
+
+    /// Takes the next step of a device's login. Returns `false` if the frame is not part of it.
+    fn advance(&mut self, number: usize, frame: &Frame<'_>) -> bool {
+        match frame {
+            Frame::ConnectAck { .. } => {}
+            Frame::AuthChallenge { challenge } => {
+                let auth = auth_frame((self.describe)(number).key, challenge);
+                wsframe::put_message(&auth, &mut self.answers);
+            }
+            Frame::AuthAck { .. } => self.authenticated(number),
+            Frame::SubAck { .. } => self.succeeded(number),
+            _ => return false,
+        }
+        true
+    }
+
+    fn authenticated(&mut self, number: usize) {
+        let device = (self.describe)(number);
+        if let Some(greeting) = &device.greeting {
+            wsframe::put_message(greeting, &mut self.answers);
+        }
+
+        let Some(group) = device.subscription else {
+            return self.succeeded(number);
+        };
+        // The cursor lies beyond the head, so that nothing of earlier runs is replayed.
+        let from_seq = u32::MAX.into();
+        wsframe::put_message(&encoded(&Frame::Sub { group, from_seq }), &mut self.answers);
+    }
+
+    fn succeeded(&mut self, number: usize) {
+        if let Some(began) = self.under_way.remove(&number) {
+            record(&mut self.latencies, began.elapsed().as_nanos() as u64, 1);
+        }
+        self.last_success = Instant::now();
+    }
+
+    fn failed(&mut self, number: usize, error: Error) -> Result<(), Error> {
+        self.answers.clear();
+        let is_final = match &error {
+            // A login that misses the relay's deadline is told that it is rate limited.
+            Error::Refused { code, .. } => code.class() != Class::Retry && *code != Code::RateLimited,
+            _ => false,
+        };
+
+        match &mut self.retries {
+            Some(retries) if !is_final => {
+                let pause = Duration::from_millis(fastrand::u64(RETRY_AFTER_MS));
+                retries.push(Reverse((Instant::now() + pause, number)));
+                self.repeated += 1;
+                self.last_failure = Some(error);
+                Ok(())
+            }
+            _ => Err(error),
+        }
+    }
+}
+
+/// Divides the events of a turn between the logins and the load of the other connections.
+struct LoginsAndLoad<'t, 'a, L> {
+    logins: &'t mut Logins<'a>,
+    load: &'t mut L,
+}
+
+impl<L: Load> Load for LoginsAndLoad<'_, '_, L> {
+    fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
+        if self.logins.is_under_way(connection) && self.logins.advance(connection, &decode(message)?) {
+            return Ok(());
+        }
+        self.load.message(connection, message)
+    }
+
+    fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
+        out.append(&mut self.logins.answers);
+        self.load.settle(connection, now_ns, out)
+    }
+
+    fn failed(&mut self, connection: usize, error: Error) -> Result<(), Error> {
+        if self.logins.is_under_way(connection) {
+            return self.logins.failed(connection, error);
+        }
+        self.load.failed(connection, error)
+    }
+}

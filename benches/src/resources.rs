@@ -1,0 +1,226 @@
+//! Checks before a measurement that the machine has the open files, ports and memory that its clients need.
+
+use crate::error::Error;
+use crate::link::shared::CLIENTS_PER_SOCKET;
+use crate::options::{Options, Transport};
+use crate::process::parse_kib;
+use rustix::process::{Resource, getrlimit};
+use std::path::Path;
+use std::{fs, io};
+
+/// Open files that the bench needs beside the sockets of its clients.
+const OWN_FILES: u64 = 32;
+/// Those that a spawned relay keeps from its TCP clients. Of a low limit it keeps half.
+const RELAY_RESERVED_FILES: u64 = 512;
+const GIB: f64 = (1_u64 << 30) as f64;
+
+/// What a measurement has open at once.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    clients: u64,
+    /// The sockets that they take over QUIC. Over TCP, each takes one.
+    quic_sockets: u64,
+}
+
+impl Demand {
+    /// Clients that have a socket each.
+    pub(crate) fn with_own_sockets(clients: usize) -> Self {
+        Self {
+            clients: clients as u64,
+            quic_sockets: clients as u64,
+        }
+    }
+
+    /// Clients that share sockets over QUIC.
+    pub(crate) fn with_shared_sockets(clients: usize) -> Self {
+        Self {
+            clients: clients as u64,
+            quic_sockets: clients.div_ceil(CLIENTS_PER_SOCKET) as u64,
+        }
+    }
+
+    /// The clients that the options state, with a socket each. A scenario that has thousands by default has a rule of its own.
+    pub(crate) fn stated(args: &Options) -> Self {
+        let calls = args.calls.iter().max().unwrap_or(&0);
+        let participants = args.participants.iter().max().unwrap_or(&5);
+        let callers = calls.saturating_mul(*participants);
+        Self::with_own_sockets(args.connections.unwrap_or(0).max(callers))
+    }
+
+    fn sockets(self, transport: Transport) -> u64 {
+        if transport.quic().is_some() {
+            self.quic_sockets
+        } else {
+            self.clients
+        }
+    }
+}
+
+/// The memory that one client takes, with its socket in the kernel.
+struct Footprint {
+    bench_bytes: u64,
+    relay_bytes: u64,
+}
+
+impl Footprint {
+    /// The figures are rounded from `drover bench hosted --parts scale`.
+    fn of(transport: Transport) -> Self {
+        let (bench_kib, relay_kib) = match transport {
+            Transport::Ws => (4, 6),
+            Transport::Wss => (12, 9),
+            Transport::QuicControl | Transport::QuicStreams | Transport::QuicDatagrams => (32, 32),
+        };
+        Self {
+            bench_bytes: bench_kib << 10,
+            relay_bytes: relay_kib << 10,
+        }
+    }
+}
+
+/// What the machine allows. A limit that cannot be read is `u64::MAX`.
+struct Limits {
+    open_files: u64,
+    ports: u64,
+    memory_bytes: u64,
+}
+
+impl Limits {
+    fn of_this_process() -> Self {
+        let available = parse_kib(&read("/proc/meminfo"), "MemAvailable:").unwrap_or(u64::MAX);
+        Self {
+            open_files: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+            ports: ports_in(&read("/proc/sys/net/ipv4/ip_local_port_range")).unwrap_or(u64::MAX),
+            memory_bytes: available.min(cgroup_memory_bytes().unwrap_or(u64::MAX)),
+        }
+    }
+
+    /// A sentence for each limit that is too low, with what to do about it.
+    fn shortages(&self, demand: Demand, transport: Transport, spawns_relay: bool) -> Vec<String> {
+        let mut shortages = Vec::new();
+        let clients = demand.clients;
+        let sockets = demand.sockets(transport);
+        let otherwise = if demand.quic_sockets < sockets {
+            "use --transports quic-streams, whose clients share sockets"
+        } else {
+            "ask for fewer clients"
+        };
+
+        let is_relay_limited = spawns_relay && transport.quic().is_none();
+        let spare_files = if is_relay_limited {
+            sockets.clamp(OWN_FILES, RELAY_RESERVED_FILES)
+        } else {
+            OWN_FILES
+        };
+        let files = sockets.saturating_add(spare_files);
+        if files > self.open_files {
+            shortages.push(format!(
+                "{clients} clients need {files} open files, and the limit is {}: raise it with ulimit -n {files}, or {otherwise}",
+                self.open_files
+            ));
+        }
+
+        if sockets > self.ports {
+            shortages.push(format!(
+                "{clients} clients need {sockets} local ports, and there are {}: widen the sysctl \
+                 net.ipv4.ip_local_port_range, which allows about 64 000, or {otherwise}",
+                self.ports
+            ));
+        }
+
+        let footprint = Footprint::of(transport);
+        let relay_bytes = if spawns_relay { footprint.relay_bytes } else { 0 };
+        let bytes_each = footprint.bench_bytes + relay_bytes;
+        let bytes = clients.saturating_mul(bytes_each);
+        if bytes > self.memory_bytes {
+            shortages.push(format!(
+                "{clients} clients need about {:.1} GiB of memory, and {:.1} GiB are available: free some, or ask for at \
+                 most {} clients",
+                bytes as f64 / GIB,
+                self.memory_bytes as f64 / GIB,
+                self.memory_bytes / bytes_each
+            ));
+        }
+        shortages
+    }
+}
+
+/// Fails if this machine cannot hold the clients of a variant.
+pub(crate) fn check(args: &Options, demand: Demand) -> Result<(), Error> {
+    let shortages = Limits::of_this_process().shortages(demand, args.transport(), args.is_spawned());
+    if shortages.is_empty() {
+        return Ok(());
+    }
+    Err(Error::System {
+        doing: "the measurement does not fit this machine",
+        source: io::Error::other(shortages.join(". ")),
+    })
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+/// The number of ports in a range, given as its first and last.
+fn ports_in(range: &str) -> Option<u64> {
+    let mut ends = range.split_whitespace();
+    let first: u64 = ends.next()?.parse().ok()?;
+    let last: u64 = ends.next()?.parse().ok()?;
+    (last + 1).checked_sub(first)
+}
+
+/// The lowest memory limit of this process's control group and those above it, as a container has one.
+fn cgroup_memory_bytes() -> Option<u64> {
+    let groups = read("/proc/self/cgroup");
+    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    let limit_of = |group: &Path| {
+        let file = Path::new("/sys/fs/cgroup").join(group).join("memory.max");
+        read(file).trim().parse::<u64>().ok()
+    };
+    Path::new(own).ancestors().filter_map(limit_of).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACHINE: Limits = Limits {
+        open_files: 20_000,
+        ports: 28_232,
+        memory_bytes: 16 << 30,
+    };
+
+    #[test]
+    fn only_clients_that_share_sockets_exceed_the_open_files() {
+        let shared = Demand::with_shared_sockets(100_000);
+        assert!(MACHINE.shortages(shared, Transport::QuicStreams, true).is_empty());
+
+        let over_tcp = MACHINE.shortages(shared, Transport::Wss, true);
+        assert_eq!(over_tcp.len(), 2);
+        assert!(over_tcp[0].contains("ulimit -n 100512, or use --transports quic-streams"));
+        assert!(over_tcp[1].contains("ip_local_port_range"));
+
+        let own = MACHINE.shortages(Demand::with_own_sockets(25_000), Transport::QuicStreams, true);
+        assert_eq!(own.len(), 1);
+        assert!(own[0].ends_with("ulimit -n 25032, or ask for fewer clients"));
+    }
+
+    #[test]
+    fn a_spawned_relay_counts_towards_the_memory() {
+        let footprint = Footprint::of(Transport::QuicStreams);
+        let demand = Demand::with_shared_sockets((MACHINE.memory_bytes / footprint.bench_bytes) as usize);
+        assert!(
+            MACHINE
+                .shortages(demand, Transport::QuicStreams, false)
+                .is_empty()
+        );
+
+        let shortages = MACHINE.shortages(demand, Transport::QuicStreams, true);
+        assert!(shortages[0].contains("16.0 GiB are available"), "{shortages:?}");
+    }
+
+    #[test]
+    fn a_range_of_ports_includes_both_ends() {
+        assert_eq!(ports_in("32768\t60999\n"), Some(28_232));
+        assert_eq!(ports_in(""), None);
+    }
+}

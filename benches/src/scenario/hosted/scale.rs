@@ -1,0 +1,307 @@
+//! What ten times the devices cost. A relay with a tenth of the workspaces and one with all go through the same phases:
+//! their devices log in, stay idle, carry the mixed traffic, are listed by the operator, and a tenth of them reconnect at once.
+
+use super::turns::Turns;
+use super::{Arrivals, Pace, Tenant, Traffic, dump, measure, prepared, roster};
+use crate::children::CleanUp;
+use crate::error::Error;
+use crate::inflight::latencies;
+use crate::link::Target;
+use crate::login::{IN_TURN_MAX, Logins};
+use crate::measure::{Row, Run, Window, merge};
+use crate::options::Options;
+use crate::process::Process;
+use crate::resources::Demand;
+use crate::scenario::{Bench, TICK, WARM_UP, joined, keeping, row};
+use crate::spawn::{self, Relay};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+const WORKSPACES: usize = 10_000;
+/// The devices of each workspace. The last of them is the one that reconnects, and takes no part in calls.
+const DEVICES: usize = 10;
+/// The idle phase lasts this many times `--seconds`. By default that is 15 s, in which each QUIC client is pinged once.
+const IDLE_LENGTHS: f64 = 3.0;
+/// The same for the traffic. By default that is 25 s, in which the relay saves each workspace's totals once.
+const TRAFFIC_LENGTHS: f64 = 5.0;
+/// The operator's requests that concern every workspace or connection.
+const LISTINGS: [&str; 5] = [
+    "/metrics",
+    "/readyz",
+    "/workspaces?sort=traffic&limit=50",
+    "/connections?sort=in&limit=50",
+    "/quic/connections",
+];
+
+/// The workspaces of one relay, and the file from which it imports them.
+struct Tier {
+    tenants: Vec<Tenant>,
+    dump: PathBuf,
+}
+
+/// The measurements of one relay.
+struct Phases {
+    login: Run,
+    idle: Run,
+    traffic: Run,
+    listings: Run,
+    reconnect: Run,
+}
+
+pub(in crate::scenario) fn demand(args: &Options) -> Demand {
+    let workspaces = args.workspaces.first().copied().unwrap_or(WORKSPACES);
+    // For a moment, the devices that reconnect have two connections.
+    Demand::with_shared_sockets(workspaces.saturating_mul(DEVICES + 1))
+}
+
+pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    let args = &prepared(args)?;
+    let count = super::one_count(args, WORKSPACES)?;
+
+    // The dumps are large, so they are removed after a signal too.
+    let folder = spawn::temporary_folder(args)?.keep();
+    let removed = folder.clone();
+    let _clean_up = CleanUp::new(move || drop(fs::remove_dir_all(&removed)));
+
+    let new_tier = |count: usize, file: &str| {
+        let dump = folder.join(file);
+        let tenants = dump::write(&dump, count, DEVICES)?;
+        Ok::<_, Error>(Tier { tenants, dump })
+    };
+    tell!("making {count} workspaces");
+    let tenth = new_tier(count.div_ceil(10), "tenth.sql")?;
+    let whole = new_tier(count, "whole.sql")?;
+
+    keeping(args, |rows| {
+        for round in 0..args.runs {
+            let args = args.later(round);
+            let small = tenth.measure(&args)?;
+            let mut large = whole.measure(&args);
+            if let Ok(large) = &mut large {
+                large.compare_with(&small);
+            }
+            merge(rows, small.into_rows(tenth.tenants.len()));
+            merge(rows, large?.into_rows(count));
+        }
+        Ok(())
+    })
+}
+
+impl Phases {
+    /// Adds the ratios to the figures of the smaller relay.
+    fn compare_with(&mut self, small: &Self) {
+        let add = |run: &mut Run, base: &Run, name, figure| {
+            if let (Some(value), Some(base)) = (run.extra(figure), base.extra(figure))
+                && base > 0.0
+            {
+                run.extra.push((name, value / base));
+            }
+        };
+        add(&mut self.idle, &small.idle, "memory_ratio", "kib_per_device");
+        add(&mut self.idle, &small.idle, "cpu_ratio", "cpu_us_per_device_s");
+        add(&mut self.traffic, &small.traffic, "cpu_ratio", "cpu_us_per_frame");
+    }
+
+    fn into_rows(self, workspaces: usize) -> Vec<Row> {
+        let logins = format!("logins, {IN_TURN_MAX} at a time");
+        let phases = [
+            ("scale-login", logins.as_str(), self.login),
+            ("scale-idle", "no traffic", self.idle),
+            ("scale-traffic", "mixed traffic", self.traffic),
+            ("scale-listings", "the operator's listings", self.listings),
+            ("scale-reconnect", "a tenth reconnect at once", self.reconnect),
+        ];
+        let into_row = |(name, about, run)| {
+            let what = format!(
+                "{about}, {} devices in {workspaces} workspaces",
+                workspaces * DEVICES
+            );
+            let mut row = row(name, what, vec![run]);
+            row.settings.insert("workspaces".into(), workspaces.into());
+            row
+        };
+        phases.into_iter().map(into_row).collect()
+    }
+}
+
+impl Tier {
+    /// Starts a new relay, whose memory holds nothing of an earlier run, and takes it through all phases.
+    fn measure(&self, args: &Options) -> Result<Phases, Error> {
+        crate::network::begin_run(args);
+        let devices = self.tenants.len() * DEVICES;
+        tell!("importing {} workspaces", self.tenants.len());
+        let bench = &self.start_relay(args)?;
+        let empty_mib = bench.memory_mib()?;
+
+        tell!("logging in {devices} devices");
+        let turns = Turns::read(bench);
+        let window = Window::open(bench.server.as_ref())?;
+        let traffic = &mut Traffic::connect(args, bench, &self.tenants, |_| DEVICES)?;
+        let mut login = window.close(devices as u64, latencies())?;
+        login.extra = Turns::read(bench).since(&turns);
+
+        tell!("measuring them idle, with traffic, and while a tenth reconnect");
+        settle(bench, traffic)?;
+        let idle = noting_turns(bench, || idle(args, bench, traffic, empty_mib))?;
+        let mixed = noting_turns(bench, || self.mixed(args, bench, traffic, &idle))?;
+        Ok(Phases {
+            login,
+            idle,
+            traffic: mixed,
+            listings: noting_turns(bench, || listings(bench, traffic))?,
+            reconnect: noting_turns(bench, || self.reconnect(bench, traffic))?,
+        })
+    }
+
+    fn start_relay(&self, args: &Options) -> Result<Bench, Error> {
+        let relay = Relay::start_from(args, &self.dump)?;
+        Ok(Bench {
+            target: Target::parse(&relay.url)?.over(args.transport()).tuned(args)?,
+            workspace: self.tenants[0].workspace.without_founder(),
+            server: Some(Process::new(relay.pid())?),
+            private: Some(relay.private.clone()),
+            relay: Some(relay),
+        })
+    }
+
+    /// The mixed traffic. Devices that get none of it are pinged, and each such keep-alive is deducted at its cost in `idle`.
+    fn mixed(&self, args: &Options, bench: &Bench, traffic: &mut Traffic, idle: &Run) -> Result<Run, Error> {
+        let args = Options {
+            seconds: TRAFFIC_LENGTHS * args.seconds,
+            ..args.clone()
+        };
+        let keep_alives = KeepAlives::from_now(traffic);
+        let mut run = measure(&args, bench, &self.tenants, traffic)?;
+        if run.cut_short.is_some() {
+            // The relay cannot go through the later phases. `measure` has noted why.
+            let cause = args.shared.failures().pop();
+            return Err(cause.unwrap_or_else(|| Error::Unexpected("the traffic was cut short".into())));
+        }
+
+        let keep_alives_per_s = keep_alives.per_s(traffic);
+        let keep_alives_us_per_s = keep_alives_per_s * idle.extra("cpu_us_per_keep_alive").unwrap_or(0.0);
+        let frames_us_per_s = cpu_us_per_s(&run) - keep_alives_us_per_s;
+        run.extra.extend([
+            ("cpu_us_per_frame", frames_us_per_s / run.rate()),
+            ("keep_alives_per_s", keep_alives_per_s),
+        ]);
+        Ok(run)
+    }
+
+    /// One device of each workspace reconnects, while the others carry the traffic.
+    fn reconnect(&self, bench: &Bench, traffic: &mut Traffic) -> Result<Run, Error> {
+        let members = roster(&self.tenants, |_| DEVICES);
+        let describe = |number: usize| members[number].device(bench, number, None);
+        let numbers = Vec::from_iter((DEVICES - 1..members.len()).step_by(DEVICES));
+
+        let window = Window::open(bench.server.as_ref())?;
+        let mut logins = Logins::all_again(&mut traffic.net, &numbers, &describe)?;
+        let mut arrivals = Arrivals::new();
+        let mut pace = Pace::from(traffic.net.now_ns());
+        while !logins.is_done() {
+            traffic.send_due(&mut pace, &mut arrivals, |number| !logins.is_under_way(number))?;
+            logins.turn_until(&mut traffic.net, pace.next_ns(), &mut arrivals)?;
+        }
+        traffic.await_acknowledgements(&mut arrivals)?;
+
+        let all_back_s = logins.latencies.max() as f64 / 1e9;
+        let mut run = window.close(numbers.len() as u64, logins.latencies)?;
+        run.extra = vec![("all_back_s", all_back_s), ("repeated", logins.repeated as f64)];
+        Ok(run)
+    }
+}
+
+/// Runs a phase, and adds the figures of the shards' turns during it.
+fn noting_turns(bench: &Bench, phase: impl FnOnce() -> Result<Run, Error>) -> Result<Run, Error> {
+    let earlier = Turns::read(bench);
+    let mut run = phase()?;
+    run.extra.extend(Turns::read(bench).since(&earlier));
+    Ok(run)
+}
+
+/// Counts the keep-alives that the clients receive.
+struct KeepAlives {
+    earlier: u64,
+    since: Instant,
+}
+
+impl KeepAlives {
+    fn from_now(traffic: &Traffic) -> Self {
+        Self {
+            earlier: traffic.net.keep_alives(),
+            since: Instant::now(),
+        }
+    }
+
+    fn per_s(&self, traffic: &Traffic) -> f64 {
+        let elapsed = self.since.elapsed();
+        (traffic.net.keep_alives() - self.earlier) as f64 / elapsed.as_secs_f64()
+    }
+}
+
+fn cpu_us_per_s(run: &Run) -> f64 {
+    let ran_ns = run.server.map_or(0, |cpu| cpu.ran_ns);
+    1e6 * ran_ns as f64 / run.elapsed_ns as f64
+}
+
+/// Keeps the connections alive without traffic, until `is_over`.
+fn rest_until(traffic: &mut Traffic, is_over: impl Fn() -> bool) -> Result<(), Error> {
+    let mut arrivals = Arrivals::new();
+    while !is_over() {
+        traffic.net.turn(Some(TICK), &mut arrivals)?;
+    }
+    Ok(())
+}
+
+/// Lets the relay finish what the logins have left it to do: saving their usage, probing paths and returning memory.
+fn settle(bench: &Bench, traffic: &mut Traffic) -> Result<(), Error> {
+    let relay = bench.spawned()?;
+    thread::scope(|scope| {
+        let saving = scope.spawn(|| {
+            // A build that lacks this request is measured all the same.
+            let _ = relay.request("POST", "/export", r#"{"save_totals":true}"#);
+            thread::sleep(WARM_UP);
+        });
+        rest_until(traffic, || saving.is_finished())
+    })
+}
+
+/// What the devices cost while they send nothing. `empty_mib` is the relay's memory before the first of them came.
+fn idle(args: &Options, bench: &Bench, traffic: &mut Traffic, empty_mib: f64) -> Result<Run, Error> {
+    let length = Duration::from_secs_f64(IDLE_LENGTHS * args.seconds);
+    let keep_alives = KeepAlives::from_now(traffic);
+    let window = Window::open(bench.server.as_ref())?;
+    rest_until(traffic, || window.elapsed() >= length)?;
+    let mut run = window.close(0, latencies())?;
+    let keep_alives_per_s = keep_alives.per_s(traffic);
+
+    let devices = traffic.groups.len() as f64;
+    let memory_mib = bench.memory_mib()?;
+    let us_per_s = cpu_us_per_s(&run);
+    run.extra = vec![
+        ("kib_per_device", 1024.0 * (memory_mib - empty_mib) / devices),
+        ("memory_mib", memory_mib),
+        ("cpu_us_per_device_s", us_per_s / devices),
+        ("keep_alives_per_s", keep_alives_per_s),
+    ];
+    if keep_alives_per_s > 0.0 {
+        run.extra
+            .push(("cpu_us_per_keep_alive", us_per_s / keep_alives_per_s));
+    }
+    Ok(run)
+}
+
+/// Asks for each of the [`LISTINGS`] during the traffic.
+fn listings(bench: &Bench, traffic: &mut Traffic) -> Result<Run, Error> {
+    let window = Window::open(bench.server.as_ref())?;
+    thread::scope(|scope| {
+        let asking = scope.spawn(|| {
+            let ask = |path| super::request(bench, "GET", path, "").map(drop);
+            LISTINGS.into_iter().try_for_each(ask)
+        });
+        traffic.run_while(|_| !asking.is_finished(), &mut Arrivals::new(), |_| ())?;
+        joined(asking)
+    })?;
+    window.close(LISTINGS.len() as u64, latencies())
+}

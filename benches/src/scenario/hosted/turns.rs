@@ -1,0 +1,82 @@
+//! How long the turns of a relay's shards were, in CPU time, from the histogram on its `/metrics`.
+
+use crate::scenario::Bench;
+
+const HISTOGRAM: &str = "drover_shard_long_turn_cpu_seconds";
+/// The relay does not record shorter turns.
+const RECORDED_FROM_MS: f64 = 1.0;
+/// Turns longer than this are counted.
+const TOO_LONG_MS: f64 = 10.0;
+
+/// The histogram at one moment. It is empty for a relay that has none.
+pub(super) struct Turns {
+    /// The upper bound of each bucket in ms, and the number of turns up to it.
+    buckets: Vec<(f64, u64)>,
+    sum_ms: f64,
+}
+
+impl Turns {
+    pub(super) fn read(bench: &Bench) -> Self {
+        Self::parse(&bench.metrics().unwrap_or_default())
+    }
+
+    fn parse(page: &str) -> Self {
+        let samples = || page.lines().filter_map(|line| line.strip_prefix(HISTOGRAM));
+        let bucket = |sample: &str| -> Option<(f64, u64)> {
+            let (bound, count) = sample.strip_prefix("_bucket{le=\"")?.split_once("\"} ")?;
+            Some((1e3 * bound.parse::<f64>().ok()?, count.parse().ok()?))
+        };
+        let sum_s = samples().find_map(|sample| sample.strip_prefix("_sum ")?.parse::<f64>().ok());
+
+        Self {
+            buckets: samples().filter_map(bucket).collect(),
+            sum_ms: 1e3 * sum_s.unwrap_or(0.0),
+        }
+    }
+
+    /// The figures of the turns since `earlier`. The longest turn is rounded up to the bound of its bucket.
+    pub(super) fn since(&self, earlier: &Self) -> Vec<(&'static str, f64)> {
+        let both = self.buckets.iter().zip(&earlier.buckets);
+        let added = Vec::from_iter(both.map(|(now, then)| (now.0, now.1.saturating_sub(then.1))));
+        let Some(&(_, all)) = added.last() else {
+            return Vec::new();
+        };
+
+        let holding_all = added.iter().find(|(_, count)| *count == all);
+        let bound_ms = holding_all.map_or(f64::INFINITY, |(bound_ms, _)| *bound_ms);
+        // The last bucket has no bound, but no turn is longer than all of them together.
+        let longest_ms = bound_ms.min(self.sum_ms - earlier.sum_ms).max(RECORDED_FROM_MS);
+
+        let short_enough = added.iter().rfind(|(bound_ms, _)| *bound_ms <= TOO_LONG_MS);
+        let too_long = all.saturating_sub(short_enough.map_or(0, |(_, count)| *count));
+        vec![
+            ("longest_turn_ms", longest_ms),
+            ("turns_above_10_ms", too_long as f64),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn turns(counts: [u64; 3], sum_s: f64) -> Turns {
+        let mut page = format!("{HISTOGRAM}_sum {sum_s}\n");
+        for (bound, count) in ["0.002", "0.01", "+Inf"].into_iter().zip(counts) {
+            page += &format!("{HISTOGRAM}_bucket{{le=\"{bound}\"}} {count}\n");
+        }
+        Turns::parse(&page)
+    }
+
+    #[test]
+    fn only_the_turns_between_two_readings_count() {
+        let earlier = turns([5, 6, 7], 1.0);
+        let figures =
+            |later: Turns| Vec::from_iter(later.since(&earlier).into_iter().map(|(_, value)| value));
+
+        assert_eq!(figures(turns([5, 6, 7], 1.0)), [1.0, 0.0]);
+        assert_eq!(figures(turns([50, 52, 53], 1.125)), [10.0, 0.0]);
+        assert_eq!(figures(turns([5, 6, 9], 1.5)), [500.0, 2.0]);
+        assert!(figures(Turns::parse("")).is_empty());
+    }
+}
