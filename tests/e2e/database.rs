@@ -4,7 +4,7 @@ use crate::crash::{Failure, crash_under_load};
 use drover_client::wire::error::Code;
 use drover_client::wire::frame::Frame;
 use drover_client::{Connection, Hello, SealedEnvelope};
-use drover_test_support::relay::{CASSANDRA, Relay, free_address, program, settings, test_database};
+use drover_test_support::relay::{CASSANDRA, Process, Relay, free_address, program, settings, test_database};
 use drover_test_support::wait::until;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -193,6 +193,73 @@ async fn three_nodes_killing_one_loses_nothing_and_writes_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "suspends a database node: run by tests/services/cql-tests 3"]
+async fn three_nodes_a_relay_starts_while_one_is_silent() {
+    struct Suspension;
+    impl Drop for Suspension {
+        fn drop(&mut self) {
+            cassandra("resume");
+        }
+    }
+    let mut relay = Relay::start(&[]);
+    relay.stop();
+
+    // The last node is suspended. It has the first one's port, and is a contact point too.
+    let url = relay.database.clone().unwrap();
+    let first = test_database().unwrap();
+    let contact_points = format!("{},{first}", first.replace("127.0.0.1", "127.0.0.3"));
+    relay.set(URL, &url.replace(&first, &contact_points));
+    cassandra("pause");
+    let _suspension = Suspension;
+
+    let began = Instant::now();
+    relay.restart();
+    println!("started in {:?}", began.elapsed());
+    assert!(relay.has_said("a database node does not answer"));
+    assert!(!relay.has_said("commit log is periodic"));
+    await_readiness(&relay, "200");
+    relay.found(&[]).await;
+}
+
+#[test]
+fn a_certificate_without_extensions_is_refused_with_what_it_lacks() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        return println!("skipped: openssl is not installed");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let openssl = |arguments: &str| {
+        let mut command = Command::new("openssl");
+        command.args(arguments.split(' ')).current_dir(&folder);
+        command
+    };
+    let new_key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    for step in [
+        format!("req -x509 {new_key} -subj /CN=ca -keyout ca.key -out ca.pem"),
+        format!("req -new {new_key} -subj /CN=127.0.0.1 -keyout db.key -out db.csr"),
+        "x509 -req -in db.csr -CA ca.pem -CAkey ca.key -CAcreateserial -out db.crt".into(),
+    ] {
+        assert!(openssl(&step).output().unwrap().status.success(), "{step}");
+    }
+    let address = free_address();
+    let mut server = openssl(&format!(
+        "s_server -quiet -www -accept {address} -cert db.crt -key db.key"
+    ));
+    let _server = Process(server.spawn().unwrap());
+    until(|| std::net::TcpStream::connect(&address).is_ok());
+
+    let env = [
+        (URL, &*format!("scylla://{address}/relay")),
+        ("DROVER_SCYLLA_TLS", "on"),
+        ("DROVER_SCYLLA_CA_FILE", "ca.pem"),
+    ]
+    .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let mut migrate = Command::new(program());
+    settings(&mut migrate, folder.path(), "127.0.0.1:0", "127.0.0.1:0", &env);
+    migrate.arg("migrate");
+    assert_fails(migrate, 69, "subjectAltName = IP:");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "suspends the database: run by tests/services/cql-tests"]
 async fn one_node_a_stalled_database_pushes_back_on_the_socket() {
     const OFFERED: u32 = 8192;
@@ -234,7 +301,7 @@ async fn one_node_a_stalled_database_pushes_back_on_the_socket() {
 
 #[test]
 #[ignore = "starts a database of its own: run by tests/services/cql-tests"]
-fn one_node_with_tls_and_a_password() {
+fn one_node_with_tls_a_password_and_a_periodic_commit_log() {
     struct Node(tempfile::TempDir);
     impl Node {
         fn script(&self, action: &str) -> Command {
@@ -261,7 +328,8 @@ fn one_node_with_tls_and_a_password() {
         .unwrap();
     }
     let yaml = format!(
-        "authenticator: PasswordAuthenticator\nclient_encryption_options: {{enabled: true, optional: true, keystore: {:?}, \
+        "commitlog_sync: periodic\ncommitlog_sync_period: 10s\n\
+         authenticator: PasswordAuthenticator\nclient_encryption_options: {{enabled: true, optional: true, keystore: {:?}, \
          ssl_context_factory: {{class_name: org.apache.cassandra.security.PEMBasedSslContextFactory}}}}",
         folder.join("node.pem")
     );
@@ -301,4 +369,7 @@ fn one_node_with_tls_and_a_password() {
     assert_fails(migrate("wrong", "node.pem"), 69, "password");
     // The node creates its first role in the background.
     assert!((0..50).any(|_| migrate("cassandra", "node.pem").status().unwrap().success()));
+    let done = migrate("cassandra", "node.pem").output().unwrap();
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert!(said.contains("commit log is periodic"), "{said}");
 }

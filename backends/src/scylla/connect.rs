@@ -1,5 +1,6 @@
 //! Opening a driver session, also to a node that is not at the address it advertises.
 
+use super::probe::{self, SilentNodeFilter};
 use super::{ConnectError, Options};
 use futures_util::future::{join_all, select_ok};
 use scylla::client::execution_profile::ExecutionProfile;
@@ -21,10 +22,18 @@ const DEFAULT_PORT: u16 = 9042;
 /// The driver asks a contact point for the nodes' addresses, and then connects only to those. A cluster of one node is
 /// always used through the contact point: behind a published port or a tunnel, its own address leads elsewhere.
 pub(super) async fn session(options: &Options) -> Result<Session, ConnectError> {
-    let builder = builder(options);
+    let given = timeout(options.timeout, addresses(options))
+        .await
+        .unwrap_or_default();
+    let contact_point = choose_contact_point(&given, options).await;
+    let builder = match contact_point {
+        Some(address) if given.len() > 1 => builder(options).known_node_addr(address),
+        _ => builder(options).known_nodes(&options.hosts),
+    };
+    let builder = builder.address_translator(Arc::new(SilentNodeFilter::new(options, contact_point)));
+
     let mut session = build(&builder, options).await?;
     if let [node] = advertised(&session)[..]
-        && let Ok(given) = timeout(options.timeout, addresses(options)).await
         && !given.contains(&node)
         && let Ok(Some(given)) = timeout(options.timeout, first_to_accept(&given)).await
     {
@@ -69,6 +78,19 @@ fn advertised(session: &Session) -> Vec<SocketAddr> {
         .collect()
 }
 
+/// The only contact point, or of several the one that answers first. The driver would try them in turn, and wait for a silent
+/// one. `None` leaves the choice to the driver, which then also reports why none works.
+async fn choose_contact_point(addresses: &[SocketAddr], options: &Options) -> Option<SocketAddr> {
+    if addresses.len() < 2 {
+        return addresses.first().copied();
+    }
+    let probes = addresses
+        .iter()
+        .map(|&address| Box::pin(async move { probe::ask(address, options).await.map(|()| address) }));
+    let (address, _) = select_ok(probes).await.ok()?;
+    Some(address)
+}
+
 /// Where the contact points are.
 async fn addresses(options: &Options) -> Vec<SocketAddr> {
     join_all(options.hosts.iter().map(|host| resolve(host)))
@@ -108,7 +130,6 @@ fn builder(options: &Options) -> SessionBuilder {
         .request_timeout(Some(options.timeout))
         .retry_policy(Arc::new(FallthroughRetryPolicy::new()));
     let mut builder = SessionBuilder::new()
-        .known_nodes(&options.hosts)
         .default_execution_profile_handle(profile.build().into_handle())
         .tls_context(options.tls.clone())
         .keyspaces_to_fetch([options.keyspace.clone(), options.keyspace.to_ascii_lowercase()])
@@ -133,6 +154,26 @@ async fn build(builder: &SessionBuilder, options: &Options) -> Result<Session, C
     };
     let hosts = options.hosts.join(", ");
     session.map_err(|reason| {
-        ConnectError::Unavailable(format!("cannot connect: {reason} (contact points: {hosts})"))
+        let advice = certificate_advice(&reason).unwrap_or_default();
+        ConnectError::Unavailable(format!(
+            "cannot connect: {reason} (contact points: {hosts}){advice}"
+        ))
     })
+}
+
+/// What a node's certificate lacks, if the TLS library has refused it. The driver passes that error on only as text.
+fn certificate_advice(reason: &str) -> Option<&'static str> {
+    if reason.contains("UnsupportedCertVersion") {
+        Some(
+            ". The node's certificate is of X.509 version 1, so it lacks a subjectAltName. Sign it again with the \
+             extension subjectAltName = IP:<the node's address>, as docs/scylladb.md shows",
+        )
+    } else if reason.contains("not valid for name") {
+        Some(
+            ". The node's certificate lacks that address: its CN and DNS names do not count. Sign it again with the \
+             extension subjectAltName = IP:<the node's address>, as docs/scylladb.md shows",
+        )
+    } else {
+        None
+    }
 }

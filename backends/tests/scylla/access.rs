@@ -70,3 +70,16 @@ fn an_export_of_ten_times_the_realms_takes_ten_times_the_requests() {
     });
     assert!(few > 20 && many <= 10 * few, "{few}, then {many}");
 }
+
+#[test]
+fn a_contact_point_that_accepts_and_never_answers_stops_no_start() {
+    let Some(keyspace) = Keyspace::new() else { return };
+    let silent = [(); 8].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut options = keyspace.0.clone();
+    for listener in &silent {
+        options
+            .hosts
+            .insert(0, listener.local_addr().unwrap().to_string());
+    }
+    assert_eq!(put(&Scylla::open(options).unwrap(), "a"), Ok(Outcome::Applied));
+}

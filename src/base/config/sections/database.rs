@@ -115,13 +115,17 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
         return Ok(Some(builder.with_no_client_auth()));
     };
     let chain = certificates(Key::ScyllaCertFile, &chain)?;
-    let built = PrivateKeyDer::from_pem_slice(&pem(&key))
-        .ok()
-        .and_then(|key| builder.with_client_auth_cert(chain, key).ok());
-    built.map(Some).ok_or_else(|| {
-        ConfigError::of_key(
+    let key = PrivateKeyDer::from_pem_slice(&pem(&key));
+    match key.map(|key| builder.with_client_auth_cert(chain, key)) {
+        Ok(Ok(built)) => Ok(Some(built)),
+        Ok(Err(rustls::Error::InvalidCertificate(_))) => Err(ConfigError::of_key(
+            Key::ScyllaCertFile,
+            "must name a well-formed certificate of X.509 version 3. OpenSSL makes one of version 1 unless it is given an \
+             extension: see docs/scylladb.md",
+        )),
+        _ => Err(ConfigError::of_key(
             Key::ScyllaKeyFile,
             "must name a readable file with the certificate's unencrypted PEM key",
-        )
-    })
+        )),
+    }
 }
