@@ -29,7 +29,7 @@ mod node;
 pub(crate) mod operator_key;
 mod policy;
 pub(crate) mod preflight;
-mod private;
+pub(crate) mod private;
 mod rows;
 mod running;
 pub(crate) mod serve;

@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | `schema` | tables, statements, and the checks at start |
 //! | `dialect` | what differs between the two databases |
-//! | `connect` | opening a session |
+//! | `connect`, `probe` | opening a session, without waiting for a silent node |
+//! | `commit_log` | warning of a database that acknowledges writes before it syncs them |
 //! | `session` | sending requests, retries, classifying errors |
 //! | `coordinators` | which node of the database gets a request, and avoiding a silent one |
 //! | `simulated` | where the simulator replaces the database |
@@ -35,6 +36,7 @@
 mod buckets;
 mod cache;
 mod clock;
+mod commit_log;
 mod connect;
 mod control;
 mod coordinators;
@@ -52,6 +54,7 @@ mod metrics;
 mod names;
 mod origin;
 mod owner;
+mod probe;
 mod queue;
 mod ranges;
 mod replication;
@@ -76,7 +79,7 @@ use self::session::Cql;
 use self::threads::Thread;
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
-use drover_storage::internal::formats::Formats;
+use drover_storage::internal::formats::{Formats, Version};
 use drover_storage::log::{IndexEntry, Record};
 use drover_storage::stream::{Kind, Listed, Part, Stream};
 use drover_storage::{
@@ -125,7 +128,7 @@ pub struct Options {
     /// The kinds of records that raise the keyspace's version. Changed only to test a later release beside this one.
     #[doc(hidden)]
     pub formats: Formats,
-    /// How long all members must have known a version before it is raised without need.
+    /// Has no effect: the version does not rise with time. The field remains for programs that set it.
     #[doc(hidden)]
     pub raise_after: Duration,
     /// The file in which a writer remembers how far the keyspace has come.
@@ -156,7 +159,7 @@ impl Options {
             identity: None,
             bucket_records: 16_384,
             formats: Formats::RELEASE,
-            raise_after: Duration::from_secs(3600),
+            raise_after: Duration::MAX,
             witness: None,
             threads: 1,
             is_restored: false,
@@ -333,13 +336,26 @@ impl Scylla {
         Self::start(options, Mode::Read, None)
     }
 
-    /// Creates the keyspace, tables and columns that are missing. An old schema keeps its version, and stays usable by its
-    /// release, until the next writer opens it. Blocks.
+    /// Creates the keyspace, tables and columns that are missing, and raises the keyspace to the newest version, also beside
+    /// running relays. Schemas 1 and 2 keep their version, and stay usable by their release, until the next writer opens them.
+    /// Blocks.
     ///
     /// # Errors
-    /// See [`ConnectError`].
+    /// See [`ConnectError`]. [`ConnectError::Unavailable`] also names a member that does not know the newest version.
     pub fn migrate(options: Options) -> Result<(), ConnectError> {
-        Self::start(options, Mode::Migrate, None).map(drop)
+        Self::internal_migrate(options).map(drop)
+    }
+
+    /// As [`Self::migrate`]. Returns the number of the version that the keyspace had before, and its version now.
+    ///
+    /// # Errors
+    /// As [`Self::migrate`].
+    #[doc(hidden)]
+    pub fn internal_migrate(options: Options) -> Result<(u32, Version), ConnectError> {
+        let store = Self::start(options, Mode::Migrate, None)?;
+        let before = store.db.cql.known_version().current;
+        wait(|done| store.query(done, |db| async move { Ok(db.cql.migrate().await) }))??;
+        Ok((before, store.db.cql.known_version()))
     }
 
     /// As [`Self::open`], after the database's own snapshot was restored: numbers continue above all that were given before.
@@ -598,6 +614,10 @@ impl Store for Scylla {
     fn cause(&self) -> Option<String> {
         let busy = || self.queue.last_failure.recent();
         self.db.cql.cause().or_else(busy)
+    }
+
+    fn internal_version(&self) -> Option<Version> {
+        Some(self.db.cql.known_version())
     }
 
     fn metrics(&self, out: &mut String) {

@@ -24,7 +24,7 @@ pub(crate) use schema::Value;
 pub use schema::{columns, token};
 
 use bytes::Bytes;
-use drover_backends::scylla::simulated::{Request, Response, VERSION};
+use drover_backends::scylla::simulated::{NEWEST_VERSION, Request, Response};
 use partition::Partition;
 use schema::{SCHEMA, token_of};
 use scylla::errors::{DbError, ExecutionError, RequestAttemptError};
@@ -126,7 +126,7 @@ impl Default for Database {
             ballot: 0,
         };
         let initialize = "UPDATE $.meta SET version = ? WHERE id = 0 IF version = null";
-        database.run(initialize, &[Value::Int(VERSION.into())], None);
+        database.run(initialize, &[Value::Int(NEWEST_VERSION.into())], None);
         database
     }
 }

@@ -1,17 +1,19 @@
 //! `drover healthcheck` and `drover status`, which ask the running relay's private listener for `/healthz` and `/readyz`.
-//! `status` gets the detailed report only if the operator token is configured.
+//! `status` gets the detailed report only if the operator token is configured, and the store's version in any case.
 
 use super::context::Context;
 use super::remote::ask;
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::server::private::store_version;
+use serde_json::{Map, Value};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Check that the relay is running. Exits 0 if so, 1 if not
     Healthcheck,
-    /// Print the relay's readiness report. Exits 0 if it is ready, 1 if not, 69 if it is not running
+    /// Print the relay's readiness report and the store's version. Exits 0 if it is ready, 1 if not, 69 if it is not running
     Status,
 }
 
@@ -36,9 +38,27 @@ fn healthcheck(config: &Config) -> Result<(), Failure> {
 fn status(config: &Config, out: &mut Output<'_>) -> Result<(), Failure> {
     let token = config.tokens(Key::OperatorToken).first().copied();
     let answer = ask(config, "GET", "/readyz", token, "")?;
-    let _ = out.print(&format!("{}\n", answer.body.trim_end()));
+    let report = with_store_version(config, &answer.body);
+    let _ = out.print(&format!(
+        "{}\n",
+        report.as_deref().unwrap_or(answer.body.trim_end())
+    ));
     match answer.status {
         200 => Ok(()),
         status => Err(Failure::found(format!("the relay is not ready ({status})"))),
     }
+}
+
+/// Adds the store's version to a bare verdict. It is taken from the metrics, which need no token. `None` if the report has
+/// it already, or the relay does not show it.
+fn with_store_version(config: &Config, report: &str) -> Option<String> {
+    let mut report: Map<String, Value> = serde_json::from_str(report).ok()?;
+    if report.contains_key("store") {
+        return None;
+    }
+
+    let metrics = ask(config, "GET", "/metrics", None, "").ok()?;
+    let version = store_version::from_metrics(&metrics.body)?;
+    report.insert("store".into(), store_version::document(version));
+    Some(Value::Object(report).to_string())
 }

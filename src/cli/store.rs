@@ -13,7 +13,9 @@ use crate::base::output::Output;
 use crate::cli::store_check;
 use crate::server;
 use drover_backends::scylla::Scylla;
+use drover_storage::Store as _;
 use drover_storage::embedded::{Embedded, OpenError};
+use drover_storage::internal::formats::{Version, rise_notice};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Create or update the schema of the database, or the format of a stopped embedded store
+    /// Create the store, or raise it to the newest version, which earlier releases may not know. An embedded store must be stopped
     Migrate,
     /// Check every byte of a stopped store's log. Exits 0 if it is intact, 78 if not
     Verify,
@@ -111,13 +113,54 @@ fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
             "warning: no store found: creating a new, empty one. If the relay has run before, check DROVER_DATA_DIR",
         );
     }
-    match database::cluster(config)? {
-        Some(options) => Scylla::migrate(options)?,
-        None => drop(database::open(config)?),
+    let (before, after) = match database::cluster(config)? {
+        Some(options) => Scylla::internal_migrate(options)?,
+        None => migrate_embedded(config)?,
+    };
+
+    let mut report = String::new();
+    if after.current > before {
+        report += &format!("{}\n", rise_notice(before, after.current));
     }
-    let _ = out.print(&format!(
-        "the store in {} is up to date\n",
-        database::location(config)
-    ));
+    report += &format!("the store in {} is up to date\n", database::location(config));
+    if after.current < after.newest {
+        report += &format!(
+            "its tables are complete, but it keeps version {} until a relay of this release starts on it. Run drover \
+             migrate again after that for version {}\n",
+            after.current, after.newest
+        );
+    }
+    let _ = out.print(&report);
     Ok(())
+}
+
+/// Returns the number of the version that the store had before, and its version now.
+fn migrate_embedded(config: &Config) -> Result<(u32, Version), Failure> {
+    let before = Embedded::internal_version_in(&config.store_dir());
+    let store = database::open_embedded(config)?.map_err(database::store_failure)?;
+    let migrated = store.internal_migrate();
+    migrated.map_err(|error| Failure::unavailable(format!("the store: {}", error.explain(&store))))?;
+
+    let after = store
+        .internal_version()
+        .expect("the embedded store has a version");
+    Ok((before.unwrap_or(after.current), after))
+}
+
+/// Runs a command, and says so if the embedded store's version has risen meanwhile, even if the command has failed. The version is
+/// read from the folder, so it does not matter whether the command or a running relay has raised it.
+pub(super) fn telling_of_rise<T>(config: &Config, command: impl FnOnce() -> T) -> T {
+    if !config.is_embedded() {
+        return command();
+    }
+
+    let before = Embedded::internal_version_in(&config.store_dir());
+    let result = command();
+    let after = Embedded::internal_version_in(&config.store_dir());
+    if let (Some(before), Some(after)) = (before, after)
+        && after > before
+    {
+        crate::base::logging::complain(format_args!("warning: {}", rise_notice(before, after)));
+    }
+    result
 }

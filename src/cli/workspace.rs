@@ -109,7 +109,9 @@ impl Command {
                     "remove needs the relay's store: with --url, use delete",
                 ));
             }
-            Action::Remove { name, yes } => remove(&config, &name, yes)?,
+            Action::Remove { name, yes } => {
+                super::store::telling_of_rise(&config, || remove(&config, &name, yes))?
+            }
             Action::List(listing) if listing.is_paged() => listing.run(relay)?,
             Action::List(_) => live::see_latest(relay, &Question::List)?,
             Action::Show { name } => live::show(relay, named(&name)?)?,

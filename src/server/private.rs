@@ -18,6 +18,7 @@
 //! | [`listing`], [`ranking`] | all workspaces, or a page of them; which ones a page has |
 //! | [`hostnames`] | `/hostnames` |
 //! | [`transfer`] | `/export` and `/import` |
+//! | [`store_version`] | what these routes show of the store's version |
 //! | [`quic`] | what these routes show of QUIC |
 //! | [`link`] | the metrics of the links to other nodes |
 //! | [`process`] | process and disk metrics |
@@ -36,6 +37,7 @@ mod process;
 mod quic;
 mod ranking;
 mod ready;
+pub(crate) mod store_version;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -138,7 +140,8 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
 
 /// The routes about the whole cluster that accept a token or `operator.key`.
 fn managing_routes(running: &Running) -> Router<Arc<Surface>> {
-    let mut router = workspaces::routes();
+    let tell_of_rise = middleware::from_fn_with_state(running.store.clone(), store_version::tell_of_rise);
+    let mut router = workspaces::routes().route_layer(tell_of_rise);
     if let Some(media) = running.media.get() {
         router = router.merge(blob::routes::commands(media.clone()));
     }

@@ -49,6 +49,8 @@ const DRAIN: Duration = Duration::from_secs(5);
 const LAST_PUSHES: Duration = Duration::from_secs(7);
 /// The time that they get even after a long drain. The requests on the private listener then get as much.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
+/// How long a node waits for its totals to be saved before it hands its slots over.
+const LAST_SAVE: Duration = Duration::from_secs(2);
 /// The deadline for the whole shutdown after a failure, since the failed part may never respond.
 const LAST_RESORT: Duration = Duration::from_secs(9);
 /// The interval of the liveness check of shards and store.
@@ -323,6 +325,8 @@ impl Server {
         let node = self.running.member.as_ref().map(|member| &member.node);
         // A handover needs the database and every shard.
         if let Some(node) = node.filter(|_| self.running.failure().is_none()) {
+            // What is unsaved at the handover passes to the successor, which may be stopping too. So that should be little.
+            self.running.save_totals_within(LAST_SAVE).await;
             node.drain().await;
         }
         let drain_began = Instant::now();

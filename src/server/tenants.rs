@@ -70,16 +70,21 @@ impl Running {
     /// Saves what this node has counted so far, for a copy of the store. Returns whether that has worked. The copy is made
     /// all the same, since a relay whose disk is full needs it most.
     pub(crate) async fn save_totals(&self) -> bool {
-        if self.media.get().is_none() {
-            return true;
-        }
-        let save = |shard| self.post(TIMEOUT, move |reply| (shard, Mail::internal_save_totals(reply)));
-        let saved = join_all((0..self.config.shards()).map(save)).await;
-        let is_saved = saved.iter().all(|saved| matches!(saved, Ok(true)));
+        let is_saved = self.save_totals_within(TIMEOUT).await;
         if !is_saved {
             tracing::warn!("the latest usage could not be saved, so a copy of the store lacks it");
         }
         is_saved
+    }
+
+    /// Has every shard save what it has counted so far. Returns whether all have done so in time.
+    pub(super) async fn save_totals_within(&self, patience: Duration) -> bool {
+        if self.media.get().is_none() {
+            return true;
+        }
+        let save = |shard| self.post(patience, move |reply| (shard, Mail::internal_save_totals(reply)));
+        let saved = join_all((0..self.config.shards()).map(save)).await;
+        saved.iter().all(|saved| matches!(saved, Ok(true)))
     }
 
     /// Why this relay removes no workspace, if it does not.

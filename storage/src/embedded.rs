@@ -62,7 +62,7 @@ use self::marker::Marker;
 pub use crate::compat::Held;
 use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
 use crate::folder::Anchor;
-use crate::internal::formats::FLOORS;
+use crate::internal::formats::{Formats, Version};
 use crate::log::{IndexEntry, Record, Snapshot};
 use crate::prometheus::Page;
 pub use crate::report::{Damage, Findings, OpenError, Saved};
@@ -186,6 +186,22 @@ impl Embedded {
         self.inner.log.set_direct_io_rate(bytes_per_s);
     }
 
+    /// The version of the store in `folder`, which may be in use. `None` if there is no store that this release knows.
+    #[doc(hidden)]
+    pub fn internal_version_in(folder: &Path) -> Option<u32> {
+        let format = format::read(&folder.join(format::FORMAT));
+        format.ok().map(|format| format.version)
+    }
+
+    /// Raises the store to the newest version. Blocks.
+    ///
+    /// # Errors
+    /// If the version cannot be written. The store then keeps the old one.
+    #[doc(hidden)]
+    pub fn internal_migrate(&self) -> Result<(), StoreError> {
+        self.inner.marker.require(Formats::RELEASE.newest())
+    }
+
     /// Checks every byte of a closed store's log. The control store gets the checks of an opening, on a temporary copy,
     /// so nothing in the folder is written.
     ///
@@ -254,13 +270,6 @@ impl crate::Store for Embedded {
     fn append(&self, mut parts: Vec<Part>, done: Appended) {
         self.inner.renames.apply(&mut parts);
         let count = parts.len();
-        // Only an import writes a floor this way, and it may block.
-        let mut deletes = parts.iter().flat_map(|part| &part.deletes);
-        if deletes.any(|delete| delete.stream().kind == Kind::FLOOR)
-            && let Err(error) = self.inner.marker.require(FLOORS)
-        {
-            return done(vec![Err(error); count]);
-        }
         self.inner
             .log
             .append_parts(parts, Box::new(move |result| done(vec![result; count])));
@@ -417,6 +426,13 @@ impl crate::Store for Embedded {
             Some(reason) if self.has_failed() => Health::Failed(reason),
             Some(reason) => Health::Degraded(reason),
         }
+    }
+
+    fn internal_version(&self) -> Option<Version> {
+        Some(Version {
+            current: self.inner.marker.version(),
+            newest: Formats::RELEASE.newest(),
+        })
     }
 
     fn metrics(&self, out: &mut String) {

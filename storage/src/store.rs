@@ -3,6 +3,7 @@
 //! through a callback, so a shard never waits. The `contract` module tests each implementation against these rules.
 
 use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
+use crate::internal::formats::Version;
 use crate::log::{IndexEntry, Record, Snapshot};
 use crate::stream::{Kind, Listed, Part, Stream};
 use crate::{Done, Generation, RealmId, StoreError};
@@ -206,6 +207,12 @@ pub trait Store: Send + Sync {
     /// If something is left, or the store cannot do this.
     fn erase(&self) -> Result<(), StoreError> {
         Err(StoreError::NotCommitted)
+    }
+
+    /// The store's version, if it has one. Does not ask the database.
+    #[doc(hidden)]
+    fn internal_version(&self) -> Option<Version> {
+        None
     }
 
     /// Appends the store's own metrics in the Prometheus text format.

@@ -16,20 +16,20 @@ const WEALD: [(&str, &str); 3] = [
 ];
 
 /// The keyspace, as the database's administrator sees it.
-struct Keyspace(Session, String);
+pub(crate) struct Keyspace(Session, String);
 
 /// Each row's table, and its cells that are not null.
 type Snapshot = Vec<(String, Vec<(String, CqlValue)>)>;
 
 impl Keyspace {
-    async fn of(cluster: &Cluster) -> Self {
+    pub(crate) async fn of(cluster: &Cluster) -> Self {
         let builder = SessionBuilder::new().known_node(&cluster.database);
         let session = builder.fetch_schema_metadata(false).build().await;
         Self(session.unwrap(), cluster.keyspace.clone())
     }
 
     /// `$` stands for the keyspace.
-    async fn run(&self, statement: &str) -> QueryResult {
+    pub(crate) async fn run(&self, statement: &str) -> QueryResult {
         let result = self.0.query_unpaged(statement.replace('$', &self.1), ());
         result.await.unwrap()
     }
@@ -141,8 +141,18 @@ async fn a_node_outside_the_home_is_refused_and_a_damaged_row_stops_nobody() {
     cluster[2].command(&["node", "move-home"]);
     (0..2).for_each(|node| cluster[node].start());
 
-    // One row is what a beat leaves of a deleted one, and the other has lost its beat.
+    // A running node restores its lease, so that it is still replaced in time.
     let ids = [0, 1].map(|node| u64::from_str_radix(&cluster.id(node), 16).unwrap() as i64);
+    let row = format!("FROM $.nodes WHERE id = {}", ids[0]);
+    keyspace.run(&format!("DELETE lease_ms {row} IF EXISTS")).await;
+    let has_lease = async || {
+        let result = keyspace.run(&format!("SELECT lease_ms {row}")).await;
+        let (lease_ms,): (Option<i64>,) = result.into_rows_result().unwrap().single_row().unwrap();
+        lease_ms == Some(4000)
+    };
+    crate::WAIT.eventually(has_lease).await;
+
+    // One row is what a beat leaves of a deleted one, and the other has lost its beat.
     (0..2).for_each(|node| cluster[node].kill());
     for (id, cells) in ids.iter().zip([
         "fenced, lease_ms, settings, release, schema_version",

@@ -14,6 +14,8 @@
 //! | `fencing` | tests: a former owner that still has clients |
 //! | `faults` | tests: each fault under load, and faults at random |
 //! | `database` | tests: a restored snapshot, another datacenter, a damaged row |
+//! | `versions` | tests: the last release on this one's data, and raising a keyspace's version |
+//! | `totals` | test: stopping all nodes at once |
 //! | `balancer` | tests: `/hostnames`, and HAProxy following it |
 //! | `bench` | test: `drover bench cluster` |
 #![allow(clippy::unwrap_used)] // A test that can't go on should stop.
@@ -35,6 +37,8 @@ mod nodes;
 mod partial;
 mod proxy;
 mod routes;
+mod totals;
+mod versions;
 
 use drover_test_support::wait::Wait;
 use std::io::Write as _;

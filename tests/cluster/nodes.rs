@@ -23,6 +23,9 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 pub(crate) const SECRET: &str = "the-secret-of-the-test-cluster-0123456789";
 pub(crate) const TOKEN: &str = "an-operator-token-of-sufficient-length";
 
+/// Stands for the database's address where there is none. Nothing connects to it.
+const NO_DATABASE: &str = "127.0.0.1:0";
+
 /// All four protocols, without the budgets that a load would exhaust.
 const SETTINGS: [(&str, &str); 19] = [
     ("DROVER_NODE_SECRET", SECRET),
@@ -72,7 +75,7 @@ pub(crate) struct Node {
     /// At that address, if its links can be cut.
     gate: Option<Gate>,
     index: usize,
-    folder: PathBuf,
+    pub(crate) folder: PathBuf,
     pub(crate) private: String,
     env: BTreeMap<String, String>,
     child: Option<Process>,
@@ -107,6 +110,17 @@ impl Cluster {
             skip("DROVER_TEST_CQL names no database");
             return None;
         };
+        Some(Self::on(database, env).await)
+    }
+
+    /// One relay on the embedded store, not started. It needs no database.
+    pub(crate) async fn embedded() -> Self {
+        let mut cluster = Self::on(NO_DATABASE.into(), &[("DROVER_NODE_SECRET", "")]).await;
+        cluster.add(&[("WEALD_RELAY_DATABASE_URL", "")]);
+        cluster
+    }
+
+    async fn on(database: String, env: &[(&str, &str)]) -> Self {
         let (folder, trueseal_key) = (tempfile::tempdir().unwrap(), Keypair::generate());
         let blobs = folder.path().join("blobs");
         fs::create_dir(&blobs).unwrap();
@@ -132,7 +146,7 @@ impl Cluster {
             .iter()
             .chain(env)
             .map(|&(name, value)| (name, value.to_owned()));
-        Some(Self {
+        Self {
             nodes: Vec::new(),
             offered: watch::Sender::default(),
             env: files
@@ -145,7 +159,7 @@ impl Cluster {
             database,
             keyspace: format!("cluster_{:x}", fastrand::u64(..)),
             _machine: MACHINE.lock().await,
-        })
+        }
     }
 
     /// Three nodes with even shares.
@@ -329,8 +343,10 @@ impl Drop for Cluster {
                 print_end_of(&node.log());
             }
         }
-        let keyspace = format!("{}/{}", self.database, self.keyspace);
-        _ = Command::new(CASSANDRA).args(["drop", &keyspace]).status();
+        if self.database != NO_DATABASE {
+            let keyspace = format!("{}/{}", self.database, self.keyspace);
+            _ = Command::new(CASSANDRA).args(["drop", &keyspace]).status();
+        }
     }
 }
 

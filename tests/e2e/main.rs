@@ -29,4 +29,5 @@ mod story;
 mod tenants;
 #[cfg(feature = "bench")]
 mod transports;
+mod versions;
 mod wakes;

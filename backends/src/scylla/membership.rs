@@ -34,7 +34,7 @@ mod report;
 mod rows;
 mod standing;
 mod steering;
-pub(super) mod version;
+mod version;
 
 pub use admin::{Admin, AdminError, NodeInfo};
 pub use options::NodeOptions;
@@ -161,7 +161,7 @@ impl Node {
     }
 
     /// Hands over the slots that other members can take, for at most 7 s, and closes the clients if none is left. The host's
-    /// shards must still run. A node that has no successor returns at once and serves on.
+    /// shards must still run. A node that has no successor serves on, and returns once no other member is handing over.
     pub async fn drain(&self) {
         self.ask(Request::Drain);
         if self.cql.has_lease() {

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 /// add [kinds of records](drover_storage::internal::formats).
 pub(super) const VERSION: i32 = 3;
 /// The version of a new keyspace. From it on, notes in `names` can be newer than the table `usage` and than the record of a workspace's totals.
-pub(super) const PLAIN_COUNTS: i32 = 4;
+pub(super) const PLAIN_COUNTS: i32 = drover_storage::internal::formats::PLAIN_COUNTS as i32;
 /// How long a start repeats its requests for the version. Nodes that start together contend for it, and the table that one
 /// has just created may not be known everywhere yet.
 const VERSION_PATIENCE: Duration = Duration::from_secs(2);
@@ -76,12 +76,12 @@ statements! {
     MapVersion "SELECT map_version, origin FROM $.meta WHERE id = 0"
     Map "SELECT map_version, map_data, beat FROM $.meta WHERE id = 0"
     SetMap "UPDATE $.meta SET map_version = ?, map_data = ? WHERE id = 0 IF map_version = ?"
-    RaiseSchema "UPDATE $.meta SET version = ?, map_version = ? WHERE id = 0 IF map_version = ?"
+    RaiseSchema "UPDATE $.meta SET version = ?, map_version = ?, map_data = ? WHERE id = 0 IF map_version = ?"
     Nodes "SELECT id, fenced, beat, lease_ms, ceiling, identity, settings, release, connections, drained, schema_version \
            FROM $.nodes WHERE id IN ?"
     AddNode "INSERT INTO $.nodes (id, lease_ms, ceiling, identity, settings, release, schema_version, fenced, beat, \
              connections, drained) VALUES (?, ?, ?, ?, ?, ?, ?, false, 0, 0, false) IF NOT EXISTS"
-    Beat "UPDATE $.nodes SET beat = ?, ceiling = ?, connections = ?, drained = ?, settings = ? \
+    Beat "UPDATE $.nodes SET beat = ?, lease_ms = ?, ceiling = ?, connections = ?, drained = ?, settings = ? \
           WHERE id = ? IF fenced = false AND beat <= ? AND beat >= ?"
     FenceNode "UPDATE $.nodes SET fenced = true WHERE id = ? IF fenced = false AND beat = ?"
     Resign "UPDATE $.nodes SET fenced = true, ceiling = ? WHERE id = ? IF fenced = false"
@@ -161,7 +161,10 @@ impl Query {
 
     /// Whether an operator's command may write it without being a writer.
     pub(super) fn is_for_commands(self) -> bool {
-        matches!(self, Self::SetMap | Self::FenceNode | Self::SetHome)
+        matches!(
+            self,
+            Self::SetMap | Self::FenceNode | Self::SetHome | Self::RaiseSchema
+        )
     }
 
     /// Whether the conditional write that begins with it may be sent twice: a second copy changes nothing, or finds that the
@@ -239,8 +242,8 @@ impl Schema<'_> {
         Ok((!found.is_empty(), !meta.is_empty()))
     }
 
-    /// Creates what `mode` allows, and checks that the keyspace can be used. Returns whether its schema is an old one.
-    pub(super) async fn ensure(&self, mode: Mode) -> Result<bool, ConnectError> {
+    /// Creates what `mode` allows, and checks that the keyspace can be used. Returns its version.
+    pub(super) async fn ensure(&self, mode: Mode) -> Result<i32, ConnectError> {
         let keyspace = &self.1.keyspace;
         let refuse = |what: String| Err(ConnectError::Unusable(format!("keyspace {keyspace} {what}")));
         let columns = self.columns().await?;
@@ -272,7 +275,7 @@ impl Schema<'_> {
             // Also shows whether conditional writes work here.
             version = self.version(true).await?;
         }
-        Ok(is_old(version))
+        Ok(version.unwrap_or(VERSION))
     }
 
     /// The stored version. With `initialize`, a keyspace that has none gets the current one first.

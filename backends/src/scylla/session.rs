@@ -4,10 +4,9 @@ use super::clock::{SystemClocks, Time, Timestamps};
 use super::coordinators::{Coordinators, Route};
 use super::history::History;
 use super::lease::Lease;
-use super::membership::version::Checks;
 use super::metrics::Metrics;
 use super::schema::{self, Query, Schema};
-use super::{ConnectError, Mode, Options, Result, connect, dialect, threads};
+use super::{ConnectError, Mode, Options, Result, commit_log, connect, dialect, threads};
 use arc_swap::ArcSwapOption;
 use drover_storage::StoreError;
 use drover_storage::answer::LastFailure;
@@ -24,7 +23,7 @@ use scylla::statement::{Consistency, SerialConsistency};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::Relaxed};
 use std::time::Instant;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Semaphore;
 
 /// Requests in flight at once, for each thread.
 ///
@@ -96,7 +95,6 @@ pub(super) struct Cql {
     pub(super) is_old_schema: bool,
     /// A version that the keyspace is known to have reached.
     pub(super) version: AtomicI32,
-    pub(super) version_checks: Mutex<Checks>,
     /// That of the first thread. `None` in the simulator.
     connection: ArcSwapOption<Connection>,
     coordinators: Arc<Coordinators>,
@@ -117,14 +115,17 @@ impl Cql {
         mode: Mode,
         has_host: bool,
     ) -> Result<Self, ConnectError> {
-        let (time, connection, is_old_schema): (Box<dyn Time>, _, _) = match options.simulated.clone() {
-            Some(simulated) => (Box::new(simulated), None, false),
+        let (time, connection, version): (Box<dyn Time>, _, _) = match options.simulated.clone() {
+            Some(simulated) => (Box::new(simulated), None, schema::VERSION),
             None => {
                 let session = connect::session(&options).await?;
                 options.keyspace = Schema(&session, &options).resolve_keyspace_name().await?;
-                let is_old_schema = Schema(&session, &options).ensure(mode).await?;
-                let connection = Connection::new(session, &options, is_old_schema).await?;
-                (Box::new(SystemClocks), Some(connection), is_old_schema)
+                let version = Schema(&session, &options).ensure(mode).await?;
+                if mode != Mode::Read {
+                    commit_log::warn_if_periodic(&session).await;
+                }
+                let connection = Connection::new(session, &options, version < schema::VERSION).await?;
+                (Box::new(SystemClocks), Some(connection), version)
             }
         };
         let datacenters = match (&connection, &options.simulated) {
@@ -143,9 +144,8 @@ impl Cql {
             options,
             is_writer: mode == Mode::Write,
             has_host,
-            is_old_schema,
-            version: AtomicI32::new(schema::VERSION),
-            version_checks: Mutex::default(),
+            is_old_schema: version < schema::VERSION,
+            version: AtomicI32::new(version),
             connection: ArcSwapOption::from_pointee(connection),
             time,
             timestamps: Timestamps::default(),

@@ -22,8 +22,10 @@ use tokio::time::timeout;
 
 /// Each table's name, columns and primary key.
 pub const TABLES: &[(&str, &str, &str)] = &schema::TABLES;
-/// The schema version that the simulated keyspace must hold.
+/// The oldest schema version that the simulated keyspace may hold.
 pub const VERSION: i32 = schema::VERSION;
+/// The schema version of a new keyspace.
+pub const NEWEST_VERSION: i32 = schema::PLAIN_COUNTS;
 
 /// The name and the text of each statement, in the order of their numbers.
 pub fn statements() -> impl Iterator<Item = (String, &'static str)> {
@@ -165,7 +167,6 @@ impl Simulated {
 pub fn options(environment: Arc<dyn Environment>) -> Options {
     Options {
         simulated: Some(Simulated(environment)),
-        raise_after: std::time::Duration::ZERO,
         ..Options::new(Vec::new(), "simulated")
     }
 }
@@ -190,6 +191,15 @@ pub async fn raise_floors(mut options: Options) -> Result<(), ConnectError> {
     let db = Database::open(options, Mode::Write, None).await?;
     db.node.expect("a writer has a node").leave().await;
     Ok(())
+}
+
+/// As [`Scylla::migrate`].
+///
+/// # Errors
+/// As [`Scylla::migrate`].
+pub async fn migrate(options: Options) -> Result<(), ConnectError> {
+    let db = Database::open(options, Mode::Migrate, None).await?;
+    db.cql.migrate().await
 }
 
 /// As [`Scylla::internal_move_home`].

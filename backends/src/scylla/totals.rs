@@ -39,7 +39,7 @@ impl Database {
         else {
             return Ok(false);
         };
-        if !self.cql.has_reached(PLAIN_COUNTS).await || self.stored_value(name, key).await?.is_none() {
+        if !self.cql.is_known_to_have(PLAIN_COUNTS) || self.stored_value(name, key).await?.is_none() {
             return Ok(false);
         }
         let note = [&commit.to_be_bytes()[..], value].concat();

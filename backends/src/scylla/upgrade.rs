@@ -6,6 +6,7 @@
 use super::schema::{Query, Schema, VERSION};
 use super::session::Cql;
 use super::{ConnectError, Database, Result};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,6 +34,8 @@ impl Database {
     /// Returns when the keyspace has the current schema, by this process's work or another's.
     pub(super) async fn upgrade(&self) -> Result<(), ConnectError> {
         let cql = self.cql.clone();
+        // The upgrade's own commits must not try to raise the version.
+        cql.version.fetch_max(VERSION, Relaxed);
         let Some(mut lease) = OldLease::take(&cql).await? else {
             return cql.prepare_all().await;
         };

@@ -169,7 +169,7 @@ impl Database {
         let usage = part
             .usage
             .filter(|_| part.deletes.is_empty() && !part.appends.is_empty())?;
-        if !self.cql.has_reached(PLAIN_COUNTS).await {
+        if !self.cql.is_known_to_have(PLAIN_COUNTS) {
             return None;
         }
         let state = self.counts.get(part.realm.clone());

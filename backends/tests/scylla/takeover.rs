@@ -371,10 +371,8 @@ fn the_usage_costs_no_write_and_is_exact_after_a_takeover() {
 }
 
 #[test]
-fn an_upgraded_keyspace_keeps_its_version_and_its_usage_rows_for_a_while() {
-    let Some(mut keyspace) = Keyspace::new() else {
-        return;
-    };
+fn an_upgraded_keyspace_keeps_its_version_and_its_usage_rows_until_it_is_migrated() {
+    let Some(keyspace) = Keyspace::new() else { return };
     Scylla::migrate(keyspace.0.clone()).unwrap();
     assert!(keyspace.execute("UPDATE $.meta SET version = 3 WHERE id = 0 IF EXISTS"));
     let (mut usage, mut row) = (0, 0);
@@ -388,8 +386,18 @@ fn an_upgraded_keyspace_keeps_its_version_and_its_usage_rows_for_a_while() {
         );
         assert_eq!(keyspace.row::<(i64,)>("SELECT bytes FROM $.usage"), (row,));
         assert_eq!(wait(|done| reader(&keyspace).usage(realm("a"), done)), Ok(usage));
-        keyspace.0.raise_after = Duration::ZERO;
+        Scylla::migrate(keyspace.0.clone()).unwrap();
     }
+}
+
+#[test]
+fn a_keyspace_that_no_node_has_joined_can_be_migrated() {
+    let Some(keyspace) = Keyspace::new() else { return };
+    Scylla::migrate(keyspace.0.clone()).unwrap();
+    assert!(keyspace.execute("UPDATE $.meta SET version = 3 WHERE id = 0 IF EXISTS"));
+    let (before, after) = Scylla::internal_migrate(keyspace.0.clone()).unwrap();
+    assert_eq!((before, after.current), (3, 4));
+    counted(&Member::join(&keyspace, 1), &mut 0, &[1], 0).unwrap();
 }
 
 #[test]

@@ -93,6 +93,25 @@ impl Run {
         self.relays.await_service().await;
     }
 
+    /// Starts three nodes. Some runs begin on the older schema, and migrate it under them. No fault strikes before that, because
+    /// the older schema does not keep usage exact in a failover.
+    async fn serve_three(&mut self) {
+        if self.chance(0.7) {
+            return self.serve(&[EAST; 3]).await;
+        }
+        let older = "UPDATE $.meta SET version = ? WHERE id = 0 IF map_version = null";
+        let version = Value::Int(simulated::VERSION.into());
+        self.site.lock().database.run(older, &[version], None);
+        self.serve(&[EAST; 3]).await;
+
+        let migrated = simulated::migrate(self.relays.options(EAST).0).await;
+        self.require(migrated.is_ok(), "a keyspace is migrated under its nodes");
+        self.site.lock().happens("migrations");
+        self.quarters(2, 2).await;
+        let have_followed = self.running.iter().all(Relay::has_newest_version);
+        self.require(have_followed, "every node learns of a migration");
+    }
+
     /// Stops or kills each node.
     async fn stop(&mut self) {
         for relay in std::mem::take(&mut self.running) {
@@ -183,7 +202,7 @@ impl Run {
     }
 
     async fn a_silent_replica(&mut self) {
-        self.serve(&[EAST; 3]).await;
+        self.serve_three().await;
         self.quarters(4, 4).await;
         self.relays.ledger().closures = 0;
         for _ in 0..2 {
@@ -209,7 +228,7 @@ impl Run {
     }
 
     async fn damaged_rows(&mut self) {
-        self.serve(&[EAST; 3]).await;
+        self.serve_three().await;
         let ids = Vec::from_iter(self.running.iter().filter_map(|it| Some(it.node.view()?.me)));
         if self.chance(0.7) {
             self.running.clear();

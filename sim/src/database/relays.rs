@@ -71,6 +71,13 @@ pub(super) struct Relay {
     _writers: JoinSet<()>,
 }
 
+impl Relay {
+    pub(super) fn has_newest_version(&self) -> bool {
+        let version = self.store.internal_version();
+        version.is_some_and(|version| version.current == version.newest)
+    }
+}
+
 impl Drop for Relay {
     fn drop(&mut self) {
         self.way.is_dead.store(true, Relaxed);

@@ -69,9 +69,20 @@ pub(crate) struct Args {
 
 pub(super) fn run(context: &Context<'_>, args: Args, out: &mut Output<'_>) -> Result<(), Failure> {
     let config = &context.config_for_data()?;
+    crate::cli::store::telling_of_rise(config, || {
+        import_files_or_chain(config, context.environment, &args, out)
+    })
+}
+
+fn import_files_or_chain(
+    config: &Config,
+    environment: &Environment,
+    args: &Args,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
     let Some(place) = &args.chain else {
         let files = args.file.iter().chain(&args.from).cloned().collect();
-        return import(config, context.environment, &args, files, out);
+        return import(config, environment, args, files, out);
     };
     let access = Access::new(config)?;
     let repository = Repository::open(&access, place)?;
@@ -81,7 +92,7 @@ pub(super) fn run(context: &Context<'_>, args: Args, out: &mut Output<'_>) -> Re
     }
     let imported = repository
         .files(point)
-        .and_then(|files| import(config, context.environment, &args, files, out));
+        .and_then(|files| import(config, environment, args, files, out));
     imported.map_err(|failure| match failure.kind {
         Kind::BadInput => repository.name_last_good(point, failure),
         _ => failure,

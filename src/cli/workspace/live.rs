@@ -137,6 +137,9 @@ fn used(workspace: &Value, field: &str) -> String {
 
 /// Adds the state, the usage and the limits to a workspace's counts.
 fn told(document: Value) -> Result<Answer, Failure> {
+    if let Some(warning) = document["warning"].as_str() {
+        crate::base::logging::complain(format_args!("warning: {warning}"));
+    }
     let mut text = tell_summary(&document).ok_or_else(not_understood)?;
     text += &format!("state      {}\nusage\n", plain(&document["state"]));
     for field in USAGE

@@ -97,6 +97,7 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
     process::add_store(&mut page, &running.store_dir());
     super::quic::metrics(running, &mut page);
     running.store.metrics(&mut page.0);
+    super::store_version::metrics(&*running.store, &mut page);
     if let Some(link) = running.link() {
         super::link::metrics(&mut page, &link.metrics());
     }

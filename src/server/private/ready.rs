@@ -69,6 +69,9 @@ impl Readiness {
             "ready": self.verdict,
         });
         super::quic::readiness(running, &mut document);
+        if let Some(version) = running.store.internal_version() {
+            document["store"] = super::store_version::document(version);
+        }
         if let Some(member) = &running.member {
             let id = member.node.view().map(|view| view.me.to_string());
             document["node"] = json!({ "id": id, "state": member.state() });

@@ -384,9 +384,4 @@ impl ManifestStore for FjallControl {
         let read = |tables: Option<&Tables>| tables.ok_or(StoreError::NotCommitted)?.directory(kind);
         self.shared.database.with(read)
     }
-
-    fn require_format(&self, version: u32) -> Result<(), StoreError> {
-        let marker = self.shared.marker.get();
-        marker.map_or(Ok(()), |marker| marker.require(version))
-    }
 }

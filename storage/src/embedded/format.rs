@@ -18,7 +18,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// The format of a new store, and the last that takes a migration. [Later ones](super::marker) only add kinds of records.
+/// The last format that takes a migration. [Later ones](super::marker) only add kinds of records.
 pub(super) const VERSION: u32 = 2;
 /// The database's subfolder within the control store.
 pub(super) const DB: &str = "db";
@@ -234,7 +234,7 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
     getrandom::fill(&mut store).map_err(|e| io(folder, std::io::Error::other(e)))?;
     Ok(Folder {
         format: Format {
-            version: VERSION,
+            version: Formats::RELEASE.newest(),
             store,
         },
         is_new: true,

@@ -1,4 +1,4 @@
-//! The `FORMAT` file of an open store, whose version rises before the first record that [needs it](crate::internal::formats).
+//! The `FORMAT` file of an open store, whose version rises [only at an operator's request](crate::internal::formats).
 
 use super::OpenError;
 use super::format::{self, Format};
@@ -91,9 +91,20 @@ mod tests {
         wait(|done| store.commit(partition, Generation::FIRST, batch, done))
     }
 
-    /// Uses a new store as earlier releases did, which must leave its format, and then does `write`, which must raise it.
-    fn raises(write: impl FnOnce(&Embedded, &Path)) -> tempfile::TempDir {
+    /// A store as an earlier release has created it.
+    fn of_format_2() -> tempfile::TempDir {
         let folder = tempfile::tempdir().expect("temporary folder");
+        drop(Embedded::open(folder.path()).expect("opens"));
+        let mut format = super::format::read(&folder.path().join("FORMAT")).expect("readable");
+        assert_eq!(format.version, 3, "a new store has the newest format");
+        format.version = 2;
+        super::format::write(folder.path(), &format).expect("writable");
+        folder
+    }
+
+    /// Uses a store as clients do, which must leave its format, and then does `write`, which must raise it.
+    fn raises(write: impl FnOnce(&Embedded, &Path)) -> tempfile::TempDir {
+        let folder = of_format_2();
         let store = Embedded::open(folder.path()).expect("opens");
         let record = part("a", vec![sample(queue(1), 1, 64)], vec![]);
         assert_eq!(outcomes(&store, vec![record]), [Ok(())]);
@@ -107,11 +118,8 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_new_record_raises_the_format() {
-        let delete = |store: &Embedded, stream| {
-            let deletion = part("a", vec![], vec![Delete::Range(stream, 0..=1)]);
-            assert_eq!(outcomes(store, vec![deletion]), [Ok(())]);
-        };
+    fn a_migration_and_each_kind_of_new_record_raise_the_format() {
+        raises(|store, _| store.internal_migrate().expect("migrates"));
         for key in ["terms", "importing", "first-seq"] {
             raises(|store, _| assert_eq!(set(store, key, Some("new")), Ok(Outcome::Applied)));
         }
@@ -119,12 +127,31 @@ mod tests {
             let reset = store.reset(&RealmId("a".into()), queue(1), Generation::FIRST);
             reset.expect("resets");
         });
-        // A floor, from an archive and from a compaction.
-        raises(|store, _| delete(store, Kind::QUEUE.floor().expect("has one")));
-        raises(|store, _| {
-            delete(store, queue(1));
-            store.erase().expect("erases");
-        });
+    }
+
+    #[test]
+    fn erasing_an_emptied_queue_leaves_the_format() {
+        let folder = of_format_2();
+        let store = Embedded::open(folder.path()).expect("opens");
+        let deletes = vec![Delete::Range(queue(1), 0..=7)];
+        let emptied = part("a", vec![sample(queue(1), 7, 64)], deletes);
+        assert_eq!(outcomes(&store, vec![emptied]), [Ok(())]);
+        store.erase().expect("erases");
+
+        let queues = wait(|done| store.streams(Some(Kind::QUEUE), None, 1, done));
+        assert!(queues.expect("lists").is_empty());
+        assert_eq!(wait(|done| store.head(queue(1), done)), Ok(Some(7)));
+        assert_eq!(version(folder.path()), 2);
+    }
+
+    #[test]
+    fn a_restore_raises_the_format_only_for_a_record_that_needs_it() {
+        let folder = of_format_2();
+        for (key, expected) in [("salt", 2), ("terms", 3), ("salt", 3)] {
+            let fill = |store: &Embedded| set(store, key, Some("new")).map_err(std::io::Error::other);
+            Embedded::replace(folder.path(), |store| fill(store).map(|_| 1)).expect("replaces");
+            assert_eq!(version(folder.path()), expected, "{key}");
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! marked as unfinished, its log and control store are swapped for the new ones, and the folder is marked as complete
 //! again.
 
-use super::{CONTROL, Embedded, LOG, OpenError, format};
+use super::{CONTROL, Embedded, LOG, OpenError, create_parts, format};
 use crate::segments::mark_copied;
 use std::path::Path;
 use std::{fs, io};
@@ -25,7 +25,7 @@ impl Embedded {
         let _lock = format::lock(folder)?;
         let staged = folder.join(STAGED);
         format::remove_folder(&staged)?;
-        let built = Self::open(&staged).and_then(|store| {
+        let built = Self::create_successor(folder, &staged).and_then(|store| {
             store.inner.log.begin_import();
             let filled = fill(&store).and_then(|first_seq| {
                 mark_copied(first_seq, &*store.inner.control)
@@ -44,5 +44,20 @@ impl Embedded {
             format::finish(folder, &new.format)
         });
         swapped.and(format::remove_folder(&staged))
+    }
+
+    /// Creates an empty store in `staged`, with the version of the store in `folder`. A restore thereby closes the way back
+    /// to an earlier release only if the archive has a record that needs a later version.
+    fn create_successor(folder: &Path, staged: &Path) -> Result<Self, OpenError> {
+        let mut new = format::enter(staged)?;
+        if let Some(version) = Self::internal_version_in(folder) {
+            new.format.version = version.max(format::VERSION);
+        }
+        create_parts(staged, &new.format.store)?;
+        format::finish(staged, &new.format)?;
+
+        // Opening the store takes its lock again.
+        drop(new);
+        Self::open(staged)
     }
 }

@@ -1,8 +1,10 @@
-//! The records that earlier releases would misread, and the format version that each needs.
+//! The versions of a store, and the records that need them.
 //!
-//! Every release refuses a store whose version is above the newest that it knows. A store raises its version just before
-//! it writes the first such record, so until then the earlier release still opens it. The embedded store's format and a
-//! keyspace's schema version count in the same numbers.
+//! Every release refuses a store whose version is above the newest that it knows. A new store has the newest version. That
+//! of an existing store rises only on `drover migrate`, or just before a record of [`Formats::RELEASE`] is written. Only an
+//! operator's request may write such a record, and its answer says that the version has risen. Whatever clients or
+//! background work write must do without a rise. The embedded store's format and a keyspace's schema version count in the
+//! same numbers.
 //!
 //! To add a kind of record that the last release must not meet, give it a row in [`Formats::RELEASE`], with the next number.
 //! That is 5: only keyspaces have version 4, in which they keep usage and totals in another way.
@@ -10,9 +12,34 @@
 use super::workspaces;
 use crate::control::ControlBatch;
 
-/// The format that has the [floors](crate::stream::Kind::floor) of queues and inboxes. A release that ignores them can
-/// repeat a number.
-pub(crate) const FLOORS: u32 = 3;
+/// The version from which a keyspace saves usage and totals with fewer writes.
+pub const PLAIN_COUNTS: u32 = 4;
+
+/// The version of a store, and how far it can rise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Version {
+    /// The version that the store has.
+    pub current: u32,
+    /// The newest version that this release knows for this kind of store.
+    pub newest: u32,
+}
+
+impl Version {
+    /// What a rise to the newest version would bring, as the end of a sentence for operators. A version that only admits new
+    /// records brings nothing, since the request that writes one raises it anyway.
+    pub fn gain(self) -> Option<&'static str> {
+        let gets_plain_counts = self.current < PLAIN_COUNTS && self.newest >= PLAIN_COUNTS;
+        gets_plain_counts.then_some("halves the database's writes and keeps usage exact in a failover")
+    }
+}
+
+/// The sentence that tells an operator that a store's version has risen.
+pub fn rise_notice(from: u32, to: u32) -> String {
+    format!(
+        "raised the store from version {from} to {to}: a release that does not know version {to} can no longer use it \
+         (see docs/upgrading.md)"
+    )
+}
 
 /// A kind of control record, and the first format that has it.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +69,7 @@ impl Formats {
 
     /// The newest format that the release knows.
     pub fn newest(self) -> u32 {
-        self.0.iter().map(|kind| kind.format).fold(FLOORS, u32::max)
+        self.0.iter().map(|kind| kind.format).max().unwrap_or(0)
     }
 
     /// The format that a store must have before it applies this batch to the partition of this name; 0 if any will do.

@@ -209,7 +209,6 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
         }
         for (floor, highest) in floors {
             if Some(highest) > core.reader.own_head(floor)? {
-                core.control.require_format(crate::internal::formats::FLOORS)?;
                 let mut ranges = Ranges::default();
                 ranges.add(0, highest);
                 rewriter.delete(floor, ranges);

@@ -14,9 +14,4 @@ pub(crate) trait ManifestStore: Send + Sync {
 
     /// A repair needs the owner of each group to recompute the realms' usage.
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError>;
-
-    /// Returns when the store has at least this [format](crate::internal::formats). Blocks.
-    fn require_format(&self, _version: u32) -> Result<(), StoreError> {
-        Ok(())
-    }
 }

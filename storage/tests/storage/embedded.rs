@@ -193,7 +193,7 @@ fn newer_and_damaged_formats_are_refused_with_advice() {
     let path = folder.path().join("FORMAT");
     let format = fs::read_to_string(&path).expect("readable");
 
-    fs::write(&path, format.replace("version 2", "version 7\nsomething else")).expect("writable");
+    fs::write(&path, format.replace("version 3", "version 7\nsomething else")).expect("writable");
     let (file, reason) = unusable(folder.path());
     assert!(
         file == "FORMAT" && reason.contains("newer Drover") && reason.contains("format 7"),

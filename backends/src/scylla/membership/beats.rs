@@ -92,6 +92,8 @@ impl<'a> Beats<'a> {
             .next_ceiling(cql.time.wall_us().max(floor), self.node.options.lease);
         let values = (
             number,
+            // The lease never changes, but a damaged row would otherwise lack it for as long as the node runs.
+            self.node.options.lease_ms() as i64,
             ceiling,
             survey.connections as i64,
             is_drained,

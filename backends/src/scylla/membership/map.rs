@@ -46,6 +46,11 @@ impl StoredMap {
         self.map.version
     }
 
+    /// The cell that a change of this map is conditional on. The initial map has none.
+    pub(super) fn stored_version(&self) -> Option<i64> {
+        (self.version() > Generation::FIRST.0).then_some(self.version() as i64)
+    }
+
     /// A copy with the next version, to be changed and written.
     pub(super) fn successor(&self) -> Self {
         let mut next = self.clone();

@@ -32,7 +32,7 @@ impl Cql {
             if map.ids().all(|id| rows.unfenced(id).is_none()) {
                 let mut next = map.successor();
                 for id in map.ids() {
-                    next.remove(id, rows.0.get(&id).map_or(0, |row| row.ceiling));
+                    next.remove(id, rows.ceiling(id, &map, self.time.wall_us()));
                 }
                 return Ok(next);
             }

@@ -24,8 +24,8 @@ pub(super) struct Row {
     /// Rises with every beat.
     pub(super) beat: i64,
     pub(super) lease_ms: i64,
-    /// The node has used no higher write timestamp.
-    pub(super) ceiling: i64,
+    /// The node has used no higher write timestamp. `None` in a damaged row.
+    pub(super) ceiling: Option<i64>,
     /// [`crate::scylla::Options::identity`].
     pub(super) identity: Option<i64>,
     /// [`super::NodeOptions::fingerprints`], and the node's [report](super::report).
@@ -63,10 +63,7 @@ impl StoredRow {
             fenced: self.fenced.unwrap_or(true),
             beat: self.beat.unwrap_or(NO_BEAT),
             lease_ms: lease_ms.unwrap_or_else(|| NodeOptions::default().lease_ms() as i64),
-            ceiling: self
-                .ceiling
-                .filter(|ceiling| *ceiling <= CEILING_MAX)
-                .unwrap_or(0),
+            ceiling: self.ceiling.filter(|ceiling| (0..=CEILING_MAX).contains(ceiling)),
             identity: self.identity,
             settings: self.settings.unwrap_or_default(),
             release: self.release.unwrap_or_default(),
@@ -93,6 +90,13 @@ impl Rows {
     /// A node's row, unless it is fenced. A missing row counts as fenced.
     pub(super) fn unfenced(&self, node: NodeId) -> Option<&Row> {
         self.0.get(&node).filter(|row| !row.fenced)
+    }
+
+    /// A timestamp that a fenced member of `map` has not exceeded. If its row no longer says, this is the ceiling that it would
+    /// store now: its timestamps began at the map's floor, and have followed a clock that should be close to `now_us`.
+    pub(super) fn ceiling(&self, node: NodeId, map: &StoredMap, now_us: i64) -> i64 {
+        let stored = self.0.get(&node).and_then(|row| row.ceiling);
+        stored.unwrap_or_else(|| map.floor.max(now_us) + NodeOptions::default().lease.as_micros() as i64)
     }
 }
 
@@ -153,5 +157,25 @@ impl Cql {
                 .any(|(id, row)| seen.is_ahead_of(*id, row.stored_beat())),
         )?;
         Ok(Rows(rows))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_ceiling_is_above_the_floor_and_the_clock() {
+        let intact = Row {
+            ceiling: Some(5),
+            ..Row::default()
+        };
+        let rows = Rows([(NodeId(1), intact), (NodeId(2), Row::default())].into());
+        let late_us = 1 << 50;
+        assert_eq!(rows.ceiling(NodeId(1), &StoredMap::initial(0), late_us), 5);
+        for damaged_or_missing in [NodeId(2), NodeId(3)] {
+            assert!(rows.ceiling(damaged_or_missing, &StoredMap::initial(late_us), 0) > late_us);
+            assert!(rows.ceiling(damaged_or_missing, &StoredMap::initial(0), late_us) > late_us);
+        }
     }
 }

@@ -147,7 +147,7 @@ impl<'a> Steering<'a> {
         self.report_changes();
         self.spread(&mut next);
         if next == self.map.successor() && !self.hand_over(&mut next).await? {
-            if is_stopping && (self.surplus() == 0 || !next.draining.contains(&self.me)) {
+            if is_stopping && self.has_drained() {
                 self.node.progress.send_modify(|it| it.has_drained = true);
             }
             return Ok(false);
@@ -158,10 +158,29 @@ impl<'a> Steering<'a> {
         Ok(true)
     }
 
+    /// Whether a node that is stopping has nothing left to wait for.
+    fn has_drained(&self) -> bool {
+        if self.map.draining.contains(&self.me) {
+            return self.surplus() == 0;
+        }
+
+        // When all nodes stop at once, this is the one without a successor. It goes last, because the others hand it their
+        // slots together with the totals that they have not saved.
+        let now_ms = self.now_ms();
+        self.map.draining.iter().all(|id| {
+            let row = self.rows.unfenced(*id);
+            row.is_none_or(|row| row.drained) || self.detector.is_suspect(*id, now_ms)
+        })
+    }
+
     /// Reads the node rows, and returns the map that was read before them.
     async fn read(&mut self) -> Result<StoredMap> {
         let (node, me) = (self.node, self.me);
         let map = node.bounded(node.cql.read_map(Some(&self.map))).await?;
+        // A rise of the keyspace's version also changes the map's.
+        if map.version() != self.map.version() {
+            node.bounded(node.cql.refresh_version()).await?;
+        }
         let ids = map.ids().filter(|id| *id != me).chain([me]).collect();
         self.rows = node.bounded(node.cql.read_rows(ids)).await?;
         Ok(map)
@@ -235,7 +254,7 @@ impl<'a> Steering<'a> {
     fn without_fenced(&self) -> StoredMap {
         let mut next = self.map.successor();
         for id in self.map.ids().filter(|id| self.rows.unfenced(*id).is_none()) {
-            next.remove(id, self.rows.0.get(&id).map_or(0, |row| row.ceiling));
+            next.remove(id, self.rows.ceiling(id, &self.map, self.node.cql.time.wall_us()));
         }
         next
     }

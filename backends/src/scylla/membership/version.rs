@@ -1,54 +1,75 @@
-//! Raising the keyspace's version before the first record that [needs it](drover_storage::internal::formats).
+//! Raising the keyspace's version, which happens [only at an operator's request](drover_storage::internal::formats).
 //!
 //! Each node's row names the newest version that it knows, and the keyspace rises only when every member knows the new
-//! one. The same conditional write raises the map's version. So a node of an earlier release that is about to join finds
-//! its map outdated, checks the keyspace again, and is refused.
+//! one. The same conditional write raises the map's version. So the members learn of the rise in their next round, and a node
+//! of an earlier release that is about to join finds its map outdated, checks the keyspace again, and is refused.
 
+use crate::scylla::lease::RETRY_EVERY;
 use crate::scylla::schema::Query;
 use crate::scylla::session::Cql;
-use crate::scylla::{ATTEMPTS, Result};
+use crate::scylla::{ATTEMPTS, ConnectError, Result};
 use drover_storage::StoreError;
+use drover_storage::internal::formats::Version;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-/// How often the members are checked for a version that is merely useful.
-const CHECK_EVERY_MS: u64 = 10_000;
-
-/// What those checks have found. Times are on `CLOCK_BOOTTIME`.
-#[derive(Default)]
-pub(in crate::scylla) struct Checks {
-    due_ms: u64,
-    /// Since when all members have known the version.
-    clear_since_ms: Option<u64>,
-}
+/// How long a migration repeats its write, which competes with the members' changes of the map.
+const MIGRATION_PATIENCE: Duration = Duration::from_secs(30);
 
 impl Cql {
     pub(in crate::scylla) fn is_known_to_have(&self, version: i32) -> bool {
         version <= self.version.load(Relaxed)
     }
 
-    /// Whether the keyspace has this version, for a caller that can do without. It is raised once all members have known it
-    /// for a while, so that a node of an earlier release can be away, and an upgrade can be undone.
-    pub(in crate::scylla) async fn has_reached(&self, version: i32) -> bool {
-        if self.is_known_to_have(version) {
-            return true;
+    pub(in crate::scylla) fn known_version(&self) -> Version {
+        Version {
+            current: self.version.load(Relaxed) as u32,
+            newest: self.options.newest_version() as u32,
         }
-        let (mut checks, now_ms) = (self.version_checks.lock().await, self.time.boot_ms());
-        if !self.is_known_to_have(version) && checks.due_ms <= now_ms {
-            let since_ms = checks.clear_since_ms.unwrap_or(now_ms);
-            let may_raise = u128::from(now_ms - since_ms) >= self.options.raise_after.as_millis();
-            if let Ok(obstacle) = Box::pin(self.raise_version(version, may_raise)).await {
-                checks.clear_since_ms = obstacle.is_none().then_some(since_ms);
+    }
+
+    /// Finds out whether another process has raised the version.
+    pub(super) async fn refresh_version(&self) -> Result<()> {
+        if !self.is_known_to_have(self.options.newest_version()) {
+            self.version.fetch_max(self.stored_version().await?, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Raises the keyspace to the newest version, beside its members. An old schema keeps its version, because only a writer
+    /// can upgrade it.
+    pub(in crate::scylla) async fn migrate(&self) -> Result<(), ConnectError> {
+        let newest = self.options.newest_version();
+        if self.is_old_schema || self.is_known_to_have(newest) {
+            return Ok(());
+        }
+        if let Some(refusal) = self.foreign_home().await? {
+            return Err(refusal);
+        }
+
+        let deadline = Instant::now() + MIGRATION_PATIENCE;
+        loop {
+            match self.raise_version(newest).await {
+                Ok(Some(obstacle)) => return Err(ConnectError::Unavailable(obstacle)),
+                Ok(None) if self.is_known_to_have(newest) => return Ok(()),
+                // After an unknown outcome, the next attempt reads whether the version has risen.
+                _ if Instant::now() < deadline => sleep(RETRY_EVERY).await,
+                _ => {
+                    let cause = self.cause().unwrap_or("the members keep changing the map".into());
+                    return Err(ConnectError::Unavailable(format!(
+                        "the version may not have risen ({cause}): run drover migrate again"
+                    )));
+                }
             }
-            checks.due_ms = self.time.boot_ms() + CHECK_EVERY_MS;
         }
-        self.is_known_to_have(version)
     }
 
     /// Returns when the keyspace has at least this version. Fails as not committed while a member does not know it.
     pub(in crate::scylla) async fn require_version(&self, version: i32) -> Result<()> {
         for _ in 0..ATTEMPTS {
             if !self.is_known_to_have(version) {
-                let raised = Box::pin(self.raise_version(version, true)).await;
+                let raised = Box::pin(self.raise_version(version)).await;
                 if let Some(obstacle) = raised.or(Err(StoreError::NotCommitted))? {
                     self.last_failure.note(obstacle);
                     break;
@@ -60,20 +81,27 @@ impl Cql {
     }
 
     /// One attempt, which another change of the map defeats. Returns which member is in the way, if one is.
-    async fn raise_version(&self, version: i32, may_raise: bool) -> Result<Option<String>> {
+    async fn raise_version(&self, version: i32) -> Result<Option<String>> {
         let map = self.read_map(None).await?;
         if self.stored_version().await? < version {
             let rows = self.read_rows(map.ids().collect()).await?;
             let mut members = rows.0.iter().filter(|(_, row)| !row.fenced);
             if let Some((id, row)) = members.find(|(_, row)| row.schema_version < version) {
                 return Ok(Some(format!(
-                    "this needs schema {version}, which node {id} with release {} does not know: upgrade it first",
+                    "this needs schema {version}, which node {id} with release {} does not know: upgrade it first. \
+                     A node that has crashed counts until a running one has replaced it",
                     row.release
                 )));
             }
-            let previous = map.version() as i64;
-            let raise = Query::RaiseSchema.with((version, previous + 1, previous));
-            if !may_raise || !self.conditional(&[raise]).await? {
+
+            let next = map.successor();
+            let values = (
+                version,
+                next.version() as i64,
+                next.encode(),
+                map.stored_version(),
+            );
+            if !self.conditional(&[Query::RaiseSchema.with(values)]).await? {
                 return Ok(None);
             }
             tracing::info!("raised the keyspace to schema {version}: earlier releases can no longer use it");

@@ -1,0 +1,214 @@
+//! The way back from an upgrade: release 0.2.0 runs on what this one has written, and a keyspace's version rises only on request.
+//!
+//! `DROVER_TEST_RELEASED_PROGRAM` names a build of 0.2.0. Without it, only the kinds of what is stored are compared.
+
+use crate::clients::{Team, create_workspace};
+use crate::database::Keyspace;
+use crate::load::Load;
+use crate::nodes::{Cluster, Node};
+use crate::{skip, until};
+use drover_backends::scylla::simulated::{NEWEST_VERSION, TABLES};
+use drover_storage::embedded::Embedded;
+use drover_storage::internal::formats::Formats;
+use drover_storage::{Store, wait};
+use drover_test_support::relay::program;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+/// The kinds of control records that 0.2.0 knows and [`Load`] causes: each kind of partition, with the first bytes of its keys.
+const RELEASED_RECORDS: &[(&str, &[u8])] = &[];
+/// The kinds of streams that 0.2.0 knows.
+const RELEASED_STREAMS: std::ops::RangeInclusive<u8> = 1..=6;
+/// The hash of the tables' definitions in 0.2.0.
+const RELEASED_TABLES: &str = "01cdec912a273903";
+
+fn released_program() -> Option<PathBuf> {
+    let program = std::env::var_os("DROVER_TEST_RELEASED_PROGRAM");
+    if program.is_none() {
+        skip("DROVER_TEST_RELEASED_PROGRAM names no build of the last release");
+    }
+    program.map(PathBuf::from)
+}
+
+/// Makes the operator's requests that leave records of their own.
+async fn operate(cluster: &Cluster, team: &Team) {
+    let node = cluster.any();
+    node.command(&["workspace", "set", &team.name, "--log-bytes", "7GB"]);
+    let (name, _) = create_workspace(node).await;
+    node.command(&["workspace", "delete", &name, "--yes"]);
+    cluster.await_removal();
+}
+
+fn shown(node: &Node, team: &Team) -> Value {
+    node.command(&["workspace", "show", &team.name, "--json"])
+        .parse()
+        .unwrap()
+}
+
+/// The kind of a partition, without the tenant's name, and the first byte of a key, for every control record.
+fn kinds_of_records(store: &Embedded) -> BTreeSet<(String, u8)> {
+    let mut kinds = BTreeSet::new();
+    for partition in wait(|done| store.partitions(String::new(), None, 1000, done)).unwrap() {
+        let protocol = partition.realm.0.split(':').next().unwrap();
+        let part = partition.part.split([':', '/']).next().unwrap();
+        let kind = format!("{protocol}/{part}");
+        for (key, _) in wait(|done| store.load(partition.clone(), done)).unwrap() {
+            kinds.insert((kind.clone(), key.first().copied().unwrap_or(0)));
+        }
+    }
+    kinds
+}
+
+/// If this fails, run the tests below with the last release. If that copes with the new kind, add the kind here. Otherwise it
+/// needs a new version, as CONTRIBUTING.md describes.
+#[tokio::test(flavor = "multi_thread")]
+async fn this_release_writes_no_version_or_kind_of_record_that_the_last_does_not_know() {
+    assert_eq!((Formats::RELEASE.newest(), NEWEST_VERSION), (3, 4));
+    let tables = blake3::hash(format!("{TABLES:?}").as_bytes()).to_hex();
+    assert_eq!(
+        &tables[..16],
+        RELEASED_TABLES,
+        "the keyspace's tables have changed"
+    );
+
+    let mut cluster = Cluster::embedded().await;
+    cluster[0].start();
+    let load = Load::start(&cluster).await;
+    operate(&cluster, &load.teams[0]).await;
+    drop(load);
+    cluster[0].command(&["export", "all.tar"]);
+    cluster[0].stop();
+
+    let archive = std::fs::read(cluster[0].folder.join("all.tar")).unwrap();
+    assert!(String::from_utf8_lossy(&archive).contains(r#"{"manifest_version":2,"#));
+    let store = Embedded::open(&cluster[0].folder.join("store")).unwrap();
+    assert_eq!(store.internal_version().unwrap().current, 3);
+    for listed in wait(|done| store.streams(None, None, 1000, done)).unwrap() {
+        assert!(
+            RELEASED_STREAMS.contains(&listed.stream.kind.0),
+            "{:?}",
+            listed.stream.kind
+        );
+    }
+    let mut unknown = kinds_of_records(&store);
+    assert!(!unknown.is_empty());
+    unknown.retain(|(partition, first_byte)| {
+        let is_known = |(known, bytes): &(&str, &[u8])| known == partition && bytes.contains(first_byte);
+        !RELEASED_RECORDS.iter().any(is_known)
+    });
+    assert_eq!(unknown, BTreeSet::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_release_runs_on_the_embedded_store_and_reads_the_archives_of_this_one() {
+    let Some(released) = released_program() else {
+        return;
+    };
+    let mut cluster = Cluster::embedded().await;
+    cluster[0].set("DROVER_ERASE_INTERVAL", "1s").start();
+    let mut load = Load::start(&cluster).await;
+    operate(&cluster, &load.teams[0]).await;
+    for _ in 0..2 {
+        cluster[0].command(&["export", "--chain", "chain"]);
+        load.progress();
+    }
+
+    // The way back is open after a crash, and after a migration.
+    cluster[0].kill();
+    cluster[0].program.clone_from(&released);
+    cluster[0].start();
+    load.progress();
+    cluster[0].stop();
+    cluster[0].program = program().into();
+    cluster[0].command(&["migrate"]);
+    cluster[0].start();
+    load.progress();
+    cluster[0].stop();
+
+    cluster[0].program = released;
+    cluster[0].command(&["verify"]);
+    cluster[0].command(&["import", "--check", "--chain", "chain"]);
+    cluster[0].start();
+    cluster[0].command(&["export", "--chain", "chain"]);
+    assert_eq!(
+        shown(&cluster[0], &load.teams[0])["limits"]["log_bytes"],
+        7_000_000_000_u64
+    );
+    load.finish(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_goes_back_to_the_last_release_one_node_at_a_time() {
+    let Some(released) = released_program() else {
+        return;
+    };
+    let Some(mut cluster) = Cluster::of_three(&[]).await else {
+        return;
+    };
+    let mut load = Load::start(&cluster).await;
+    operate(&cluster, &load.teams[0]).await;
+    cluster[0].command(&["migrate"]);
+
+    for node in 0..3 {
+        cluster[node].stop();
+        cluster[node].program.clone_from(&released);
+        cluster[node].start();
+        cluster.any().command(&["node", "balance"]);
+        cluster.await_even_shares();
+        load.progress();
+    }
+    assert_eq!(
+        shown(&cluster[0], &load.teams[0])["limits"]["log_bytes"],
+        7_000_000_000_u64
+    );
+    load.finish(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_rises_on_migrate_beside_its_nodes_unless_one_does_not_know_the_version() {
+    let Some(mut cluster) = Cluster::new(&[]).await else {
+        return;
+    };
+    cluster.add(&[]).command(&["migrate"]);
+    let keyspace = Keyspace::of(&cluster).await;
+    keyspace
+        .run("UPDATE $.meta SET version = 3 WHERE id = 0 IF EXISTS")
+        .await;
+    cluster[0].start();
+    cluster.add(&[]).start();
+    let team = Team::found(&cluster[0]).await;
+    let first = team.put(&cluster[0].target, 0).await;
+
+    let store = |node: &Node| node.command(&["status"]).parse::<Value>().unwrap()["store"].take();
+    assert_eq!(store(&cluster[1])["version"], 3);
+    assert!(
+        store(&cluster[1])["advice"]
+            .as_str()
+            .unwrap()
+            .contains("drover migrate")
+    );
+    assert_eq!(cluster.total("drover_store_migration_useful"), 2);
+
+    // A node of an earlier release says so in its row.
+    let id = cluster.id(1);
+    let row = u64::from_str_radix(&id, 16).unwrap() as i64;
+    let knows = |version| format!("UPDATE $.nodes SET schema_version = {version} WHERE id = {row} IF EXISTS");
+    keyspace.run(&knows(3)).await;
+    let refused = cluster[0].run(&["migrate"]);
+    assert_eq!(refused.status.code(), Some(69));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains(&id));
+    assert_eq!(cluster[0].metric("drover_store_version"), 3);
+
+    keyspace.run(&knows(4)).await;
+    assert!(cluster[0].command(&["migrate"]).contains("from version 3 to 4"));
+    assert!(!cluster[1].command(&["migrate"]).contains("raised"));
+    until("both nodes follow", || {
+        cluster
+            .nodes
+            .iter()
+            .all(|node| node.metric("drover_store_version") == 4)
+    });
+    assert_eq!(store(&cluster[1])["advice"], Value::Null);
+    assert_eq!(team.put(&cluster[1].target, 1).await, first + 1);
+}
