@@ -1,0 +1,36 @@
+# Tries new seeds of every simulation each night. A failure prints its seed and trace, and docs/testing.md says how to replay it.
+name: seeds
+on:
+  schedule:
+    - cron: "43 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  simulate:
+    name: ${{ matrix.protocol }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { protocol: weald, seeds: 50000 }
+          - { protocol: skald, seeds: 10000 }
+          - { protocol: trueseal, seeds: 10000 }
+          - { protocol: federation, seeds: 10000 }
+          - { protocol: greedy, seeds: 5000 }
+          - { protocol: cluster, seeds: 1000 }
+          - { protocol: database, seeds: 5000 }
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install the toolchain
+        run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+      # Each run has a million seeds of its own, and a repeated run gets the same ones. The default profile keeps the engine's assertions on.
+      - name: Simulate
+        env:
+          PROTOCOL: ${{ matrix.protocol }}
+          SEEDS: ${{ matrix.seeds }}
+        run: |
+          first=$((GITHUB_RUN_NUMBER * 1000000))
+          cargo run --locked -p drover-sim -- --protocol "$PROTOCOL" --seeds "$first..$((first + SEEDS))"
