@@ -50,7 +50,7 @@ const LAST_PUSHES: Duration = Duration::from_secs(7);
 /// The time that they get even after a long drain. The requests on the private listener then get as much.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
 /// How long a node waits for its totals to be saved before it hands its slots over.
-const LAST_SAVE: Duration = Duration::from_secs(2);
+const LAST_SAVE: Duration = Duration::from_secs(1);
 /// The deadline for the whole shutdown after a failure, since the failed part may never respond.
 const LAST_RESORT: Duration = Duration::from_secs(9);
 /// The interval of the liveness check of shards and store.
