@@ -45,8 +45,10 @@ impl Pair {
     }
 }
 
+type Action = fn(&mut Pair);
+
 /// The ways in which the phone's connection can end at once.
-const ENDS: [(&str, fn(&mut Pair)); 6] = [
+const ENDS: [(&str, Action); 6] = [
     ("reset", |pair| pair.w.hang_up(pair.phone)),
     ("close", |pair| pair.w.push_close(pair.phone)),
     ("BYE", |pair| pair.w.push(pair.phone, bye())),
