@@ -1,16 +1,14 @@
 //! The workspaces' totals, which are what a host bills, through a stop of the whole cluster.
 
-use crate::clients::{PACE, Target, Team};
+use crate::clients::{PACE, Team};
 use crate::nodes::Cluster;
+use drover_client::Connection;
 use futures_util::future::join_all;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-/// Sends envelopes until the node closes the connection. Tells `began` after the first.
-async fn send_until_closed(team: Team, at: Target, began: tokio::sync::oneshot::Sender<()>) {
-    let mut connection = team.session(&at, &team.founder).await;
-    connection.send_envelope(&team.envelope(0)).await.unwrap();
-    began.send(()).unwrap();
+/// Sends envelopes until the node closes the connection.
+async fn send_until_closed(team: Team, mut connection: Connection) {
     for id in 1.. {
         if connection.send_envelope(&team.envelope(id)).await.is_err() {
             return;
@@ -33,9 +31,9 @@ async fn stopping_all_nodes_at_once_saves_the_totals() {
     let mut senders = Vec::new();
     for team in &teams {
         let owner = cluster[cluster.owner(&team.name)].target.clone();
-        let (began, has_begun) = tokio::sync::oneshot::channel();
-        senders.push(tokio::spawn(send_until_closed(team.clone(), owner, began)));
-        crate::soon(has_begun).await.unwrap();
+        let mut connection = team.session(&owner, &team.founder).await;
+        connection.send_envelope(&team.envelope(0)).await.unwrap();
+        senders.push(tokio::spawn(send_until_closed(team.clone(), connection)));
     }
     for node in &cluster.nodes {
         node.withdraw();

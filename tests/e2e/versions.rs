@@ -74,7 +74,7 @@ fn a_request_that_raises_the_version_says_so() {
     ] {
         stop_with_version_2(&mut relay);
         relay.restart();
-        let ask = || http::ask(&relay.private_address(), request, &http::bearer(TOKEN), body);
+        let ask = || http::ask(relay.private_address(), request, &http::bearer(TOKEN), body);
         assert!(
             ask().unwrap().json()["warning"]
                 .as_str()
