@@ -13,11 +13,24 @@ use drover_storage::internal::formats::Formats;
 use drover_storage::{Store, wait};
 use drover_test_support::relay::program;
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// The kinds of control records that 0.2.0 knows and [`Load`] causes: each kind of partition, with the first bytes of its keys.
-const RELEASED_RECORDS: &[(&str, &[u8])] = &[];
+/// The control records that 0.2.0 knows, for the partitions that [`Load`] and [`operate`] write: the kind of the partition, and the
+/// prefixes of its keys. An empty prefix stands for keys that are hashes.
+#[rustfmt::skip]
+const RELEASED_RECORDS: &[(&str, &[&str])] = &[
+    ("ws/", &[
+        "attempt/", "commit/", "deleting/", "destruction/", "first-seq", "genesis", "grant/", "handoff", "head", "importing",
+        "invite/", "object/", "probation/", "quota", "retention/", "retiring", "rotation/", "salt", "seat/", "set/", "shelf/",
+        "terms", "transparency/", "upload/", "wake/",
+    ]),
+    ("ws/\ttotals", &["totals"]),
+    ("removed/", &["salt"]),
+    ("removed/bills", &[""]),
+    ("skald/", &["h", "m", "p"]),
+    ("store/", &["identity"]),
+    ("drover/", &["copied", "first-seq", "migrated", "segment/", "usage/", "writer/"]),
+];
 /// The kinds of streams that 0.2.0 knows.
 const RELEASED_STREAMS: std::ops::RangeInclusive<u8> = 1..=6;
 /// The hash of the tables' definitions in 0.2.0.
@@ -46,18 +59,24 @@ fn shown(node: &Node, team: &Team) -> Value {
         .unwrap()
 }
 
-/// The kind of a partition, without the tenant's name, and the first byte of a key, for every control record.
-fn kinds_of_records(store: &Embedded) -> BTreeSet<(String, u8)> {
-    let mut kinds = BTreeSet::new();
-    for partition in wait(|done| store.partitions(String::new(), None, 1000, done)).unwrap() {
+/// The control records that [`RELEASED_RECORDS`] lacks, each as the kind of its partition and its key.
+fn unknown_records(store: &Embedded) -> Vec<String> {
+    let partitions = wait(|done| store.partitions(String::new(), None, 1000, done)).unwrap();
+    assert!(partitions.len() > 10, "{partitions:?}");
+
+    let mut unknown = Vec::new();
+    for partition in partitions {
         let protocol = partition.realm.0.split(':').next().unwrap();
-        let part = partition.part.split([':', '/']).next().unwrap();
-        let kind = format!("{protocol}/{part}");
+        let kind = format!("{protocol}/{}", partition.part);
+        let released = RELEASED_RECORDS.iter().find(|(known, _)| *known == kind);
+        let prefixes = released.map_or(&[][..], |(_, prefixes)| *prefixes);
         for (key, _) in wait(|done| store.load(partition.clone(), done)).unwrap() {
-            kinds.insert((kind.clone(), key.first().copied().unwrap_or(0)));
+            if !prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
+                unknown.push(format!("{kind} {}", key.escape_ascii()));
+            }
         }
     }
-    kinds
+    unknown
 }
 
 /// If this fails, run the tests below with the last release. If that copes with the new kind, add the kind here. Otherwise it
@@ -91,13 +110,7 @@ async fn this_release_writes_no_version_or_kind_of_record_that_the_last_does_not
             listed.stream.kind
         );
     }
-    let mut unknown = kinds_of_records(&store);
-    assert!(!unknown.is_empty());
-    unknown.retain(|(partition, first_byte)| {
-        let is_known = |(known, bytes): &(&str, &[u8])| known == partition && bytes.contains(first_byte);
-        !RELEASED_RECORDS.iter().any(is_known)
-    });
-    assert_eq!(unknown, BTreeSet::new());
+    assert_eq!(unknown_records(&store), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
