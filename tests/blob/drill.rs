@@ -263,7 +263,7 @@ async fn a_bucket_and_a_key_bring_back_a_relay_that_every_client_accepts() {
     let key_file = safe.path().join("backup.key");
     fs::write(
         &key_file,
-        age::x25519::Identity::generate().to_string().expose_secret(),
+        age::pq::Identity::generate().to_string().expose_secret(),
     )
     .unwrap();
 

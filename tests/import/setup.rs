@@ -17,7 +17,7 @@ fn run(site: &Site, arguments: &[&str]) -> (i32, String) {
 fn site() -> Site {
     let mut site = Site::embedded();
     site.stop();
-    let key = age::x25519::Identity::generate().to_string();
+    let key = age::pq::Identity::generate().to_string();
     fs::write(site.path("backup.key"), key.expose_secret()).unwrap();
     for (name, value) in [
         ("DROVER_BACKUP_KEY_FILE", "backup.key"),
