@@ -161,7 +161,8 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
             export.label.predecessors = copies::admit(subject, label, since, args.take_over)?.predecessors;
         }
     }
-    if let Some(replaced) = target::replaced_archive(access, subject, &to, args.take_over)? {
+    let follows = export.previous.label.as_ref();
+    if let Some(replaced) = target::replaced_archive(access, subject, &to, follows, args.take_over)? {
         let admission = copies::admit(subject, &replaced, &to, args.take_over)?;
         if args.since.is_none() {
             export.label.predecessors = admission.predecessors;
@@ -492,7 +493,10 @@ impl Export<'_> {
         }
 
         let draft = Draft {
-            label: self.label(time_ms, &findings.absent),
+            label: Label {
+                key_left_in: collected.key_left_in,
+                ..self.label(time_ms, &findings.absent)
+            },
             workspace: workspace.map(|realm| name(realm).into()),
             deleted,
             keys_left_out: collected.files_left_out,

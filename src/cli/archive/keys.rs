@@ -83,12 +83,11 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
     }
 
     // Devices pin this key just as one from a file.
-    if let Some(hex) = config.text(Key::TrueSealKeypairHex) {
-        if !is_encrypted {
-            left_out.push(Key::TrueSealKeypairHex.name().into());
-        } else if !files.iter().any(|(name, _)| name == TRUESEAL) {
-            files.push((TRUESEAL.into(), format!("{hex}\n").into()));
-        }
+    if is_encrypted
+        && let Some(hex) = config.text(Key::TrueSealKeypairHex)
+        && !files.iter().any(|(name, _)| name == TRUESEAL)
+    {
+        files.push((TRUESEAL.into(), format!("{hex}\n").into()));
     }
 
     if is_encrypted {

@@ -68,6 +68,8 @@ pub(super) struct Label {
     pub(super) time_ms: Option<u64>,
     /// The number of claimed objects that the object store lacked.
     pub(super) missing_objects: u64,
+    /// The setting that states a key which clients pin, if the archive lacks that key.
+    pub(super) key_left_in: Option<String>,
     /// Where the objects are, if `--database-only` left them out.
     pub(super) objects_left_in: Option<String>,
     /// In a repository, the first chain that is known to be the owner's. Earlier ones are never deleted.

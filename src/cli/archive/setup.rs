@@ -57,6 +57,8 @@ pub(super) struct Collected {
     pub(super) keys: Vec<KeyFile>,
     /// The paths of the files that the archive lacks.
     pub(super) files_left_out: Vec<String>,
+    /// The setting that states a key which the archive lacks.
+    pub(super) key_left_in: Option<String>,
     /// An encoded [`Setup`].
     pub(super) setup: Option<Vec<u8>>,
 }
@@ -64,37 +66,43 @@ pub(super) struct Collected {
 /// Collects what an archive of the whole relay can hold, and names what it cannot. Nothing here fails an export, since the
 /// messages must still be backed up.
 pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) -> Collected {
-    let (keys, mut files_left_out) = keys::collect(config, is_encrypted);
+    let (keys, files_left_out) = keys::collect(config, is_encrypted);
+    let mut collected = Collected {
+        keys,
+        files_left_out,
+        ..Collected::default()
+    };
     if database_only {
         complain(format_args!("left out the media objects in {}", config.storage()));
     }
 
-    if !is_encrypted {
-        files_left_out.extend(named_paths(config).map(|(_, path)| path.display().to_string()));
-        let mut what = String::from("the settings");
-        if !files_left_out.is_empty() {
-            what = format!("the key files {} and {what}", files_left_out.join(", "));
+    if is_encrypted {
+        let setup = Setup::of(config);
+        for what in &setup.left_out {
+            complain(format_args!("left out {what}"));
         }
-        complain(format_args!(
-            "left out {what}: copy them to a safe place, or set {} for an encrypted archive that holds them",
-            Key::BackupKeyFile.name()
-        ));
-        return Collected {
-            keys,
-            files_left_out,
-            setup: None,
-        };
+        collected.setup = Some(serde_json::to_vec(&setup).expect("a setup consists of strings"));
+        return collected;
     }
 
-    let setup = Setup::of(config);
-    for what in &setup.left_out {
-        complain(format_args!("left out {what}"));
+    let paths = named_paths(config).map(|(_, path)| path.display().to_string());
+    collected.files_left_out.extend(paths);
+    let mut parts = Vec::new();
+    if !collected.files_left_out.is_empty() {
+        parts.push(format!("the key files {}", collected.files_left_out.join(", ")));
     }
-    Collected {
-        keys,
-        files_left_out,
-        setup: Some(serde_json::to_vec(&setup).expect("a setup consists of strings")),
+    if config.is_set(Key::TrueSealKeypairHex) {
+        let setting = Key::TrueSealKeypairHex.name();
+        parts.push(format!("the key in {setting}"));
+        collected.key_left_in = Some(setting.into());
     }
+    parts.push("the settings".into());
+    complain(format_args!(
+        "left out {}: copy them to a safe place, or set {} for an encrypted archive that holds them",
+        parts.join(" and "),
+        Key::BackupKeyFile.name()
+    ));
+    collected
 }
 
 /// The file settings that are in use, with their paths. A default counts only if its file exists.
@@ -178,6 +186,13 @@ impl Setup {
             keys::warn_of(&keys::configured(config));
         } else {
             keys::warn_of(&link.keys_left_out);
+        }
+
+        if let Some(setting) = &link.label.key_left_in {
+            complain(format_args!(
+                "warning: the archive does not hold the key in {setting}. On a new machine, set it before the relay \
+                 starts: clients refuse new keys"
+            ));
         }
 
         match &setup {

@@ -20,11 +20,12 @@ pub(super) fn refuse_the_backup_key(config: &Config, to: &Location) -> Result<()
 }
 
 /// The label of the subject's own archive that lies at `to`, if one does. Fails if anything else lies there, unless the
-/// export `takes_over`.
+/// export `takes_over`. An increment may also replace another that `follows` the same archive.
 pub(super) fn replaced_archive(
     access: &Access<'_>,
     subject: &Subject,
     to: &Location,
+    follows: Option<&Label>,
     takes_over: bool,
 ) -> Result<Option<Label>, Failure> {
     refuse_the_backup_key(access.config, to)?;
@@ -41,6 +42,7 @@ pub(super) fn replaced_archive(
 
     match access.label(to, None) {
         Ok(label) if subject.owns(&label) => Ok(Some(label)),
+        Ok(label) if follows.is_some_and(|before| label.follows.as_ref() == Some(&before.id)) => Ok(None),
         _ if takes_over => Ok(None),
         Ok(_) => Err(subject.refuse_foreign(to, &to.to_string())),
         Err(problem) => match problem.cause {

@@ -208,6 +208,12 @@ struct Restorer<'a> {
 
 impl Restorer<'_> {
     fn restore_file(&mut self, file: &File, settings: &SavedSettings) {
+        // A relay whose settings state its TrueSeal key needs no file, and may be unable to write one.
+        let stated_key = settings.get(Key::TrueSealKeypairHex).map(str::as_bytes);
+        if file.setting == Some(Key::TrueSealKeypairPath) && stated_key == Some(file.content.trim_ascii()) {
+            return;
+        }
+
         let name = file.setting.map_or("keys", Key::name);
         let with_inner_path = |mut path: PathBuf| {
             path.extend(&file.within);
