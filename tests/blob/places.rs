@@ -23,7 +23,7 @@ fn begin_download(url: &str) -> (TcpStream, String) {
 async fn slow_downloads_give_way_to_a_neighbour_and_count_against_their_workspace() {
     let mut site = Site::new(&[]).await;
     site.relay.kill_and_restart_in("ulimit -n 256");
-    let mut tenant = async |name: &str, content: &[u8]| {
+    let tenant = async |name: &str, content: &[u8]| {
         let created = site
             .operator("POST", "/workspaces", &format!(r#"{{"name":"{name}"}}"#))
             .json();

@@ -300,8 +300,11 @@ pub(crate) struct Recon {
     pub(crate) settled: usize,
     /// What is left of the round's bound after its earlier pages.
     pub(crate) allowance: Option<crate::core::outbox::Room>,
-    /// The byte limit of the page that is being read.
+    /// The byte limit of the page that is being read, and how many numbers it has asked for.
     pub(crate) page_bytes: usize,
+    pub(crate) page_records: usize,
+    /// The average size of the envelopes in the last page, or a guess before the first. It is never 0.
+    pub(crate) record_bytes: usize,
     /// The round ends with that page, because memory or room is short.
     pub(crate) is_last_page: bool,
 }

@@ -7,6 +7,7 @@ use drover_engine::weald::tenant::Order;
 use drover_storage::RealmId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::recon;
+use std::collections::BTreeSet;
 use std::sync::mpsc;
 
 /// One shard with a busy workspace, which has the groups 1 to 9, and a quiet one with group 90.
@@ -95,9 +96,33 @@ fn a_neighbour_reads_its_history_ahead_of_a_crowd_which_still_gets_whole_batches
         w.release(kind);
         assert_eq!(pushed(&w.got(quiet)), [1]);
         for &c in &crowd {
-            assert_eq!(pushed(&w.got(c)), Vec::from_iter(1..=255), "{kind:?}");
+            // RECON sends in the order of the hashes.
+            let seqs = pushed(&w.got(c));
+            assert_eq!(
+                (seqs.len(), BTreeSet::from_iter(&seqs).len()),
+                (255, 255),
+                "{kind:?}"
+            );
+            assert!(kind == Kind::ReadSeqs || seqs.into_iter().eq(1..=255));
         }
     }
+}
+
+#[test]
+fn a_recon_round_in_pages_keeps_its_bound_and_skips_nothing() {
+    let mut n = Neighbours::new(|_| {});
+    let c = n.busy_device();
+    for number in 0..40 {
+        let bytes = if number % 2 == 0 { 100 } else { 500_000 };
+        n.w.stored(c, group(1), &ciphertext(number, bytes));
+    }
+
+    // 10 MB need two rounds, and a third may confirm that nothing is left.
+    let (pushed, rounds) = n.w.reconcile(c, group(1), &mut Vec::new());
+    let mut seqs = Vec::from_iter(pushed.iter().map(|push| push.seq));
+    seqs.sort_unstable();
+    assert_eq!(seqs, Vec::from_iter(1..=40));
+    assert!((2..=3).contains(&rounds), "{rounds} rounds");
 }
 
 #[test]
@@ -206,8 +231,8 @@ fn a_workspace_with_large_indexes_does_not_evict_its_neighbours() {
     let (busy, quiet) = (n.busy_device(), n.quiet_device());
     let w = &mut n.w;
     w.fill(quiet, group(90), 10);
-    w.advance(1);
     for number in 1..=9 {
+        w.advance(1);
         w.fill(busy, group(number), 500);
     }
     w.advance(30_000);

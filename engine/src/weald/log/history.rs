@@ -108,7 +108,7 @@ impl Log {
         &mut self,
         realm: RealmIdx,
         session: &mut Session,
-        request: PageRequest,
+        mut request: PageRequest,
         page_bytes: usize,
         fx: &mut dyn Effects,
     ) {
@@ -137,6 +137,12 @@ impl Log {
                 let granted = fx.reserve(conn, wanted);
                 round.is_last_page = granted < wanted;
                 round.page_bytes = granted.max(1);
+
+                // The store looks up every number that it is given, also those for which the page has no room.
+                if let Selection::Exactly(seqs) = &mut request.records {
+                    seqs.truncate(granted / round.record_bytes + 1);
+                    round.page_records = seqs.len();
+                }
                 (Pending::Recon { conn, charge }, round.page_bytes)
             }
             // The session has ended while it waited.

@@ -28,6 +28,9 @@ use drover_wire::weald::recon;
 use drover_wire::weald::recon::Item;
 use std::ops::Range;
 
+/// The size that a round assumes for envelopes until it has read some.
+const USUAL_RECORD_BYTES: usize = 1 << 10;
+
 /// Adapts an index to [`recon::Items`], and remembers the evicted page that interrupted a step.
 struct Paged<'a> {
     index: &'a mut Index,
@@ -149,6 +152,8 @@ impl Log {
             settled: 0,
             allowance: None,
             page_bytes: 0,
+            page_records: 0,
+            record_bytes: USUAL_RECORD_BYTES,
             is_last_page: false,
         });
         self.continue_round(member, round, env, fx)
@@ -232,7 +237,7 @@ impl Log {
 
         // Every number up to the last one sent is settled: sent, or absent from the store. If the read stayed below its
         // byte limit and all of it fitted, so is every number requested.
-        let asked = &round.missing[round.settled..round.requested];
+        let asked = &round.missing[round.settled..][..round.page_records];
         let read_bytes: usize = records.iter().map(|r| r.bytes.len()).sum();
         let has_fitted = sent.len() == records.len();
         let settled = if has_fitted && read_bytes < round.page_bytes {
@@ -249,6 +254,9 @@ impl Log {
             return Reconciled::Failed;
         }
 
+        if let Some(average) = read_bytes.checked_div(records.len()) {
+            round.record_bytes = average.max(1);
+        }
         round.settled += settled;
         round.allowance = Some(left_after(round.allowance.unwrap_or(room), sent));
         round.is_last_page |= !has_fitted || settled == 0;
