@@ -30,11 +30,12 @@ fn send(relay: &Relay, bytes: &[u8]) {
     let _ = stream.read_to_end(&mut Vec::new());
 }
 
-/// The log's lines about a cause.
+/// The fields of the log's lines about a cause.
 fn lines_of(relay: &Relay, cause: &str) -> Vec<Value> {
     let log = relay.log();
     let lines = log.lines().filter_map(|line| line.parse::<Value>().ok());
-    lines.filter(|line| line["cause"] == cause).collect()
+    let fields = lines.map(|line| line["fields"].clone());
+    fields.filter(|fields| fields["cause"] == cause).collect()
 }
 
 #[test]
