@@ -4,7 +4,7 @@ use crate::clients::{self, Home, Target, Team, blob_number, new_group, number, o
 use crate::load::Load;
 use crate::nodes::{Cluster, Node, private_file};
 use crate::proxy::Proxy;
-use crate::soon;
+use crate::{WAIT, soon};
 use drover_client::invites::{InviteDraft, create_invite};
 use drover_client::joining::{SealedBundle, invite_record};
 use drover_client::skald::{self, Event, Pipe};
@@ -15,6 +15,7 @@ use drover_wire::id::{CallId, Token};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use futures_util::future::join_all;
+use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 
 /// One cluster serves all these checks, because a keyspace is slow to create.
@@ -30,6 +31,7 @@ async fn clients_on_three_nodes_see_one_relay() {
     a_new_group_is_known_everywhere_at_once(&nodes, &team).await;
     wrong_invite_codes_count_against_their_source_everywhere(&nodes, &team).await;
     a_removed_device_is_closed_and_refused_everywhere(&nodes, &mut team).await;
+    every_node_shows_the_failures_of_those_two_checks(&cluster, &team);
     a_founder_may_change_nodes(&cluster).await;
     skald_members_meet_across_nodes(&nodes).await;
     one_session_pushes_to_inboxes_on_all_nodes(&nodes).await;
@@ -208,6 +210,32 @@ async fn a_removed_device_is_closed_and_refused_everywhere(nodes: &[Target; 3], 
         while soon(connection.recv()).await.is_ok() {}
         let refused = team.connect(at, &device).await.err().unwrap();
         assert_eq!(refused.code(), Some(Code::WriterNotInAccessSet));
+    }
+}
+
+/// A cause is counted once, whichever node has accepted the client.
+fn every_node_shows_the_failures_of_those_two_checks(cluster: &Cluster, team: &Team) {
+    for node in 0..3 {
+        let get = |path: &str| -> Value {
+            cluster[node]
+                .operator("GET", path, "")
+                .unwrap()
+                .1
+                .parse()
+                .unwrap()
+        };
+
+        WAIT.until(|| {
+            let failures = get(&format!("/workspaces/{}", team.name))["failures"].take();
+            let is_complete = failures["joins"] == json!({ "wrong_code": 5, "too_many_wrong_codes": 3 })
+                && failures["logins"] == json!({ "device_removed": 3 });
+            is_complete.then_some(()).ok_or(failures)
+        });
+
+        let all = get("/failures");
+        let mut causes = all["causes"].as_array().unwrap().iter();
+        let wrong_code = causes.find(|cause| cause["cause"] == "wrong_code").unwrap();
+        assert_eq!(wrong_code["count"], 5, "{all}");
     }
 }
 
