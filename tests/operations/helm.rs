@@ -141,7 +141,7 @@ fn the_usual_values_reach_the_pod_and_labels_stay_out_of_selectors() {
     let rendered = output(&mut helm("template", &values));
     for object in rendered.split("\n---\n") {
         assert!(
-            object.contains("\n  labels:\n") && object.contains("\n    team: chat\n"),
+            object.contains("\n  labels:\n") && object.contains("\n    team: chat"),
             "{object}"
         );
         for selector in ["  selector:\n    app", "  matchLabels:\n"] {
