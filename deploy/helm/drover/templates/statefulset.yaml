@@ -33,6 +33,8 @@ spec:
         {{- include "drover.podSecurityContext" . | nindent 8 }}
       {{- with include "drover.serviceAccount" . }}
       serviceAccountName: {{ . | quote }}
+      {{- /* The API server copies the name to this older field and back, so Helm can remove the account only if it knows both. */}}
+      serviceAccount: {{ . | quote }}
       {{- end }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
