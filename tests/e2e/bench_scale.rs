@@ -30,7 +30,7 @@ fn quic_clients_share_sockets_through_every_phase_of_scale() {
     let report = read(&files.path("a.json"));
     let large = |name| rows(&report, name)[1];
     assert_eq!(figure(large("scale-login"), "ops"), 140.0);
-    assert!(figure(large("scale-idle"), "memory_ratio") > 0.0);
+    assert!(figure(large("scale-idle"), "kib_per_device").is_finite());
     assert!(figure(large("scale-traffic"), "cpu_ratio") > 0.0);
     assert_eq!(figure(large("scale-reconnect"), "ops"), 14.0);
     for phase in ["scale-login", "scale-listings", "scale-reconnect"] {

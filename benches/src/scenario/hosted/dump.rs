@@ -16,26 +16,8 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-/// The steps of the schema that the tables below belong to.
-const MIGRATIONS: [&str; 17] = [
-    "0001_relay_schema",
-    "0002_access_set",
-    "0003_invites",
-    "0004_recovery_wrap",
-    "0005_handshake",
-    "0006_media",
-    "0007_lifecycle",
-    "0008_envelope_read_path",
-    "0009_push",
-    "0010_envelope_budget",
-    "0011_bootstrap_handoff",
-    "0012_invite_attempt_by_source",
-    "0013_invite_bundle_issued",
-    "0014_ciphertext_storage_external",
-    "0015_gc_restore_marker",
-    "0016_multipart_survives_release",
-    "0017_handshake_log_budget",
-];
+/// A dump without workspaces, which names each table's columns.
+const EMPTY_DUMP: &str = include_str!("empty.sql");
 /// The time of every row, as text and in Unix milliseconds.
 const CREATED: &str = "2024-01-01 00:00:00+00";
 const CREATED_MS: u64 = 1_704_067_200_000;
@@ -58,67 +40,42 @@ pub(super) fn write(path: &Path, count: usize, devices: usize) -> Result<Vec<Ten
 }
 
 fn write_tables(out: &mut impl Write, tenants: &[Tenant], devices: usize) -> io::Result<()> {
-    writeln!(out, "--\n-- PostgreSQL database dump\n--")?;
-    let migrations = MIGRATIONS.map(|step| format!("{step}\tnone\t{CREATED}"));
-    write_table(out, "migration (name, fingerprint, applied_at)", migrations)?;
+    for line in EMPTY_DUMP.lines() {
+        writeln!(out, "{line}")?;
 
-    let ids = Vec::from_iter((0..tenants.len()).map(|number| format!("ws:{}", name(number))));
-    let salts = Vec::from_iter(tenants.iter().map(|_| Salt(random())));
-    let numbers = || 0..tenants.len();
-
-    let workspaces = numbers().map(|at| format!("{}\t{}\t{CREATED}", ids[at], bytea(&salts[at].0)));
-    write_table(out, "workspace (workspace_id, salt, created_at)", workspaces)?;
-
-    write_table(
-        out,
-        "access_set (workspace_id, version, digest, prev_hash, issued_at, signer, signed_as, body, accepted_at)",
-        numbers().map(|at| access_set_row(&ids[at], salts[at], &tenants[at].workspace, devices)),
-    )?;
-
-    let group_row = |id: &str, group: GroupId, envelopes: usize| {
-        format!("{}\t{id}\t{}\t{CREATED}\t\\N", bytea(&group.0), envelopes + 1)
-    };
-    let groups = ids.iter().zip(tenants).flat_map(|(id, tenant)| {
-        [
-            group_row(id, tenant.workspace.root(), 0),
-            group_row(id, tenant.backlog, BACKLOG),
-        ]
-    });
-    write_table(
-        out,
-        "group (group_id, workspace_id, next_seq, created_at, frozen_reason)",
-        groups,
-    )?;
-
-    let envelopes = tenants
-        .iter()
-        .flat_map(|tenant| (1..=BACKLOG).map(|seq| envelope_row(tenant.backlog, seq)));
-    write_table(
-        out,
-        "envelope (group_id, hash, v, enc, epoch, seq, ts, ct)",
-        envelopes,
-    )?;
-
-    let budgets = ids
-        .iter()
-        .map(|id| format!("{id}\t{}\t{CREATED}", BACKLOG * CT_BYTES));
-    write_table(out, "log_budget (workspace_id, used_bytes, updated_at)", budgets)?;
-
-    writeln!(out, "--\n-- PostgreSQL database dump complete\n--")?;
+        let heading = line.strip_prefix("COPY public.relay_");
+        let Some((table, _)) = heading.and_then(|heading| heading.split_once(' ')) else {
+            continue;
+        };
+        for (number, tenant) in tenants.iter().enumerate() {
+            for row in rows(table, number, tenant, devices) {
+                writeln!(out, "{row}")?;
+            }
+        }
+    }
     out.flush()
 }
 
-/// `heading` is the table's name without its prefix, and its columns.
-fn write_table(
-    out: &mut impl Write,
-    heading: &str,
-    rows: impl IntoIterator<Item = String>,
-) -> io::Result<()> {
-    writeln!(out, "COPY public.relay_{heading} FROM stdin;")?;
-    for row in rows {
-        writeln!(out, "{row}")?;
+/// The rows that the workspace with this number has in a table.
+fn rows(table: &str, number: usize, tenant: &Tenant, devices: usize) -> Vec<String> {
+    let id = format!("ws:{}", name(number));
+    // Any random value serves as the salt, and this one is at hand for every table.
+    let salt = Salt(tenant.backlog.0);
+    let group_row = |group: GroupId, envelopes: usize| {
+        format!("{}\t{id}\t{}\t{CREATED}\t\\N", bytea(&group.0), envelopes + 1)
+    };
+
+    match table {
+        "workspace" => vec![format!("{id}\t{}\t{CREATED}", bytea(&salt.0))],
+        "access_set" => vec![access_set_row(&id, salt, &tenant.workspace, devices)],
+        "log_budget" => vec![format!("{id}\t{}\t{CREATED}", BACKLOG * CT_BYTES)],
+        "group" => vec![
+            group_row(tenant.workspace.root(), 0),
+            group_row(tenant.backlog, BACKLOG),
+        ],
+        "envelope" => Vec::from_iter((1..=BACKLOG).map(|seq| envelope_row(tenant.backlog, seq))),
+        _ => Vec::new(),
     }
-    writeln!(out, "\\.")
 }
 
 /// The first access set of a workspace, whose first device is its authorizer.
