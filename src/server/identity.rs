@@ -55,6 +55,11 @@ impl Instance {
 
     /// Makes a store that an import has just filled a new instance. Blocks.
     pub(crate) fn begin(store: &dyn Store) -> Result<(), StoreError> {
+        // A store without an identity gets a new one at its first start, and so is nobody's copy.
+        if Identity::read(store, None)?.is_none() {
+            return Ok(());
+        }
+
         let batch = ControlBatch {
             writes: vec![Write {
                 key: RESTORED.into(),
