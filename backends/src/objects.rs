@@ -35,6 +35,9 @@ const UNKNOWN_BYTES_MAX: u64 = 512 << 30;
 /// Receives a message for the operator, which names no object and no credential.
 type Reporter = Box<dyn Fn(&str) + Send + Sync>;
 
+/// See [`BlobStore::internal_keep_priority`].
+static KEEPS_PRIORITY: AtomicBool = AtomicBool::new(false);
+
 /// Drives `object_store`. Starts at first use.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
@@ -44,7 +47,7 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         .enable_all();
     // The collector deletes on many threads at once, which must not preempt the shards.
     #[cfg(target_os = "linux")]
-    if drover_storage::internal::priority::may_set_priority() {
+    if drover_storage::internal::priority::may_set_priority() && !KEEPS_PRIORITY.load(Relaxed) {
         builder
             .on_thread_start(|| _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10));
     }
