@@ -5,6 +5,7 @@
 //! framing wrap the payload. It also buffers incomplete input, and supplies the close, ping and pong frames, which only
 //! WebSocket has.
 
+use crate::front_end::sniff;
 use crate::front_end::ws::{Codec, control_frame};
 use bytes::{Bytes, BytesMut};
 use drover_engine::core::outbox::Outbox;
@@ -206,6 +207,14 @@ impl Framer {
         match self {
             Self::WebSocket(codec) => &mut codec.tail,
             Self::Other(framed) => &mut framed.buffered,
+        }
+    }
+
+    /// The first bytes of another protocol can look like the beginning of a handshake, whose rest never comes.
+    pub(crate) fn mistaken_port(&self) -> Option<Cause> {
+        match self {
+            Self::WebSocket(codec) => sniff::instead_of_http(&codec.tail),
+            Self::Other(framed) => sniff::instead_of_framing(&framed.buffered),
         }
     }
 

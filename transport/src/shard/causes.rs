@@ -7,8 +7,6 @@ use super::connection::{Conn, Phase};
 use super::effects::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
-use crate::front_end::framing::Framer;
-use crate::front_end::sniff;
 use crate::metrics::causes::ConnFacts;
 use drover_engine::core::ConnId;
 use drover_engine::internal::{Cause, ConnPhase, RefusedRequest};
@@ -56,7 +54,7 @@ impl<S> Conn<S> {
             };
         };
         if pending.scanned_bytes > 0 {
-            return self.mistaken_port().unwrap_or(Cause::HandshakeAbandoned);
+            return self.framer.mistaken_port().unwrap_or(Cause::HandshakeAbandoned);
         }
 
         match &self.tls {
@@ -76,20 +74,12 @@ impl<S> Conn<S> {
             return Cause::ProxyHeaderMissing;
         }
         if pending.scanned_bytes > 0 {
-            return self.mistaken_port().unwrap_or(Cause::HandshakeTooSlow);
+            return self.framer.mistaken_port().unwrap_or(Cause::HandshakeTooSlow);
         }
 
         match &self.tls {
             Some(tls) if !tls.is_untouched() && !tls.is_established() => Cause::HandshakeTooSlow,
             _ => Cause::ClientSentNothing,
-        }
-    }
-
-    /// The first bytes of another protocol can look like the beginning of a handshake, whose rest never comes.
-    fn mistaken_port(&mut self) -> Option<Cause> {
-        match self.framer {
-            Framer::WebSocket(_) => sniff::instead_of_http(self.framer.buffered()),
-            Framer::Other(_) => sniff::instead_of_framing(self.framer.buffered()),
         }
     }
 }
