@@ -20,6 +20,7 @@ use s3::{Found, METADATA_TIMEOUT};
 use std::cell::Cell;
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, OnceLock};
 use tokio::runtime::{Builder, Runtime};
 
@@ -124,6 +125,13 @@ impl BlobStore {
             bucket.enable_long_retries(Box::new(on_retry));
         }
         self
+    }
+
+    /// For a command, before its first request: the thread that drives all stores keeps the command's priority. With the
+    /// lower one that it has in a relay, it would hold up a backup on a busy machine.
+    #[doc(hidden)]
+    pub fn internal_keep_priority() {
+        KEEPS_PRIORITY.store(true, Relaxed);
     }
 
     /// Passes the [`cause`] of each failed [`Job`] to `report` instead of logging it.
