@@ -5,6 +5,7 @@ use drover_client::clock::now_ms;
 use drover_client::wake::{WakeFor, WakeHandle, register_wake};
 use drover_client::wire::id::GroupId;
 use drover_client::{Connection, Hello, Identity, SealedEnvelope};
+use drover_test_support::http;
 use drover_test_support::relay::Relay;
 use drover_test_support::wait::{eventually, soon};
 use serde_json::Value;
@@ -105,11 +106,9 @@ async fn what_a_full_queue_drops_shows_in_the_log_the_metrics_and_the_workspace(
     soon(team.requests.recv()).await.unwrap();
 
     eventually(async || {
-        let page: Value = team
-            .relay
-            .private_as(TOKEN, "/workspaces?limit=1")
-            .parse()
-            .unwrap();
+        let private = team.relay.private_address();
+        let answer = http::ask(&private, "GET /workspaces?limit=1", &http::bearer(TOKEN), "").unwrap();
+        let page: Value = answer.body.parse().unwrap();
         page["workspaces"][0]["refusals"]["wakes"] == 2
     })
     .await;

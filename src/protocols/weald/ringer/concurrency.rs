@@ -20,6 +20,8 @@ pub(super) struct Concurrency {
     deadline: Duration,
     /// The quickest answer since the limit was last at its lowest. What an answer takes beyond it is spent in the gateway's own queue.
     quickest: Duration,
+    /// The last answer that spoke for a lower limit has not lowered it yet.
+    owes_lowering: bool,
 }
 
 impl Concurrency {
@@ -28,6 +30,7 @@ impl Concurrency {
             limit: LIMIT_MIN,
             deadline,
             quickest: deadline,
+            owes_lowering: false,
         }
     }
 
@@ -49,8 +52,12 @@ impl Concurrency {
         if is_prompt && self.limit < LIMIT_MAX && may_rise() {
             self.limit += 1;
         } else if !is_prompt || in_flight < self.limit / 4 {
-            // A limit that is not in use says nothing about what the gateway can take now.
-            self.lower_by(1);
+            // A limit that is not in use says nothing about what the gateway can take now. Only every second answer
+            // counts, so that a round trip halves the limit and does not leave the gateway idle.
+            if self.owes_lowering {
+                self.lower_by(1);
+            }
+            self.owes_lowering = !self.owes_lowering;
         }
     }
 
@@ -126,7 +133,7 @@ mod tests {
             let mut concurrency = Concurrency::new(DEADLINE);
             (0..100).for_each(|_| concurrency.answered(Duration::ZERO, 0, || true));
             assert_eq!(concurrency.limit(), LIMIT_MIN + 100);
-            (0..100).for_each(|_| lower(&mut concurrency));
+            (0..200).for_each(|_| lower(&mut concurrency));
             assert_eq!(concurrency.limit(), LIMIT_MIN);
         }
     }
