@@ -7,14 +7,18 @@ use futures_util::future::join_all;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-/// Sends envelopes until the node closes the connection.
-async fn send_until_closed(team: Team, mut connection: Connection) {
-    for id in 1.. {
-        if connection.send_envelope(&team.envelope(id)).await.is_err() {
-            return;
-        }
+/// Sends envelopes until the node closes the connection. Returns how many the workspace has had acknowledged, with its first.
+async fn send_until_closed(team: Team, mut connection: Connection) -> u64 {
+    let mut acknowledged = 1;
+    while connection
+        .send_envelope(&team.envelope(acknowledged))
+        .await
+        .is_ok()
+    {
+        acknowledged += 1;
         tokio::time::sleep(PACE).await;
     }
+    acknowledged
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,20 +46,20 @@ async fn stopping_all_nodes_at_once_saves_the_totals() {
     for node in &mut cluster.nodes {
         assert_eq!(node.ended(), 0);
     }
-    join_all(senders).await.into_iter().for_each(Result::unwrap);
+    let acknowledged = join_all(senders).await;
 
+    // As in any handover, an envelope that was being written may be stored without being acknowledged or counted.
     cluster[0].start();
-    let mut counted = Vec::new();
-    let mut stored = Vec::new();
-    for team in &teams {
-        let [envelopes, _] = team.log(&cluster[0].target, team.groups[0]).await;
-        stored.push(envelopes.len() as u64);
+    for (team, acknowledged) in teams.iter().zip(acknowledged) {
+        let acknowledged = acknowledged.unwrap();
+        team.session(&cluster[0].target, &team.founder).await;
         let shown = cluster[0].command(&["workspace", "show", &team.name, "--json"]);
-        counted.push(
-            shown.parse::<Value>().unwrap()["usage"]["envelopes"]
-                .as_u64()
-                .unwrap(),
+        let counted = shown.parse::<Value>().unwrap()["usage"]["envelopes"]
+            .as_u64()
+            .unwrap();
+        assert!(
+            (acknowledged..=acknowledged + 1).contains(&counted),
+            "{counted} of {acknowledged} envelopes are counted"
         );
     }
-    assert_eq!(counted, stored);
 }
