@@ -14,6 +14,8 @@ fn bench_with_few_files(line: &str) -> Output {
         .arg(program())
         .args(line.split_whitespace())
         .args(["--spawn", "--runs", "1", "--env", "DROVER_SHARDS=2"])
+        // A debug build on a busy machine is slow to log in many devices together.
+        .args(["--env", "WEALD_RELAY_HANDSHAKE_TIMEOUT_MS=600000"])
         .output()
         .unwrap()
 }

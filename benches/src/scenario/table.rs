@@ -293,6 +293,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         "TrueSeal push, delivery and idle sessions, beside Weald (needs --spawn)",
         super::trueseal::run,
     )
+    .demanding(super::trueseal::demand)
     .beside(
         super::trueseal::baselines,
         &[

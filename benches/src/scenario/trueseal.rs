@@ -7,6 +7,7 @@ use crate::inflight::latencies;
 use crate::measure::{Row, Run, Window};
 use crate::options::{Options, Transport};
 use crate::process::Process;
+use crate::resources::Demand;
 use crate::spawn::{Relay, free_address};
 use drover_client::trueseal::{Key, Keypair, PushSession, Reason, ReceiveSession, RelayAddress, envelope};
 use std::cell::{Cell, RefCell};
@@ -23,6 +24,12 @@ const IDLE_SESSIONS: usize = 10_000;
 const RAISED_LIMITS: &str = "PUSH_RATE_PER_SECOND=1000000000 PUSH_RATE_BURST=1000000000 MAX_BLOBS_PER_INBOX=1000000000 \
     MAX_BYTES_PER_INBOX=1000000000000 MIN_FREE_BYTES=0 MAX_CONNECTIONS=0 MAX_RECEIVE_SESSIONS_PER_DEVICE=1000 \
     PUSH_SESSION_DEADLINE=24h RECEIVE_IDLE_DEADLINE=24h";
+
+/// The idle sessions are the most that are open at once. Half as many again warm the relay up.
+pub(super) fn demand(args: &Options) -> Demand {
+    let measured = args.connections.unwrap_or(IDLE_SESSIONS);
+    Demand::with_own_sockets(measured.saturating_add(measured / 2))
+}
 
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
