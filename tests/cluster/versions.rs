@@ -122,6 +122,7 @@ async fn the_last_release_runs_on_the_embedded_store_and_reads_the_archives_of_t
     cluster[0].set("DROVER_ERASE_INTERVAL", "1s").start();
     let mut load = Load::start(&cluster).await;
     operate(&cluster, &load.teams[0]).await;
+    std::fs::create_dir(cluster[0].folder.join("chain")).unwrap();
     for _ in 0..2 {
         cluster[0].command(&["export", "--chain", "chain"]);
         load.progress();
