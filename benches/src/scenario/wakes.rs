@@ -3,7 +3,7 @@
 //! Each workspace gets a message whenever its last wakes have left the coalescing window, so that every message wakes all
 //! its devices. An operation is one wake, and its latency runs from the SEND to the gateway, including that window.
 
-use super::cluster::tenants::in_parallel;
+use super::cluster::tenants::{FOUNDERS, in_parallel};
 use super::{Bench, row, stamped};
 use crate::authority::exchange;
 use crate::error::{Doing, Error};
@@ -155,9 +155,17 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let devices = devices_each * WORKSPACES;
     tell!("registering {devices} devices");
     let bench = Bench::enter(&args, 1)?;
-    let mut tenants = in_parallel(WORKSPACES, WORKSPACES, |number| {
-        found(&bench, number, devices_each)
+    let mut workspaces = in_parallel(WORKSPACES, FOUNDERS, |number| found(&bench, number, devices_each))?;
+    in_parallel(WORKSPACES, WORKSPACES, |number| {
+        register(&bench, &workspaces[number], number, devices_each)
     })?;
+    let mut tenants = Vec::new();
+    for workspace in &mut workspaces {
+        tenants.push(Tenant {
+            writer: workspace.connect_founder(&bench.target, &[])?,
+            group: workspace.root(),
+        });
+    }
 
     let runs = super::repeat(&args, |args| {
         *lock(&gateway.received) = Received::new(devices_each);
@@ -167,29 +175,23 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     Ok(row("wakes", what, runs))
 }
 
-/// Founds a workspace and registers its devices. The first byte of each handle is the workspace's number.
-fn found(bench: &Bench, number: usize, devices: usize) -> Result<Tenant, Error> {
+fn found(bench: &Bench, number: usize, devices: usize) -> Result<Workspace, Error> {
     let (link, code) = bench.spawned()?.mint_by_request(&format!("tenant-{number}"))?;
-    let mut workspace = Workspace::join(&bench.target, &link, &code, devices)?;
-    let group = workspace.root();
+    Workspace::join(&bench.target, &link, &code, devices)
+}
 
+/// Registers a workspace's devices. The first byte of each handle is the workspace's number.
+fn register(bench: &Bench, workspace: &Workspace, number: usize, devices: usize) -> Result<(), Error> {
+    let expires_ms = now_ms() + REGISTRATION_MS;
     for device in 0..devices {
         let mut handle = [number as u8; 16];
         handle[8..].copy_from_slice(&(device as u64).to_be_bytes());
-        let mut peer = workspace.connect(&bench.target, device, group)?;
+        let mut peer = workspace.connect(&bench.target, device, workspace.root())?;
         exchange(&mut peer, async |peer| {
-            register_wake(
-                peer,
-                WakeHandle(handle),
-                WakeFor::ANYTHING,
-                now_ms() + REGISTRATION_MS,
-            )
-            .await
+            register_wake(peer, WakeHandle(handle), WakeFor::ANYTHING, expires_ms).await
         })?;
     }
-
-    let writer = workspace.connect_founder(&bench.target, &[])?;
-    Ok(Tenant { writer, group })
+    Ok(())
 }
 
 fn measure(
