@@ -63,7 +63,7 @@ struct Footprint {
 }
 
 impl Footprint {
-    /// The figures are rounded from `drover bench hosted --parts scale`.
+    /// The figures for QUIC are rounded up from `drover bench hosted --parts scale`. The others are estimates.
     fn of(transport: Transport) -> Self {
         let (bench_kib, relay_kib) = match transport {
             Transport::Ws => (4, 6),
