@@ -85,12 +85,13 @@ fn public(node: &Node, method: &str, target: &str, headers: &str, body: &[u8]) -
     (answer.status, answer.bytes)
 }
 
-/// A response without a workspace's usage, which changes by itself.
+/// A response without a workspace's usage and failures, which change by themselves.
 fn steady((status, body): (u16, String)) -> (u16, String) {
     let Ok(Value::Object(mut fields)) = body.parse() else {
         return (status, body);
     };
     fields.remove("usage");
+    fields.remove("failures");
     (status, Value::Object(fields).to_string())
 }
 

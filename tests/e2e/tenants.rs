@@ -39,6 +39,13 @@ fn show(relay: &Relay) -> Value {
     ask(relay, "GET", TEAM, "", 200)
 }
 
+/// A document without its failures, which are counted in memory only.
+fn stored_part(document: &Value) -> Value {
+    let mut stored = document.clone();
+    stored["failures"] = Value::Null;
+    stored
+}
+
 fn patch(relay: &Relay, change: Value) -> Value {
     ask(relay, "PATCH", TEAM, &change.to_string(), 200)
 }
@@ -271,13 +278,13 @@ async fn a_tenant_is_limited_suspended_billed_moved_and_deleted() {
     assert!(billed["usage"]["bytes_in"].as_u64() > Some(300) && billed["usage"]["last_active"].is_u64());
 
     relay.restart_cleanly();
-    assert_eq!(show(&relay), billed);
+    assert_eq!(stored_part(&show(&relay)), stored_part(&billed));
     relay.command(&["export", "--out", "relay.tar"]);
     patch(&relay, json!({ "state": "active", "limits": null }));
     relay.kill();
     relay.command(&["import", "--from", "relay.tar", "--replace"]);
     relay.restart();
-    assert_eq!(show(&relay), billed);
+    assert_eq!(stored_part(&show(&relay)), stored_part(&billed));
     assert_eq!(refusal(connect(&relay, &team).await), (Code::RateLimited, 900));
 
     // Without its object store the removal cannot end, so the kill interrupts it.

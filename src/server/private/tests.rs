@@ -339,6 +339,7 @@ async fn metrics_carry_closed_labels_only() {
         "kind",
         "le",
         "limit",
+        "cause",
         "shard",
     ];
     for line in page.body.lines().filter(|line| !line.starts_with('#')) {
@@ -508,9 +509,12 @@ async fn a_further_workspace_needs_the_data_folders_key() {
     server.stop().await;
 }
 
-/// Usage is stored later than it is counted.
+/// Usage is stored later than it is counted, and failures are not stored.
 fn without_usage(mut answer: Value) -> Value {
-    answer.as_object_mut().map(|fields| fields.remove("usage"));
+    if let Some(fields) = answer.as_object_mut() {
+        fields.remove("usage");
+        fields.remove("failures");
+    }
     answer
 }
 
