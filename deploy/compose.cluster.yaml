@@ -1,5 +1,5 @@
 # Three relays on one ScyllaDB node, to try a cluster out. This file has not been run. Production needs separate machines,
-# three database nodes and a load balancer: see docs/cluster.md.
+# three database nodes and a load balancer: see docs/operating/cluster.md.
 #
 #   export DROVER_NODE_SECRET=$(openssl rand -hex 32)
 #   docker compose -f deploy/compose.cluster.yaml up -d

@@ -1,4 +1,4 @@
-# A relay on one ScyllaDB node, to try it out. Production needs three nodes, and the licence has limits: see docs/scylladb.md.
+# A relay on one ScyllaDB node, to try it out. Production needs three nodes, and the licence has limits: see docs/operating/scylladb.md.
 #
 #   docker compose -f deploy/compose.scylla.yaml up
 #

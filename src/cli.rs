@@ -20,7 +20,7 @@
 //! | [`bench_quic`] | the QUIC settings of the bench's clients |
 //! | [`completions`] | `drover completions` |
 //! | [`manual`] | the man pages |
-//! | `reference` | generates docs/commands.md (in tests only) |
+//! | `reference` | generates docs/reference/commands.md (in tests only) |
 //! | [`trueseal`] | `drover trueseal` |
 //! | [`federation`] | `drover federation`, with the edge gateway |
 
@@ -122,7 +122,7 @@ struct Cli {
 
 const AFTER_HELP: &str = "\
 Without a command, drover runs the relay. Settings come from the environment (WEALD_RELAY_*, DROVER_*) and
-from relay.toml; see docs/configuration.md.
+from relay.toml; see docs/reference/configuration.md.
 
 Exit codes:
    0  success

@@ -1,5 +1,5 @@
 //! The `drover` program as a library, used by `main.rs` and the fuzz targets: command line, configuration and wiring. It
-//! has no protocol logic (docs/architecture.md). A module imports only from those below it in this table.
+//! has no protocol logic (docs/internals/architecture.md). A module imports only from those below it in this table.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-# Tries new seeds of every simulation each night. A failure prints its seed and trace, and docs/testing.md says how to replay it.
+# Tries new seeds of every simulation each night. A failure prints its seed and trace, and docs/internals/testing.md says how to replay it.
 name: seeds
 on:
   schedule:

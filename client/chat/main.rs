@@ -4,7 +4,7 @@
 //! cargo run --example chat -- NAME LINK CODE
 //! ```
 //!
-//! LINK and CODE are an invite from the web app (docs/web-client.md). Each line that you type is sent to the room. The
+//! LINK and CODE are an invite from the web app (docs/clients/typescript.md). Each line that you type is sent to the room. The
 //! example stores nothing, so every run is a new device and needs a new invite.
 //!
 //! Read `invite.rs` for joining and `room.rs` for messages. docs/protocol/rooms.md describes what they exchange.

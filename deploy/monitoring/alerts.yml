@@ -1,4 +1,4 @@
-# Alerts for Drover (docs/monitoring.md). After a change: promtool test rules alerts-test.yml
+# Alerts for Drover (docs/reference/monitoring.md). After a change: promtool test rules alerts-test.yml
 groups:
   - name: drover
     rules:

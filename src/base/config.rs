@@ -1,4 +1,4 @@
-//! Settings (docs/configuration.md). The environment overrides relay.toml, which overrides the defaults. Each value is
+//! Settings (docs/reference/configuration.md). The environment overrides relay.toml, which overrides the defaults. Each value is
 //! parsed once, then combinations are checked.
 //!
 //! | Module | Purpose |
@@ -19,7 +19,7 @@
 //! | [`data`] | what commands that only move data need of the settings |
 //! | [`saved`] | the stated settings as text, for a backup |
 //! | [`mod@report`] | `--check-config` |
-//! | `reference` | generates docs/configuration.md (in tests only) |
+//! | `reference` | generates docs/reference/configuration.md (in tests only) |
 
 mod data;
 mod environment;

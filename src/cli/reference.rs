@@ -1,4 +1,4 @@
-//! docs/commands.md, generated from the command line's definition. A test compares the file with it;
+//! docs/reference/commands.md, generated from the command line's definition. A test compares the file with it;
 //! `UPDATE_DOCS=1 cargo test` writes it.
 
 use super::manual::documented_commands;
@@ -11,7 +11,7 @@ const HEAD: &str = "\
 <!-- Generated from the command line's definition: UPDATE_DOCS=1 cargo test -p drover --lib page_of_commands -->
 
 This page lists every command and flag. `drover COMMAND --help` prints the same, and the package installs it as man pages, such as
-`man drover-workspace-new`. Under systemd, run commands on the relay's data with [`drover-admin`](install.md#running-commands).
+`man drover-workspace-new`. Under systemd, run commands on the relay's data with [`drover-admin`](../operating/install.md#running-commands).
 ";
 
 fn full_name(command: &Command) -> &str {
@@ -166,10 +166,10 @@ fn render() -> String {
 
 #[test]
 fn the_page_of_commands_is_true() {
-    let path = "docs/commands.md";
+    let path = "docs/reference/commands.md";
     let page = render();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(path, &page).expect("docs/commands.md can be written");
+        std::fs::write(path, &page).expect("docs/reference/commands.md can be written");
     }
     let written = std::fs::read_to_string(path).unwrap_or_default();
     assert!(

@@ -1,4 +1,4 @@
-//! The identity of a store, by which a backup knows whose it is (docs/backup.md).
+//! The identity of a store, by which a backup knows whose it is (docs/operating/backup.md).
 //!
 //! It is a random value in a control record, so it is in every archive and survives a restore or a move. The first relay
 //! that starts on a store without one writes it. Earlier releases copy the record and do not read it.

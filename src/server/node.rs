@@ -1,4 +1,4 @@
-//! Starting a relay on a keyspace (docs/cluster.md): it is checked against the live members, binds its ports, starts its
+//! Starting a relay on a keyspace (docs/operating/cluster.md): it is checked against the live members, binds its ports, starts its
 //! shards, and only then joins.
 //!
 //! With a secret, all nodes must agree on it, on the protocols served, on TrueSeal's and the hub's key, and for Weald

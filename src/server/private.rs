@@ -1,4 +1,4 @@
-//! The private listener (docs/monitoring.md): liveness, readiness, metrics and operator routes. It speaks plain HTTP
+//! The private listener (docs/reference/monitoring.md): liveness, readiness, metrics and operator routes. It speaks plain HTTP
 //! and must not be exposed publicly. Operator routes exist only here, and for other nodes on the link.
 //!
 //! `/healthz`, `/servingz`, `/metrics`, `/openapi.json`, `/console` and the verdict of `/readyz` need no credential. The routes

@@ -1,4 +1,4 @@
-//! Startup and shutdown (docs/operations.md). The store opens before any port is bound, and the one-time code is
+//! Startup and shutdown (docs/operating/running.md). The store opens before any port is bound, and the one-time code is
 //! printed only when serving is about to begin. On a signal, readiness fails first, then other nodes take over, then the
 //! shards drain.
 //!

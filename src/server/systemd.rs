@@ -1,4 +1,4 @@
-//! Running under systemd (docs/install.md): the sockets that it passes, and the notices of readiness and shutdown. Without
+//! Running under systemd (docs/operating/install.md): the sockets that it passes, and the notices of readiness and shutdown. Without
 //! systemd there are no such sockets, and the notices go nowhere.
 
 use crate::base::config::{Config, HostPort, Key};

@@ -1,4 +1,4 @@
-//! Where the relay's certificates come from (docs/certificates.md): files, a folder, or an ACME authority. [`coverage`]
+//! Where the relay's certificates come from (docs/operating/certificates.md): files, a folder, or an ACME authority. [`coverage`]
 //! reports which workspaces have one.
 
 #[cfg(feature = "acme")]

@@ -1,4 +1,4 @@
-//! The relay's side of `drover export` and `drover import --add` (docs/backup.md).
+//! The relay's side of `drover export` and `drover import --add` (docs/operating/backup.md).
 //!
 //! A *tenant* is a workspace, a Skald namespace or a TrueSeal inbox. The command sends each tenant's items in *steps*,
 //! which run on its owner, or in the command itself if no relay has the store open.

@@ -1,4 +1,4 @@
-//! The restore on a new machine, with the commands of docs/backup.md and every protocol on. Nothing is left of the old
+//! The restore on a new machine, with the commands of docs/operating/backup.md and every protocol on. Nothing is left of the old
 //! machine but a bucket and the backup key.
 
 use crate::double::{Double, Provider};
@@ -23,7 +23,9 @@ use std::process::Command;
 
 /// The first block of commands below a heading of the manual, with this test's bucket and folders.
 fn commands(heading: &str, data: &Path, key_file: &Path) -> String {
-    let (_, section) = include_str!("../../docs/backup.md").split_once(heading).unwrap();
+    let (_, section) = include_str!("../../docs/operating/backup.md")
+        .split_once(heading)
+        .unwrap();
     let (block, _) = section
         .split_once("```sh\n")
         .unwrap()

@@ -52,8 +52,8 @@ fn the_manual_lists_the_metrics_of_a_node(node: &Node) {
     rows.sort();
     let table = format!("| --- |\n{}\n", rows.concat());
     assert!(
-        include_str!("../../docs/monitoring.md").contains(&table),
-        "docs/monitoring.md lacks:\n{table}"
+        include_str!("../../docs/reference/monitoring.md").contains(&table),
+        "docs/reference/monitoring.md lacks:\n{table}"
     );
 }
 

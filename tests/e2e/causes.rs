@@ -1,4 +1,4 @@
-//! A client's mistake reaches the operator with its cause (docs/troubleshooting.md).
+//! A client's mistake reaches the operator with its cause (docs/operating/troubleshooting.md).
 
 use drover_client::joining::{InviteLink, Reservation};
 use drover_client::wire::id::GroupId;

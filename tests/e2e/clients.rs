@@ -56,7 +56,7 @@ async fn found_admit_send_and_receive() {
     );
 }
 
-/// Invariant 1 of docs/architecture.md: an acknowledged SEND survives a crash, and a client notices nothing else.
+/// Invariant 1 of docs/internals/architecture.md: an acknowledged SEND survives a crash, and a client notices nothing else.
 #[tokio::test(flavor = "multi_thread")]
 async fn crashes_lose_and_double_nothing() {
     let mut relay = Relay::start(&[]);

@@ -1,4 +1,4 @@
-//! Invariant 1 of docs/architecture.md against the real process: what was acknowledged survives SIGKILL at any moment.
+//! Invariant 1 of docs/internals/architecture.md against the real process: what was acknowledged survives SIGKILL at any moment.
 
 use drover_client::wire::envelope::Envelope;
 use drover_client::wire::error::Code;

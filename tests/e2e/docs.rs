@@ -103,16 +103,42 @@ fn sources_cite_only_pages_of_this_repository_and_rfcs() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// The files directly in `docs` are the two lists themselves, and the old addresses of pages that have moved.
 #[test]
-fn the_readme_is_short_and_lists_every_page() {
-    let readme = read("README.md");
-    assert!(readme.split_whitespace().count() <= 800);
-    for page in files(&root().join("docs"), &["md"]) {
-        let path = page.strip_prefix(root()).unwrap().to_str().unwrap();
-        assert!(
-            readme.contains(path) || path.starts_with("docs/protocol/"),
-            "{path}"
-        );
+fn the_index_and_the_sites_contents_list_every_page() {
+    let manual = root().join("docs");
+    let pages = files(&manual, &["md"]);
+
+    for list in ["README.md", "SUMMARY.md"] {
+        let text = read(manual.join(list));
+        let links: BTreeSet<_> = between(&text, "](", ")").map(|link| manual.join(link)).collect();
+        let missing: Vec<_> = pages
+            .iter()
+            .filter(|page| page.parent() != Some(&manual) && !links.contains(*page))
+            .collect();
+        assert!(missing.is_empty(), "docs/{list} lacks {missing:#?}");
+    }
+}
+
+/// Messages, settings files and rules of earlier releases name these pages.
+#[test]
+fn the_addresses_that_earlier_releases_ship_still_lead_to_a_page() {
+    let names = [
+        "backup",
+        "cluster",
+        "configuration",
+        "federation-protocol",
+        "install",
+        "kubernetes",
+        "map-form",
+        "monitoring",
+        "scylladb",
+        "switching",
+        "upgrading",
+    ];
+    for name in names {
+        let page = read(format!("docs/{name}.md"));
+        assert!(page.contains(&format!("/{name}.md)")), "{page}");
     }
 }
 
@@ -129,7 +155,7 @@ fn the_page_of_routes_lists_exactly_the_private_ones() {
         .collect();
     assert_eq!(
         routes,
-        between(&read("docs/monitoring.md"), "\n| `/", "`").collect()
+        between(&read("docs/reference/monitoring.md"), "\n| `/", "`").collect()
     );
     let description: serde_json::Value = read("src/server/private/openapi.json").parse().unwrap();
     let described = description["paths"].as_object().unwrap().keys();
@@ -151,25 +177,33 @@ fn the_page_of_metrics_is_what_a_relay_serves() {
             format!("| `{name}` |{} | {help} |\n", kind.strip_prefix(name).unwrap())
         })
         .collect();
-    let page = read("docs/monitoring.md");
+    let page = read("docs/reference/monitoring.md");
     let expected = [page.split_once(HEAD).unwrap().0, HEAD, &String::from_iter(rows)].concat();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        return std::fs::write(root().join("docs/monitoring.md"), expected).unwrap();
+        return std::fs::write(root().join("docs/reference/monitoring.md"), expected).unwrap();
     }
     assert_eq!(page, expected, "UPDATE_DOCS=1 rewrites the page");
 }
 
-/// Runs the page's `sh` blocks as written, on free ports, and expects its `text` block.
 #[test]
 fn the_quick_start_works() {
     if Command::new("openssl").arg("version").output().is_err() {
         return eprintln!("skipped: openssl is not installed");
     }
-    let (page, public, folder) = (
-        read("docs/quickstart.md"),
-        free_address(),
-        tempfile::tempdir().unwrap(),
-    );
+    follow_tutorial("docs/start/quickstart.md");
+}
+
+#[test]
+fn the_first_benchmark_works() {
+    follow_tutorial("docs/start/first-benchmark.md");
+}
+
+/// Runs the page's `sh` blocks as written, on free ports, and expects its first `text` block in their output.
+fn follow_tutorial(page: &str) {
+    let page = read(page);
+    let public = free_address();
+    let folder = tempfile::tempdir().unwrap();
+
     let script = between(&page, "```sh\n", "```")
         .collect::<String>()
         .replace("8443", public.rsplit(':').next().unwrap());

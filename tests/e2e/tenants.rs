@@ -1,4 +1,4 @@
-//! Tenants through the operator's routes (docs/hosting.md), on whichever store the suite runs on.
+//! Tenants through the operator's routes (docs/operating/hosting.md), on whichever store the suite runs on.
 
 mod bills;
 

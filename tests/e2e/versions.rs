@@ -1,4 +1,4 @@
-//! The embedded store's version rises only at the operator's request, and the answer says so (docs/upgrading.md).
+//! The embedded store's version rises only at the operator's request, and the answer says so (docs/operating/upgrading.md).
 
 use drover_client::wire::id::Hash;
 use drover_test_support::http;

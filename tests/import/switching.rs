@@ -1,4 +1,4 @@
-//! The commands of docs/switching.md, as they are written.
+//! The commands of docs/operating/switching.md, as they are written.
 
 use crate::sqlite::{skald_database, trueseal_database};
 use crate::wealdrelay::{backup, gzip};
@@ -51,7 +51,7 @@ fn each_cut_over_ends_with_a_serving_relay() {
             &[" 4 blobs"],
         ),
     ];
-    let page = include_str!("../../docs/switching.md");
+    let page = include_str!("../../docs/operating/switching.md");
     let blocks = Vec::from_iter(
         page.split("```sh\n")
             .skip(1)

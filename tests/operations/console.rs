@@ -349,7 +349,7 @@ fn the_manuals_walk_through_works_as_written() {
     if Command::new("curl").arg("--version").output().is_err() {
         return eprintln!("skipped: curl is not installed");
     }
-    let (relay, page) = (start(), include_str!("../../docs/hosting.md"));
+    let (relay, page) = (start(), include_str!("../../docs/operating/hosting.md"));
     let section = page.split_once("## A tenant's life").unwrap().1;
     let script = section.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
     let done = Command::new("sh")

@@ -7,7 +7,7 @@ use crate::{ROOT, assert_ends, block, certificate, lacks, output, until};
 use std::fs;
 use std::process::Command;
 
-const RECIPE: &str = "public-server.md";
+const RECIPE: &str = "start/public-server.md";
 const PEBBLE: [&str; 2] = ["pebble", "pebble-challtestsrv"];
 const CHECK: &str = "drover-admin --check-config";
 const FIRST_START: &str = "dpkg -i /dist/new/*.deb; echo WEALD_RELAY_HOSTNAME=relay.example >>/etc/drover.env
@@ -69,7 +69,7 @@ fn start_authority(machine: &Machine) {
 fn the_recipe_has_at_most_five_steps_and_a_dozen_settings_with_their_defaults() {
     assert!((1..=5).contains(&steps().len()));
 
-    let (recipe, reference) = (page(RECIPE), page("configuration.md"));
+    let (recipe, reference) = (page(RECIPE), page("reference/configuration.md"));
     let rows = Vec::from_iter(recipe.lines().filter(|line| line.starts_with("| `")));
     assert_eq!(rows.len(), 12);
     for row in rows {
@@ -168,7 +168,7 @@ fn the_port_is_changed_in_one_place() {
     assert!(serves("127.0.0.1:445") && serves("[::1]:445"));
 
     // If both name an address, the settings count.
-    machine.sh(&block("install.md", "WEALD_RELAY_LISTEN"));
+    machine.sh(&block("operating/install.md", "WEALD_RELAY_LISTEN"));
     assert_eq!(sockets(&machine), "[::]:443 127.0.0.1:81");
     assert!(serves("127.0.0.1:443") && !serves("127.0.0.1:445"));
 

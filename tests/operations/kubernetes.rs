@@ -223,8 +223,9 @@ fn a_refused_upgrade_changes_nothing_and_the_manual_has_the_way() {
     let Some(kubernetes) = Kubernetes::start() else {
         return;
     };
-    let manual =
-        |mention| kubernetes.sh(&block("kubernetes.md", mention).replace("deploy/helm/drover", CHART));
+    let manual = |mention| {
+        kubernetes.sh(&block("operating/kubernetes.md", mention).replace("deploy/helm/drover", CHART))
+    };
     kubernetes.sh(&helm("install", CHART, ""));
     for (values, mention) in [
         ("persistence.size=40Gi", "--cascade=orphan"),

@@ -1,4 +1,4 @@
-//! The package and the archive under a running systemd, in a container. docs/testing.md says how to make its root.
+//! The package and the archive under a running systemd, in a container. docs/internals/testing.md says how to make its root.
 
 use crate::{ROOT, block, lacks, output, released, skip, until};
 use drover_test_support::relay::program;
@@ -161,14 +161,14 @@ fn the_package_follows_the_policy_and_reloads() {
 #[test]
 fn after_an_install_from_the_archive_the_manual_s_commands_restore_the_service() {
     let Some(machine) = Machine::boot() else { return };
-    let install = block("install.md", "/usr/local/bin");
+    let install = block("operating/install.md", "/usr/local/bin");
     machine.sh(&format!(
         "cd /root; tar xf /dist/new/*.tar.gz; cd drover-*\n{install}\n{FIRST_START}"
     ));
     machine.assert_reloads("/etc/drover/relay.toml");
     let (list, restore) = (
-        block("install.md", "workspace list"),
-        block("install.md", "import --replace"),
+        block("operating/install.md", "workspace list"),
+        block("operating/install.md", "import --replace"),
     );
     machine.sh("drover-admin workspace new team.example; systemctl start drover-backup");
     machine.sh("drover-admin workspace delete team.example --yes; systemctl stop drover.socket drover");
@@ -230,6 +230,6 @@ fn an_upgrade_of_the_released_package_keeps_its_data_settings_and_address() {
         }
     }
     machine.sh("dpkg -i /dist/new/*.deb");
-    machine.sh(&block("upgrading.md", "00-ipv4-only.conf"));
+    machine.sh(&block("operating/upgrading.md", "00-ipv4-only.conf"));
     assert!(machine.succeeds(IPV4) && machine.succeeds(IPV6));
 }

@@ -19,7 +19,7 @@ fn dpkg(root: &Path) -> Command {
 
 /// Runs the `sh` blocks of the quick start with the program in `bin`, and expects its `text` block.
 fn quick_start(bin: &Path) {
-    let page = fs::read_to_string(format!("{ROOT}/docs/quickstart.md")).unwrap();
+    let page = fs::read_to_string(format!("{ROOT}/docs/start/quickstart.md")).unwrap();
     let blocks = |kind| String::from_iter(page.split("```").filter_map(|block| block.strip_prefix(kind)));
     let script = blocks("sh\n").replace("8443", free_address().rsplit(':').next().unwrap());
     let folder = tempfile::tempdir().unwrap();
@@ -40,7 +40,7 @@ fn quick_start(bin: &Path) {
 /// Expects a man page for each command of the reference, and the notices of crates and of the C code that they bundle.
 fn assert_documented(root: &Path) {
     let unpacked = |path: &str| output(Command::new("zcat").arg(root.join("usr/share").join(path)));
-    let reference = fs::read_to_string(format!("{ROOT}/docs/commands.md")).unwrap();
+    let reference = fs::read_to_string(format!("{ROOT}/docs/reference/commands.md")).unwrap();
     let headings = reference.lines().filter(|line| line.starts_with("##"));
     for command in headings.chain(["drover-admin"]) {
         let name = command.trim_start_matches(['#', ' ']).replace(' ', "-");

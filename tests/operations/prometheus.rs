@@ -36,7 +36,7 @@ fn every_alert_is_tested_and_uses_documented_metrics() {
             "{alert} has no test"
         );
     }
-    let page = read("../../docs/monitoring.md");
+    let page = read("../../docs/reference/monitoring.md");
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     for name in words.filter(|word| {
         ["drover_", "weald_relay_", "process_"]
@@ -165,7 +165,7 @@ async fn every_query_of_the_dashboard_has_data() {
         ]
         .map(String::from),
     );
-    let page = read("../../docs/monitoring.md");
+    let page = read("../../docs/reference/monitoring.md");
     eventually(async || has_data(&address, "up")).await;
     for query in queries {
         // This relay has no such series, so the query must only be valid and name a documented metric.

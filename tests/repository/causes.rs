@@ -5,7 +5,7 @@ use drover_engine::internal::Cause;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-const PAGE: &str = "docs/troubleshooting.md";
+const PAGE: &str = "docs/operating/troubleshooting.md";
 /// In the page, this and a topic's name precede the topic's table.
 const MARK: &str = "<!-- causes: ";
 
@@ -70,7 +70,7 @@ fn the_page_of_causes_lists_every_cause() {
 
 #[test]
 fn advice_names_only_settings_and_metrics_that_exist() {
-    let known = read("docs/configuration.md") + &read("docs/monitoring.md");
+    let known = read("docs/reference/configuration.md") + &read("docs/reference/monitoring.md");
     let advice = read(PAGE) + &read("client/src/advice.rs");
 
     let words = advice.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -42,7 +42,7 @@ test("the manual's programs compile and work with the packed library", SLOW, asy
   await writeFile(join(project, "package.json"), '{ "type": "module" }');
   await run("npm", ["install", "--prefer-offline", "--no-audit", `./${stdout.trim()}`], { cwd: project });
 
-  const page = await readFile(join(FOLDER, "../../docs/web-client.md"), "utf8");
+  const page = await readFile(join(FOLDER, "../../docs/clients/typescript.md"), "utf8");
   for (const [, source = "", name = ""] of page.matchAll(/```ts\n(\/\/ (\w+\.ts)\n.*?)```/gs)) {
     assert.ok(source.split("\n").length < 40);
     await writeFile(join(project, name), source);

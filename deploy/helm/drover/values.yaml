@@ -8,7 +8,7 @@ image:
   tag: ""
   pullSecrets: []
 
-# Further settings of docs/configuration.md, by their full names. They replace those that the chart derives.
+# Further settings of docs/reference/configuration.md, by their full names. They replace those that the chart derives.
 settings: {}
 # A Secret whose keys are settings too, such as WEALD_RELAY_OPERATOR_TOKEN and the AWS_* variables.
 # For a cluster it must have DROVER_NODE_SECRET.
@@ -17,7 +17,7 @@ existingSecret: ""
 # s3://bucket[/prefix]. Empty: blobs are on the volume. A cluster needs it.
 storageUrl: ""
 
-# The volume of a single node. docs/kubernetes.md says how to change it later.
+# The volume of a single node. docs/operating/kubernetes.md says how to change it later.
 persistence:
   size: 20Gi
   # Empty: the default class. It must be block storage.
@@ -41,7 +41,7 @@ service:
   type: ClusterIP
   port: 443
   annotations: {}
-  # true: QUIC's UDP port is always on this Service, also without TLS. Otherwise it may get its own (docs/kubernetes.md).
+  # true: QUIC's UDP port is always on this Service, also without TLS. Otherwise it may get its own (docs/operating/kubernetes.md).
   sharedPort: false
 
 trueseal:

@@ -1,4 +1,4 @@
-//! Reads relay.toml (docs/configuration.md). A setting is written either at top level under its full name
+//! Reads relay.toml (docs/reference/configuration.md). A setting is written either at top level under its full name
 //! (`DROVER_SHARDS`), or in its table under its short name (`shards` in `[relay]`). A file may use both styles, but may
 //! state each setting only once. The default file may be absent. Errors name the file and the key, and never quote a
 //! line, since it may hold a secret.

@@ -1,4 +1,4 @@
-//! docs/configuration.md, generated from the declarations of the settings. A test compares the file with it;
+//! docs/reference/configuration.md, generated from the declarations of the settings. A test compares the file with it;
 //! `UPDATE_DOCS=1 cargo test` writes it.
 
 use super::kind::{Kind, Off, U64};
@@ -19,7 +19,7 @@ max_connections = 2000
 ```
 
 Set each value in `relay.toml` or in the environment, which overrides the file. The file is read from the working directory, or from
-`--config PATH`. Most relays need only [a dozen settings](public-server.md#settings-for-a-small-team).
+`--config PATH`. Most relays need only [a dozen settings](../start/public-server.md#settings-for-a-small-team).
 
 In the file, a setting belongs under `[relay]` unless its section below names another table. Write its name in lower case, without the prefix
 and the table's name: `DROVER_SKALD_LISTEN` is `listen` under `[skald]`, and `DROVER_SKALD` is `enabled`. Full names work above the first table.
@@ -164,14 +164,14 @@ fn allowed(row: &Row) -> String {
 
 #[test]
 fn the_page_of_settings_is_true() {
-    let path = "docs/configuration.md";
+    let path = "docs/reference/configuration.md";
     let page = render();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(path, &page).expect("docs/configuration.md can be written");
+        std::fs::write(path, &page).expect("docs/reference/configuration.md can be written");
     }
     let written = std::fs::read_to_string(path).unwrap_or_default();
     assert!(
         written == page,
-        "docs/configuration.md is out of date: UPDATE_DOCS=1 cargo test -p drover"
+        "docs/reference/configuration.md is out of date: UPDATE_DOCS=1 cargo test -p drover"
     );
 }

@@ -1,4 +1,4 @@
-//! What `--check-config` prints (docs/configuration.md): one line per setting with its value and where it came from.
+//! What `--check-config` prints (docs/reference/configuration.md): one line per setting with its value and where it came from.
 //! Secrets show only whether they are set. Of a feature that is off, only its switch and the stated settings are listed.
 
 use super::kind::Value;

@@ -1,4 +1,4 @@
-//! Rules over several settings (docs/configuration.md), in the order they are checked. Only the first error is reported.
+//! Rules over several settings (docs/reference/configuration.md), in the order they are checked. Only the first error is reported.
 //!
 //! Listeners must not share an address. TLS files, the call limit and the push settings must agree with their switches.
 //! The live fan-out must be `process`, and a Redis URL is refused with the embedded store. The `hosted` profile

@@ -1,4 +1,4 @@
-//! How settings are declared. The environment, relay.toml, `--check-config` and docs/configuration.md all follow from
+//! How settings are declared. The environment, relay.toml, `--check-config` and docs/reference/configuration.md all follow from
 //! the declarations. A feature has one file like this in [`sections`], and one line in [`SECTIONS`]:
 //!
 //! ```text
@@ -38,7 +38,7 @@ pub(super) const SECTIONS: &[Section] = &[
 
 /// The settings of one feature.
 pub(crate) struct Section {
-    /// Its heading in docs/configuration.md.
+    /// Its heading in docs/reference/configuration.md.
     #[cfg_attr(not(test), allow(dead_code))]
     pub(crate) title: &'static str,
     /// Markdown below that heading.
@@ -132,10 +132,10 @@ pub(crate) struct Row {
     pub(crate) default: Option<&'static str>,
     /// Whether its value may be printed.
     pub(crate) shown: Shown,
-    /// What it does, for docs/configuration.md.
+    /// What it does, for docs/reference/configuration.md.
     #[cfg_attr(
         not(test),
-        expect(dead_code, reason = "docs/configuration.md is checked by a test")
+        expect(dead_code, reason = "docs/reference/configuration.md is checked by a test")
     )]
     pub(crate) doc: &'static str,
 }

@@ -1,4 +1,4 @@
-//! The file that an import reads: one of our archives, or the data of a deployed relay (docs/switching.md). The second is
+//! The file that an import reads: one of our archives, or the data of a deployed relay (docs/operating/switching.md). The second is
 //! checked and converted first, and then yields the same members.
 
 use super::Location;

@@ -1,4 +1,4 @@
-//! `drover demo --relay`: two devices on a relay that is already running (docs/quickstart.md).
+//! `drover demo --relay`: two devices on a relay that is already running (docs/start/quickstart.md).
 //!
 //! It takes the last bootstrap invite from a log file and uses it up. One device founds the workspace, invites the other
 //! and sends it an encrypted message. The workspace stays on the relay.

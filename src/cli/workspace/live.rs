@@ -1,4 +1,4 @@
-//! The commands of `drover workspace` that ask the running relay (docs/hosting.md): pages with usage, states and limits,
+//! The commands of `drover workspace` that ask the running relay (docs/operating/hosting.md): pages with usage, states and limits,
 //! connections, and deletion. The relay checks the values, and its JSON is printed as it is.
 
 use super::{Answer, confirmed, see};

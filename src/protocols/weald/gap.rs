@@ -43,7 +43,7 @@ impl Gap {
             Self::NoTls => format!(
                 "Links need TLS on port {port}, but the relay serves plain HTTP on {listen}.\n\
                  They work only with a TLS proxy in front; if you have one, set WEALD_RELAY_TRUSTED_PROXY_HOPS.\n\
-                 Otherwise set WEALD_RELAY_TLS and WEALD_RELAY_LISTEN, as in docs/public-server.md."
+                 Otherwise set WEALD_RELAY_TLS and WEALD_RELAY_LISTEN, as in docs/start/public-server.md."
             ),
             Self::OtherPort => format!(
                 "Links name port {port}, but the relay listens on {listen}.\n\

@@ -1,4 +1,4 @@
-//! Why clients fail (docs/troubleshooting.md): `/failures`, which the console shows, and the counts in a workspace's
+//! Why clients fail (docs/operating/troubleshooting.md): `/failures`, which the console shows, and the counts in a workspace's
 //! document. In a cluster, the node that is asked adds up what every node knows.
 
 use super::{Surface, peers};

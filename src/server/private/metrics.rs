@@ -1,4 +1,4 @@
-//! The series of `/metrics` (docs/monitoring.md). Most are sums over atomics that the shards own. Labels come from closed
+//! The series of `/metrics` (docs/reference/monitoring.md). Most are sums over atomics that the shards own. Labels come from closed
 //! sets; none names a group, a workspace, a device or an address.
 
 use super::process;

@@ -1,4 +1,4 @@
-//! `/readyz` and `/servingz` (docs/monitoring.md): probed afresh on each request.
+//! `/readyz` and `/servingz` (docs/reference/monitoring.md): probed afresh on each request.
 //!
 //! The relay is ready if the store and the object store pass their probes, it is neither stopping nor read-only, every
 //! protocol is ready and, on a database, its node is live. Only a request with the operator token gets the detailed

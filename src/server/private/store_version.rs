@@ -1,4 +1,4 @@
-//! What the operator's routes show of the store's version (docs/upgrading.md): its part of the readiness report, its metrics,
+//! What the operator's routes show of the store's version (docs/operating/upgrading.md): its part of the readiness report, its metrics,
 //! and the warning in the answer to a request that has raised it.
 
 use crate::base::http::sorted;

@@ -1,4 +1,4 @@
-//! What a tenant is billed, and the replacement of its first invite (docs/hosting.md).
+//! What a tenant is billed, and the replacement of its first invite (docs/operating/hosting.md).
 
 use super::*;
 use drover_client::Founding;

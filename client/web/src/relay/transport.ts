@@ -1,4 +1,4 @@
-// Carries frames to a relay and back, over WebSocket or WebTransport (docs/quic.md).
+// Carries frames to a relay and back, over WebSocket or WebTransport (docs/reference/quic.md).
 
 import { concat, EMPTY, unhex, unshared, type Bytes } from "../bytes.js";
 import { malformed, RoomError } from "../error.js";

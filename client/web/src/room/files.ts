@@ -1,4 +1,4 @@
-// Files (docs/media.md). Each is encrypted with a key of its own, which travels only inside an MLS message.
+// Files (docs/operating/media.md). Each is encrypted with a key of its own, which travels only inside an MLS message.
 
 import { EMPTY, equal, fromUtf8, hex, unhex, unshared, type Bytes } from "../bytes.js";
 import { Cipher, hash, Identity, NONCE_BYTES, random, TAG_BYTES } from "../crypto.js";

@@ -3,7 +3,7 @@
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
   {{- $claim := first (.spec.volumeClaimTemplates | default (list dict)) }}
-  {{- $way := printf "Nothing was changed. Follow all steps in docs/kubernetes.md; one of them is: kubectl --namespace %s delete statefulset %s" $.Release.Namespace $name }}
+  {{- $way := printf "Nothing was changed. Follow all steps in docs/operating/kubernetes.md; one of them is: kubectl --namespace %s delete statefulset %s" $.Release.Namespace $name }}
   {{- if ne (empty $claim) $.Values.cluster.enabled }}
     {{- fail (printf "cluster.enabled cannot change in place, and the data must be moved. %s" $way) }}
   {{- else if $claim }}

@@ -11,7 +11,7 @@ use std::fs;
 use std::sync::Arc;
 
 pub(crate) const SECTION: Section = Section {
-    intro: "These apply when `WEALD_RELAY_DATABASE_URL` starts with `scylla://`. See [scylladb.md](scylladb.md).",
+    intro: "These apply when `WEALD_RELAY_DATABASE_URL` starts with `scylla://`. See [scylladb.md](../operating/scylladb.md).",
     check_files: |config| cluster(config).map(drop),
     ..Section::new("ScyllaDB and Cassandra", "scylla", KEYS)
 };
@@ -121,7 +121,7 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
         Ok(Err(rustls::Error::InvalidCertificate(_))) => Err(ConfigError::of_key(
             Key::ScyllaCertFile,
             "must name a well-formed certificate of X.509 version 3. OpenSSL makes one of version 1 unless it is given an \
-             extension: see docs/scylladb.md",
+             extension: see docs/operating/scylladb.md",
         )),
         _ => Err(ConfigError::of_key(
             Key::ScyllaKeyFile,

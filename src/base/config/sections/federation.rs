@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 pub(crate) const SECTION: Section = Section {
-    intro: "For the hub and the edge gateway; see [federation.md](federation.md). A `[federation]` table turns the hub on \
+    intro: "For the hub and the edge gateway; see [federation.md](../operating/federation.md). A `[federation]` table turns the hub on \
             unless it has `enabled = false`.",
     switch: Some(Key::Federation),
     on_with_table: true,

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub(crate) const SECTION: Section = Section {
-    intro: "With a secret, several relays can share one `scylla://` keyspace. See [cluster.md](cluster.md).",
+    intro: "With a secret, several relays can share one `scylla://` keyspace. See [cluster.md](../operating/cluster.md).",
     check,
     ..Section::new("Cluster", "node", KEYS)
 };

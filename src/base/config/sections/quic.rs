@@ -65,7 +65,7 @@ settings! {
         "Serves QUIC and WebTransport. `auto`: if TLS is on, the profile is not hosted and the UDP port is free.";
     QuicListen "DROVER_QUIC_LISTEN": Kind::HostPort, None, Plain, "The UDP address. Unset: that of the TCP listener.";
     QuicCongestion "DROVER_QUIC_CONGESTION": CONTROLLER, Some("cubic"), Plain,
-        "The congestion controller. A program that embeds Drover can [add its own](quic-experiments.md#your-own-congestion-controller).";
+        "The congestion controller. A program that embeds Drover can [add its own](../lab/quic-experiments.md#your-own-congestion-controller).";
     QuicInitialWindow "DROVER_QUIC_INITIAL_WINDOW": BYTES, Some("12000"), Plain, "The initial congestion window, in bytes.";
     QuicMinWindow "DROVER_QUIC_MIN_WINDOW": between(0, 65_536), Some("9600"), Plain,
         "The smallest congestion window in bytes, capped at the initial one. Keeps calls from queueing under random loss, and sinks when packets queue on the path for more than 25 ms. 0: the controller's own minimum.";
@@ -76,7 +76,7 @@ settings! {
     QuicMtuDiscovery "DROVER_QUIC_MTU_DISCOVERY": Kind::Flag, Some("on"), Plain,
         "Probes for packets of up to `DROVER_QUIC_MTU_MAX` bytes. Off: 1200.";
     QuicMtuMax "DROVER_QUIC_MTU_MAX": between(1200, Tuning::MTU_LIMIT as u64), Some("1452"), Plain,
-        "The largest packet, in bytes of UDP payload. The default fits Ethernet. [Larger packets](quic-experiments.md#under-load) cost less CPU, but need jumbo frames and a client that accepts them.";
+        "The largest packet, in bytes of UDP payload. The default fits Ethernet. [Larger packets](../lab/quic-experiments.md#under-load) cost less CPU, but need jumbo frames and a client that accepts them.";
     QuicAckFrequency "DROVER_QUIC_ACK_FREQUENCY": between(0, 1000), Some("6"), Plain,
         "Asks clients that support it to acknowledge every so many packets. 0 leaves it to the client. With the default, a caller's acknowledgements travel with its own frames. Keep it below the packets of the minimum window.";
     QuicDatagramSendBuffer "DROVER_QUIC_DATAGRAM_SEND_BUFFER": BYTES, Some("65536"), Plain,

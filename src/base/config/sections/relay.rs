@@ -24,7 +24,7 @@ const BUDGET: Kind = Kind::Number {
 
 settings! {
     Hostname "WEALD_RELAY_HOSTNAME": Kind::Host, Some("localhost"), Plain,
-        "The relay's public name, used in invite links (`https://HOSTNAME/join/TOKEN`). The first workspace is named after it. Changing it later changes links, and each name [keeps its ACME key](certificates.md#keys).";
+        "The relay's public name, used in invite links (`https://HOSTNAME/join/TOKEN`). The first workspace is named after it. Changing it later changes links, and each name [keeps its ACME key](../operating/certificates.md#keys).";
     DatabaseUrl "WEALD_RELAY_DATABASE_URL": Kind::Database, None, SetNotPrinted,
         "Where envelopes and control records are kept: `file:///abs/path` for the embedded store, `scylla://host[:port][,host…]/keyspace` for ScyllaDB or Cassandra. Unset: the embedded store in `DROVER_DATA_DIR/store`. `postgres://` is refused: `drover import` takes its backup or dump.";
     DbPoolSize "WEALD_RELAY_DB_POOL_SIZE": Kind::Number { min: 1, max: u32::MAX as u64, off: Off::Never }, Some("8"), Plain,
@@ -34,11 +34,11 @@ settings! {
     RedisUrl "WEALD_RELAY_REDIS_URL": Kind::Text, None, SetNotPrinted,
         "Never contacted. It declares that several processes share the store, so it is refused with the embedded store.";
     Listen "WEALD_RELAY_LISTEN": Kind::HostPort, Some("0.0.0.0:8443"), Plain,
-        "Address that clients connect to. A host name listens on all its addresses. Under systemd, [the socket follows it](install.md#the-port).";
+        "Address that clients connect to. A host name listens on all its addresses. Under systemd, [the socket follows it](../operating/install.md#the-port).";
     ObservabilityListen "WEALD_RELAY_OBSERVABILITY_LISTEN": Kind::HostPort, Some("127.0.0.1:9090"), Plain,
         "Address of the private listener: readiness, metrics and operator routes. Do not expose it to the internet.";
     Tls "WEALD_RELAY_TLS": Kind::Word(&["off", "file", "dev", "acme"]), Some("off"), Plain,
-        "`off`: no TLS, for use behind a proxy. `file`: TLS 1.3 with the files below, reloaded when they change. `dev`: TLS 1.3 with a self-signed certificate kept in the data folder. `acme`: TLS 1.3 with certificates that the relay [obtains and renews](certificates.md#acme).";
+        "`off`: no TLS, for use behind a proxy. `file`: TLS 1.3 with the files below, reloaded when they change. `dev`: TLS 1.3 with a self-signed certificate kept in the data folder. `acme`: TLS 1.3 with certificates that the relay [obtains and renews](../operating/certificates.md#acme).";
     MaxStorageGb "WEALD_RELAY_MAX_STORAGE_GB": GIGABYTES, Some("unlimited"), Plain,
         "Blob quota per workspace, including reserved uploads, in GB (10^9 bytes). Messages do not count.";
     MaxLogGb "WEALD_RELAY_MAX_LOG_GB": GIGABYTES, Some("unlimited"), Plain,
@@ -108,11 +108,11 @@ settings! {
     WorkspaceIngressBytesPerMinute "WEALD_RELAY_WORKSPACE_INGRESS_BYTES_PER_MINUTE": BUDGET, Some("67108864"), Plain,
         "Bytes of envelopes, handshakes and control records that one workspace may send per clock minute.";
     WorkspaceConnections "DROVER_WORKSPACE_CONNECTIONS": CEILING, Some("unlimited"), Plain,
-        "Authenticated connections per workspace. A workspace can have [its own limit](hosting.md#limits) instead.";
+        "Authenticated connections per workspace. A workspace can have [its own limit](../operating/hosting.md#limits) instead.";
     WorkspaceCalls "DROVER_WORKSPACE_CALLS": CEILING, Some("unlimited"), Plain,
         "Simultaneous calls per workspace. A workspace can have its own limit instead.";
     WorkspaceControlBytes "DROVER_WORKSPACE_CONTROL_BYTES": Kind::Number { min: 1_000_000, max: U64, off: Off::Unlimited }, Some("1000000000"), Plain,
-        "Quota for the [control records](hosting.md#control-records) of a workspace whose log has no quota. Otherwise they may take as much as the log.";
+        "Quota for the [control records](../operating/hosting.md#control-records) of a workspace whose log has no quota. Otherwise they may take as much as the log.";
     GroupBacklogBytes "WEALD_RELAY_GROUP_BACKLOG_BYTES": BUDGET, Some("33554432"), Plain,
         "Bytes a device may send to a group before any other subscriber receives them. Each minute forgives a tenth of it. Raise it for large history uploads while nobody else is online.";
     MapDialect "WEALD_RELAY_MAP_DIALECT": ON_OFF, Some("on"), Plain,
@@ -120,9 +120,9 @@ settings! {
     AllowEmptyCt "WEALD_RELAY_ALLOW_EMPTY_CT": ON_OFF, Some("off"), Plain,
         "Whether an envelope with empty ciphertext is accepted.";
     BareRefresh "DROVER_BARE_REFRESH": ON_OFF, Some("off"), Plain,
-        "For programs built with an earlier release of Drover's client library: any member may refresh an invite's bundle, and the answer is a bare `[4]`, which other Weald clients reject. See [invites](protocol/invites.md).";
+        "For programs built with an earlier release of Drover's client library: any member may refresh an invite's bundle, and the answer is a bare `[4]`, which other Weald clients reject. See [invites](../protocol/invites.md).";
     Lab "DROVER_LAB": ON_OFF, Some("off"), Plain,
-        "For [experiments](benchmarking.md) only: lifts the caps on a call's participants and on the rate of MEDIA, so that any member can overload the relay. The log warns of it.";
+        "For [experiments](../lab/benchmarking.md) only: lifts the caps on a call's participants and on the rate of MEDIA, so that any member can overload the relay. The log warns of it.";
     ReadToken "DROVER_READ_TOKEN": Kind::Text, None, Set,
         "A second bearer token, for dashboards and billing. It reads what the operator token reads on the private listener, and gets 403 for a change. It may be a list too.";
     LogLevel "WEALD_RELAY_LOG_LEVEL": Kind::Word(&["error", "warn", "info", "debug", "trace"]), Some("info"), Plain,
@@ -138,7 +138,7 @@ settings! {
     TurnUsMax "DROVER_TURN_US_MAX": Kind::Number { min: 0, max: 100_000, off: Off::Never }, Some("500"), Plain,
         "How long a busy shard may wait to batch work, in microseconds; twice that if it is busy with QUIC. An idle shard never waits.";
     Io "DROVER_IO": Kind::Word(Io::WORDS), Some("auto"), Plain,
-        "The I/O driver. `auto` uses `uring` if io_uring works and `epoll` otherwise. Naming a driver that does not work is an error. See [io_uring](io_uring.md).";
+        "The I/O driver. `auto` uses `uring` if io_uring works and `epoll` otherwise. Naming a driver that does not work is an error. See [io_uring](../lab/io_uring.md).";
     CopyBelow "DROVER_COPY_BELOW": Kind::Number { min: 0, max: 65_536, off: Off::Never }, Some("2048"), Plain,
         "Outgoing messages shorter than this many bytes are copied into one write buffer; longer ones are written in place. TLS has a fixed threshold.";
     Shards "DROVER_SHARDS": Kind::Number { min: 1, max: 1024, off: Off::Never }, None, Plain,
@@ -146,11 +146,11 @@ settings! {
     IndexBytes "DROVER_INDEX_BYTES": Kind::Number { min: 1, max: 1 << 40, off: Off::Never }, Some("268435456"), Plain,
         "Memory for the indexes of groups, per shard, subscribed groups included. Beyond it, unused parts and then those of the workspace that holds most are evicted, and read again when needed. Only what a request in progress needs can exceed it: 12 bytes per envelope of its group, or 52 for a DROP. That stays for 10 s after a DROP, and for the group used last.";
     EraseInterval "DROVER_ERASE_INTERVAL": Kind::Duration, Some("24h"), Plain,
-        "How often the embedded store [erases deleted data](security.md#deleted-data) from its files. A pass rewrites the control store and each segment that holds a deleted record.";
+        "How often the embedded store [erases deleted data](../concepts/security.md#deleted-data) from its files. A pass rewrites the control store and each segment that holds a deleted record.";
     DirectIoMibPerS "DROVER_DIRECT_IO_MIB_PER_S": Kind::Number { min: 1, max: 1 << 20, off: Off::Unlimited }, Some("1024"), Plain,
-        "The sustained rate of writes of all shards together, in MiB a second, above which the embedded store [bypasses the page cache](performance.md#the-log). That saves CPU, but the first replay of those envelopes reads the disk. With `unlimited` it always uses the cache.";
+        "The sustained rate of writes of all shards together, in MiB a second, above which the embedded store [bypasses the page cache](../lab/performance.md#the-log). That saves CPU, but the first replay of those envelopes reads the disk. With `unlimited` it always uses the cache.";
     BackupKeyFile "DROVER_BACKUP_KEY_FILE": Kind::Path, None, Plain,
-        "A file with age identities, from `age-keygen`. `export` then [encrypts archives](backup.md#keys-and-encryption) for the first, and adds the relay's keys and settings. Any of them may open an archive.";
+        "A file with age identities, from `age-keygen`. `export` then [encrypts archives](../operating/backup.md#keys-and-encryption) for the first, and adds the relay's keys and settings. Any of them may open an archive.";
     PublicUrl "DROVER_PUBLIC_URL": Kind::HttpUrl, None, Plain,
         "Base URL of blob links. Unset: `https://HOSTNAME` if a hostname is set, otherwise the local listener.";
     S3PublicEndpoint "DROVER_S3_PUBLIC_ENDPOINT": Kind::HttpUrl, None, Plain,

@@ -5,7 +5,7 @@ use drover_engine::skald;
 use std::path::Path;
 
 pub(crate) const SECTION: Section = Section {
-    intro: "See [skald.md](skald.md).",
+    intro: "See [skald.md](../operating/skald.md).",
     switch: Some(Key::Skald),
     check: |config| listen_address(config).map(drop),
     ..Section::new("Skald", "skald", KEYS)

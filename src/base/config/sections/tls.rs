@@ -19,7 +19,7 @@ const HTTPS: Kind = Kind::Checked("an https address", |text| {
 
 settings! {
     TlsCertDir "DROVER_TLS_CERT_DIR": Kind::Path, None, Plain,
-        "A [folder of further certificates](certificates.md#a-hostname-for-each-workspace), chosen by server name and reloaded when they change: `HOST.pem` with chain and key, or `HOST/fullchain.pem` and `HOST/privkey.pem`. A workspace named `HOST` uses that name in its links and blob URLs.";
+        "A [folder of further certificates](../operating/certificates.md#a-hostname-for-each-workspace), chosen by server name and reloaded when they change: `HOST.pem` with chain and key, or `HOST/fullchain.pem` and `HOST/privkey.pem`. A workspace named `HOST` uses that name in its links and blob URLs.";
     WorkspaceHostnames "DROVER_WORKSPACE_HOSTNAMES": Kind::Flag, Some("off"), Plain,
         "Every workspace whose name is a DNS name uses it in its links and blob URLs. With `WEALD_RELAY_TLS=acme` it also gets a certificate and a key of its own.";
     AcmeDirectoryUrl "DROVER_ACME_DIRECTORY_URL": HTTPS, Some("https://acme-v02.api.letsencrypt.org/directory"), Plain,

@@ -5,7 +5,7 @@ use drover_wire::trueseal::{ENVELOPE_BYTES_MAX, TTL_MS_MAX};
 use std::time::Duration;
 
 pub(crate) const SECTION: Section = Section {
-    intro: "See [TrueSeal](trueseal.md). In a row with four names, the last two are earlier spellings, which work in relay.toml too.",
+    intro: "See [TrueSeal](../operating/trueseal.md). In a row with four names, the last two are earlier spellings, which work in relay.toml too.",
     switch: Some(Key::TrueSeal),
     implied_by: Some(Key::TrueSealKeypairPath),
     alias_prefix: Some("TRUESEAL_RELAY_"),
@@ -109,7 +109,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
         .map(|name| format!("TRUESEAL_RELAY_STORE_{name}"));
     if let Some(name) = store_names.find(|name| config.variable(name).is_some()) {
         let what = "is not supported: inboxes are kept in Drover's own store (DROVER_DATA_DIR or \
-                    WEALD_RELAY_DATABASE_URL); docs/switching.md says how `drover import` moves them";
+                    WEALD_RELAY_DATABASE_URL); docs/operating/switching.md says how `drover import` moves them";
         return Err(ConfigError::of_name(&name, what));
     }
     if !config.is_set(Key::TrueSealKeypairPath) {
