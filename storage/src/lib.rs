@@ -44,6 +44,7 @@ pub mod report;
 mod segments;
 mod store;
 pub mod stream;
+mod version;
 pub mod wake_queue;
 
 pub use answer::wait;

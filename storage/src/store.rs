@@ -3,9 +3,9 @@
 //! through a callback, so a shard never waits. The `contract` module tests each implementation against these rules.
 
 use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
-use crate::internal::formats::Version;
 use crate::log::{IndexEntry, Record, Snapshot};
 use crate::stream::{Kind, Listed, Part, Stream};
+use crate::version::Version;
 use crate::{Done, Generation, RealmId, StoreError};
 use bytes::Bytes;
 use std::borrow::Cow;

@@ -12,17 +12,10 @@
 use super::workspaces;
 use crate::control::ControlBatch;
 
+pub use crate::version::Version;
+
 /// The version from which a keyspace saves usage and totals with fewer writes.
 pub const PLAIN_COUNTS: u32 = 4;
-
-/// The version of a store, and how far it can rise.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Version {
-    /// The version that the store has.
-    pub current: u32,
-    /// The newest version that this release knows for this kind of store.
-    pub newest: u32,
-}
 
 impl Version {
     /// What a rise to the newest version would bring, as the end of a sentence for operators. A version that only admits new
