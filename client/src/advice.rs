@@ -1,5 +1,5 @@
 //! What the user can do about an error. One code of the wire stands for several causes, so the advice names the likely ones.
-//! Only the relay knows which it was, and tells its operator (docs/troubleshooting.md).
+//! Only the relay knows which it was, and tells its operator (docs/operating/troubleshooting.md).
 
 use drover_wire::weald::error::Code;
 use std::io;

@@ -4,7 +4,7 @@
 //! every refusal therefore names a [`Cause`], which the operator sees in the log, the metrics and the console.
 //!
 //! An entry's comment says what has happened, and its second text says what to do, in one sentence each. The tables of
-//! docs/troubleshooting.md are generated from both. A name is a metric's label, so it stays once it is released. It has no
+//! docs/operating/troubleshooting.md are generated from both. A name is a metric's label, so it stays once it is released. It has no
 //! digit if it is long, because the log's scrubber would take it for a key.
 
 macro_rules! causes {

@@ -1,5 +1,5 @@
 //! Every decision that Drover takes, as plain state machines. There is no socket, clock or thread here: time and
-//! completions come in as values, and what is to be done goes out through [`Effects`] (docs/architecture.md).
+//! completions come in as values, and what is to be done goes out through [`Effects`] (docs/internals/architecture.md).
 //!
 //! | Module | Contents |
 //! | --- | --- |

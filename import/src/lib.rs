@@ -1,4 +1,4 @@
-//! Converts the data of the deployed relays to the items of a Drover archive (docs/switching.md).
+//! Converts the data of the deployed relays to the items of a Drover archive (docs/operating/switching.md).
 //!
 //! [`convert()`] checks a whole file and leaves the items in a scratch file. Rows are put in order by an external sort,
 //! so memory does not depend on the size of the file. The engine builds the stored records.

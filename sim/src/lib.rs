@@ -1,4 +1,4 @@
-//! The real engine in a simulated world: one process, one thread, one seed (docs/testing.md). The network, the clock, the
+//! The real engine in a simulated world: one process, one thread, one seed (docs/internals/testing.md). The network, the clock, the
 //! store and the clients are simulated at the boundaries that production uses; nothing inside the engine is replaced.
 //!
 //! | Module | Contents |

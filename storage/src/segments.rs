@@ -1,6 +1,6 @@
 //! The embedded store's record log: append-only segment files with group commit.
 //!
-//! docs/storage-format.md describes the files. Each batch becomes part of a commit in a writer's open segment. A
+//! docs/reference/storage-format.md describes the files. Each batch becomes part of a commit in a writer's open segment. A
 //! segment is *hot* while its index is in memory only. Once its writer has moved on, usually because it is full, it is
 //! *sealed*: it gets an index file and an entry in the manifest, which is kept in the control store. Commits have
 //! log-wide numbers (`lsn`), records have sequence numbers within their stream (`seq`), and a realm's *usage* is the

@@ -1,4 +1,4 @@
-//! Drover's I/O: sockets and TLS on one side, the engine's shards on the other (docs/architecture.md). Each shard is a
+//! Drover's I/O: sockets and TLS on one side, the engine's shards on the other (docs/internals/architecture.md). Each shard is a
 //! thread with an event loop. Handling a message takes no lock.
 //!
 //! Each module imports only from those below it.

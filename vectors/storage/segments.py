@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Reads the log of a closed store by docs/storage-format.md alone, and prints what it holds.
+"""Reads the log of a closed store by docs/reference/storage-format.md alone, and prints what it holds.
 
     python3 segments.py STORE/log
 

@@ -1,4 +1,4 @@
-//! Framing of Weald over QUIC (docs/quic.md): variable-length integers, the hello, stream headers and close codes.
+//! Framing of Weald over QUIC (docs/reference/quic.md): variable-length integers, the hello, stream headers and close codes.
 //!
 //! ```text
 //! control stream   version, features, (length, frame)*

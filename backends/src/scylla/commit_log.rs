@@ -28,7 +28,7 @@ pub(super) async fn warn_if_periodic(session: &Session) {
         tracing::warn!(
             nodes,
             "the database's commit log is periodic, so a crash of the database can lose acknowledged messages: set \
-             commitlog_sync to batch on every node (see docs/scylladb.md)"
+             commitlog_sync to batch on every node (see docs/operating/scylladb.md)"
         );
     }
 }

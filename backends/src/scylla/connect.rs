@@ -166,12 +166,12 @@ fn certificate_advice(reason: &str) -> Option<&'static str> {
     if reason.contains("UnsupportedCertVersion") {
         Some(
             ". The node's certificate is of X.509 version 1, so it lacks a subjectAltName. Sign it again with the \
-             extension subjectAltName = IP:<the node's address>, as docs/scylladb.md shows",
+             extension subjectAltName = IP:<the node's address>, as docs/operating/scylladb.md shows",
         )
     } else if reason.contains("not valid for name") {
         Some(
             ". The node's certificate lacks that address: its CN and DNS names do not count. Sign it again with the \
-             extension subjectAltName = IP:<the node's address>, as docs/scylladb.md shows",
+             extension subjectAltName = IP:<the node's address>, as docs/operating/scylladb.md shows",
         )
     } else {
         None

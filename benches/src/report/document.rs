@@ -1,4 +1,4 @@
-//! The data model of a report, used by the tables, the HTML page and `compare`. docs/benchmarking.md describes its
+//! The data model of a report, used by the tables, the HTML page and `compare`. docs/lab/benchmarking.md describes its
 //! JSON.
 
 use crate::error::Error;

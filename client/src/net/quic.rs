@@ -1,4 +1,4 @@
-//! A QUIC connection behind the message interface of a WebSocket (docs/quic.md).
+//! A QUIC connection behind the message interface of a WebSocket (docs/reference/quic.md).
 //!
 //! Frames from the control stream, the relay's streams and datagrams are merged in order of arrival. MEDIA is sent in
 //! datagrams. LIVE is sent on the control stream, because an ERROR is matched to its request by order alone.

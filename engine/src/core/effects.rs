@@ -21,7 +21,7 @@ pub enum CloseHow {
     Evict,
 }
 
-/// Why the engine ended a connection, for the counters of docs/monitoring.md.
+/// Why the engine ended a connection, for the counters of docs/reference/monitoring.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum CloseReason {

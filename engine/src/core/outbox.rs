@@ -1,4 +1,4 @@
-//! One connection's bounded outbound queue (docs/architecture.md). It does no I/O; the transport or the simulator drains
+//! One connection's bounded outbound queue (docs/internals/architecture.md). It does no I/O; the transport or the simulator drains
 //! it.
 //!
 //! It has two lanes. The durable lane is bounded and loses nothing. The MEDIA lane ([`Lane`]) is short, drops its oldest

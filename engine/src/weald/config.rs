@@ -32,7 +32,7 @@ pub struct Config {
     pub group_backlog_bytes: Option<u64>,
     /// Log bytes per workspace.
     pub max_log_bytes: Option<u64>,
-    /// Accept frames that are encoded as CBOR maps instead of arrays (docs/map-form.md).
+    /// Accept frames that are encoded as CBOR maps instead of arrays (docs/reference/map-form.md).
     pub map_dialect: bool,
     /// Accept an empty `ct`.
     pub allow_empty_ct: bool,

@@ -4,7 +4,7 @@
 //! handles one frame at a time: [`Waiting`] says why the next is not read yet, and holds the progress of a SUB or RECON.
 //! Replies that cannot leave yet wait in request order, as [`Queued`].
 //!
-//! The *map form* is a second encoding of frames (docs/map-form.md). A *grant* admits a device that holds an invite's seat
+//! The *map form* is a second encoding of frames (docs/reference/map-form.md). A *grant* admits a device that holds an invite's seat
 //! and is not in the access set yet.
 
 use crate::core::budget::Window;

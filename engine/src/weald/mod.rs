@@ -1,5 +1,5 @@
 //! The Weald protocol on one shard (docs/protocol/README.md). [`Weald`] owns the parts and routes events to them
-//! (docs/architecture.md). A module imports only those below it in this table, and only the first three see [`Weald`].
+//! (docs/internals/architecture.md). A module imports only those below it in this table, and only the first three see [`Weald`].
 //!
 //! | Module | Job |
 //! | --- | --- |

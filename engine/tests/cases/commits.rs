@@ -1,4 +1,4 @@
-//! Commits that are slow or fail, and what is pipelined behind them (docs/architecture.md).
+//! Commits that are slow or fail, and what is pipelined behind them (docs/internals/architecture.md).
 
 use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};

@@ -1,4 +1,4 @@
-//! A workspace whose slot changes hands, and a node that has lapsed (docs/cluster.md).
+//! A workspace whose slot changes hands, and a node that has lapsed (docs/operating/cluster.md).
 
 use super::nodes::{auth_on, founded, map_login, record_request, three_nodes};
 use crate::world::*;

@@ -1,4 +1,4 @@
-//! Sessions in the map form (docs/map-form.md): the same flows as in the array form, frame by frame.
+//! Sessions in the map form (docs/reference/map-form.md): the same flows as in the array form, frame by frame.
 
 use crate::world::*;
 use bytes::Bytes;
@@ -711,7 +711,7 @@ fn send_rows_in_both_forms() {
 }
 
 /// A subscriber in either form that stops reading is told to reconcile once it reads again, by SUB_ACK with head 0 as an
-/// array, and gets what comes (docs/map-form.md).
+/// array, and gets what comes (docs/reference/map-form.md).
 #[test]
 fn a_slow_reader_in_both_forms() {
     for form in BOTH {

@@ -1,4 +1,4 @@
-//! Weald on several nodes without faults (docs/cluster.md): forwarded sessions, calls, and the directory of a shared store.
+//! Weald on several nodes without faults (docs/operating/cluster.md): forwarded sessions, calls, and the directory of a shared store.
 
 use crate::world::*;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Everything that a workspace stores is counted and limited, and at a limit it can still help itself (docs/hosting.md).
+//! Everything that a workspace stores is counted and limited, and at a limit it can still help itself (docs/operating/hosting.md).
 
 use crate::world::*;
 use bytes::Bytes;

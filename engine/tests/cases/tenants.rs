@@ -1,4 +1,4 @@
-//! A workspace's state, limits, totals and deletion (docs/hosting.md).
+//! A workspace's state, limits, totals and deletion (docs/operating/hosting.md).
 
 use crate::world::*;
 use drover_engine::core::Mail;

@@ -1,4 +1,4 @@
-//! The frames of the map form (docs/map-form.md).
+//! The frames of the map form (docs/reference/map-form.md).
 
 use ciborium::Value;
 use drover_wire::weald::error::Code;

@@ -1,4 +1,4 @@
-//! Frames of the map form (docs/map-form.md).
+//! Frames of the map form (docs/reference/map-form.md).
 
 use drover_wire::weald::error::Code;
 use drover_wire::weald::map::MapFrame;

@@ -1,4 +1,4 @@
-//! The expected state of a Weald relay, against which the invariants of docs/architecture.md are checked. The model
+//! The expected state of a Weald relay, against which the invariants of docs/internals/architecture.md are checked. The model
 //! sees the frames and requests that enter and leave the engine, what clients read, and the disk. Of the engine's own
 //! state it sees only counters. The first broken rule fails the run.
 //!

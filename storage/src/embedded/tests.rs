@@ -356,7 +356,7 @@ fn an_answer_that_panics_or_closes_the_store_does_no_harm() {
         });
 }
 
-/// An independent reader, written from docs/storage-format.md alone, finds what was written.
+/// An independent reader, written from docs/reference/storage-format.md alone, finds what was written.
 #[test]
 fn the_files_match_the_documented_format() {
     let folder = tempfile::tempdir().expect("temporary folder");
@@ -428,7 +428,7 @@ fn the_files_match_the_documented_format() {
         Ok(output) => output,
         Err(error) => {
             println!(
-                "NOT RUN: python3 is not here ({error}), so nothing was compared with docs/storage-format.md"
+                "NOT RUN: python3 is not here ({error}), so nothing was compared with docs/reference/storage-format.md"
             );
             return;
         }

@@ -30,7 +30,7 @@ impl Version {
 pub fn rise_notice(from: u32, to: u32) -> String {
     format!(
         "raised the store from version {from} to {to}: a release that does not know version {to} can no longer use it \
-         (see docs/upgrading.md)"
+         (see docs/operating/upgrading.md)"
     )
 }
 

@@ -1,4 +1,4 @@
-//! The queue in front of something that tenants share: the tenant that holds least of it goes first (docs/shares.md).
+//! The queue in front of something that tenants share: the tenant that holds least of it goes first (docs/reference/shares.md).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

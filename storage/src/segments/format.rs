@@ -1,4 +1,4 @@
-//! Encoding and parsing of segments: a header, then commits (see docs/storage-format.md). No I/O.
+//! Encoding and parsing of segments: a header, then commits (see docs/reference/storage-format.md). No I/O.
 //!
 //! A commit consists of a head, metadata (runs of records, deletions, usages), the records' bytes back to back, and a
 //! trailer (the *commit record*). Every byte is covered by a checksum or has a fixed value, so any flipped bit is

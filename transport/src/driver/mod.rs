@@ -18,7 +18,7 @@
 //! [`choice`] selects the driver, [`chunk`] is the shared read buffer, `locked` retries ring creation at the locked-memory
 //! limit, [`tcp_state`] queries the kernel about a TCP peer, and [`steer`] spreads a UDP port's packets over the shards.
 //!
-//! The store's log does not use these drivers; docs/io_uring.md says why.
+//! The store's log does not use these drivers; docs/lab/io_uring.md says why.
 
 pub(crate) mod choice;
 pub(crate) mod chunk;

@@ -1,4 +1,4 @@
-//! The QUIC front end: quinn-proto on the shard loop (docs/quic.md).
+//! The QUIC front end: quinn-proto on the shard loop (docs/reference/quic.md).
 //!
 //! To the loop, the control stream of a QUIC connection is one more socket. It has the same connection state, outbox,
 //! scheduling and limits as a TCP connection.

@@ -1,4 +1,4 @@
-//! The one place that is told why a connection ended or a request was refused (docs/troubleshooting.md).
+//! The one place that is told why a connection ended or a request was refused (docs/operating/troubleshooting.md).
 //!
 //! It counts each cause, writes the debug line, and remembers the latest failures and each workspace's counts. All of that
 //! is in memory only. Each cause has its own throttle and its own recent failures, so a flood of one hides no other.

@@ -1,4 +1,4 @@
-//! A shard's event loop (docs/architecture.md). One iteration is a *turn*: wait, read input, pass it to the engine,
+//! A shard's event loop (docs/internals/architecture.md). One iteration is a *turn*: wait, read input, pass it to the engine,
 //! write the queued output. The engine sees one time throughout a turn. Unless it is long, a turn submits the engine's
 //! batch to the store once and flushes each connection once.
 //!

@@ -1,4 +1,4 @@
-//! The map form: a second encoding of frames, recognized by each message's first byte (docs/map-form.md).
+//! The map form: a second encoding of frames, recognized by each message's first byte (docs/reference/map-form.md).
 //!
 //! A map is read in two passes. The first finds non-canonical encodings and keys out of order; the second reads the
 //! values by key. So an encoding error takes precedence over an unknown key, and that over a wrong value, wherever they
@@ -254,7 +254,7 @@ impl<'a> MapFrame<'a> {
         }
     }
 
-    /// The frame's name as in docs/map-form.md, for metrics.
+    /// The frame's name as in docs/reference/map-form.md, for metrics.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Connect { .. } => "CONNECT",

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`error`] | error codes and refusals (docs/protocol/errors.md) |
 //! | [`frame`] | the 25 frames (docs/protocol/frames.md) |
-//! | [`map`] | the same frames as maps (docs/map-form.md) |
+//! | [`map`] | the same frames as maps (docs/reference/map-form.md) |
 //! | [`envelope`] | the stored message and its content address |
 //! | [`envelope_hashes`] | the content addresses of several envelopes at once |
 //! | [`access`] | access sets, their signing input and digest (docs/protocol/access.md) |

@@ -1,4 +1,4 @@
-//! RECON with lists of fingerprints, which only the map form has (docs/map-form.md).
+//! RECON with lists of fingerprints, which only the map form has (docs/reference/map-form.md).
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ fn whole(fingerprint: Hash) -> Vec<Span> {
     }]
 }
 
-/// Plays the client of docs/map-form.md until it has all of the relay's items. Returns the number of rounds, with at most
+/// Plays the client of docs/reference/map-form.md until it has all of the relay's items. Returns the number of rounds, with at most
 /// `cut` items pushed in each.
 fn rounds(relay: &[Item], client: &mut BTreeSet<Item>, cut: usize) -> usize {
     let mut asked = whole(fingerprint(&client.iter().copied().collect::<Vec<_>>()));

@@ -1,4 +1,4 @@
-//! Errors of the map form (docs/map-form.md).
+//! Errors of the map form (docs/reference/map-form.md).
 
 use drover_wire::id::Hash;
 use drover_wire::weald::error::Code;

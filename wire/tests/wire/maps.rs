@@ -1,4 +1,4 @@
-//! The map form (docs/map-form.md).
+//! The map form (docs/reference/map-form.md).
 
 use drover_wire::id::{GroupId, Hash, PublicKey, Signature};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};

@@ -1,12 +1,12 @@
 //! SEND and HANDSHAKE: validated in memory, numbered, added to the open batch, and acknowledged once that is durable
-//! ([`commit`]) (docs/architecture.md).
+//! ([`commit`]) (docs/internals/architecture.md).
 //!
 //! A shard has one *open* batch, which collects records, and at most one in flight to the store. A record that is already
 //! stored or in a batch is a duplicate, and is acknowledged with the original's number; it still counts against the rate
 //! limits. SEND is limited per minute by device, by device and group, and by workspace, and by the sender's undelivered
 //! backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's ingress and log limits, and get
 //! `retry/backpressure` while the open batch holds 64 MiB, unless their workspace has only a small part of that. A *map
-//! session* is one that uses the encoding of docs/map-form.md.
+//! session* is one that uses the encoding of docs/reference/map-form.md.
 
 pub(crate) mod commit;
 

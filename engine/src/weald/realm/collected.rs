@@ -1,4 +1,4 @@
-//! The results of a collector pass (docs/monitoring.md). They hold only counts, never identifiers.
+//! The results of a collector pass (docs/reference/monitoring.md). They hold only counts, never identifiers.
 
 use crate::weald::metrics::Metrics;
 use minicbor::{Decode, Encode};

@@ -1,5 +1,5 @@
 //! Maps groups and invite tokens to the realms that own them. The maps are shared by all shards. No hot path reads them
-//! after admission (docs/architecture.md).
+//! after admission (docs/internals/architecture.md).
 //!
 //! It also holds what must be readable from outside a realm's shard: the list of workspaces, their *founders* (devices
 //! with a seat on the bootstrap invite), *handoffs* (that invite, encrypted for the operator) and frozen groups, and the

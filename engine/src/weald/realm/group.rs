@@ -1,4 +1,4 @@
-//! One group in memory: its indexes, subscribers and uncommitted envelopes (docs/architecture.md).
+//! One group in memory: its indexes, subscribers and uncommitted envelopes (docs/internals/architecture.md).
 //!
 //! A *run* is the envelopes that one commit adds to a group, encoded as consecutive PUSH messages in one buffer.
 
@@ -60,7 +60,7 @@ pub(crate) struct Subscriber {
     pub(crate) needs_recon: bool,
     /// A HANDSHAKE is queued among the connection's replies. No frame of this group may overtake it.
     pub(crate) held: bool,
-    /// Its session encodes frames as CBOR maps instead of arrays (docs/map-form.md).
+    /// Its session encodes frames as CBOR maps instead of arrays (docs/reference/map-form.md).
     pub(crate) map: bool,
     /// The connection's protocol version. LIVE needs 2, CALL needs 3.
     pub(crate) version: u16,

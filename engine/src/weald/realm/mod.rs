@@ -1,4 +1,4 @@
-//! The in-memory state of one workspace (docs/architecture.md). All decisions about the workspace read this state.
+//! The in-memory state of one workspace (docs/internals/architecture.md). All decisions about the workspace read this state.
 //! Control records change here only after their commit is durable.
 //!
 //! It holds the access set and the *grants* (temporary admissions of invited devices), invites and their seats, key

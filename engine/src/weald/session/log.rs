@@ -131,7 +131,7 @@ pub(super) fn recon(
     Ok(log.begin_recon(&mut incoming.member()?, group, message, env, fx, begin))
 }
 
-/// RECON with a list of fingerprints, which only the map form has (docs/map-form.md).
+/// RECON with a list of fingerprints, which only the map form has (docs/reference/map-form.md).
 pub(super) fn recon_list(
     incoming: &mut Incoming<'_>,
     log: &mut Log,

@@ -1,4 +1,4 @@
-//! The *map form*: a second encoding of some frames, as CBOR maps instead of arrays (docs/map-form.md). It has its own
+//! The *map form*: a second encoding of some frames, as CBOR maps instead of arrays (docs/reference/map-form.md). It has its own
 //! codec but shares the array form's checks and handlers. A session whose CONNECT is a map gets in this form the frames
 //! that have one. One SUB may name several groups, which are replayed one after another without SUB_ACK, and a SEND is
 //! acknowledged with the stored envelope, so a duplicate's original may have to be read back.

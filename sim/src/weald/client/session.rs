@@ -1,7 +1,7 @@
 //! A client's connection and lasting state: pending requests, received envelopes and unacknowledged sends. It reports
 //! what it reads to the model; its [behaviours](super) decide what it sends. It reconnects, resends until acknowledged,
 //! resubscribes, and reconciles after a gap. Some sessions use the *map form*, the alternative frame encoding of
-//! docs/map-form.md. Where the protocol has no closing answer (a replay, a burst of CALL and MEDIA), the session sends a
+//! docs/reference/map-form.md. Where the protocol has no closing answer (a replay, a burst of CALL and MEDIA), the session sends a
 //! WAKE query as a marker, since answers come in order.
 
 mod held;

@@ -51,7 +51,7 @@ impl Subscription {
         }
     }
 
-    /// A SUB was sent in the map form, where the relay may skip stored envelopes without notice (docs/map-form.md).
+    /// A SUB was sent in the map form, where the relay may skip stored envelopes without notice (docs/reference/map-form.md).
     pub fn headless(group: GroupId, from: u64, model: &mut Model) -> Self {
         Self {
             headless: Some(true),

@@ -1,4 +1,4 @@
-//! AUTH in the map form, where one tag serves for the challenge, the proof and the acknowledgement (docs/map-form.md).
+//! AUTH in the map form, where one tag serves for the challenge, the proof and the acknowledgement (docs/reference/map-form.md).
 
 use crate::cbor::{Reader, Writer};
 use crate::id::{PublicKey, Signature};

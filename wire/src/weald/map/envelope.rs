@@ -1,4 +1,4 @@
-//! An envelope as a map of eight keys, inline in its frame (docs/map-form.md).
+//! An envelope as a map of eight keys, inline in its frame (docs/reference/map-form.md).
 
 use crate::cbor::{Reader, Writer};
 use crate::id::{GroupId, Hash};

@@ -1,4 +1,4 @@
-//! RECON as a list of fingerprints (docs/map-form.md). Each range has its own bounds, and there are no id lists. An
+//! RECON as a list of fingerprints (docs/reference/map-form.md). Each range has its own bounds, and there are no id lists. An
 //! answer omits the ranges that agree, and items outside every range are not reconciled.
 
 use crate::cbor::{Reader, Writer};

@@ -1,5 +1,5 @@
 //! Submits the open batch with the turn's deletions, and applies or rolls back each realm's part
-//! (docs/architecture.md).
+//! (docs/internals/architecture.md).
 //!
 //! Each realm's part succeeds or fails on its own. After a success, its records are delivered to subscribers, absent
 //! devices are woken, and the writers are acknowledged. After a failure, the realm's records in this batch and in the

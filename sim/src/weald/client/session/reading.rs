@@ -299,7 +299,7 @@ impl Session {
         }
     }
 
-    /// Handles the answer to a list: the ranges in which the relay differs (docs/map-form.md).
+    /// Handles the answer to a list: the ranges in which the relay differs (docs/reference/map-form.md).
     fn listed(&mut self, group: GroupId, theirs: &[Span], out: &mut Environment) {
         let Some(held) = self.held.get_mut(&group) else {
             return;
