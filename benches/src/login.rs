@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 pub(crate) const IN_TURN_MAX: usize = 64;
 /// The logins have failed if none succeeds for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// An attempt is given up after this long. A relay that drops a QUIC handshake at its deadline cannot always say so.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The range of the random pause before a device that was turned away tries again.
 const RETRY_AFTER_MS: Range<u64> = 500..1500;
 /// The longest wait of the loop, after which due retries begin.
@@ -36,15 +38,22 @@ pub(crate) struct Device<'a> {
     pub(crate) subscription: Option<GroupId>,
 }
 
+/// A login that has begun and not finished.
+struct Progress {
+    began: Instant,
+    /// When its next attempt begins. Its other entries in [`Logins::retries`] are out of date.
+    retry_at: Option<Instant>,
+}
+
 /// The logins of a set of devices. Each device has the number of its connection in the [`Net`].
 pub(crate) struct Logins<'a> {
     describe: &'a dyn Fn(usize) -> Device<'a>,
     /// The devices that have not begun.
     waiting: Range<usize>,
-    /// Those that have begun and not finished, with the time of their first attempt.
-    under_way: HashMap<usize, Instant>,
-    /// When those that were turned away try again. Without it, a failure ends all logins.
-    retries: Option<BinaryHeap<Reverse<(Instant, usize)>>>,
+    under_way: HashMap<usize, Progress>,
+    /// Whether a device that fails tries again. Otherwise a failure ends all logins.
+    is_persistent: bool,
+    retries: BinaryHeap<Reverse<(Instant, usize)>>,
     /// The messages that answer the current read.
     answers: Vec<u8>,
     last_success: Instant,
@@ -62,7 +71,8 @@ impl<'a> Logins<'a> {
             describe,
             waiting: numbers,
             under_way: HashMap::new(),
-            retries: None,
+            is_persistent: false,
+            retries: BinaryHeap::new(),
             answers: Vec::new(),
             last_success: Instant::now(),
             last_failure: None,
@@ -85,11 +95,11 @@ impl<'a> Logins<'a> {
         drop(replaced);
 
         let mut logins = Self {
-            retries: Some(BinaryHeap::new()),
+            is_persistent: true,
             ..Self::in_turn(0..0, describe)
         };
         for &number in numbers {
-            logins.under_way.insert(number, logins.last_success);
+            logins.begin_attempt(number);
             net.send(number, &connect_frame(&describe(number).named))?;
         }
         Ok(logins)
@@ -127,7 +137,7 @@ impl<'a> Logins<'a> {
 
         while let Some(number) = self.next_due() {
             let device = (self.describe)(number);
-            self.under_way.entry(number).or_insert_with(Instant::now);
+            self.begin_attempt(number);
             net.open(number, device.target)?;
             net.send(number, &connect_frame(&device.named))?;
         }
@@ -136,14 +146,38 @@ impl<'a> Logins<'a> {
         net.turn_until(due_ns, &mut LoginsAndLoad { logins: self, load })
     }
 
-    fn next_due(&mut self) -> Option<usize> {
-        if let Some(retries) = &mut self.retries
-            && retries
-                .peek()
-                .is_some_and(|Reverse((at, _))| *at <= Instant::now())
-        {
-            return retries.pop().map(|Reverse((_, number))| number);
+    fn begin_attempt(&mut self, number: usize) {
+        self.under_way.entry(number).or_insert_with(|| Progress {
+            began: Instant::now(),
+            retry_at: None,
+        });
+        if self.is_persistent {
+            self.retry_after(number, ATTEMPT_TIMEOUT);
         }
+    }
+
+    /// Schedules the device's next attempt, in place of an earlier plan.
+    fn retry_after(&mut self, number: usize, pause: Duration) {
+        let at = Instant::now() + pause;
+        if let Some(progress) = self.under_way.get_mut(&number) {
+            progress.retry_at = Some(at);
+            self.retries.push(Reverse((at, number)));
+        }
+    }
+
+    /// A device whose next attempt is due.
+    fn next_due(&mut self) -> Option<usize> {
+        while let Some(&Reverse((at, number))) = self.retries.peek()
+            && at <= Instant::now()
+        {
+            self.retries.pop();
+            let progress = self.under_way.get(&number);
+            if progress.is_some_and(|progress| progress.retry_at == Some(at)) {
+                self.repeated += 1;
+                return Some(number);
+            }
+        }
+
         if self.under_way.len() >= IN_TURN_MAX {
             return None;
         }
@@ -180,8 +214,8 @@ impl<'a> Logins<'a> {
     }
 
     fn succeeded(&mut self, number: usize) {
-        if let Some(began) = self.under_way.remove(&number) {
-            record(&mut self.latencies, began.elapsed().as_nanos() as u64, 1);
+        if let Some(progress) = self.under_way.remove(&number) {
+            record(&mut self.latencies, progress.began.elapsed().as_nanos() as u64, 1);
         }
         self.last_success = Instant::now();
     }
@@ -194,16 +228,13 @@ impl<'a> Logins<'a> {
             _ => false,
         };
 
-        match &mut self.retries {
-            Some(retries) if !is_final => {
-                let pause = Duration::from_millis(fastrand::u64(RETRY_AFTER_MS));
-                retries.push(Reverse((Instant::now() + pause, number)));
-                self.repeated += 1;
-                self.last_failure = Some(error);
-                Ok(())
-            }
-            _ => Err(error),
+        if is_final || !self.is_persistent {
+            return Err(error);
         }
+
+        self.retry_after(number, Duration::from_millis(fastrand::u64(RETRY_AFTER_MS)));
+        self.last_failure = Some(error);
+        Ok(())
     }
 }
 
