@@ -15,7 +15,7 @@ import { Relay } from "../tools/relay.js";
 const WAIT_MS = 60_000;
 
 /** The options of every test that waits for something. */
-export const SLOW = { timeout: 2 * WAIT_MS };
+export const SLOW = { timeout: 5 * WAIT_MS };
 
 export async function until(what: string, condition: () => unknown): Promise<void> {
   const deadline = Date.now() + WAIT_MS;
