@@ -12,6 +12,7 @@ mod encryption;
 mod export;
 mod fetch;
 mod foreign;
+mod history;
 mod import;
 mod keys;
 mod manifest;

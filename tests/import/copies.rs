@@ -79,7 +79,7 @@ fn a_plain_export_replaces_only_its_own_archive() {
     site.refuses(
         &["export", "--workspace", "old.example", &own],
         64,
-        &["another workspace"],
+        &["holds a whole relay", "Choose another name"],
     );
 
     other.relay.command(&["export", &foreign]);
@@ -89,5 +89,39 @@ fn a_plain_export_replaces_only_its_own_archive() {
         site.refuses(&["export", file], 64, &[reason, "--take-over"]);
         assert!(fs::read(file).unwrap() == before);
         site.relay.command(&["export", file, "--take-over"]);
+    }
+}
+
+#[test]
+fn a_copy_that_has_exported_elsewhere_is_still_a_copy() {
+    let (original, folder) = (Site::embedded(), tempfile::tempdir().unwrap());
+    let place = folder.path().to_str().unwrap();
+    let timer = ["export", "--chain", place, "--keep", "1"];
+    original.relay.command(&timer);
+
+    let copy = restored(&["--chain", place]);
+    copy.relay.command(&["export", "mine.tar"]);
+    let said = copy.relay.command(&timer);
+    assert!(said.contains("000002/0000.tar"), "{said}");
+    assert!(folder.path().join("000001/0000.tar").exists());
+}
+
+#[test]
+fn a_plain_export_breaks_no_chain_and_warns_before_it_drops_media() {
+    let site = Site::embedded();
+    fs::create_dir(site.path("backups")).unwrap();
+    site.relay.command(&["export", "--chain", "backups"]);
+    site.refuses(
+        &["export", "backups/000001/0000.tar"],
+        64,
+        &["belongs to a chain"],
+    );
+
+    site.relay.command(&["export", "all.tar"]);
+    for drops_media in [true, false] {
+        let export = ["export", "--database-only", "all.tar"];
+        let done = site.relay.prepare(&export).output().unwrap();
+        let warns = String::from_utf8_lossy(&done.stderr).contains("may hold media objects");
+        assert!(done.status.success() && warns == drops_media, "{done:?}");
     }
 }

@@ -2,7 +2,9 @@
 
 use crate::tenants::*;
 use age::secrecy::ExposeSecret as _;
+use drover_test_support::relay::{free_address, program};
 use std::fs;
+use std::process::Command;
 
 /// The exit code of a command, and its standard error.
 fn run(site: &Site, arguments: &[&str]) -> (i32, String) {
@@ -125,4 +127,65 @@ fn nothing_replaces_the_backup_key() {
     ] {
         site.refuses(command, 64, &["is the backup key"]);
     }
+}
+
+#[test]
+fn an_import_into_a_second_store_writes_no_settings_for_the_first() {
+    let (site, home) = (site(), tempfile::tempdir().unwrap());
+    site.relay.command(&["export", "all.tar"]);
+    let import_into = |folder: &str| {
+        let done = Command::new(program())
+            .args(["import", &site.path("all.tar")])
+            .current_dir(home.path())
+            .env_clear()
+            .env("DROVER_BACKUP_KEY_FILE", site.path("backup.key"))
+            .env("DROVER_DATA_DIR", home.path().join(folder))
+            .env("WEALD_RELAY_OBSERVABILITY_LISTEN", free_address())
+            .output()
+            .unwrap();
+        assert!(done.status.success(), "{done:?}");
+    };
+
+    import_into("drover-data");
+    fs::remove_file(home.path().join("relay.toml")).unwrap();
+    import_into("copy");
+    assert!(!home.path().join("relay.toml").exists());
+    assert!(home.path().join("copy/not-restored/relay.toml").exists());
+}
+
+#[test]
+fn the_last_chain_with_a_lost_key_stays_until_the_key_is_back() {
+    let site = site();
+    fs::create_dir(site.path("backups")).unwrap();
+    let timer = ["export", "--chain", "backups", "--increments", "0", "--keep", "1"];
+    fs::write(site.path("key.pem"), "pinned").unwrap();
+    site.relay.command(&timer);
+
+    fs::remove_file(site.path("key.pem")).unwrap();
+    for _ in 0..2 {
+        let said = site.relay.command(&timer);
+        assert!(said.contains("kept chain 1"), "{said}");
+    }
+    assert!(has_file(&site, "backups/000001/0000.tar") && !has_file(&site, "backups/000002/0000.tar"));
+
+    fs::write(site.path("key.pem"), "pinned").unwrap();
+    assert!(site.relay.command(&timer).contains("deleted chain 1"));
+}
+
+/// Release 0.2.0 writes no setup, and neither does an export without the backup key.
+#[test]
+fn an_increment_without_a_setup_restores_that_of_the_archive_before_it() {
+    let (site, identity) = (site(), age::pq::Identity::generate());
+    fs::write(site.path("backup.key"), identity.to_string().expose_secret()).unwrap();
+    fs::write(site.path("key.pem"), "pinned").unwrap();
+    site.relay.command(&["export", "0.tar"]);
+    let plain = age::decrypt(&identity, &fs::read(site.path("0.tar")).unwrap()).unwrap();
+    fs::write(site.path("0.tar"), plain).unwrap();
+    let mut export = site.relay.prepare(&["export", "--since", "0.tar", "1.tar"]);
+    let done = export.env_remove("DROVER_BACKUP_KEY_FILE").output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+
+    fs::remove_file(site.path("key.pem")).unwrap();
+    site.relay.command(&["import", "--replace", "0.tar", "1.tar"]);
+    assert_eq!(fs::read_to_string(site.path("key.pem")).unwrap(), "pinned");
 }

@@ -62,7 +62,7 @@ pub(super) fn admit(
                 instance: newest.instance.clone(),
                 until_ms: now_ms + RETURN_WITHIN_MS,
             });
-            if was_written_here(subject, newest) {
+            if subject.history.includes(newest) {
                 // The relay has gone back in time, or was repaired. Its operator has only one.
                 relation = Relation::Same;
             } else {
@@ -108,7 +108,7 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
         // A workspace keeps its backups when it moves to an unrelated store.
         Some(theirs) => theirs == own || theirs.store != own.store,
         // An earlier release does not say which instance wrote.
-        None => own.restored_ms == 0 || was_written_here(subject, newest),
+        None => own.restored_ms == 0 || subject.history.includes(newest),
     };
     if is_same {
         return Relation::Same;
@@ -145,14 +145,10 @@ fn was_made_after(own: &Instance, archive: &Label) -> bool {
     }
 }
 
-/// Whether an export has succeeded with this data folder since that of this archive began.
-fn was_written_here(subject: &Subject, archive: &Label) -> bool {
-    subject.last_backup_s > 0 && subject.last_backup_s >= archive.time_ms.unwrap_or(0) / 1000
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::archive::history::History;
     use crate::server::identity::Identity;
 
     const NOON_MS: u64 = 1_800_000_000_000;
@@ -176,7 +172,7 @@ mod tests {
                 instance: Some(instance),
             }),
             is_stopped: false,
-            last_backup_s: 0,
+            history: History::default(),
         }
     }
 
@@ -233,7 +229,9 @@ mod tests {
         assert_eq!(relation(&subject(instance(0)), &newest, NOON_MS), Relation::Same);
         let mut restored = subject(instance(NOON_MS - HOUR_MS));
         assert_eq!(relation(&restored, &newest, NOON_MS), Relation::Rival);
-        restored.last_backup_s = NOON_MS / 1000;
+        restored.history.last_backup_s = NOON_MS / 1000;
+        assert_eq!(relation(&restored, &newest, NOON_MS), Relation::Rival);
+        restored.history.writers.push(None);
         assert_eq!(relation(&restored, &newest, NOON_MS), Relation::Same);
     }
 }

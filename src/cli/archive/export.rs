@@ -4,6 +4,7 @@
 
 use super::changed::Suspects;
 use super::database::{Origin, Records, name};
+use super::history::History;
 use super::manifest::{Draft, Label};
 use super::missing::Absent;
 use super::previous::{Previous, Subject};
@@ -130,7 +131,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         workspace,
         database_only: args.database_only,
         is_stopped: origin.is_frozen(),
-        last_backup_s: relay::last_backup_s(&config.data_dir()),
+        history: History::read(&config.data_dir()),
     };
     let export = Export {
         access,
@@ -275,9 +276,10 @@ impl Export<'_> {
                 return Ok(());
             }
         }
+        let writer = self.subject.identity.as_ref().and_then(|it| it.instance.clone());
         // Beside a database, the machine may have no relay and no data folder.
         if self.subject.workspace.is_none()
-            && let Err(error) = relay::note_backup(&config.data_dir())
+            && let Err(error) = History::note(&config.data_dir(), writer)
             && error.kind() != io::ErrorKind::NotFound
         {
             complain(format_args!(
@@ -495,6 +497,7 @@ impl Export<'_> {
         let draft = Draft {
             label: Label {
                 key_left_in: collected.key_left_in,
+                unread: collected.unread,
                 ..self.label(time_ms, &findings.absent)
             },
             workspace: workspace.map(|realm| name(realm).into()),

@@ -207,7 +207,7 @@ fn import(
     }
     replaced?;
 
-    let restored = restore(config, summary.keys, setup)?;
+    let restored = restore(config, environment, summary.keys, setup)?;
     report += &restored.report;
     if let Err(error) = load_config(environment, restored.settings_file.as_deref()) {
         complain(format_args!("warning: the relay will not start yet: {error}"));

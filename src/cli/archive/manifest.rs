@@ -70,6 +70,9 @@ pub(super) struct Label {
     pub(super) missing_objects: u64,
     /// The setting that states a key which clients pin, if the archive lacks that key.
     pub(super) key_left_in: Option<String>,
+    /// The keys and files that an encrypted archive should hold and could not read, by their paths or settings.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) unread: Vec<String>,
     /// Where the objects are, if `--database-only` left them out.
     pub(super) objects_left_in: Option<String>,
     /// In a repository, the first chain that is known to be the owner's. Earlier ones are never deleted.
@@ -106,6 +109,13 @@ impl Link {
     /// The encoding of the relay's setup. Only a link that was read with its whole manifest can have it.
     pub(super) fn setup(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.setup.take().map(Lines::into_bytes).transpose()
+    }
+
+    /// Takes the setup of the archive before this one, unless this has its own. Release 0.2.0 writes none.
+    pub(super) fn inherit_setup(&mut self, before: &mut Self) {
+        if self.setup.is_none() {
+            self.setup = before.setup.take();
+        }
     }
 
     /// The encoding of the [state](drover_storage::archive::State) after this archive. Earlier releases may have written none.

@@ -2,6 +2,7 @@
 //! backup, and of the same store.
 
 use super::database::name;
+use super::history::History;
 use super::manifest::Label;
 use super::reader::{self, Member};
 use super::stored::{Access, Cause, Opened, Unreadable};
@@ -25,8 +26,8 @@ pub(super) struct Subject {
     pub(super) identity: Option<Identity>,
     /// Whether the store is known to have no running relay.
     pub(super) is_stopped: bool,
-    /// When an export last succeeded with this data folder, in Unix seconds; 0 if none has.
-    pub(super) last_backup_s: u64,
+    /// That of its data folder.
+    pub(super) history: History,
 }
 
 impl Subject {

@@ -64,6 +64,13 @@ impl Number {
     }
 }
 
+/// Whether `export --chain` wrote the archive with this label, and it still lies in its chain's folder.
+pub(super) fn is_in_chain(at: &Location, label: &Label) -> bool {
+    let path = at.resolved().to_string();
+    let start = path.rmatch_indices('/').nth(1).map_or(0, |(slash, _)| slash + 1);
+    label.first_chain > 0 && Number::parse(&path[start..]).is_some()
+}
+
 /// An archive as it was listed.
 #[derive(Default)]
 struct Archive {

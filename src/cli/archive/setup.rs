@@ -40,6 +40,9 @@ pub(super) struct Setup {
     files: Vec<SavedFile>,
     /// What the relay had and the archive lacks, each as a phrase for the operator.
     left_out: Vec<String>,
+    /// The settings whose files an export could not read.
+    #[serde(skip)]
+    unread: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -59,6 +62,8 @@ pub(super) struct Collected {
     pub(super) files_left_out: Vec<String>,
     /// The setting that states a key which the archive lacks.
     pub(super) key_left_in: Option<String>,
+    /// See [`Label::unread`](super::manifest::Label::unread).
+    pub(super) unread: Vec<String>,
     /// An encoded [`Setup`].
     pub(super) setup: Option<Vec<u8>>,
 }
@@ -81,6 +86,12 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
         for what in &setup.left_out {
             complain(format_args!("left out {what}"));
         }
+        let mut unread = keys::configured(config);
+        unread.retain(|path| !Path::new(path).exists());
+        unread.extend_from_slice(&collected.files_left_out);
+        unread.extend_from_slice(&setup.unread);
+        unread.dedup();
+        collected.unread = unread;
         collected.setup = Some(serde_json::to_vec(&setup).expect("a setup consists of strings"));
         return collected;
     }
@@ -140,6 +151,7 @@ impl Setup {
         }
 
         for key in config.unread_secrets() {
+            setup.unread.push(key.name().into());
             setup
                 .left_out
                 .push(format!("{}, whose file cannot be read", key.name()));
@@ -173,6 +185,7 @@ impl Setup {
             key.name()
         );
         self.left_out.push(what);
+        self.unread.push(key.name().into());
     }
 
     /// Takes the setup out of the link of a verified archive. Names all that the archive lacks for a new machine.

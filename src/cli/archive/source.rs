@@ -236,7 +236,8 @@ impl Source {
             });
             let ended =
                 read.and_then(|summary| visit(Member::Chunk(merge.end_archive().into())).map(|()| summary));
-            let summary = ended.map_err(|error| (from, error))?;
+            let mut summary = ended.map_err(|error| (from, error))?;
+            summary.link.inherit_setup(&mut all.link);
             all = Summary {
                 chunks: all.chunks + summary.chunks,
                 chunk_bytes,

@@ -1,9 +1,10 @@
 //! What `drover export FILE` may replace: nothing but an earlier archive of the same store.
 
-use super::Location;
+use super::database::name;
 use super::manifest::Label;
 use super::previous::Subject;
 use super::stored::{Access, Cause};
+use super::{Location, repository, tail};
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::logging::complain;
@@ -41,10 +42,21 @@ pub(super) fn replaced_archive(
     }
 
     match access.label(to, None) {
-        Ok(label) if subject.owns(&label) => Ok(Some(label)),
+        Ok(label) if !takes_over && repository::is_in_chain(to, &label) => Err(Failure::usage(format!(
+            "{to} belongs to a chain, which replacing it would break. Nothing was written.\n\
+             Choose another name, or continue the chain with --chain"
+        ))),
+        Ok(label) if subject.owns(&label) => {
+            if subject.database_only && label.objects_left_in.is_none() {
+                complain(format_args!(
+                    "warning: {to} may hold media objects, and is replaced by an archive without any"
+                ));
+            }
+            Ok(Some(label))
+        }
         Ok(label) if follows.is_some_and(|before| label.follows.as_ref() == Some(&before.id)) => Ok(None),
         _ if takes_over => Ok(None),
-        Ok(_) => Err(subject.refuse_foreign(to, &to.to_string())),
+        Ok(_) => Err(refuse_another(access, subject, to)),
         Err(problem) => match problem.cause {
             Cause::Missing => Ok(None),
             // Credentials for backups often allow nothing but writing.
@@ -62,4 +74,27 @@ pub(super) fn replaced_archive(
             ))),
         },
     }
+}
+
+/// The refusal to replace an archive that is not the subject's. Only one of the same kind can mean that data was lost.
+fn refuse_another(access: &Access<'_>, subject: &Subject, to: &Location) -> Failure {
+    let held = match access.read(to, None, |archive| tail::link(archive.content)) {
+        Ok(link) => link.workspace,
+        Err(problem) => return problem.into(),
+    };
+    let exported = subject.workspace.as_ref().map(name);
+    if held.as_deref() == exported {
+        return subject.refuse_foreign(to, &to.to_string());
+    }
+
+    let kind = |workspace: Option<&str>| match workspace {
+        Some(name) => format!("the workspace {name:?}"),
+        None => "a whole relay".to_owned(),
+    };
+    Failure::usage(format!(
+        "{to} holds {}, and this export is of {}. Nothing was written.\n\
+         Choose another name, or replace it with --take-over",
+        kind(held.as_deref()),
+        kind(exported)
+    ))
 }

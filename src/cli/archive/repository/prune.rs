@@ -3,6 +3,7 @@
 //! - It is the exporting store's own.
 //! - Enough newer chains link up, and one of those has just been verified.
 //! - It holds no claimed object that the object store has lost.
+//! - It is not the last to hold a key or a file that the newest export could not read.
 //! - No other export has written to the repository since this one began.
 //!
 //! A restored copy's first export deletes nothing unless it fails, since the original may still be running.
@@ -110,13 +111,25 @@ impl Repository<'_> {
         Ok(chains)
     }
 
-    /// Leaves out the chains that may hold a missing object, and names them.
+    /// Leaves out the chains that may hold a missing object or the last copy of a file, and names them.
     fn without_last_copies(
         &self,
-        chains: Vec<u32>,
+        mut chains: Vec<u32>,
         absent: &Absent,
         out: &mut Output<'_>,
     ) -> Result<Vec<u32>, Failure> {
+        if chains.is_empty() {
+            return Ok(chains);
+        }
+        for (chain, file) in self.last_holders()? {
+            if chains.contains(&chain) {
+                chains.retain(|other| *other != chain);
+                let _ = out.print(&format!(
+                    "kept chain {chain}: it may hold the last copy of {file}, which the export could not read\n"
+                ));
+            }
+        }
+
         if absent.is_empty() {
             return Ok(chains);
         }
@@ -128,6 +141,27 @@ impl Repository<'_> {
             }
         }
         Ok(others)
+    }
+
+    /// The files that the newest export could not read, each with the newest chain that has a setup without that lack.
+    fn last_holders(&self) -> Result<Vec<(u32, String)>, Failure> {
+        let mut holders = Vec::new();
+        let mut wanted: Option<Vec<String>> = None;
+        for &number in self.archives.keys().rev() {
+            let Ok(label) = unless_unavailable(self.label(number))? else {
+                continue;
+            };
+            let files = wanted.get_or_insert_with(|| label.unread.clone());
+            if label.setup_hash.is_some() {
+                let held = files.iter().filter(|file| !label.unread.contains(file));
+                holders.extend(held.map(|file| (number.0, file.clone())));
+                files.retain(|file| label.unread.contains(file));
+            }
+            if files.is_empty() {
+                break;
+            }
+        }
+        Ok(holders)
     }
 
     /// Why this chain may have the last copy of an absent object, if it may.

@@ -10,13 +10,14 @@
 
 use super::{FILE_SETTINGS, Setup};
 use crate::base::config::saved::{DEFAULT_FILE, SavedSettings, key_named};
-use crate::base::config::{Config, Key, Value};
+use crate::base::config::{Config, Environment, Key, Value};
 use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
 use crate::cli::archive::keys::{self, KeyFile};
 use crate::server::transfer::export::last_backup_s;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use drover_storage::embedded::Embedded;
 use drover_storage::folder::sync_if_supported;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind, Write as _};
@@ -50,6 +51,7 @@ struct File {
 /// Puts everything in place that can be. Fails afterwards if something could not be written.
 pub(in crate::cli::archive) fn restore(
     config: &Config,
+    environment: &Environment,
     key_files: Vec<KeyFile>,
     setup: Option<Setup>,
 ) -> Result<Restored, Failure> {
@@ -58,7 +60,8 @@ pub(in crate::cli::archive) fn restore(
     let own = SavedSettings::of(config);
     let (serving, places) = split_off_places(&setup.settings);
 
-    let adopts = !serving.0.is_empty() && is_unconfigured(config, &own);
+    let adopts =
+        !serving.0.is_empty() && is_unconfigured(config, &own) && !is_second_store(config, environment);
     let settings = if adopts {
         adopt(config, &serving, own, &files)
     } else {
@@ -170,6 +173,27 @@ fn is_unconfigured(config: &Config, own: &SavedSettings) -> bool {
     // Where backups were made, the operator has removed the archive's other settings on purpose.
     let is_new = last_backup_s(&config.data_dir()) == 0;
     states_only_basics && is_new && config.unread_secrets().is_empty()
+}
+
+/// Whether variables have led this import away from a store that the settings file or the defaults name. Adopted settings
+/// would make that store's relay serve this one.
+fn is_second_store(config: &Config, environment: &Environment) -> bool {
+    let mut others = environment.clone();
+    others.retain(|(name, _)| {
+        // A prefix also matches the variable that names a secret's file.
+        let name = name.to_string_lossy();
+        !name.starts_with(Key::DataDir.name()) && !name.starts_with(Key::DatabaseUrl.name())
+    });
+    let Ok(usual) = Config::load_for_data(&others, config.named_file()) else {
+        return false;
+    };
+
+    if !usual.is_embedded() {
+        return usual.value(Key::DatabaseUrl) != config.value(Key::DatabaseUrl);
+    }
+    let folder = |config: &Config| config.store_dir().canonicalize().ok();
+    let is_same = config.is_embedded() && folder(config) == folder(&usual);
+    !is_same && Embedded::is_in(&usual.store_dir())
 }
 
 /// The archive's settings with their files in the data folder, and over them this machine's own.

@@ -1,0 +1,65 @@
+//! Which stores have backed up with a data folder. That tells a relay which was restored in its own folder from a copy.
+
+use super::manifest::Label;
+use crate::server::identity::Instance;
+use crate::server::transfer::export::{last_backup_s, note_backup};
+use serde::{Deserialize, Serialize};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::{fs, io};
+
+/// In the data folder: the [`History`], as JSON.
+const FILE: &str = "backup-history";
+
+/// The exports that have succeeded with a data folder.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct History {
+    /// When the last one ended, in Unix seconds; 0 if there was none.
+    pub(super) last_backup_s: u64,
+    /// The stores that were exported, as their labels name them. `None` stands for an earlier release.
+    pub(super) writers: Vec<Option<Instance>>,
+}
+
+impl History {
+    pub(super) fn read(data_dir: &Path) -> Self {
+        let text = fs::read(data_dir.join(FILE)).unwrap_or_default();
+        let mut history: Self = serde_json::from_slice(&text).unwrap_or_default();
+
+        // An earlier release notes only the time.
+        let noted_s = last_backup_s(data_dir);
+        if noted_s != history.last_backup_s {
+            history.last_backup_s = noted_s;
+            history.add(None);
+        }
+        history
+    }
+
+    /// Notes that a backup of `writer` has succeeded now.
+    pub(super) fn note(data_dir: &Path, writer: Option<Instance>) -> io::Result<()> {
+        let mut history = Self::read(data_dir);
+        note_backup(data_dir)?;
+        history.last_backup_s = last_backup_s(data_dir);
+        history.add(writer);
+
+        let file = tempfile::NamedTempFile::new_in(data_dir)?;
+        // The relay's user must be able to read what root has written.
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
+        fs::write(&file, serde_json::to_vec(&history)?)?;
+        file.as_file().sync_all()?;
+        file.persist(data_dir.join(FILE))?;
+        Ok(())
+    }
+
+    fn add(&mut self, writer: Option<Instance>) {
+        if !self.writers.contains(&writer) {
+            self.writers.push(writer);
+        }
+    }
+
+    /// Whether the store that wrote this archive has backed up here, and the last backup is no older than the archive.
+    pub(super) fn includes(&self, archive: &Label) -> bool {
+        let is_recent = self.last_backup_s > 0 && self.last_backup_s >= archive.time_ms.unwrap_or(0) / 1000;
+        is_recent && self.writers.contains(&archive.instance)
+    }
+}
