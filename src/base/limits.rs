@@ -98,7 +98,7 @@ pub(crate) fn has_spare_descriptors() -> bool {
         return true;
     };
     let reserved = DESCRIPTORS_RESERVED.min(limit / 2);
-    let probe = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), 0);
+    let probe = rustix::io::fcntl_dupfd_cloexec(std::io::stdin(), 0);
     probe.is_ok_and(|lowest_free| (lowest_free.as_raw_fd() as u64) < limit - reserved)
 }
 
