@@ -1,4 +1,4 @@
-//! Keeps the last document of a deleted workspace, so that a repeated DELETE still gets its final totals (docs/operating/hosting.md).
+//! Keeps the last document of a deleted workspace, so that a repeated DELETE still gets its final totals (docs/reference/hosting.md).
 //!
 //! The documents are records of the placeholder that takes over the workspace's groups. That is in the same slot, so they
 //! change owner together. A record is named by a hash and lacks the workspace's name. Expired ones are removed when the

@@ -1,5 +1,5 @@
 //! The settings that the nodes of a cluster compare, because an owner applies them to the clients of all nodes
-//! (docs/operating/cluster.md). Limits on a node's own connections, calls and memory are not among them.
+//! (docs/reference/cluster.md). Limits on a node's own connections, calls and memory are not among them.
 
 use crate::base::config::{Config, Key, Value};
 use drover_backends::internal::Policy;

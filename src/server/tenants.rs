@@ -1,4 +1,4 @@
-//! Tenants on a running relay (docs/operating/hosting.md): the background task that has their totals
+//! Tenants on a running relay (docs/reference/hosting.md): the background task that has their totals
 //! saved and removes those that are being deleted.
 //!
 //! The task looks for such workspaces at the start, after a request to delete one, and whenever the cluster's map changes.

@@ -1,4 +1,4 @@
-//! Operator routes in a cluster (docs/operating/cluster.md). A request about one realm crosses the link to that realm's owner, after
+//! Operator routes in a cluster (docs/reference/cluster.md). A request about one realm crosses the link to that realm's owner, after
 //! the accepting node has checked its token. The owner answers it itself, so there is only one hop.
 //!
 //! Consecutive releases share the encoding. A request is the line `METHOD TARGET` and its body. A response is the line

@@ -152,7 +152,7 @@ fn summary(report: &RealmReport) -> Value {
     })
 }
 
-/// A workspace's [`summary`] with its state, limits and usage (docs/operating/hosting.md).
+/// A workspace's [`summary`] with its state, limits and usage (docs/reference/hosting.md).
 pub(crate) fn document(tenant: &Tenant) -> Value {
     let (mut document, totals) = (summary(&tenant.report), tenant.totals);
     let limits = Limit::ALL

@@ -1,5 +1,5 @@
 //! `/hostnames`: which node serves each workspace whose name is a DNS name. A load balancer that follows it sends clients
-//! straight to their owner (docs/operating/cluster.md). It needs only the map and the list of names, so it loads no workspace.
+//! straight to their owner (docs/operating/load-balancer.md). It needs only the map and the list of names, so it loads no workspace.
 
 use super::{Surface, listing};
 use crate::base::config::sections::tls::dns_name;

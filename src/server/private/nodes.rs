@@ -1,4 +1,4 @@
-//! `/nodes`: the figures of every node, for the console and `drover top` (docs/operating/hosting.md). They are polled, so unlike
+//! `/nodes`: the figures of every node, for the console and `drover top` (docs/operating/console.md). They are polled, so unlike
 //! `/metrics` they probe nothing, wake no shard, and cost the same with any number of workspaces and connections.
 
 use super::access::Role;

@@ -1,4 +1,4 @@
-//! Selects the workspaces of one page of `/workspaces`, and counts those that match (docs/operating/hosting.md).
+//! Selects the workspaces of one page of `/workspaces`, and counts those that match (docs/reference/hosting.md).
 //!
 //! It goes through the names a few hundred at a time and keeps only the best so far, so its memory and a shard's turns do not
 //! grow with their number. In a cluster, each node ranks the workspaces that it serves.

@@ -1,4 +1,4 @@
-//! The routes below `/workspaces` (docs/operating/hosting.md). In a cluster, a request about one workspace has reached its owner.
+//! The routes below `/workspaces` (docs/reference/hosting.md). In a cluster, a request about one workspace has reached its owner.
 
 use super::ranking::Selection;
 use super::{Surface, listing};

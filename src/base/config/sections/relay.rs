@@ -112,7 +112,7 @@ settings! {
     WorkspaceCalls "DROVER_WORKSPACE_CALLS": CEILING, Some("unlimited"), Plain,
         "Simultaneous calls per workspace. A workspace can have its own limit instead.";
     WorkspaceControlBytes "DROVER_WORKSPACE_CONTROL_BYTES": Kind::Number { min: 1_000_000, max: U64, off: Off::Unlimited }, Some("1000000000"), Plain,
-        "Quota for the [control records](../operating/hosting.md#control-records) of a workspace whose log has no quota. Otherwise they may take as much as the log.";
+        "Quota for the [control records](hosting.md#control-records) of a workspace whose log has no quota. Otherwise they may take as much as the log.";
     GroupBacklogBytes "WEALD_RELAY_GROUP_BACKLOG_BYTES": BUDGET, Some("33554432"), Plain,
         "Bytes a device may send to a group before any other subscriber receives them. Each minute forgives a tenth of it. Raise it for large history uploads while nobody else is online.";
     MapDialect "WEALD_RELAY_MAP_DIALECT": ON_OFF, Some("on"), Plain,
