@@ -82,8 +82,9 @@ fn links_and_paths_in_pages_resolve() {
 fn sources_cite_only_pages_of_this_repository_and_rfcs() {
     let mut broken = Vec::new();
     for file in files(root(), &["rs", "json", "toml", "md"]) {
+        // The descriptions of settings link from the page that is made of them.
         let exists = |page: &str| {
-            [root(), &root().join("docs"), file.parent().unwrap()]
+            [root(), &root().join("docs/reference"), file.parent().unwrap()]
                 .iter()
                 .any(|base| base.join(page).exists())
         };
