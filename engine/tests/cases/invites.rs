@@ -812,8 +812,8 @@ fn sixty_four_racing_joins() {
         w.hold(Kind::Code);
         for (n, &c) in conns.iter().enumerate() {
             w.push(c, reserve(&m, CODE, [n as u8; 16], &Device::new(100 + n as u64)));
-            // The cooldown of a token counts what is still being hashed; twenty at a time fit.
-            if n % 20 == 19 || n == 63 {
+            // A workspace can have eight codes waiting to be hashed. A further joiner would be told to try again.
+            if n % 8 == 7 {
                 w.pump();
                 w.release(Kind::Code);
                 w.hold(Kind::Code);
