@@ -350,7 +350,7 @@ fn one_node_with_tls_a_password_and_a_periodic_commit_log() {
             String::from_utf8_lossy(&started.stdout).trim()
         ),
     )];
-    let migrate = |password, trusted| {
+    let drover = |verb, password, trusted| {
         let mut command = Command::new(program());
         settings(&mut command, folder, "127.0.0.1:0", "127.0.0.1:0", &url);
         let values = [
@@ -361,15 +361,22 @@ fn one_node_with_tls_a_password_and_a_periodic_commit_log() {
             ("CONSISTENCY", "quorum"),
         ];
         command
-            .arg("migrate")
+            .arg(verb)
             .envs(values.map(|(name, value)| (format!("DROVER_SCYLLA_{name}"), value)));
         command
     };
+    let migrate = |password, trusted| drover("migrate", password, trusted);
     assert_fails(migrate("cassandra", "other.pem"), 69, "certificate");
     assert_fails(migrate("wrong", "node.pem"), 69, "password");
     // The node creates its first role in the background.
     assert!((0..50).any(|_| migrate("cassandra", "node.pem").status().unwrap().success()));
-    let done = migrate("cassandra", "node.pem").output().unwrap();
-    let said = String::from_utf8_lossy(&done.stderr);
-    assert!(said.contains("commit log is periodic"), "{said}");
+
+    let log = folder.join("relay.log");
+    let mut serve = drover("serve", "cassandra", "node.pem");
+    serve.stdout(std::fs::File::create(&log).unwrap());
+    let _relay = Process(serve.spawn().unwrap());
+    until(|| {
+        let said = std::fs::read_to_string(&log).unwrap();
+        said.contains("commit log is periodic")
+    });
 }
