@@ -1,4 +1,4 @@
-//! The store on ScyllaDB or Apache Cassandra. docs/operating/scylladb.md describes the tables and the guarantees.
+//! The store on ScyllaDB or Apache Cassandra. docs/internals/scylladb.md describes the tables and the guarantees.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -63,7 +63,7 @@ macro_rules! bytes_id {
             }
         }
 
-        // Prints twelve hex digits, the most of a group id that a debug log may show (docs/operating/running.md).
+        // Prints twelve hex digits, the most of a group id that a debug log may show.
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 for byte in self.0.iter().take(6) {

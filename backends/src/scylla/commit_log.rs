@@ -1,4 +1,4 @@
-//! Warns at a relay's start, and at a migration, if the database acknowledges writes before it has synced them.
+//! Warns at a relay's start if the database acknowledges writes before it has synced them.
 //!
 //! The relay cannot be relied on to notice such a loss afterwards: ScyllaDB always syncs conditional writes, so the beats survive a
 //! crash that takes acknowledged messages.

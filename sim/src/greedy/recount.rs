@@ -1,5 +1,5 @@
 //! Counts what the stores hold for the greedy tenant, without the engine's help, and checks that against its limits and its
-//! usage. The figures are those of docs/operating/hosting.md.
+//! usage. The figures are those of docs/reference/hosting.md.
 
 use super::bucket::Bucket;
 use crate::harness::Host;

@@ -1,4 +1,4 @@
-//! The interface of the front end that reaches other nodes of a cluster (docs/operating/cluster.md).
+//! The interface of the front end that reaches other nodes of a cluster (docs/internals/cluster.md).
 //!
 //! On the node that accepted a client, a [`Forwarder`] takes the place of the protocol: it gets the connection's events,
 //! and applies the owner's effects. On the owner, the connection is a channel of a

@@ -1,4 +1,4 @@
-//! The links between the nodes of a cluster (docs/operating/cluster.md): QUIC connections on which both ends prove a key derived from
+//! The links between the nodes of a cluster (docs/internals/cluster.md): QUIC connections on which both ends prove a key derived from
 //! the cluster's secret. Every node dials every member, and uses that connection for what it forwards and asks.
 //!
 //! QUIC runs on threads of its own, and each dials every member. The first also reads the socket and makes the calls. A shard

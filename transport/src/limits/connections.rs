@@ -4,7 +4,7 @@
 //! *share* of its [source](super::source), so that one address cannot fill the relay with connections that prove nothing.
 //!
 //! A permit is taken before the connection's workspace is known, and is never taken away for another client. What keeps one
-//! workspace from holding all of them is its own limit on connections (docs/operating/hosting.md).
+//! workspace from holding all of them is its own limit on connections (docs/reference/hosting.md).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};

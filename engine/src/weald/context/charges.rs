@@ -1,4 +1,4 @@
-//! Checks what a client stores against its workspace's limits (docs/operating/hosting.md). Every control commit of a client passes
+//! Checks what a client stores against its workspace's limits (docs/reference/hosting.md). Every control commit of a client passes
 //! here, and so does every record that does not fit the log.
 
 use super::env::Env;

@@ -1,4 +1,4 @@
-//! What a workspace may store beyond its limits, so that it can always help itself (docs/operating/hosting.md).
+//! What a workspace may store beyond its limits, so that it can always help itself (docs/reference/hosting.md).
 //!
 //! Each [`Purpose`] may go one *allowance* further than the one before it. So no number of lesser writes takes the room that
 //! removing a device needs, and a workspace never has more than three allowances beyond a limit.

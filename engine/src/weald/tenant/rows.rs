@@ -1,4 +1,4 @@
-//! The rows of a list of workspaces, found without loading any (docs/operating/hosting.md).
+//! The rows of a list of workspaces, found without loading any (docs/reference/hosting.md).
 //!
 //! A listing takes some names from the directory, and has their shards fill in what they know. It reads the rest from the
 //! store, beside the shards. The directory keeps what was read, which holds for as long as the workspace's [`Version`] does.

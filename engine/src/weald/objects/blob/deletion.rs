@@ -1,4 +1,4 @@
-//! Deletes objects so that no deletion can remove one that was claimed since (docs/operating/cluster.md).
+//! Deletes objects so that no deletion can remove one that was claimed since (docs/internals/cluster.md).
 //!
 //! Within one process, a task's lock ensures that. But an object store cannot fence a former owner, whose request may
 //! arrive late. So on a shared store a [`Mark`] is committed first, and a marked name can be neither uploaded nor claimed.
