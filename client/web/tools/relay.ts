@@ -2,9 +2,10 @@
 
 import { spawn, spawnSync, type ChildProcess } from "node:child_process";
 import { X509Certificate } from "node:crypto";
+import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { mkdtemp, readFile, rm } from "node:fs/promises";
-import { createServer, type AddressInfo, type Server } from "node:net";
+import { createConnection, createServer, type AddressInfo, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { pipeline } from "node:stream";
@@ -40,12 +41,14 @@ export class Relay {
     readonly url: string,
     private readonly settings: Record<string, string> & { WEALD_RELAY_LISTEN: string },
     private readonly tunnel: Server,
+    private readonly reservations: Reservation[],
   ) {}
 
   static async start(extraSettings: Record<string, string> = {}): Promise<Relay> {
     relayProgram ??= program("RELAY_PROGRAM", [], "drover");
     const folder = await mkdtemp(join(tmpdir(), "drover-web-"));
-    const [plain = "", secure = "", observability = ""] = await freeAddresses(3);
+    const reservations = await Promise.all([reserveAddress(), reserveAddress(), reserveAddress()]);
+    const [plain = "", secure = "", observability = ""] = reservations.map(({ address }) => address);
     const tunnel = await tunnelTo(secure);
     const settings = {
       DROVER_DATA_DIR: join(folder, "data"),
@@ -59,7 +62,7 @@ export class Relay {
       ...extraSettings,
     };
 
-    const relay = new Relay(folder, `http://${plain}`, settings, tunnel);
+    const relay = new Relay(folder, `http://${plain}`, settings, tunnel, reservations);
     await relay.run(/invite code +\S+\n/).catch(async (error: unknown) => {
       await relay.remove();
       throw error;
@@ -110,6 +113,7 @@ export class Relay {
   async remove(): Promise<void> {
     await this.kill();
     this.tunnel.close();
+    for (const reservation of this.reservations) reservation.release();
     await rm(this.folder, { recursive: true, force: true });
   }
 }
@@ -129,10 +133,41 @@ function addressOf(server: Server): string {
   return `127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
-async function freeAddresses(count: number): Promise<string[]> {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(servers.map((server) => once(server, "listening")));
-  const addresses = servers.map(addressOf);
-  await Promise.all(servers.map((server) => once(server.close(), "close")));
-  return addresses;
+/** A loopback address that the relay can listen on, and that the kernel gives to nobody else until it is released. */
+interface Reservation {
+  address: string;
+  release(): void;
+}
+
+/**
+ * A port that is merely closed again may go to any other socket before the relay has started, or while a test has it
+ * stopped. So an open connection holds the port, which does not keep a new listener from it.
+ */
+async function reserveAddress(): Promise<Reservation> {
+  const server = createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const { port } = server.address() as AddressInfo;
+  const address = addressOf(server);
+
+  const client = createConnection(port, "127.0.0.1").unref();
+  const [accepted] = (await once(server, "connection")) as [Socket];
+  accepted.unref();
+  server.close();
+
+  if (await isFreeForUdp(port)) return { address, release: () => client.end() };
+  client.end();
+  return reserveAddress();
+}
+
+/** QUIC uses the same port number as the listener with TLS. */
+async function isFreeForUdp(port: number): Promise<boolean> {
+  const socket = createSocket("udp4");
+  try {
+    await once(socket.bind(port, "127.0.0.1"), "listening");
+    return true;
+  } catch {
+    return false;
+  } finally {
+    socket.close();
+  }
 }
