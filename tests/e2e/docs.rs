@@ -1,6 +1,7 @@
 //! The manual agrees with the repository and with the program.
 
-use drover_test_support::relay::{Relay, free_address, program};
+use drover_test_support::relay::{Process, Relay, free_address, program};
+use drover_test_support::wait::until;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -197,6 +198,33 @@ fn the_quick_start_works() {
 #[test]
 fn the_first_benchmark_works() {
     follow_tutorial("docs/start/first-benchmark.md");
+}
+
+#[test]
+fn the_rust_tutorial_shows_the_example() {
+    let example = read("examples/first_client.rs");
+    let (_comment, code) = example.split_once("\n\n").unwrap();
+
+    let page = read("docs/clients/rust.md");
+    assert_eq!(between(&page, "```rust\n", "```").next(), Some(code));
+}
+
+#[test]
+fn the_rust_tutorial_works() {
+    let example = Path::new(program()).with_file_name("examples/first_client");
+    if !example.exists() {
+        return eprintln!("skipped: the examples are not built");
+    }
+
+    let relay = Relay::start(&[]);
+    let url = format!("ws://{}", relay.address());
+    let mut client = Process::start(Command::new(example).args([&url, &relay.link, &relay.code])).unwrap();
+    let status = until(|| client.try_wait().unwrap());
+    assert!(status.success(), "{status}");
+
+    let page = read("docs/clients/rust.md");
+    let printed = std::io::read_to_string(client.stdout.take().unwrap()).unwrap();
+    assert_eq!(between(&page, "```text\n", "```").next(), Some(printed.as_str()));
 }
 
 /// Runs the page's `sh` blocks as written, on free ports, and expects its first `text` block in their output.

@@ -52,7 +52,7 @@ test("the manual's programs compile and work with the packed library", SLOW, asy
   await run(join(FOLDER, "node_modules/.bin/tsc"), [...options, "first.ts", "bot.ts"], { cwd: project });
 
   const { link, code } = world.relay.firstInvite;
-  const first = await run(process.execPath, ["first.js", link, code], { cwd: project });
+  const first = await run(process.execPath, ["first.js", link, code, world.relay.url], { cwd: project });
   assert.match(first.stdout, /Bob reads: hello/);
 
   await mkdir(join(world.relay.folder, "devices"));
