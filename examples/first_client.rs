@@ -12,7 +12,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let url: RelayUrl = url.parse()?;
 
-    // A device is a key pair. A real client stores its `seed()`, and has the user write down the recovery seed.
+    // A device is a key pair. A real client stores its `seed()`, and has the user
+    // write down the seed of the recovery key.
     let laptop = Identity::generate();
     let phone = Identity::generate();
     let recovery = Identity::generate();
@@ -24,7 +25,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .found(&laptop, &recovery.public())
         .await?;
 
-    // The 0 is the epoch of the group's keys. `send` returns when the envelope is on the relay's disk.
+    // The 0 is the epoch of the group's keys. `send` returns when the envelope is
+    // on the relay's disk.
     let laptop = Client::builder(url.clone(), laptop).groups([group]).start()?;
     let envelope = SealedEnvelope::new(group, 0, &b"your ciphertext"[..])?;
     laptop.send(envelope).await?;
