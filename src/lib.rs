@@ -1,5 +1,22 @@
-//! The `drover` program as a library, used by `main.rs` and the fuzz targets: command line, configuration and wiring. It
-//! has no protocol logic (docs/internals/architecture.md). A module imports only from those below it in this table.
+//! This crate is the `drover` program as a library: its command line, its settings, and the wiring of the other crates. Call
+//! [`main`] to run the program from an executable of your own, or [`check_settings`] to check settings without starting a relay.
+//! To write a client, use `drover-client` instead.
+//!
+//! ```
+//! let environment: drover::Environment = vec![("WEALD_RELAY_HOSTNAME".into(), "relay.example".into())];
+//!
+//! // The report has a line for each setting, with its value and its source.
+//! let report = drover::check_settings(&environment, b"[relay]\nmax_connections = 5000")?;
+//! let expected = ["WEALD_RELAY_MAX_CONNECTIONS", "5000", "relay.toml"];
+//! assert!(report.lines().any(|line| line.split_whitespace().eq(expected)));
+//!
+//! // A misspelt setting is an error, which names it.
+//! let error = drover::check_settings(&environment, b"[relay]\nmax_conections = 5000").unwrap_err();
+//! assert!(error.contains("max_conections"));
+//! # Ok::<(), String>(())
+//! ```
+//!
+//! The crate has no protocol logic (docs/internals/architecture.md). A module imports only from those below it in this table.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -1,4 +1,9 @@
-//! Async client library for Weald relays: sealed envelopes over WebSocket or QUIC, kept in sync across reconnects.
+//! This crate is for writing an app that talks to a Weald relay, over WebSocket or QUIC. A [`Client`] reconnects by itself,
+//! sends again what was not acknowledged, and catches up after an absence. It does not encrypt: you give it ciphertext.
+//! The crate also has clients for [Skald](skald), [TrueSeal](trueseal) and the [federation].
+//!
+//! In the example, a device that already belongs to a workspace sends an envelope, and then reads its group.
+//! docs/clients/rust.md has a whole program, which also founds the workspace.
 //!
 //! ```no_run
 //! use drover_client::{Client, Cursor, Event, Identity, RelayUrl, SealedEnvelope};

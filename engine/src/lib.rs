@@ -1,5 +1,64 @@
-//! Every decision that Drover takes, as plain state machines. There is no socket, clock or thread here: time and
-//! completions come in as values, and what is to be done goes out through [`Effects`] (docs/internals/architecture.md).
+//! This crate makes the decisions of all four protocols: who may connect, what is stored, and who receives it. Use it to run
+//! Drover's rules on I/O of your own, as `drover-transport` and the simulator do, or to add a protocol with [`Rules`].
+//!
+//! There is no socket, clock or thread here. The host gives a [`Shard`] each message together with the time, and the shard
+//! says what is to be done through [`Effects`] (docs/internals/architecture.md). In the example, a client greets a shard:
+//!
+//! ```
+//! # use drover_engine::core::effects::CodeCheck;
+//! # use drover_engine::core::wake::Wake;
+//! # use drover_engine::core::{CloseHow, CloseReason, Mail, Migration, Ticket};
+//! use bytes::Bytes;
+//! use drover_engine::core::outbox::{Outbound, Room};
+//! use drover_engine::weald::{self, Challenges, Weald};
+//! use drover_engine::{Config, ConnId, Directory, Effects, Now, Peer, Shard};
+//! use drover_wire::weald::frame::Frame;
+//! use std::sync::Arc;
+//!
+//! /// A host that collects what the shard sends.
+//! struct Sent(Vec<Bytes>);
+//!
+//! impl Effects for Sent {
+//!     fn room(&mut self, _: ConnId) -> Room {
+//!         Room::ALL
+//!     }
+//!     fn send(&mut self, _: ConnId, out: Outbound) -> bool {
+//!         self.0.push(out.bytes);
+//!         true
+//!     }
+//!     // A greeting needs none of the other methods, so they do nothing here.
+//! #   fn media(&mut self, _: ConnId, _: &Bytes) {}
+//! #   fn watch_room(&mut self, _: ConnId) {}
+//! #   fn close(&mut self, _: ConnId, _: CloseHow, _: CloseReason) {}
+//! #   fn ping(&mut self, _: ConnId) {}
+//! #   fn resume(&mut self, _: ConnId) {}
+//! #   fn authenticated(&mut self, _: ConnId) {}
+//! #   fn migrate(&mut self, _: ConnId, _: usize, _: Box<Migration>) {}
+//! #   fn post(&mut self, _: usize, _: Mail) {}
+//! #   fn wake(&mut self, _: Vec<Wake>) {}
+//! #   fn offload(&mut self, _: Ticket, _: CodeCheck) -> bool { false }
+//! }
+//!
+//! let config = Arc::new(Config::default());
+//! let directory = Arc::new(Directory::default());
+//! let challenges = Arc::new(Challenges::new().expect("the system has randomness"));
+//! let mut shard = Shard::default();
+//! shard.add(Box::new(Weald::new(0, config, directory, Arc::default(), challenges)));
+//!
+//! let now = Now { mono_ms: 0, wall_ms: 1_800_000_000_000 };
+//! let conn = ConnId { slot: 0, generation: 1 };
+//! let mut sent = Sent(Vec::new());
+//! shard.open(now, conn, weald::PROTOCOL, Peer { source: "192.0.2.1".into() }.into(), &mut sent);
+//!
+//! let mut greeting = Vec::new();
+//! Frame::Connect { version: 4, groups: Default::default(), sent_at_ms: now.wall_ms }.encode(&mut greeting);
+//! shard.message(now, conn, Bytes::from(greeting), &mut sent);
+//! shard.end_of_turn(now, &mut sent);
+//!
+//! // The answer has the time that the host gave. Its first two bytes are a WebSocket header.
+//! let answer = Frame::decode(&sent.0[0][2..]);
+//! assert_eq!(answer, Ok(Frame::ConnectAck { version: 4, server_time_ms: now.wall_ms, min_enc: 0 }));
+//! ```
 //!
 //! | Module | Contents |
 //! | --- | --- |

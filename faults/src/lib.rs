@@ -1,4 +1,5 @@
-//! A preloaded library (`LD_PRELOAD`) that makes a program's file operations fail on demand.
+//! Tests preload this library (`LD_PRELOAD`) into a relay to see what it does on a full or failing disk. The library makes
+//! the program's file operations fail on demand.
 //!
 //! `FAULTS_CONTROL` names a control file. While that file exists, the calls that it names fail. The file has one line,
 //! `CALLS ERRNO [skip N] [times N] [half] [in PART]`:

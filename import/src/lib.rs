@@ -1,7 +1,28 @@
-//! Converts the data of the deployed relays to the items of a Drover archive (docs/operating/switching.md).
+//! This crate reads the data of `wealdrelay`, `skald-relay-server` and `trueseal-relay`, and converts it to the items of a Drover
+//! archive. `drover import` uses it when an operator switches to Drover (docs/operating/switching.md).
 //!
 //! [`convert()`] checks a whole file and leaves the items in a scratch file. Rows are put in order by an external sort,
 //! so memory does not depend on the size of the file. The engine builds the stored records.
+//!
+//! The example converts a generated backup of `wealdrelay`, which has two workspaces with ten envelopes each:
+//!
+//! ```
+//! use drover_import::sample::Sample;
+//! use drover_import::{Options, convert};
+//! use std::fs::File;
+//!
+//! let folder = tempfile::tempdir()?;
+//! let path = folder.path().join("backup.tar");
+//! Sample::new(2, 10).backup(&mut File::create(&path)?, false)?;
+//!
+//! let options = Options::new(folder.path().to_owned());
+//! let show_progress = |step, done, total| println!("{step}: {done} of {total}");
+//! let converted = convert(&File::open(&path)?, Some(&path), &options, &show_progress)?;
+//!
+//! let report = converted.expect("the file is of a known relay").report().to_string();
+//! assert!(report.contains(" 2 workspaces") && report.contains(" 20 envelopes"), "{report}");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
 //! | Module | Job |
 //! | --- | --- |

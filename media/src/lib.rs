@@ -1,8 +1,34 @@
-//! The state of calls (docs/protocol/calls.md): participants, senders' rate limits and recipients' queues. The crate has
-//! no sockets, clock or threads: the caller passes in bytes and times. Forwarding a MEDIA frame takes no lock.
+//! This crate decides who gets each frame of a voice call (docs/protocol/calls.md). It keeps the participants, the senders'
+//! rate limits and the recipients' queues. It has no sockets, clock or threads: the caller passes in bytes and times.
 //!
 //! A MEDIA frame is parsed in place ([`MediaFrame`]), charged to its sender ([`Sender`]), and forwarded unchanged to
-//! every other participant ([`Calls::forward`]), whose queue holds a reference to it ([`Lane`]).
+//! every other participant ([`Calls::forward`]), whose queue holds a reference to it ([`Lane`]). None of that takes a lock.
+//!
+//! In the example, three connections join a call, and one of them speaks:
+//!
+//! ```
+//! use drover_media::{Calls, MediaFrame, Participant};
+//! use drover_wire::id::{CallId, GroupId};
+//! use drover_wire::weald::frame::Frame;
+//!
+//! let call_id = CallId([1; 16]);
+//! let now_ms = 0;
+//! let calls_max = 8;
+//!
+//! let mut calls = Calls::new(Default::default());
+//! for id in ["alice", "bob", "carol"] {
+//!     let participant = Participant { id, hears: true };
+//!     calls.join(now_ms, call_id, GroupId([7; 32]), participant, calls_max).expect("the call has room");
+//! }
+//!
+//! let mut message = Vec::new();
+//! Frame::Media { call_id, stream: [0; 4], seq: 1, ct: b"encrypted audio" }.encode(&mut message);
+//!
+//! let frame = MediaFrame::parse(&message).expect("it is a MEDIA frame");
+//! let mut listeners = Vec::new();
+//! calls.forward(now_ms, frame.call_id, "alice", |id| listeners.push(id));
+//! assert_eq!(listeners, ["bob", "carol"]);
+//! ```
 //!
 //! | Module | Contents |
 //! | --- | --- |

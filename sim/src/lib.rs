@@ -1,5 +1,6 @@
-//! The real engine in a simulated world: one process, one thread, one seed (docs/internals/testing.md). The network, the clock, the
-//! store and the clients are simulated at the boundaries that production uses; nothing inside the engine is replaced.
+//! The simulator finds faults that need a rare order of events, and replays each from its seed (docs/internals/testing.md). It runs
+//! the real engine on one thread. The network, the clock, the store and the clients are simulated at the boundaries that
+//! production uses; nothing inside the engine is replaced.
 //!
 //! | Module | Contents |
 //! | --- | --- |

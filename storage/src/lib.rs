@@ -1,4 +1,32 @@
-//! Drover's storage, behind one callback-based trait: [`Store`].
+//! This crate keeps a relay's messages and records. It defines the trait [`Store`], which every store implements, and
+//! contains the default one, which lives in a folder. Use it to read a relay's data, or to write a store of your own.
+//!
+//! A store answers through a callback, so that a shard never waits for the disk. Other callers can block with [`wait`].
+//! The example writes a record on the condition that it is new, and finds it again after a restart:
+//!
+//! ```
+//! use drover_storage::control::{Check, ControlBatch, Outcome, Write};
+//! use drover_storage::embedded::Embedded;
+//! use drover_storage::{Generation, Partition, RealmId, Store, wait};
+//!
+//! let folder = tempfile::tempdir()?;
+//! let store = Embedded::open(folder.path())?;
+//! let team = Partition::main(RealmId("ws:team.example".into()));
+//!
+//! let batch = ControlBatch {
+//!     checks: vec![Check::Absent(b"greeting".to_vec())],
+//!     writes: vec![Write { key: b"greeting".to_vec(), value: Some("hello".into()) }],
+//!     ..ControlBatch::default()
+//! };
+//! let outcome = wait(|done| store.commit(team.clone(), Generation::FIRST, batch, done))?;
+//! assert_eq!(outcome, Outcome::Applied);
+//!
+//! drop(store);
+//! let store = Embedded::open(folder.path())?;
+//! let value = wait(|done| store.get(team, b"greeting".to_vec(), done))?;
+//! assert_eq!(value, Some("hello".into()));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
 //! | Module | Purpose |
 //! | --- | --- |

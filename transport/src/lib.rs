@@ -1,5 +1,31 @@
-//! Drover's I/O: sockets and TLS on one side, the engine's shards on the other (docs/internals/architecture.md). Each shard is a
-//! thread with an event loop. Handling a message takes no lock.
+//! This crate connects the engine to the network, over WebSocket, TLS, QUIC and Noise (docs/internals/architecture.md). Use it
+//! to run a relay inside your own program, or to give a relay another kind of listener. It runs each shard as a thread with
+//! an event loop, and handling a message takes no lock.
+//!
+//! The example starts a relay with a store in memory, asks it whether it is alive, and stops it:
+//!
+//! ```
+//! use drover_engine::{Config, Directory};
+//! use drover_storage::memory::Memory;
+//! use drover_transport::{Bound, PublicListener, RelayOptions};
+//! use std::io::Write;
+//! use std::net::TcpStream;
+//! use std::sync::Arc;
+//! use std::time::Duration;
+//!
+//! let store = Memory::default();
+//! let directory = Arc::new(Directory::load(&store)?);
+//! let mut bound = Bound::new(RelayOptions::new(Arc::new(store), directory, Config::default()))?;
+//! let address = bound.listen(PublicListener::new("127.0.0.1:0"))?;
+//! let relay = bound.start()?;
+//!
+//! let mut socket = TcpStream::connect(address)?;
+//! socket.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+//! assert!(std::io::read_to_string(socket)?.starts_with("HTTP/1.1 200"));
+//!
+//! relay.drain(Duration::from_secs(5));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
 //! Each module imports only from those below it.
 //!

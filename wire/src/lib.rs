@@ -1,5 +1,21 @@
-//! Encoders and decoders for the protocols that Drover speaks. The crate does no I/O, reads no clock and avoids
-//! allocation.
+//! This crate turns the messages of Weald, Skald, TrueSeal and the federation into types, and back into bytes. Use it to
+//! write a client, a relay or a tool for one of those protocols. It does no I/O, reads no clock and avoids allocation.
+//!
+//! The example encodes a request to subscribe to a Weald group, and decodes it as the relay would:
+//!
+//! ```
+//! use drover_wire::id::GroupId;
+//! use drover_wire::weald::frame::Frame;
+//!
+//! let request = Frame::Sub { group: GroupId([7; 32]), from_seq: 42 };
+//! let mut message = Vec::new();
+//! request.encode(&mut message);
+//! assert_eq!(Frame::decode(&message), Ok(request));
+//!
+//! // A frame has exactly one valid encoding, so even one extra byte is refused.
+//! message.push(0);
+//! assert!(Frame::decode(&message).is_err());
+//! ```
 //!
 //! | Module | Contents |
 //! | --- | --- |
