@@ -48,8 +48,7 @@ async fn stopping_all_nodes_at_once_saves_the_totals() {
     }
     let acknowledged = join_all(senders).await;
 
-    // What came before the signal must be counted, and nothing twice. What came later passes to a successor, which may
-    // stop before it has saved that. The last envelope may be stored without having been acknowledged.
+    // The last envelope may be stored and counted although its acknowledgement no longer reached the client.
     cluster[0].start();
     for (team, acknowledged) in teams.iter().zip(acknowledged) {
         let acknowledged = acknowledged.unwrap();
@@ -59,7 +58,7 @@ async fn stopping_all_nodes_at_once_saves_the_totals() {
             .as_u64()
             .unwrap();
         assert!(
-            (1..=acknowledged + 1).contains(&counted),
+            (acknowledged..=acknowledged + 1).contains(&counted),
             "{counted} of {acknowledged} envelopes are counted"
         );
     }

@@ -115,7 +115,7 @@ pub trait Rules: Send {
         true
     }
 
-    /// Adds the slots of the realms that have a connection.
+    /// Adds the slots of the realms that have a connection, or whose owner still has to receive something from this shard.
     fn busy_slots(&self, slots: &mut SlotSet) {}
 
     /// Adds the slots of the realms that have a call.

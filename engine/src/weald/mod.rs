@@ -50,7 +50,7 @@ use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Now};
 use crate::core::refusal_log::RefusalLog;
 use crate::core::wake::{Category, WakeHandle};
-use crate::core::{Answer, Placement, Ticket, Tickets, shard_of};
+use crate::core::{Answer, CallError, Placement, Ticket, Tickets, shard_of};
 use bytes::Bytes;
 use config::Config;
 use context::env::{Env, Holds};
@@ -296,7 +296,7 @@ pub(crate) enum Pending {
     /// A request that carries its own continuation.
     Then(Then<Answer>),
     /// A call to another node.
-    Call(Then<Option<Bytes>>),
+    Call(Then<Result<Bytes, CallError>>),
 
     /// A one-time code being hashed.
     Code { realm: RealmIdx, check: CodeAttempt },

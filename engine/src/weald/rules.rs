@@ -73,7 +73,7 @@ impl Rules for Weald {
     fn replied(&mut self, now: Now, ticket: Ticket, reply: Result<Bytes, CallError>, fx: &mut dyn Effects) {
         self.env.now = now;
         if let Some(Pending::Call(then)) = self.pending.redeem(ticket) {
-            then(self, reply.ok(), fx);
+            then(self, reply, fx);
         }
         self.settle(fx);
     }
@@ -108,6 +108,7 @@ impl Rules for Weald {
         };
         let connected = self.loads.io.iter().filter(|(realm, _)| is_connected(*realm));
         slots.extend(connected.filter_map(|(_, io)| io.slot));
+        slots.extend(self.tenants.slots_with_handovers());
     }
 
     fn internal_call_slots(&self, now: Now, slots: &mut SlotSet) {

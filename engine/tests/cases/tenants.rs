@@ -5,6 +5,7 @@ use drover_engine::core::Mail;
 use drover_engine::weald::config::Push;
 use drover_engine::weald::removal::{self, Removal};
 use drover_engine::weald::tenant::{Change, Limit, Order, Refused, State, Tenant};
+use drover_storage::cluster::Slot;
 use drover_storage::control::{DirectoryKey, DirectoryKind};
 use drover_storage::memory::{Image, Job, Memory, Scheduler};
 use drover_storage::{Partition, RealmId, Store as _, StoreError, wait};
@@ -245,15 +246,94 @@ fn totals_count_what_passes_and_are_saved_only_when_they_change() {
     assert!(after.envelopes == 2 && after.bytes_out > 2000, "{after:?}");
 }
 
-#[test]
-fn unsaved_totals_follow_a_workspace_to_its_next_owner() {
-    let mut w = World::cluster(2, config(|_| {}));
+/// Three nodes. Node 1 serves [`one`], and has saved one of its two envelopes.
+fn half_saved() -> (World, C) {
+    let mut w = World::cluster(3, config(|_| {}));
     w.assign(&one(), 1);
     w.on_node(1);
     let (mut w, _, c) = founded(w);
     w.stored(c, group(1), b"saved");
     save(&mut w);
     w.stored(c, group(1), b"not saved");
+    (w, c)
+}
+
+#[test]
+fn an_envelope_that_is_acknowledged_after_its_slot_has_stopped_is_counted() {
+    // The slot goes to another node, or returns.
+    for next_owner in [0, 1] {
+        let (mut w, c) = half_saved();
+        w.hold(Kind::Append);
+        w.say(c, send(group(1), b"in flight"));
+        w.stop(&one(), 1);
+        w.release(Kind::Append);
+        assert_eq!(w.got(c)[0].ack_seq(), Some(3));
+        w.assign(&one(), next_owner);
+        assert_eq!(show(w.on_node(next_owner)).totals.envelopes, 3);
+    }
+}
+
+#[test]
+fn an_envelope_that_the_store_refuses_after_its_slot_has_stopped_is_not_counted() {
+    let (mut w, c) = half_saved();
+    w.hold(Kind::Append);
+    w.say(c, send(group(1), b"in flight"));
+    w.stop(&one(), 1);
+    w.store.fail_next(Kind::Append, Fault::NotCommitted);
+    w.release(Kind::Append);
+    w.assign(&one(), 0);
+    assert_eq!(show(w.on_node(0)).totals.envelopes, 2);
+}
+
+#[test]
+fn a_failed_save_is_handed_over_unless_it_may_have_been_written() {
+    for fault in [Fault::NotCommitted, Fault::UnknownKept] {
+        for fails_before_the_stop in [false, true] {
+            let (mut w, _) = half_saved();
+            w.hold(Kind::Commit);
+            w.store.fail_next(Kind::Commit, fault);
+            save(&mut w);
+            if fails_before_the_stop {
+                w.release(Kind::Commit);
+            }
+            w.stop(&one(), 1);
+            w.release(Kind::Commit);
+            w.assign(&one(), 0);
+            assert_eq!(show(w.on_node(0)).totals.envelopes, 2);
+        }
+    }
+}
+
+#[test]
+fn totals_pass_through_an_owner_that_stops_while_it_loads_the_workspace() {
+    let (mut w, _) = half_saved();
+    w.stop(&one(), 1);
+    w.hold(Kind::Load);
+    w.assign(&one(), 0);
+    w.stop(&one(), 0);
+    w.release(Kind::Load);
+    w.assign(&one(), 2);
+    assert_eq!(show(w.on_node(2)).totals.envelopes, 2);
+}
+
+#[test]
+fn a_handover_keeps_its_slot_busy_and_is_repeated_if_it_did_not_arrive() {
+    let (mut w, _) = half_saved();
+    w.stop(&one(), 1);
+
+    // The former owner learns of the new map first, so its first call finds nobody who serves the slot.
+    w.hold_letters = true;
+    w.assign(&one(), 2);
+    assert_eq!(w.busy_slots(1), [Slot::of(&one())]);
+    w.hold_letters = false;
+    w.pump();
+    assert_eq!(w.busy_slots(1), []);
+    assert_eq!(show(w.on_node(2)).totals.envelopes, 2);
+}
+
+#[test]
+fn unsaved_totals_follow_a_workspace_to_its_next_owner() {
+    let (mut w, _) = half_saved();
     let totals = show(&mut w).totals;
     w.stop(&one(), 1);
     w.assign(&one(), 0);

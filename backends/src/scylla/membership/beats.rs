@@ -6,7 +6,7 @@ use crate::scylla::Result;
 use crate::scylla::lease::RETRY_EVERY;
 use crate::scylla::schema::Query;
 use drover_storage::StoreError;
-use drover_storage::cluster::{NodeId, Survey};
+use drover_storage::cluster::{NodeId, SlotSet, Survey};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -62,12 +62,15 @@ impl<'a> Beats<'a> {
             sleep_until(began + RETRY_EVERY.min(period)).await;
             let _ = timeout_at(began + period, lease.beat_now.notified()).await;
             began = Instant::now();
-            let is_drained = self.node.view().is_some_and(|view| !view.has_clients);
+            let refuses_clients = self.node.view().is_some_and(|view| !view.has_clients);
             lease.set_waiting_for_shards(true);
             let Some(survey) = self.node.survey().await else {
                 continue;
             };
             lease.set_waiting_for_shards(false);
+
+            // A slot stays busy until its new owner has the unsaved totals. The last node of a cluster waits for that.
+            let is_drained = refuses_clients && survey.busy == SlotSet::default();
             number += 2;
             // A single failure may be that of a single database node.
             let renewed = match self.beat(number, &survey, is_drained).await {

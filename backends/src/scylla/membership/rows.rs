@@ -32,7 +32,7 @@ pub(super) struct Row {
     pub(super) settings: String,
     pub(super) release: String,
     pub(super) connections: i64,
-    /// Whether it had stopped taking clients when it counted `connections`.
+    /// Whether it had stopped taking clients, and had nothing left to hand over, when it counted `connections`.
     pub(super) drained: bool,
     /// The newest version of the keyspace that it can use.
     pub(super) schema_version: i32,

@@ -10,7 +10,7 @@ pub(crate) mod operation;
 pub(crate) mod origin;
 
 use crate::core::outbox::Outbound;
-use crate::core::{Answer, Cause, ConnId, Destination, Effects, Mail, Request, codec};
+use crate::core::{Answer, CallError, Cause, ConnId, Destination, Effects, Mail, Request, codec};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::refusal::{FrameTag, Refusal};
@@ -54,7 +54,7 @@ pub(crate) enum Step<P: Part> {
     Respond(Origin, ControlResponse),
     Ask(Request, Continuation<P, Answer>),
     MultiGet(Partition, Vec<Vec<u8>>, Continuation<P, Values>),
-    CallNode(Destination, Bytes, Continuation<P, Option<Bytes>>),
+    CallNode(Destination, Bytes, Continuation<P, Result<Bytes, CallError>>),
     Enqueue(RealmIdx, Box<dyn Operation<Part = P>>),
     Commit(RealmIdx, Commit, InRealm<P, ()>),
     AwaitAnswer(RealmIdx, Requester, Request, InRealm<P, Answer>),
@@ -153,12 +153,12 @@ impl<'a, P: Part> Context<'a, P> {
         self.steps.push(Step::MultiGet(partition, keys, Box::new(then)));
     }
 
-    /// Calls another node. `then` gets the reply, or `None` if none came.
+    /// Calls another node. `then` gets the reply, or why none came.
     pub(crate) fn call_node(
         &mut self,
         to: Destination,
         call: &Call<'_>,
-        then: impl FnOnce(&mut P, Option<Bytes>, &mut Context<'_, P>) + Send + 'static,
+        then: impl FnOnce(&mut P, Result<Bytes, CallError>, &mut Context<'_, P>) + Send + 'static,
     ) {
         self.steps
             .push(Step::CallNode(to, codec::encode(call), Box::new(then)));

@@ -67,6 +67,8 @@ pub(crate) struct Batch {
     pub(crate) parts: Vec<Part>,
     /// Wakes to send after the commit, for realms that were dropped while the batch was in flight.
     orphaned_wakes: Vec<(RealmIdx, Category)>,
+    /// How many envelopes each of those realms has in the batch. They are still acknowledged, and so count as usage.
+    pub(crate) orphaned_envelopes: Vec<(RealmIdx, u64)>,
     bytes: usize,
 }
 
@@ -82,6 +84,10 @@ impl Batch {
             parts: self.parts.extract_if(.., |part| of_realms(part.group)).collect(),
             usage: self
                 .usage
+                .extract_if(.., |(realm, _)| realms.contains(realm))
+                .collect(),
+            orphaned_envelopes: self
+                .orphaned_envelopes
                 .extract_if(.., |(realm, _)| realms.contains(realm))
                 .collect(),
             waiting: waiting
@@ -141,8 +147,8 @@ impl Ingest {
         waiting.map(|(conn, _)| *conn).collect()
     }
 
-    /// Removes a dropped realm's records from both batches. Those in flight may still commit, and then only wake absent
-    /// devices. Returns whether the batch in flight involves the realm.
+    /// Removes a dropped realm's records from both batches. Those in flight may still commit, and are then acknowledged
+    /// and counted, but reach other devices only as wakes. Returns whether the batch in flight involves the realm.
     pub(crate) fn forget(&mut self, realm: RealmIdx, groups: &GroupTable) -> bool {
         self.open.split_off(groups, &[realm]);
         let Some(batch) = self.in_flight_mut() else {
@@ -150,6 +156,8 @@ impl Ingest {
         };
         let share = batch.split_off(groups, &[realm]);
         if !share.runs.is_empty() {
+            let envelopes = share.runs.iter().map(|run| run.items.len() as u64).sum();
+            batch.orphaned_envelopes.push((realm, envelopes));
             batch.orphaned_wakes.push((realm, Category::Message));
         }
         if !share.handshakes.is_empty() {

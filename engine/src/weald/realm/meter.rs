@@ -71,7 +71,7 @@ pub(crate) struct Meter {
     pub(crate) counted: Totals,
     /// The stored totals, as they were first read under this generation.
     pub(crate) base: Option<(Generation, Totals)>,
-    /// `counted` at the last save.
+    /// `counted` at the last save that may have been written.
     pub(crate) submitted: Totals,
     /// The last save has failed.
     pub(crate) has_failed: bool,
@@ -96,6 +96,11 @@ impl Meter {
     pub(crate) fn totals(&self, generation: Generation) -> Option<Totals> {
         let (_, base) = self.base.filter(|(read_under, _)| *read_under == generation)?;
         Some(base.combine(self.counted, u64::saturating_add))
+    }
+
+    /// What was counted since the last save that may have been written.
+    pub(crate) fn unsubmitted(&self) -> Totals {
+        self.counted.combine(self.submitted, u64::saturating_sub)
     }
 
     pub(crate) fn is_unsaved(&self) -> bool {

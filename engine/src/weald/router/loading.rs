@@ -329,6 +329,13 @@ impl Weald {
             Waiter::Used(totals) => {
                 if let Some(realm) = self.realms.get(realm_idx) {
                     self.tenants.take_over_totals(realm, totals);
+                    self.run(fx, Tenants::save_totals_if_draining);
+                } else if self.env.is_elsewhere(&self.realms[realm_idx].id) {
+                    // The slot has moved on during the load, as it does when several nodes stop one after the other.
+                    let id = self.realms[realm_idx].id.clone();
+                    self.run(fx, |tenants: &mut Tenants, cx| {
+                        tenants.send_to_owner(id, totals, cx)
+                    });
                 }
             }
             Waiter::Survey => loaded_for_survey(

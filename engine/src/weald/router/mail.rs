@@ -201,11 +201,9 @@ impl Weald {
             Posted::SaveTotals(reply) => {
                 self.run(fx, |tenants: &mut Tenants, cx| tenants.save_totals_for(reply, cx))
             }
-            Posted::Used(realm, used) if self.env.is_elsewhere(&realm) => self
-                .run(fx, |tenants: &mut Tenants, cx| {
-                    tenants.send_to_owner(realm, used, cx)
-                }),
-            Posted::Used(realm, used) => self.while_loaded(&realm, Waiter::Used(used), fx),
+            Posted::Used(realm, used) => self.run(fx, |tenants: &mut Tenants, cx| {
+                tenants.send_to_owner(realm, used, cx)
+            }),
         }
     }
 }

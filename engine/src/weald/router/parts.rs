@@ -197,6 +197,7 @@ impl Routed for Tenants {
             Notice::Add(id) => _ = weald.add_realm(&id),
             Notice::Load(id) => _ = weald.load_realm(&id, fx),
             Notice::LoadFor(id, request) => weald.load_for(&id, request, fx),
+            Notice::Used(id, used) => weald.while_loaded(&id, Waiter::Used(used), fx),
             Notice::TermsChanged(realm_idx) => {
                 if let Some(realm) = weald.realms.get_mut(realm_idx) {
                     realm.allowances.terms_changed();

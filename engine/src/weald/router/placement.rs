@@ -7,6 +7,7 @@
 
 use crate::core::{Answer, Effects, Held, Placement, RealmState, Ticket};
 use crate::weald::ids::workspace_name;
+use crate::weald::tenant::Tenants;
 use crate::weald::{Pending, Weald};
 use drover_storage::cluster::{Owner, Slot, SlotSet};
 use drover_storage::{RealmId, StoreError};
@@ -31,6 +32,7 @@ impl Weald {
             }
         }
         self.drop_realms(&stopped, fx);
+        self.tenants.count_refusals(self.env.refused.get_mut());
         for realm in stopped {
             self.env
                 .directory
@@ -40,6 +42,9 @@ impl Weald {
         }
 
         self.await_outstanding(fx);
+        if self.loads.unsettled.is_empty() {
+            self.run(fx, Tenants::hand_over_late_totals);
+        }
     }
 
     /// Notes that a request's answer has been handled. After the last one from before a stop, the stopped realms may load
@@ -49,6 +54,7 @@ impl Weald {
         let unsettled = &mut self.loads.unsettled;
         if !unsettled.is_empty() && unsettled.remove(&ticket) && unsettled.is_empty() {
             self.env.holds.settled();
+            self.run(fx, Tenants::hand_over_late_totals);
             self.load_deferred(fx);
         }
     }

@@ -7,7 +7,7 @@
 //! failure.
 
 use crate::core::wake::Category;
-use crate::core::{Caller, ConnId, Destination, Effects, Tickets, codec};
+use crate::core::{CallError, Caller, ConnId, Destination, Effects, Tickets, codec};
 use crate::weald::context::call::owners_cause;
 use crate::weald::context::call::{
     CALL_BYTES_MAX, Call, NAME_BYTES_MAX, decode_groups, decode_response, encode_groups,
@@ -64,13 +64,13 @@ fn decode_verdict(reply: &[u8]) -> Option<Verdict> {
 }
 
 impl Tickets<Pending> {
-    /// Calls another node. `then` gets the reply, or `None` if none came.
+    /// Calls another node. `then` gets the reply, or why none came.
     pub(crate) fn call_node(
         &mut self,
         to: Destination,
         call: Bytes,
         fx: &mut dyn Effects,
-        then: impl FnOnce(&mut Weald, Option<Bytes>, &mut dyn Effects) + Send + 'static,
+        then: impl FnOnce(&mut Weald, Result<Bytes, CallError>, &mut dyn Effects) + Send + 'static,
     ) {
         let ticket = self.issue(Pending::Call(Box::new(then)));
         fx.call(ticket, to, call);
@@ -94,7 +94,7 @@ impl Tickets<Pending> {
             codec::encode(&call),
             fx,
             move |weald, reply, fx| {
-                let verdict = reply.and_then(|reply| decode_verdict(&reply));
+                let verdict = reply.ok().and_then(|reply| decode_verdict(&reply));
                 weald.verdict(conn, asked, verdict.unwrap_or(Verdict::StoreDown), fx);
             },
         );
@@ -131,7 +131,7 @@ impl Tickets<Pending> {
             codec::encode(&call),
             fx,
             move |weald, reply, fx| {
-                let response = reply.and_then(|reply| decode_response(&reply));
+                let response = reply.ok().and_then(|reply| decode_response(&reply));
                 weald.receive_response(conn, response.unwrap_or(Err(Refusal::OWNER_UNREACHABLE)), fx);
             },
         );

@@ -59,6 +59,10 @@ impl Weald {
             meter.counted.envelopes += run.items.len() as u64;
             meter.sent(fanout::deliver(group, run, &self.env, fx));
         }
+        for &(realm, envelopes) in &batch.orphaned_envelopes {
+            self.tenants.meter(realm).counted.envelopes += envelopes;
+            self.env.metrics.envelopes_accepted.add(envelopes);
+        }
         self.log.indexes_grew(records, &self.sessions.table, &self.env);
         // A realm that was dropped meanwhile is reloaded for its wakes.
         for (realm, category) in self.log.wakes_after(&batch, &self.env) {

@@ -129,7 +129,7 @@ impl Weald {
                 codec::encode(&call),
                 fx,
                 move |weald, reply, fx| {
-                    let founding = reply.and_then(|reply| FoundingReply::read(&reply));
+                    let founding = reply.ok().and_then(|reply| FoundingReply::read(&reply));
                     weald.node_answered(number, founding.unwrap_or_default(), fx);
                 },
             );

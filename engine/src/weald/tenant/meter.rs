@@ -1,23 +1,21 @@
 //! Counts what each workspace uses, and saves the totals when the program asks for it.
 //!
 //! Counting only adds to memory. The stored totals are read at the first save or report, and a save writes them plus all
-//! that was counted, so it can be repeated. A node that stops serving a workspace sends what it has not saved to the next
-//! owner, once. So a failure may lose counts, but nothing is ever counted twice.
+//! that was counted, so it can be repeated. A node that stops serving a workspace [hands over](super::handover) what it has
+//! not saved. So a failure may lose counts, but nothing is ever counted twice.
 
 use super::Tenants;
-use crate::core::{Answer, Destination, Request};
-use crate::weald::context::call::Call;
+use crate::core::{Answer, Request};
 use crate::weald::context::{Context, Reply};
 use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::meter::Totals;
-use crate::weald::realm::terms::State;
-use crate::weald::realm::{Realm, records};
+use crate::weald::realm::records;
 use drover_storage::cluster::Owner;
 use drover_storage::control::{ControlBatch, Outcome};
 pub(super) use drover_storage::internal::workspaces::TOTALS_KEY as TOTALS;
 use drover_storage::internal::workspaces::TOTALS_PART;
-use drover_storage::{Generation, Partition, RealmId};
+use drover_storage::{Generation, Partition, RealmId, StoreError};
 
 /// Workspaces that a shard saves at once.
 ///
@@ -32,7 +30,7 @@ pub(crate) fn totals_partition(realm: &RealmId) -> Partition {
 #[derive(Default)]
 pub(crate) struct Saves {
     /// Whether the program keeps totals, which it shows by asking for a save.
-    is_wanted: bool,
+    pub(super) is_wanted: bool,
     waiting: Vec<RealmIdx>,
     in_flight: usize,
     /// Who waits for the end of the running round, and who has asked since it began.
@@ -40,8 +38,6 @@ pub(crate) struct Saves {
     next_replies: Vec<Reply<bool>>,
     /// A save of the running round has failed.
     has_failed: bool,
-    /// What stopped realms had not saved, until they have an owner again.
-    unsent: Vec<(RealmId, Totals)>,
 }
 
 impl Tenants {
@@ -134,19 +130,42 @@ impl Tenants {
         let Some(totals) = meter.totals(generation).filter(|_| meter.is_unsaved()) else {
             return self.save_ended(realm_idx, false, cx);
         };
+        let added = meter.unsubmitted();
         (meter.submitted, meter.has_failed) = (meter.counted, false);
+
         let batch = ControlBatch {
             writes: vec![records::put(TOTALS.to_vec(), &totals)],
             ..ControlBatch::default()
         };
         let request = Request::Commit(totals_partition(&self.accounts[realm_idx].id), generation, batch);
         cx.ask(request, move |tenants, answer, cx| {
+            if matches!(answer, Answer::Commit(Err(StoreError::NotCommitted))) {
+                tenants.take_back(realm_idx, generation, added, cx);
+            }
             tenants.save_ended(
                 realm_idx,
                 matches!(answer, Answer::Commit(Ok(Outcome::Applied))),
                 cx,
             );
         });
+    }
+
+    /// Treats what a save would have `added` as never submitted, since the store has certainly not written it. That
+    /// happens to every save that is still queued when its slot stops.
+    fn take_back(
+        &mut self,
+        realm_idx: RealmIdx,
+        generation: Generation,
+        added: Totals,
+        cx: &mut Context<'_, Self>,
+    ) {
+        let account = &mut self.accounts[realm_idx];
+        if cx.placement.owner(&account.id) == Owner::Here(generation) {
+            account.meter.submitted = account.meter.submitted.combine(added, u64::saturating_sub);
+        } else {
+            let id = account.id.clone();
+            self.send_to_owner(id, added, cx);
+        }
     }
 
     fn save_ended(&mut self, realm_idx: RealmIdx, is_saved: bool, cx: &mut Context<'_, Self>) {
@@ -161,39 +180,5 @@ impl Tenants {
         }
         self.saves.has_failed |= !is_saved && self.meter(realm_idx).is_unsaved();
         self.continue_saves(cx);
-    }
-
-    /// Sends what was used here to the node that serves the workspace, as soon as there is one.
-    pub(crate) fn send_to_owner(&mut self, id: RealmId, used: Totals, cx: &mut Context<'_, Self>) {
-        self.saves.unsent.push((id, used));
-        self.hand_over_totals(cx);
-    }
-
-    /// Sets aside what was not saved of a stopped realm.
-    pub(crate) fn stop_meter(&mut self, realm_idx: RealmIdx) {
-        let meter = std::mem::take(self.meter(realm_idx));
-        if self.saves.is_wanted && meter.is_unsaved() {
-            let unsaved = meter.counted.combine(meter.submitted, u64::saturating_sub);
-            self.saves
-                .unsent
-                .push((self.accounts[realm_idx].id.clone(), unsaved));
-        }
-    }
-
-    /// Sends what was set aside to the realms that have an owner again.
-    pub(crate) fn hand_over_totals(&mut self, cx: &mut Context<'_, Self>) {
-        let has_owner = |(id, _): &mut (RealmId, Totals)| cx.placement.owner(id) != Owner::Nobody;
-        for (id, totals) in Vec::from_iter(self.saves.unsent.extract_if(.., has_owner)) {
-            let call = Call::Used { realm: &id.0, totals };
-            cx.call_node(Destination::owner(&id), &call, |_, _, _| {});
-        }
-    }
-
-    /// Adds what a loaded realm has used elsewhere: under its former owner, or in transfers of objects.
-    pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals) {
-        if realm.terms.state != State::Deleting {
-            let meter = self.meter(realm.index);
-            meter.counted = meter.counted.combine(totals, u64::saturating_add);
-        }
     }
 }

@@ -11,6 +11,7 @@
 //! | `first_invite` | replaces the invite of a workspace that is unclaimed |
 //! | `census` | counts the control records in the store |
 //! | `meter` | saves the usage that was counted in memory |
+//! | `handover` | passes unsaved usage to a workspace's owner on another node |
 //! | `rows` | what a list shows and sorts by, without loading a workspace |
 //! | `removal`, `transfer`, `adding`, `incarnations`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
 
@@ -18,6 +19,7 @@ pub(crate) mod adding;
 pub(crate) mod census;
 mod first_invite;
 pub(crate) mod handoffs;
+mod handover;
 pub(crate) mod import;
 pub(crate) mod incarnations;
 pub(crate) mod meter;
@@ -48,6 +50,7 @@ use drover_media::Calls;
 use drover_storage::blob::ObjectName;
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::{GroupId, Hash, Token};
+use handover::Handovers;
 use meter::{Saves, totals_partition};
 use request::Request;
 
@@ -190,6 +193,7 @@ pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) ->
 pub(crate) struct Tenants {
     accounts: Table<RealmIdx, Account>,
     saves: Saves,
+    handovers: Handovers,
 }
 
 struct Account {
@@ -208,6 +212,8 @@ pub(crate) enum Notice {
     Load(RealmId),
     /// Load this workspace for a request.
     LoadFor(RealmId, Request),
+    /// Add this usage to a workspace that is served here.
+    Used(RealmId, Totals),
     /// Close the connections that the realm's terms no longer allow.
     TermsChanged(RealmIdx),
     /// Drop the realm from memory.

@@ -49,7 +49,7 @@ impl Collector {
             Destination::owner(&realm),
             &Call::SpendRestoreMarker,
             move |collector, reply, cx| {
-                let was_set = reply.and_then(|reply| codec::decode(&reply, CALL_BYTES_MAX));
+                let was_set = reply.ok().and_then(|reply| codec::decode(&reply, CALL_BYTES_MAX));
                 then(collector, was_set.unwrap_or(true), cx);
             },
         );
@@ -111,7 +111,7 @@ impl Collector {
             depth,
         };
         cx.call_node(to, &call, |collector, reply, cx| {
-            let progress = reply.and_then(|reply| codec::decode(&reply, CALL_BYTES_MAX));
+            let progress = reply.ok().and_then(|reply| codec::decode(&reply, CALL_BYTES_MAX));
             collector.order_answered(asked, &progress.unwrap_or(Progress::of(Outcome::Missed)), cx);
         });
     }

@@ -1,0 +1,117 @@
+//! Passes usage that this node cannot save to the node that serves the workspace.
+//!
+//! The store takes no write for a stopped slot, so what was unsaved at the stop has to go to the next owner. So does what
+//! the requests in flight add afterwards. The owner cannot recognise a repeated call, so a call is repeated only if it
+//! certainly did not arrive.
+
+use super::Tenants;
+use crate::core::{CallError, Destination};
+use crate::weald::context::Context;
+use crate::weald::context::call::Call;
+use crate::weald::ids::RealmIdx;
+use crate::weald::realm::Realm;
+use crate::weald::realm::meter::Totals;
+use crate::weald::realm::terms::State;
+use drover_storage::RealmId;
+use drover_storage::cluster::{Owner, Slot};
+use std::collections::BTreeMap;
+
+/// How often a call is made. The link tries each for a second, so all of them take as long as a shard may drain.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// A shard's usage on its way to other nodes.
+#[derive(Default)]
+pub(crate) struct Handovers {
+    /// Stopped realms whose last store requests may still add to their meters.
+    settling: Vec<RealmIdx>,
+    /// Usage that waits for its workspace to have an owner again.
+    unsent: Vec<(RealmId, Totals)>,
+    /// The number of open calls for each slot.
+    under_way: BTreeMap<Slot, usize>,
+}
+
+impl Tenants {
+    /// Sets aside what was not saved of a stopped realm. Its meter starts afresh, in case the realm returns to this node.
+    pub(crate) fn stop_meter(&mut self, realm_idx: RealmIdx) {
+        self.set_aside(realm_idx);
+        self.handovers.settling.push(realm_idx);
+    }
+
+    /// Hands over what the stopped realms have used since their stop. Call it once the store has answered their requests:
+    /// a batch that was in flight is acknowledged, and so has to be counted.
+    pub(crate) fn hand_over_late_totals(&mut self, cx: &mut Context<'_, Self>) {
+        for realm_idx in std::mem::take(&mut self.handovers.settling) {
+            if cx.is_elsewhere(&self.accounts[realm_idx].id) {
+                self.set_aside(realm_idx);
+            }
+        }
+        self.hand_over_totals(cx);
+    }
+
+    fn set_aside(&mut self, realm_idx: RealmIdx) {
+        let meter = std::mem::take(self.meter(realm_idx));
+        if self.saves.is_wanted && meter.is_unsaved() {
+            let id = self.accounts[realm_idx].id.clone();
+            self.handovers.unsent.push((id, meter.unsubmitted()));
+        }
+    }
+
+    /// Sends what was used here to the node that serves the workspace, as soon as there is one.
+    pub(crate) fn send_to_owner(&mut self, id: RealmId, used: Totals, cx: &mut Context<'_, Self>) {
+        self.attempt_handover(id, used, 1, cx);
+    }
+
+    /// Sends what was set aside to the realms that have an owner again.
+    pub(crate) fn hand_over_totals(&mut self, cx: &mut Context<'_, Self>) {
+        for (id, used) in std::mem::take(&mut self.handovers.unsent) {
+            self.send_to_owner(id, used, cx);
+        }
+    }
+
+    fn attempt_handover(&mut self, id: RealmId, used: Totals, attempt: u32, cx: &mut Context<'_, Self>) {
+        let slot = Slot::of(&id);
+        match cx.placement.owner_of(|| slot) {
+            Owner::Nobody => return self.handovers.unsent.push((id, used)),
+            // The slot has returned, and a node without links could not call itself.
+            Owner::Here(_) => return cx.tell(super::Notice::Used(id, used)),
+            Owner::There(_) => {}
+        }
+
+        *self.handovers.under_way.entry(slot).or_default() += 1;
+        let name = id.0.clone();
+        let call = Call::Used {
+            realm: &name,
+            totals: used,
+        };
+        cx.call_node(Destination::owner(&id), &call, move |tenants, reply, cx| {
+            tenants.handovers.call_ended(slot);
+            if reply == Err(CallError::NotDelivered) && attempt < ATTEMPTS_MAX {
+                tenants.attempt_handover(id, used, attempt + 1, cx);
+            } else if reply.is_err() {
+                tracing::debug!("some usage may not have reached a workspace's owner");
+            }
+        });
+    }
+
+    /// The slots whose owners have not yet confirmed usage that was sent to them.
+    pub(crate) fn slots_with_handovers(&self) -> impl Iterator<Item = Slot> {
+        self.handovers.under_way.keys().copied()
+    }
+
+    /// Adds what a loaded realm has used elsewhere: under its former owner, or in transfers of objects.
+    pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals) {
+        if realm.terms.state != State::Deleting {
+            let meter = self.meter(realm.index);
+            meter.counted = meter.counted.combine(totals, u64::saturating_add);
+        }
+    }
+}
+
+impl Handovers {
+    fn call_ended(&mut self, slot: Slot) {
+        let open_calls = self.under_way.remove(&slot).unwrap_or(0);
+        if open_calls > 1 {
+            self.under_way.insert(slot, open_calls - 1);
+        }
+    }
+}
