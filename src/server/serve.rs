@@ -47,10 +47,13 @@ use tokio::task::JoinHandle;
 const DRAIN: Duration = Duration::from_secs(5);
 /// How long after the start of the drain the last push notifications may be sent. The whole still fits into those 10 s.
 const LAST_PUSHES: Duration = Duration::from_secs(7);
-/// The time that they get even after a long drain. The requests on the private listener then get as much.
+/// The time that they get even after a long drain. The requests on the private listener, and whatever else still uses
+/// the store, then get as much.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
 /// How long a node waits for its totals to be saved before it hands its slots over.
 const LAST_SAVE: Duration = Duration::from_secs(1);
+/// How often a stopped relay looks whether the store's last user has ended.
+const RELEASE_CHECK: Duration = Duration::from_millis(2);
 /// The deadline for the whole shutdown after a failure, since the failed part may never respond.
 const LAST_RESORT: Duration = Duration::from_secs(9);
 /// The interval of the liveness check of shards and store.
@@ -104,6 +107,7 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
                 return Err(failure);
             }
         };
+        drop(running);
         tracing::info!("shutting down on {how}");
         tokio::spawn(async move {
             signals.next().await;
@@ -317,8 +321,13 @@ impl Server {
     }
 
     /// Fails readiness, hands the slots over unless a shard or the store has failed, drains the shards, leaves the
-    /// cluster, sends the last push notifications, then stops the private listener.
+    /// cluster, sends the last push notifications, stops the private listener, then closes the store.
     pub(crate) async fn stop(self) {
+        self.stop_and_close(LAST_REQUESTS).await;
+    }
+
+    /// As [`Server::stop`], where `close_within` is how long the last users of the store may take.
+    pub(crate) async fn stop_and_close(self, close_within: Duration) {
         self.running.begin_stopping();
         self.sockets.leave(&self.running).await;
         let drain = self.running.services().filter_map(Service::stopping).max();
@@ -351,10 +360,27 @@ impl Server {
 
         self.upkeep.stop(&self.running, LAST_REQUESTS).await;
         drop(self.end_surface);
-        // The store is released when the last request ends.
-        if !self.surface.is_finished() {
-            let _ = tokio::time::timeout(LAST_REQUESTS, self.surface).await;
-        }
+
+        let store = self.running.store.clone();
+        let is_embedded = self.running.config.is_embedded();
+        drop(self.running);
+        let closed = async {
+            if !self.surface.is_finished() {
+                let _ = self.surface.await;
+            }
+            if is_embedded {
+                close(store).await;
+            }
+        };
+        let _ = tokio::time::timeout(close_within, closed).await;
+    }
+}
+
+/// Closes the store once nothing else holds it. Work on blocking threads, such as the checks that a start sets off, cannot
+/// be cancelled. If it held the store last, the folder would stay locked after the stop, or the exit would cut the closing short.
+async fn close(store: Arc<dyn Store>) {
+    while Arc::strong_count(&store) > 1 {
+        tokio::time::sleep(RELEASE_CHECK).await;
     }
 }
 

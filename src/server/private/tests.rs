@@ -14,10 +14,11 @@ use crate::server::serve::Server;
 use drover_client::wire::id::GroupId;
 use drover_client::{Founding, Identity, RelayUrl};
 use drover_storage::embedded::Embedded;
-use drover_test_support::wait::Wait;
+use drover_test_support::wait::{PATIENCE, Wait};
 use serde_json::Value;
 use std::ffi::OsString;
 use std::path::Path;
+use std::sync::Arc;
 
 const TOKEN: &str = "operator-secret-0123456789abcdef";
 
@@ -34,6 +35,11 @@ async fn start(folder: &Path, settings: &[(&str, &str)]) -> (Server, String) {
     let mut out = Vec::new();
     let server = Server::start(config, None, &mut out).await.unwrap();
     (server, String::from_utf8(out).unwrap())
+}
+
+/// Stops the relay, and waits until its store is closed, however slow the machine is.
+async fn stop(server: Server) {
+    server.stop_and_close(PATIENCE).await;
 }
 
 async fn request(
@@ -95,7 +101,7 @@ async fn without_a_token_there_is_a_verdict_and_nothing_else() {
     for path in ["/version", "/admitted", "/", "/relay", "/nothing", "/metrics/x"] {
         assert_eq!(get(&server, path, Some(TOKEN)).await.status, 404, "{path}");
     }
-    server.stop().await;
+    stop(server).await;
 }
 
 /// Readiness details and the operator routes require the exact bearer token.
@@ -170,7 +176,7 @@ async fn the_bearer_opens_readiness_and_the_operator_routes() {
             .values()
             .all(Value::is_u64)
     );
-    server.stop().await;
+    stop(server).await;
 }
 
 /// A requested collection pass runs at once and reports every field. The first passes do not list the object store.
@@ -223,7 +229,7 @@ async fn a_pass_can_be_asked_for() {
         !page.contains("weald_relay_collector_last_success_timestamp_seconds 0\n"),
         "{page}"
     );
-    server.stop().await;
+    stop(server).await;
 }
 
 /// `/readyz` reports the push gateway's state. An unreachable one never makes the relay unready.
@@ -233,7 +239,7 @@ async fn readiness_tells_of_the_ringer() {
     let token = ("WEALD_RELAY_OPERATOR_TOKEN", TOKEN);
     let (server, _) = start(folder.path(), &[token]).await;
     assert_eq!(json(&get(&server, "/readyz", Some(TOKEN)).await)["push"], "off");
-    server.stop().await;
+    stop(server).await;
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/v1/wake", free.local_addr().unwrap());
     drop(free);
@@ -269,7 +275,7 @@ async fn readiness_tells_of_the_ringer() {
         page.contains("weald_relay_wakes_total{result=\"failed\"} 1"),
         "{page}"
     );
-    server.stop().await;
+    stop(server).await;
 }
 
 /// Readiness distinguishes read-only mode from a broken blob folder.
@@ -300,7 +306,7 @@ async fn readiness_tells_reading_from_writing() {
     assert!(!detail.contains('/'), "no path: {detail}");
     assert_eq!(get(&server, "/servingz", None).await.status, 200);
     assert_eq!(get(&server, "/healthz", None).await.status, 200);
-    server.stop().await;
+    stop(server).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -350,7 +356,7 @@ async fn metrics_carry_closed_labels_only() {
         }
     }
     assert!(!page.body.contains("relay.example") && !banner.is_empty());
-    server.stop().await;
+    stop(server).await;
 }
 
 /// The first workspace is created once, by a start that goes on to serve. A new hostname changes the links and creates
@@ -359,7 +365,7 @@ async fn metrics_carry_closed_labels_only() {
 async fn the_first_workspace_is_minted_once() {
     let folder = tempfile::tempdir().unwrap();
     let (server, first) = start(folder.path(), &[("WEALD_RELAY_HOSTNAME", "one.example")]).await;
-    server.stop().await;
+    stop(server).await;
     assert!(
         label(&first, "invite link")
             .unwrap()
@@ -367,13 +373,30 @@ async fn the_first_workspace_is_minted_once() {
     );
     assert!(label(&first, "invite code").is_some());
     let (server, again) = start(folder.path(), &[("WEALD_RELAY_HOSTNAME", "two.example")]).await;
-    server.stop().await;
+    stop(server).await;
     assert_eq!(label(&again, "invite code"), None);
     assert_eq!(label(&again, "genesis key"), label(&first, "genesis key"));
     let renamed = label(&first, "invite link")
         .unwrap()
         .replace("one.example", "two.example");
     assert_eq!(label(&again, "invite link"), Some(renamed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_waits_for_the_last_user_of_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, _) = start(folder.path(), &[]).await;
+    let store = server.running.store.clone();
+    let running = Arc::downgrade(&server.running);
+
+    // This user outlasts all that the relay itself holds.
+    let user = tokio::task::spawn_blocking(move || {
+        Wait::USUAL.until(|| running.strong_count() == 0);
+        drop(store);
+    });
+    stop(server).await;
+    assert!(Embedded::open(&folder.path().join("data/store")).is_ok());
+    user.await.unwrap();
 }
 
 /// The invite is sealed instead of printed. The public listener serves it to the holder of the operator token, unchanged
@@ -417,7 +440,7 @@ async fn with_a_handoff_key_the_invite_is_sealed() {
         json(&public(&server, &further, Some(TOKEN)).await)["genesis_fingerprint"],
         made["genesis"]
     );
-    server.stop().await;
+    stop(server).await;
 
     let (server, banner) = start(folder.path(), &settings).await;
     assert_eq!(banner, "", "later starts print nothing");
@@ -436,14 +459,14 @@ async fn with_a_handoff_key_the_invite_is_sealed() {
     let gone = public(&server, &path, Some(TOKEN)).await;
     assert_eq!((gone.status, gone.body.trim()), (404, "no sealed handoff"));
     assert_eq!(public(&server, &further, Some(TOKEN)).await.status, 200);
-    server.stop().await;
+    stop(server).await;
 
     let (server, _) = start(folder.path(), &settings).await;
     assert_eq!(
         public(&server, &path, Some(TOKEN)).await.body.trim(),
         "no sealed handoff"
     );
-    server.stop().await;
+    stop(server).await;
 }
 
 /// The route needs both the key and the token. An invite that was printed is not sealed later.
@@ -456,16 +479,16 @@ async fn the_handoff_needs_key_and_token() {
     let (server, banner) = start(folder.path(), &[token]).await;
     assert!(banner.contains("invite code"));
     assert_eq!(public(&server, &path, Some(TOKEN)).await.body, "");
-    server.stop().await;
+    stop(server).await;
     let (server, banner) = start(folder.path(), &[key]).await;
     assert_eq!(banner, "");
     let answer = public(&server, &path, Some(TOKEN)).await;
     assert_eq!((answer.status, answer.body.as_str()), (404, ""));
-    server.stop().await;
+    stop(server).await;
     let (server, _) = start(folder.path(), &[key, token]).await;
     let answer = public(&server, &path, Some(TOKEN)).await;
     assert_eq!((answer.status, answer.body.trim()), (404, "no sealed handoff"));
-    server.stop().await;
+    stop(server).await;
 }
 
 /// Creating a workspace on a running relay requires `operator.key`.
@@ -506,7 +529,7 @@ async fn a_further_workspace_needs_the_data_folders_key() {
         server.running.report(&first).await.unwrap().unredeemed.is_some(),
         "the first one is untouched"
     );
-    server.stop().await;
+    stop(server).await;
 }
 
 /// Usage is stored later than it is counted, and failures are not stored.
@@ -616,7 +639,7 @@ async fn workspaces_are_looked_at() {
     );
     let again = request(&server, "POST", "/snapshot", Some(&key), &body).await;
     assert_eq!(again.status, 409, "never over a store: {again:?}");
-    server.stop().await;
+    stop(server).await;
 
     let store = Embedded::open(&folder.path().join("data/store")).unwrap();
     let copy = Embedded::open(&copy).unwrap();
@@ -647,5 +670,5 @@ async fn a_stopping_relay_is_not_ready() {
         "what is left to be counted is shown"
     );
     drop(relay);
-    server.stop().await;
+    stop(server).await;
 }

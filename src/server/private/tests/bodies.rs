@@ -1,6 +1,6 @@
 //! What the operator routes do with bodies that they do not understand.
 
-use super::{TOKEN, json, request, start};
+use super::{TOKEN, json, request, start, stop};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_refuses_a_bad_body_and_names_the_fields_that_it_ignores() {
@@ -44,7 +44,7 @@ async fn every_route_refuses_a_bad_body_and_names_the_fields_that_it_ignores() {
             ),
         }
     }
-    server.stop().await;
+    stop(server).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,5 +69,5 @@ async fn a_quota_without_its_limit_is_refused() {
             "{body}: {answer:?}"
         );
     }
-    server.stop().await;
+    stop(server).await;
 }

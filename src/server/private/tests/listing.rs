@@ -1,6 +1,6 @@
 //! The work that a list of many workspaces takes, counted in rows that are read from the store or loaded by a shard.
 
-use super::{TOKEN, get, json, request, start};
+use super::{TOKEN, get, json, request, start, stop};
 use crate::protocols::weald::workspace;
 use crate::server::rows::{self, ROWS_MAX};
 use crate::server::serve::Server;
@@ -96,5 +96,5 @@ async fn a_list_reads_each_workspace_once_and_loads_only_its_page() {
         ("t1099".into(), 3)
     );
     assert_eq!(unread_and_loaded(&server).await, (0, 5));
-    server.stop().await;
+    stop(server).await;
 }

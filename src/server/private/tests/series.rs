@@ -1,6 +1,6 @@
 //! The series that alerts written for `wealdrelay` use. Each repeats a value of the readiness document.
 
-use super::{TOKEN, get, json, request, start};
+use super::{TOKEN, get, json, request, start, stop};
 use crate::server::serve::Server;
 use drover_client::wire::id::{GroupId, PublicKey, Signature};
 use drover_client::wire::retention::Control;
@@ -105,13 +105,13 @@ async fn series_repeat_the_readiness_document() {
     assert_eq!(compare(&server).await["frozen_groups"], frozen);
     assert!(is_loaded(&server).await);
     drop(connection);
-    server.stop().await;
+    stop(server).await;
 
     // After a restart no client has loaded the workspace yet.
     let (server, _) = start(folder.path(), &settings).await;
     assert_eq!(compare(&server).await["frozen_groups"], frozen);
     assert!(!is_loaded(&server).await, "a scrape must not load it either");
-    server.stop().await;
+    stop(server).await;
 }
 
 async fn is_loaded(server: &Server) -> bool {
