@@ -470,7 +470,8 @@ impl Config {
             .map_or(&Value::Unset, |(value, _)| value)
     }
 
-    fn source(&self, key: Key) -> Source {
+    /// Where the setting's value comes from.
+    pub(crate) fn source(&self, key: Key) -> Source {
         self.values
             .get(key.name)
             .map_or(Source::Default, |(_, source)| *source)

@@ -17,23 +17,28 @@ use std::time::Duration;
 /// The data folder of `drover.service`.
 const SERVICE_DATA_DIR: &str = "/var/lib/drover";
 
-/// Fails if a relay answers on the private listener. Called when no relay holds the configured store: the operator has
-/// then probably not named the relay's data folder, and would work on a store that nothing serves.
-pub(crate) fn refuse_beside_a_relay(config: &Config) -> Result<(), Failure> {
+/// Whether a relay answers on the private listener, whichever store it has.
+pub(crate) fn a_relay_answers(config: &Config) -> bool {
     let is_relay = |answer: private_client::Response| {
         let document: Option<serde_json::Value> = serde_json::from_str(&answer.body).ok();
         document.is_some_and(|document| document.get("ready").is_some())
     };
-    match ask(config, "GET", "/readyz", None, "").is_ok_and(is_relay) {
-        false => Ok(()),
-        true => Err(Failure::unavailable(format!(
-            "a relay answers at {}, and its store is not the one in {}: name the folder it runs on with {} or {}",
-            config.address(Key::ObservabilityListen),
-            crate::base::database::location(config),
-            Key::DataDir.name(),
-            Key::DatabaseUrl.name(),
-        ))),
+    ask(config, "GET", "/readyz", None, "").is_ok_and(is_relay)
+}
+
+/// Fails if a relay answers on the private listener. Called when no relay holds the configured store: the operator has
+/// then probably not named the relay's data folder, and would work on a store that nothing serves.
+pub(crate) fn refuse_beside_a_relay(config: &Config) -> Result<(), Failure> {
+    if !a_relay_answers(config) {
+        return Ok(());
     }
+    Err(Failure::unavailable(format!(
+        "a relay answers at {}, and its store is not the one in {}: name the folder it runs on with {} or {}",
+        config.address(Key::ObservabilityListen),
+        crate::base::database::location(config),
+        Key::DataDir.name(),
+        Key::DatabaseUrl.name(),
+    )))
 }
 
 /// Refuses an embedded store that the running relay does not hold. Creates nothing.

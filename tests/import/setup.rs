@@ -4,6 +4,8 @@ use crate::tenants::*;
 use age::secrecy::ExposeSecret as _;
 use drover_test_support::relay::{free_address, program};
 use std::fs;
+use std::io::Read as _;
+use std::path::Path;
 use std::process::Command;
 
 /// The exit code of a command, and its standard error.
@@ -129,28 +131,52 @@ fn nothing_replaces_the_backup_key() {
     }
 }
 
+/// Imports the site's `all.tar` into a folder of `home`, on a machine without settings. Returns the standard error.
+fn import_into(site: &Site, home: &Path, folder: &str, private_listener: &str) -> String {
+    let done = Command::new(program())
+        .args(["import", &site.path("all.tar")])
+        .current_dir(home)
+        .env_clear()
+        .env("DROVER_BACKUP_KEY_FILE", site.path("backup.key"))
+        .env("DROVER_DATA_DIR", home.join(folder))
+        .env("WEALD_RELAY_OBSERVABILITY_LISTEN", private_listener)
+        .output()
+        .unwrap();
+    assert!(done.status.success(), "{done:?}");
+    String::from_utf8(done.stderr).unwrap()
+}
+
 #[test]
 fn an_import_into_a_second_store_writes_no_settings_for_the_first() {
     let (site, home) = (site(), tempfile::tempdir().unwrap());
     site.relay.command(&["export", "all.tar"]);
-    let import_into = |folder: &str| {
-        let done = Command::new(program())
-            .args(["import", &site.path("all.tar")])
-            .current_dir(home.path())
-            .env_clear()
-            .env("DROVER_BACKUP_KEY_FILE", site.path("backup.key"))
-            .env("DROVER_DATA_DIR", home.path().join(folder))
-            .env("WEALD_RELAY_OBSERVABILITY_LISTEN", free_address())
-            .output()
-            .unwrap();
-        assert!(done.status.success(), "{done:?}");
-    };
 
-    import_into("drover-data");
+    import_into(&site, home.path(), "drover-data", &free_address());
     fs::remove_file(home.path().join("relay.toml")).unwrap();
-    import_into("copy");
+    import_into(&site, home.path(), "copy", &free_address());
     assert!(!home.path().join("relay.toml").exists());
     assert!(home.path().join("copy/not-restored/relay.toml").exists());
+}
+
+#[test]
+fn a_first_store_that_only_a_variable_names_is_noticed_while_its_relay_runs() {
+    let (site, home) = (site(), tempfile::tempdir().unwrap());
+    site.relay.command(&["export", "all.tar"]);
+    let mut first = Site::embedded();
+    let listener = first.relay.private_address();
+
+    import_into(&site, home.path(), "copy", &listener);
+    assert!(!home.path().join("relay.toml").exists());
+    assert!(home.path().join("copy/not-restored/relay.toml").exists());
+
+    // Now the machine looks like a new one, so the import can only warn.
+    first.stop();
+    let said = import_into(&site, home.path(), "another", &free_address());
+    assert!(
+        said.contains("If a relay on another store reads that file"),
+        "{said}"
+    );
+    assert!(home.path().join("relay.toml").exists());
 }
 
 #[test]
@@ -170,6 +196,77 @@ fn the_last_chain_with_a_lost_key_stays_until_the_key_is_back() {
 
     fs::write(site.path("key.pem"), "pinned").unwrap();
     assert!(site.relay.command(&timer).contains("deleted chain 1"));
+}
+
+/// Makes an encrypted archive into one of release 0.2.0, which has the key files but no setup.
+fn remove_setup(file: &str, identity: &age::pq::Identity) {
+    let plain = age::decrypt(identity, &fs::read(file).unwrap()).unwrap();
+    let mut rewritten = tar::Builder::new(Vec::new());
+    for member in tar::Archive::new(&plain[..]).entries().unwrap() {
+        let mut member = member.unwrap();
+        let mut content = Vec::new();
+        member.read_to_end(&mut content).unwrap();
+        if member.path().unwrap() == Path::new("manifest.json") {
+            content = manifest_without_setup(str::from_utf8(&content).unwrap()).into();
+        }
+
+        let mut header = member.header().clone();
+        header.set_size(content.len() as u64);
+        header.set_cksum();
+        rewritten.append(&header, &content[..]).unwrap();
+    }
+    let encrypted = age::encrypt(&identity.to_public(), &rewritten.into_inner().unwrap());
+    fs::write(file, encrypted.unwrap()).unwrap();
+}
+
+fn manifest_without_setup(manifest: &str) -> String {
+    let (members, rest) = manifest.split_once("\"setup\":[").unwrap();
+    let (_, rest) = rest.split_once("],").unwrap();
+    let (link, _) = rest.split_once("\"label\":").unwrap();
+
+    let mut parsed: serde_json::Value = manifest.parse().unwrap();
+    let label = parsed["label"].as_object_mut().unwrap();
+    label.retain(|field, _| field != "setup_hash" && field != "unread");
+    let label = serde_json::to_string(label).unwrap();
+    let hash = blake3::hash(label.as_bytes());
+    format!("{members}{link}\"label\":{label},\"label_hash\":\"{hash}\"}}\n")
+}
+
+#[test]
+fn the_last_chain_of_an_earlier_release_that_holds_a_lost_key_stays() {
+    let (site, identity) = (site(), age::pq::Identity::generate());
+    fs::write(site.path("backup.key"), identity.to_string().expose_secret()).unwrap();
+    fs::create_dir(site.path("backups")).unwrap();
+    let timer = |keep| {
+        let arguments = [
+            "export",
+            "--chain",
+            "backups",
+            "--increments",
+            "0",
+            "--keep",
+            keep,
+        ];
+        site.relay.command(&arguments)
+    };
+
+    // The key is lost after the second of the earlier release's three chains.
+    fs::write(site.path("hub.key"), "pinned").unwrap();
+    for chain in 1..=3 {
+        if chain == 3 {
+            fs::remove_file(site.path("hub.key")).unwrap();
+        }
+        timer("9");
+        remove_setup(&site.path(&format!("backups/00000{chain}/0000.tar")), &identity);
+    }
+
+    let said = timer("1");
+    for line in ["deleted chain 1", "kept chain 2", "deleted chain 3"] {
+        assert!(said.contains(line), "{said}");
+    }
+    site.relay
+        .command(&["import", "--replace", "backups/000002/0000.tar"]);
+    assert_eq!(fs::read_to_string(site.path("hub.key")).unwrap(), "pinned");
 }
 
 /// Release 0.2.0 writes no setup, and neither does an export without the backup key.

@@ -45,10 +45,14 @@ fn path(config: &Config, name: &str) -> Option<PathBuf> {
     }
 }
 
-/// The names and paths of this machine's key files. The ACME folder counts as one.
+/// The names of all kinds of key files. The ACME folder counts as one.
+fn all_names() -> impl Iterator<Item = &'static str> {
+    [DEV_KEY, ACME].into_iter().chain(BY_SETTING.map(|it| it.0))
+}
+
+/// The names and paths of this machine's key files.
 fn present(config: &Config) -> impl Iterator<Item = (&'static str, PathBuf)> {
-    let names = [DEV_KEY, ACME].into_iter().chain(BY_SETTING.map(|it| it.0));
-    names
+    all_names()
         .filter_map(|name| Some((name, path(config, name)?)))
         .filter(|(_, path)| path.try_exists().unwrap_or(true))
 }
@@ -91,7 +95,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
     }
 
     if is_encrypted {
-        for path in configured(config).iter().filter(|path| !Path::new(path).exists()) {
+        for path in lost(config) {
             complain(format_args!(
                 "warning: the key file {path} does not exist. If it was lost, restore it before the archives that hold it are deleted"
             ));
@@ -113,6 +117,20 @@ pub(super) fn configured(config: &Config) -> Vec<String> {
         .filter(|name| !is_stated(name))
         .flat_map(|name| path(config, name));
     paths.map(|path| path.display().to_string()).collect()
+}
+
+/// The paths of the key files that the settings call for, and that do not exist.
+pub(super) fn lost(config: &Config) -> Vec<String> {
+    let mut paths = configured(config);
+    paths.retain(|path| !Path::new(path).exists());
+    paths
+}
+
+/// The name in an archive of the key file, or the folder of keys, that lies at this path.
+pub(super) fn name_at(config: &Config, file: &str) -> Option<&'static str> {
+    let wanted = std::path::absolute(file).ok()?;
+    let absolute_path = |name| std::path::absolute(path(config, name)?).ok();
+    all_names().find(|name| absolute_path(name).as_ref() == Some(&wanted))
 }
 
 /// Names the key files that an archive lacks.

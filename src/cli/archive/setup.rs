@@ -86,8 +86,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
         for what in &setup.left_out {
             complain(format_args!("left out {what}"));
         }
-        let mut unread = keys::configured(config);
-        unread.retain(|path| !Path::new(path).exists());
+        let mut unread = keys::lost(config);
         unread.extend_from_slice(&collected.files_left_out);
         unread.extend_from_slice(&setup.unread);
         unread.dedup();

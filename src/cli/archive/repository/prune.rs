@@ -13,10 +13,10 @@ use super::{Number, Repository, unless_unavailable};
 use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::output::Output;
-use crate::cli::archive::Location;
 use crate::cli::archive::missing::Absent;
 use crate::cli::archive::previous::Previous;
 use crate::cli::archive::stored::{Cause, Unreadable};
+use crate::cli::archive::{Location, keys, tail};
 use drover_storage::blob::ObjectName;
 use std::{fs, io};
 
@@ -143,7 +143,7 @@ impl Repository<'_> {
         Ok(others)
     }
 
-    /// The files that the newest export could not read, each with the newest chain that has a setup without that lack.
+    /// The files that the newest export could not read, each with the newest chain that holds it.
     fn last_holders(&self) -> Result<Vec<(u32, String)>, Failure> {
         let mut holders = Vec::new();
         let mut wanted: Option<Vec<String>> = None;
@@ -151,17 +151,59 @@ impl Repository<'_> {
             let Ok(label) = unless_unavailable(self.label(number))? else {
                 continue;
             };
-            let files = wanted.get_or_insert_with(|| label.unread.clone());
-            if label.setup_hash.is_some() {
-                let held = files.iter().filter(|file| !label.unread.contains(file));
-                holders.extend(held.map(|file| (number.0, file.clone())));
-                files.retain(|file| label.unread.contains(file));
+
+            // Release 0.2.0 writes no setup, and does not note what it could not read.
+            let has_setup = label.setup_hash.is_some();
+            let files = wanted.get_or_insert_with(|| {
+                if has_setup {
+                    label.unread.clone()
+                } else {
+                    keys::lost(self.access.config)
+                }
+            });
+            let mut held = files.clone();
+            if has_setup {
+                held.retain(|file| !label.unread.contains(file));
+            } else {
+                held = self.key_files_in(number, &held)?;
             }
+
+            files.retain(|file| !held.contains(file));
+            holders.extend(held.into_iter().map(|file| (number.0, file)));
             if files.is_empty() {
                 break;
             }
         }
         Ok(holders)
+    }
+
+    /// Those of `files` that the archive's manifest lists among its keys.
+    fn key_files_in(&self, number: Number, files: &[String]) -> Result<Vec<String>, Failure> {
+        let with_name = |file| Some((keys::name_at(self.access.config, String::as_str(file))?, file));
+        let mut wanted = Vec::from_iter(files.iter().filter_map(with_name));
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let mut held = Vec::new();
+        let bytes = self.archives[&number].bytes;
+        let read = self.access.read(&self.location(number), Some(bytes), |archive| {
+            if !archive.is_encrypted {
+                return Ok(());
+            }
+            for entry in tail::manifest(archive.content)?.entries.read()? {
+                let member = entry?.name;
+                if let Some(key) = member.strip_prefix("keys/") {
+                    let found = wanted.extract_if(.., |(name, _)| key.split('/').next() == Some(*name));
+                    held.extend(found.map(|(_, file)| file.clone()));
+                }
+            }
+            Ok(())
+        });
+
+        // A damaged archive restores no key, so the search goes on in the one before it.
+        let is_readable = unless_unavailable(read)?.is_ok();
+        Ok(if is_readable { held } else { Vec::new() })
     }
 
     /// Why this chain may have the last copy of an absent object, if it may.

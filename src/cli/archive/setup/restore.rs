@@ -10,10 +10,11 @@
 
 use super::{FILE_SETTINGS, Setup};
 use crate::base::config::saved::{DEFAULT_FILE, SavedSettings, key_named};
-use crate::base::config::{Config, Environment, Key, Value};
+use crate::base::config::{Config, Environment, Key, Source, Value};
 use crate::base::failure::{Failure, Kind};
 use crate::base::logging::complain;
 use crate::cli::archive::keys::{self, KeyFile};
+use crate::cli::remote::a_relay_answers;
 use crate::server::transfer::export::last_backup_s;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -175,9 +176,14 @@ fn is_unconfigured(config: &Config, own: &SavedSettings) -> bool {
     states_only_basics && is_new && config.unread_secrets().is_empty()
 }
 
-/// Whether variables have led this import away from a store that the settings file or the defaults name. Adopted settings
-/// would make that store's relay serve this one.
+/// Whether the machine has another store: that of a running relay, or one that the settings file or the defaults name and
+/// that variables have led this import away from. That store's relay would read the adopted settings too.
 fn is_second_store(config: &Config, environment: &Environment) -> bool {
+    // No relay runs on the store of an import.
+    if a_relay_answers(config) {
+        return true;
+    }
+
     let mut others = environment.clone();
     others.retain(|(name, _)| {
         // A prefix also matches the variable that names a secret's file.
@@ -306,6 +312,7 @@ impl Restorer<'_> {
             match put("settings file", &path, text.as_bytes()) {
                 Ok(line) => {
                     self.report += &line;
+                    self.warn_if_shared(&path);
                     return Some(path);
                 }
                 Err(error) => problem = format!("{} cannot be written: {error}", path.display()),
@@ -315,6 +322,21 @@ impl Restorer<'_> {
         self.failures
             .push(format!("the settings file {problem}. {saved}"));
         None
+    }
+
+    /// Says who else would read this settings file. A stopped relay whose store only a variable names leaves no trace, so
+    /// the machine looks like a new one.
+    fn warn_if_shared(&self, file: &Path) {
+        let is_variable = |key| self.config.source(key) == Source::Environment;
+        let folder = file.parent().and_then(|folder| folder.canonicalize().ok());
+        let is_in_data_folder = folder == self.config.data_dir().canonicalize().ok();
+        if (is_variable(Key::DataDir) || is_variable(Key::DatabaseUrl)) && !is_in_data_folder {
+            complain(format_args!(
+                "{} now names the restored store and has the archive's settings. If a relay on another store reads that \
+                 file too, move it away, and start the restored relay with --config",
+                file.display()
+            ));
+        }
     }
 
     /// Names the archive's settings that this machine lacks, or has with another value.
