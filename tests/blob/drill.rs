@@ -11,7 +11,7 @@ use drover_client::trueseal::{Keypair, PushSession, ReceiveSession, RelayAddress
 use drover_client::{
     Connection, Endpoint, Founding, Hello, Identity, InviteLink, MemoryStore, SealedEnvelope, Tls, skald,
 };
-use drover_test_support::relay::{Process, Relay, free_address, program};
+use drover_test_support::relay::{CASSANDRA, Process, Relay, free_address, program};
 use drover_test_support::wait::{PATIENCE, soon};
 use drover_wire::federation::{self, Trust, body};
 use drover_wire::id::GroupId;
@@ -297,12 +297,18 @@ async fn a_bucket_and_a_key_bring_back_a_relay_that_every_client_accepts() {
 
     old.kill();
     let private = old.private_address();
+    // Dropping the relay also drops its keyspace, if the tests run on a database.
+    let database = old.database.clone();
     drop((old, etc));
 
     let data = new.path().join("data");
     let restore = commands("## Restore on a new machine\n", &data, &key_file)
         .replace("drover serve", "exec drover serve");
-    let mut relay = Process::start(&mut shell(&restore, new.path(), &bucket)).unwrap();
+    let mut new_machine = shell(&restore, new.path(), &bucket);
+    new_machine.envs(database.iter().map(|url| ("WEALD_RELAY_DATABASE_URL", url)));
+    // The import asks there for a running relay, and the default port may be somebody else's.
+    new_machine.env("WEALD_RELAY_OBSERVABILITY_LISTEN", &private);
+    let mut relay = Process::start(&mut new_machine).unwrap();
     let said = relay.await_output(launch::is_listening, PATIENCE, drop).unwrap();
     assert!(
         said.iter()
@@ -325,4 +331,10 @@ async fn a_bucket_and_a_key_bring_back_a_relay_that_every_client_accepts() {
         .unwrap();
     assert!(done.status.success(), "{done:?}");
     assert!(bucket.state().objects["backups/000002/0000.tar"].starts_with(b"age-encryption.org/"));
+
+    assert_eq!(data.join("store").exists(), database.is_none());
+    if let Some(url) = database {
+        drop(relay);
+        Command::new(CASSANDRA).args(["drop", &url]).status().unwrap();
+    }
 }
