@@ -1,10 +1,13 @@
 //! A relay with one workspace, and plain HTTP requests.
 
+use bytes::Bytes;
 use drover_client::blob::Transfer;
+use drover_client::clock::ClockSkew;
 use drover_client::connection::encode;
-use drover_client::{Connection, Error, Exchange, Hello, Identity, retention};
+use drover_client::{Connection, Error, Exchange, Hello, Identity, Incoming, retention};
 use drover_test_support::http::{self, Answer};
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::Wait;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::frame::Frame;
@@ -27,6 +30,23 @@ pub(crate) struct Member {
     pub(crate) conn: Connection,
     pub(crate) group: GroupId,
     pub(crate) transfer: Transfer,
+}
+
+/// A connection that waits for an answer beyond the client's own timeout. The relay joins the parts of a large object
+/// before it answers, on a thread of low priority, which takes long in a debug build on a busy machine.
+struct Patient<'a>(&'a mut Connection);
+
+impl Exchange for Patient<'_> {
+    async fn exchange(&mut self, frame: Bytes, answer_tag: u8) -> Result<Incoming, Error> {
+        match self.0.exchange(frame, answer_tag).await {
+            Err(Error::Timeout) => Wait::USUAL.at_most_s(600).soon(self.0.recv()).await,
+            answer => answer,
+        }
+    }
+
+    fn clock(&self) -> Option<ClockSkew> {
+        self.0.clock()
+    }
 }
 
 /// A relay whose object URLs lead to its own listener.
@@ -99,7 +119,8 @@ impl Member {
     }
 
     pub(crate) async fn upload(&mut self, content: &[u8]) -> Result<Hash, Error> {
-        self.transfer.upload(&mut self.conn, file(content).path()).await
+        let mut conn = Patient(&mut self.conn);
+        self.transfer.upload(&mut conn, file(content).path()).await
     }
 
     pub(crate) async fn download(&mut self, hash: Hash) -> Option<Vec<u8>> {
@@ -149,8 +170,7 @@ impl Member {
 
     /// The payload of the answer.
     pub(crate) async fn exchange(&mut self, request: &Request<'_>) -> Vec<u8> {
-        let answer = self
-            .conn
+        let answer = Patient(&mut self.conn)
             .exchange(
                 encode(&Frame::Blob {
                     payload: &request.encode(),

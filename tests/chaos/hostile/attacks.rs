@@ -42,7 +42,8 @@ impl Scene {
         raise_open_files();
         // Attackers are to be let go of by nothing but their own end: none of these tests waits for a deadline.
         let mut all = vec![
-            ("WEALD_RELAY_HANDSHAKE_TIMEOUT_MS", "600000"),
+            ("WEALD_RELAY_HANDSHAKE_TIMEOUT_MS", "3600000"),
+            ("WEALD_RELAY_IDLE_TIMEOUT_MS", "3600000"),
             // What is freed goes back at once. Otherwise an attack could use what the start has left behind, and look cheap.
             ("MIMALLOC_PURGE_DELAY", "0"),
         ];
@@ -81,9 +82,13 @@ impl Scene {
             .metric("weald_relay_frame_bytes_total{direction=\"in\"}")
     }
 
-    /// Waits until the server has read that many bytes since `before`.
+    /// Waits until the server has read that many bytes since `before`. It may take any time, as long as it keeps reading.
     async fn has_read(&self, before: u64, bytes: usize) {
-        until("all was read", || self.bytes_in() >= before + bytes as u64).await;
+        const STEPS: u64 = 64;
+        for step in 1..=STEPS {
+            let expected = before + bytes as u64 * step / STEPS;
+            until("more was read", || self.bytes_in() >= expected).await;
+        }
     }
 
     /// Upgraded connections that have not authenticated, from as many sources as that takes.
