@@ -4,9 +4,11 @@
 use super::fault::{Fault, to_io_error};
 use crate::objects::{BlobStore, Body, ObjectName, RUNTIME, location};
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use object_store::{GetOptions, ObjectStoreExt as _};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 
@@ -23,12 +25,13 @@ impl BlobStore {
             Some(found) => found.bytes().await.map(Some).map_err(to_io_error),
             None => Ok(None),
         };
-        RUNTIME.block_on(
-            stream::iter(names)
-                .map(read)
-                .buffered(TRANSFERS_AT_ONCE)
-                .try_collect(),
-        )
+
+        // In order, one slow or repeated request would keep all later ones from starting.
+        let reads = stream::iter(names.iter().enumerate())
+            .map(|(position, name)| read(name).map_ok(move |content| (position, content)))
+            .buffer_unordered(TRANSFERS_AT_ONCE);
+        let contents: BTreeMap<_, _> = RUNTIME.block_on(reads.try_collect())?;
+        Ok(contents.into_values().collect())
     }
 
     /// Stores these objects, each with one request. After a failure it starts no further request, but waits for those
@@ -45,7 +48,9 @@ impl BlobStore {
             }
             written.map(drop).map_err(to_io_error)
         };
-        let writes = stream::iter(objects).map(write).buffered(TRANSFERS_AT_ONCE);
+        let writes = stream::iter(objects)
+            .map(write)
+            .buffer_unordered(TRANSFERS_AT_ONCE);
         let results: Vec<_> = RUNTIME.block_on(writes.collect());
         results.into_iter().collect()
     }
