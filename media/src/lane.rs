@@ -11,6 +11,8 @@ pub struct Lane {
     frames: VecDeque<(u64, Bytes)>,
     /// The bytes of the first frame that are already written. A partly written frame is never shed.
     written: usize,
+    /// So many messages at the front are never shed either: those that were put first, and a begun one before them.
+    pinned: usize,
 }
 
 impl Lane {
@@ -29,11 +31,30 @@ impl Lane {
         self.written > 0
     }
 
+    /// How many messages at the front cannot be shed.
+    fn kept(&self) -> usize {
+        self.pinned.max(usize::from(self.is_begun()))
+    }
+
+    /// Queues a message that is not MEDIA ahead of the frames. It is never shed.
+    #[doc(hidden)]
+    pub fn internal_put_first(&mut self, message: Bytes) {
+        let place = self.kept();
+        self.frames.insert(place, (0, message));
+        self.pinned = place + 1;
+    }
+
+    /// The unwritten bytes up to the end of the last message that was put first.
+    #[doc(hidden)]
+    pub fn internal_first_bytes(&self) -> usize {
+        self.pieces().take(self.pinned).map(<[u8]>::len).sum()
+    }
+
     /// Queues one frame. Returns the number of frames shed: the expired ones, and the oldest if the queue was full.
     pub fn push(&mut self, mono_ms: u64, frame: Bytes) -> usize {
         let mut shed = self.expire(mono_ms);
-        if self.frames.len() >= LANE_FRAMES_MAX {
-            self.frames.remove(usize::from(self.is_begun()));
+        if self.frames.len() >= LANE_FRAMES_MAX + self.pinned {
+            self.frames.remove(self.kept());
             shed += 1;
         }
         self.frames.push_back((mono_ms, frame));
@@ -42,7 +63,7 @@ impl Lane {
 
     /// Sheds the frames older than [`LANE_AGE_MS_MAX`], and returns their number.
     pub fn expire(&mut self, mono_ms: u64) -> usize {
-        let first = usize::from(self.is_begun());
+        let first = self.kept();
         let is_old = |(queued_ms, _): &&(u64, Bytes)| mono_ms.saturating_sub(*queued_ms) > LANE_AGE_MS_MAX;
         let old = self.frames.iter().skip(first).take_while(is_old).count();
         if old > 0 {
@@ -69,6 +90,7 @@ impl Lane {
             }
             bytes -= left;
             self.written = 0;
+            self.pinned = self.pinned.saturating_sub(1);
             self.frames.pop_front();
         }
         bytes
@@ -77,6 +99,7 @@ impl Lane {
     /// Drops all queued frames, but keeps a partly written one if `keep_begun` is set.
     pub fn clear(&mut self, keep_begun: bool) {
         self.frames.truncate(usize::from(keep_begun && self.is_begun()));
+        self.pinned = 0;
         if self.frames.is_empty() {
             self.written = 0;
         }
@@ -126,6 +149,24 @@ mod tests {
         assert_eq!(waiting(&lane), [2, 4]);
         assert_eq!(lane.advance(9 + 10 + 7), 7);
         assert!(lane.is_empty() && !lane.is_begun());
+    }
+
+    #[test]
+    fn a_message_that_is_put_first_follows_a_begun_frame_and_is_never_shed() {
+        let mut lane = Lane::default();
+        lane.push(0, frame(1));
+        lane.push(0, frame(2));
+        lane.advance(4);
+        lane.internal_put_first(frame(100));
+        lane.internal_put_first(frame(101));
+        assert_eq!(waiting(&lane), [1, 100, 101, 2]);
+
+        let shed: usize = (3..=66).map(|n| lane.push(0, frame(n))).sum();
+        assert_eq!((shed, lane.expire(1000)), (1, 64));
+        assert_eq!(lane.internal_first_bytes(), 26);
+        lane.advance(26);
+        lane.push(1000, frame(3));
+        assert_eq!((lane.internal_first_bytes(), lane.expire(2000)), (0, 1));
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! | [`calls`] | one shard's calls and their participants |
 //! | [`table`] | the process-wide table of open call ids |
 //! | [`lane`] | one recipient's MEDIA queue, bounded in length and age |
+//! | `unconfirmed` | how much of a call may be on its way to a peer that has not confirmed it |
 //! | [`limits`] | the fixed limits of docs/protocol/calls.md |
 
 #![forbid(unsafe_code)]
@@ -22,6 +23,13 @@ pub mod frame;
 pub mod lane;
 pub mod limits;
 pub mod table;
+mod unconfirmed;
+
+/// What Drover's other crates need from this one. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::unconfirmed::Unconfirmed;
+}
 
 pub use budget::Sender;
 pub use calls::{Calls, JoinRefused, Participant};

@@ -14,9 +14,15 @@ use drover_client::wire::id::{CallId, GroupId, Hash, PublicKey, Signature, Token
 use drover_client::wire::invite_admin::RefreshAnswer;
 use drover_client::wire::retention::{Control, Destruction, Manifest, Policy, SOLE_AUTHORIZER_DELAY_S};
 use drover_client::wire::wrap::Wrap;
-use drover_client::{Connection, Error, Hello, Identity, MemoryStore, SealedEnvelope, Store, retention};
+use drover_client::{
+    Connection, Error, Hello, Identity, MemoryStore, RelayUrl, SealedEnvelope, Store, retention,
+};
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::{Wait, soon};
 use ed25519_dalek::SigningKey;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 async fn session(relay: &Relay, device: &Identity, root: GroupId) -> Connection {
     Connection::connect(&relay.endpoint(), device, &Hello::groups([root]))
@@ -286,4 +292,78 @@ async fn a_call_through_sockets() {
         second.send([0; 4], 9, b"nobody hears").await.unwrap();
         second.leave(b"").await.unwrap().sync().await.unwrap();
     }
+}
+
+/// A tunnel to the relay whose way up can be stopped, and which takes all that is written meanwhile, as a deep queue does.
+async fn stoppable_uplink(relay: &Relay, mut is_open: watch::Receiver<bool>) -> RelayUrl {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("ws://{}", listener.local_addr().unwrap());
+    let (mut from_relay, mut to_relay) = TcpStream::connect((relay.url().host(), relay.url().port()))
+        .await
+        .unwrap()
+        .into_split();
+    tokio::spawn(async move {
+        let (mut from_client, mut to_client) = listener.accept().await.unwrap().0.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut from_relay, &mut to_client).await });
+
+        let mut queue = Vec::new();
+        loop {
+            tokio::select! {
+                read = from_client.read_buf(&mut queue) => if read.unwrap_or(0) == 0 { return },
+                changed = is_open.changed() => if changed.is_err() { return },
+            }
+            if *is_open.borrow() {
+                to_relay.write_all(&std::mem::take(&mut queue)).await.unwrap();
+            }
+        }
+    });
+    url.parse().unwrap()
+}
+
+/// The speaker never receives, so `send` has to find the answers to its pings by itself.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_speaker_drops_frames_while_its_uplink_is_stopped() {
+    let relay = Relay::start(&[("DROVER_LAB", "on")]);
+    let (workspace, founder) = relay.found(&[]).await;
+    let (id, root) = (CallId([0xc2; 16]), workspace.root());
+    let (open, is_open) = watch::channel(true);
+    let endpoint = stoppable_uplink(&relay, is_open).await.into();
+    let join = async |connection| {
+        Call::join(connection, id, root, 1, call::OFFER, b"")
+            .await
+            .unwrap()
+    };
+    let mut listener = join(session(&relay, &founder, root).await).await;
+    let connection = Connection::connect(&endpoint, &founder, &Hello::groups([root])).await;
+    let mut speaker = join(connection.unwrap()).await;
+
+    // The relay has the first ping once it has passed on the frame behind it.
+    speaker.send([0; 4], 0, b"first").await.unwrap();
+    soon(listener.next()).await.unwrap();
+
+    let mut seq = 0;
+    let mut is_next_dropped = async || {
+        let dropped = speaker.dropped();
+        seq += 1;
+        speaker.send([0; 4], seq, &[7; 1000]).await.unwrap();
+        speaker.dropped() > dropped
+    };
+    open.send_replace(false);
+    Wait::USUAL.every_ms(5).eventually(&mut is_next_dropped).await;
+    open.send_replace(true);
+    Wait::USUAL
+        .every_ms(5)
+        .eventually(async || !is_next_dropped().await)
+        .await;
+
+    // No answer to a ping is left over to be taken for that of a later request.
+    let mut connection = speaker.leave(b"").await.unwrap();
+    let frame = Frame::Media {
+        call_id: id,
+        stream: [0; 4],
+        seq: 0,
+        ct: b"x",
+    };
+    connection.send(&frame).await.unwrap();
+    assert_eq!(refused(connection.sync().await), Some(Code::WriterNotInAccessSet));
 }

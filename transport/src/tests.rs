@@ -120,8 +120,18 @@ fn say(client: &mut Client, text: &str) {
     client.send(Message::binary(text.as_bytes().to_vec())).unwrap();
 }
 
+/// The next message, apart from the numbered pings of a call.
+fn next_message(client: &mut Client) -> Message {
+    loop {
+        match client.read().unwrap() {
+            Message::Ping(payload) if !payload.is_empty() => {}
+            message => return message,
+        }
+    }
+}
+
 fn receive(client: &mut Client) -> Bytes {
-    match client.read().unwrap() {
+    match next_message(client) {
         Message::Binary(bytes) => bytes,
         other => panic!("{other:?}"),
     }
@@ -129,7 +139,7 @@ fn receive(client: &mut Client) -> Bytes {
 
 /// Expects a close frame followed by EOF, and returns the frame's status.
 fn closed(client: &mut Client) -> Option<CloseCode> {
-    let code = match client.read().unwrap() {
+    let code = match next_message(client) {
         Message::Close(close) => close.map(|close| close.code),
         other => panic!("{other:?}"),
     };

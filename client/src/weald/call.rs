@@ -43,6 +43,7 @@ pub struct Call {
     call_id: CallId,
     group: GroupId,
     epoch: u64,
+    dropped: u64,
 }
 
 impl Call {
@@ -71,10 +72,13 @@ impl Call {
             call_id,
             group,
             epoch,
+            dropped: 0,
         })
     }
 
     /// Sends one frame. The counter is the nonce, so it must never repeat for the same key and stream.
+    ///
+    /// On an uplink that is too narrow, frames are [dropped](Self::dropped), so that speech has gaps and not a growing delay.
     ///
     /// # Errors
     /// [`Error::Invalid`] for more than 1500 bytes; connection failures. Refusals come as [`CallEvent::Refused`].
@@ -89,7 +93,15 @@ impl Call {
             seq,
             ct,
         };
-        self.connection.send(&frame).await
+        if !self.connection.send_media(&frame).await? {
+            self.dropped += 1;
+        }
+        Ok(())
+    }
+
+    /// How many frames [`Self::send`] has dropped. While this rises, a lower bit rate would sound better.
+    pub fn dropped(&self) -> u64 {
+        self.dropped
     }
 
     /// Waits for the next event. Cancel-safe. Frames that do not belong to the call are skipped, so use another
@@ -129,6 +141,7 @@ impl Call {
             call_id,
             group,
             epoch,
+            ..
         } = self;
         say(&mut connection, call_id, group, epoch, BYE, body).await?;
         Ok(connection)

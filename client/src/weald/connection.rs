@@ -11,8 +11,8 @@ use drover_wire::id::{GroupId, Hash};
 use drover_wire::quic::Features;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame, List32Buf, PROTOCOL_VERSION, Wake};
-use futures_util::{SinkExt, StreamExt};
-use tokio_tungstenite::tungstenite::Message;
+use futures_util::{FutureExt, SinkExt, StreamExt};
+use tokio_tungstenite::tungstenite::{Error as WsError, Message};
 
 use crate::clock::{ClockSkew, now_ms};
 use crate::error::{Error, Refusal};
@@ -24,6 +24,7 @@ use crate::net::transport::{Endpoint, Socket};
 use crate::weald::envelope::SealedEnvelope;
 use crate::weald::recon::{Next, Reconciled, Reconciler};
 use crate::weald::store::Store;
+use crate::weald::uplink::Uplink;
 
 /// The length of every AUTH challenge.
 const CHALLENGE_BYTES: usize = 32;
@@ -149,6 +150,8 @@ pub struct Connection {
     inbox_bytes: usize,
     /// The length of the latest message sent.
     sent_bytes: usize,
+    /// Set by the first frame of a call.
+    uplink: Option<Box<Uplink>>,
 }
 
 impl Connection {
@@ -190,6 +193,7 @@ impl Connection {
             inbox: VecDeque::new(),
             inbox_bytes: 0,
             sent_bytes: 0,
+            uplink: None,
         })
     }
 
@@ -308,6 +312,68 @@ impl Connection {
         Ok(self.socket.send(Message::Binary(message)).await?)
     }
 
+    /// Sends a MEDIA frame, unless it would wait behind too many others on the way to the relay. Returns whether it was sent.
+    pub(crate) async fn send_media(&mut self, frame: &Frame<'_>) -> Result<bool, Error> {
+        self.read_arrived()?;
+
+        let uplink = self.uplink.get_or_insert_with(Uplink::new);
+        let now_ms = uplink.now_ms();
+        let unconfirmed = &mut uplink.unconfirmed;
+        unconfirmed.note_media(now_ms);
+        unconfirmed.advance(now_ms);
+        if unconfirmed.wants_ping(now_ms) {
+            let ping = encode(&Frame::Wake(Wake::Query));
+            self.socket.feed(Message::Binary(ping)).await?;
+            unconfirmed.pinged(0, now_ms);
+        }
+
+        let is_sent = !unconfirmed.is_holding();
+        if is_sent {
+            let message = encode(frame);
+            unconfirmed.sent(message.len());
+            self.socket.feed(Message::Binary(message)).await?;
+        }
+        self.socket.flush().await?;
+        Ok(is_sent)
+    }
+
+    /// Moves what has arrived to the inbox while a ping is unanswered, since a speaker need not be receiving.
+    fn read_arrived(&mut self) -> Result<(), Error> {
+        while self
+            .uplink
+            .as_ref()
+            .is_some_and(|uplink| uplink.unconfirmed.awaits_answer())
+            && let Some(message) = self.socket.next().now_or_never()
+        {
+            let Some(incoming) = self.accept(message)? else {
+                continue;
+            };
+            self.inbox_bytes += incoming.0.len();
+            self.inbox.push_back(incoming);
+
+            // A caller that never receives must be able to go on speaking.
+            while (self.inbox.len() > INBOX_FRAMES_MAX / 2 || self.inbox_bytes > INBOX_BYTES_MAX / 2)
+                && let Some(oldest) = self.inbox.pop_front()
+            {
+                self.inbox_bytes -= oldest.0.len();
+            }
+        }
+        Ok(())
+    }
+
+    /// The frame in a message of the socket, unless it has none or answers a call's ping.
+    fn accept(&mut self, message: Option<Result<Message, WsError>>) -> Result<Option<Incoming>, Error> {
+        let Some(incoming) = self.dialer.payload(message)?.map(Incoming) else {
+            return Ok(None);
+        };
+        if let Some(uplink) = &mut self.uplink
+            && uplink.take_answer(&incoming)
+        {
+            return Ok(None);
+        }
+        Ok(Some(incoming))
+    }
+
     /// Returns the next frame, from the inbox or else from the socket. Has no timeout. Cancel-safe.
     ///
     /// # Errors
@@ -322,8 +388,9 @@ impl Connection {
 
     async fn next(&mut self) -> Result<Incoming, Error> {
         loop {
-            if let Some(bytes) = self.dialer.payload(self.socket.next().await)? {
-                return Ok(Incoming(bytes));
+            let message = self.socket.next().await;
+            if let Some(incoming) = self.accept(message)? {
+                return Ok(incoming);
             }
         }
     }

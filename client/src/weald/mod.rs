@@ -19,4 +19,5 @@ pub mod recon;
 pub mod retention;
 mod session;
 pub mod store;
+mod uplink;
 pub mod wake;

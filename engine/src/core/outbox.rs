@@ -111,6 +111,42 @@ impl Outbox {
         self.media.get_or_insert_default().push(mono_ms, message)
     }
 
+    /// Whether anything waits in the MEDIA lane.
+    #[doc(hidden)]
+    #[inline]
+    pub fn internal_has_media(&self) -> bool {
+        self.waiting_media().is_some()
+    }
+
+    /// Queues a message ahead of both lanes. It takes no room, and is never shed.
+    #[doc(hidden)]
+    pub fn internal_put_first(&mut self, message: Bytes) {
+        self.media.get_or_insert_default().internal_put_first(message);
+    }
+
+    /// The bytes to write up to the end of the last message that was put first.
+    #[doc(hidden)]
+    pub fn internal_first_bytes(&self) -> usize {
+        match self.waiting_media().map_or(0, Lane::internal_first_bytes) {
+            0 => 0,
+            bytes => self.lead() + bytes,
+        }
+    }
+
+    /// Puts the first durable runs ahead of MEDIA, as far as they fit into `bytes_max` with what was put first before.
+    #[doc(hidden)]
+    pub fn internal_advance_short_runs(&mut self, bytes_max: usize) {
+        while self.written == 0
+            && let Some(run) = self.runs.front()
+            && self.internal_first_bytes() + run.bytes.len() <= bytes_max
+            && !run.bytes.is_empty()
+        {
+            let bytes = run.bytes.clone();
+            self.advance_durable(bytes.len());
+            self.internal_put_first(bytes);
+        }
+    }
+
     /// Drops MEDIA that is too old to send, and returns how many frames. Call it before [`Outbox::pieces`].
     pub fn expire_media(&mut self, mono_ms: u64) -> usize {
         self.media.as_mut().map_or(0, |lane| lane.expire(mono_ms))

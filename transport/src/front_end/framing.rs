@@ -6,7 +6,7 @@
 //! WebSocket has.
 
 use crate::front_end::sniff;
-use crate::front_end::ws::{Codec, control_frame};
+use crate::front_end::ws::{Codec, NUMBERED, control_frame};
 use bytes::{Bytes, BytesMut};
 use drover_engine::core::outbox::Outbox;
 use drover_engine::core::{CloseHow, Inbound};
@@ -333,5 +333,18 @@ impl Framer {
     /// The frame that probes the peer, if the framing has one.
     pub(crate) fn ping_frame(&self) -> Option<Bytes> {
         matches!(self, Self::WebSocket(_)).then_some(Bytes::from_static(&[0x89, 0x00]))
+    }
+
+    /// A ping whose pong can be told from all others, if the framing has one.
+    pub(crate) fn numbered_ping_frame(&self, number: u8) -> Option<Bytes> {
+        matches!(self, Self::WebSocket(_)).then(|| control_frame(0x9, &[NUMBERED, number]))
+    }
+
+    /// The number of the ping that the last [`Item::Pong`] has answered, if it had one.
+    pub(crate) fn take_pong_number(&mut self) -> Option<u8> {
+        match self {
+            Self::WebSocket(codec) => codec.pong_number.take(),
+            Self::Other(_) => None,
+        }
     }
 }

@@ -14,4 +14,5 @@ mod tests;
 
 pub use super::framing::{Failure, Item, MESSAGE_BYTES_MAX};
 pub use codec::Codec;
+pub(crate) use codec::NUMBERED;
 pub use slow::control_frame;

@@ -3,8 +3,11 @@
 //! What has been handed over can neither be dropped nor overtaken. So such a connection hands over one *portion*, and the
 //! next only when that has reached the network. The rate at which portions leave is then the rate of the path, and a
 //! portion is what the path carries in [`PORTION_MS`]. A frame's expected wait there counts towards its age.
+//!
+//! Queues beyond the next hop take every portion at once. [`Unconfirmed`] finds those, and holds portions back as well.
 
 use drover_engine::core::outbox::{Outbox, Room};
+use drover_media::internal::Unconfirmed;
 use drover_media::limits::LANE_AGE_MS_MAX;
 use std::mem;
 
@@ -23,9 +26,14 @@ pub(crate) const WHOLE_BYTES_MAX: usize = 1600;
 const SAMPLE_MS: u64 = 250;
 /// Durable messages that have not advanced for this long go before media, which would otherwise take all of a narrow path.
 const DURABLE_WAIT_MS: u64 = 500;
+/// So many bytes of them go first after a much shorter time. A client measures its uplink by how soon its pings are answered,
+/// and would drop its own speech if the answers waited for its downlink.
+const ANSWER_BYTES_MAX: usize = 256;
+const ANSWER_WAIT_MS: u64 = 20;
 
 /// The state of one connection. Times are monotonic milliseconds.
 pub(crate) struct UnsentLimit {
+    pub(crate) unconfirmed: Unconfirmed,
     portion_bytes: u64,
     /// How long what is handed over now will probably wait.
     wait_ms: u64,
@@ -44,6 +52,7 @@ pub(crate) struct UnsentLimit {
 impl UnsentLimit {
     pub(crate) fn new(now_ms: u64) -> Self {
         Self {
+            unconfirmed: Unconfirmed::default(),
             portion_bytes: PORTION_BYTES_USUAL,
             wait_ms: 0,
             bytes_per_s: 0,
@@ -112,11 +121,21 @@ impl UnsentLimit {
     /// too long. Returns how many frames.
     pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now_ms: u64) -> usize {
         self.sent(0, self.blocked_since_ms.is_some(), now_ms);
+        if outbox.internal_has_media() {
+            self.unconfirmed.note_media(now_ms);
+        }
+        self.unconfirmed.advance(now_ms);
+
         self.room = outbox.room();
-        outbox.expire_media(match self.durable_waits_since_ms {
-            Some(since_ms) if now_ms >= since_ms + DURABLE_WAIT_MS => u64::MAX,
-            _ => self.departure_ms(now_ms),
-        })
+        let waited_ms = now_ms.saturating_sub(self.durable_waits_since_ms.unwrap_or(now_ms));
+        if waited_ms >= ANSWER_WAIT_MS && outbox.internal_has_media() && !self.unconfirmed.is_holding() {
+            outbox.internal_advance_short_runs(ANSWER_BYTES_MAX);
+        }
+
+        if waited_ms >= DURABLE_WAIT_MS && outbox.room() == self.room {
+            return outbox.expire_media(u64::MAX);
+        }
+        outbox.expire_media(self.departure_ms(now_ms))
     }
 
     /// Notes whether durable messages have advanced since [`Self::before_write`].
@@ -130,7 +149,8 @@ impl UnsentLimit {
     }
 }
 
-/// The first of `pieces`, up to `bytes_max` in all. A short piece is not split, and the first is taken even if it exceeds that.
+/// The first of `pieces`, up to `bytes_max` in all. A short piece is not split, and the first is taken even if it exceeds
+/// that, unless that is 0.
 pub(crate) fn portion<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
@@ -140,7 +160,7 @@ pub(crate) fn portion<'a>(
         let len = match piece.len() {
             len if len <= left => len,
             len if len > WHOLE_BYTES_MAX => left,
-            len if left == bytes_max => len,
+            len if left == bytes_max && left > 0 => len,
             _ => 0,
         };
         left = left.saturating_sub(piece.len());
@@ -241,6 +261,21 @@ mod tests {
     }
 
     #[test]
+    fn a_short_answer_that_has_waited_goes_before_media_and_costs_no_frame() {
+        let (mut limit, mut outbox) = (UnsentLimit::new(0), Outbox::default());
+        outbox.push_media(0, framed(&[1; 200]).bytes);
+        outbox.push(framed(&[2; 10]));
+        outbox.push(framed(&[3; 1000]));
+        let mut order_at = |now_ms| {
+            assert_eq!(limit.before_write(&mut outbox, now_ms), 0);
+            limit.after_write(&outbox, now_ms);
+            Vec::from_iter(outbox.pieces().map(|piece| piece[5]))
+        };
+        assert_eq!(order_at(0), [1, 2, 3]);
+        assert_eq!(order_at(ANSWER_WAIT_MS), [2, 1, 3]);
+    }
+
+    #[test]
     fn the_portion_follows_the_path_down_and_up() {
         let mut limit = UnsentLimit::new(0);
         let mut run = |times_ms: std::ops::Range<u64>, bytes, is_blocked| {
@@ -265,6 +300,7 @@ mod tests {
         };
         assert_eq!(lens(&[200, 200, 300, 10], 600), [200, 200]);
         assert_eq!(lens(&[1500, 10], 600), [1500]);
+        assert!(lens(&[200, 10], 0).is_empty());
         assert_eq!(lens(&[200, 5000, 10], 600), [200, 400]);
         assert_eq!(lens(&[200, 5000, 10], usize::MAX), [200, 5000, 10]);
     }

@@ -166,11 +166,46 @@ impl<S> Conn<S> {
         drover_engine::core::outbox::COST_MAX - self.outbox.room().cost
     }
 
-    /// The most bytes of one write.
+    /// The most bytes that one write takes from the outbox.
     pub(crate) fn portion_bytes(&self) -> usize {
-        self.unsent_limit
-            .as_ref()
-            .map_or(usize::MAX, |limit| limit.portion_bytes())
+        let Some(limit) = &self.unsent_limit else {
+            return usize::MAX;
+        };
+        // The pongs of a paused connection are not read, and the engine may be waiting for its output to leave.
+        if self.paused {
+            return limit.portion_bytes();
+        }
+        match limit.unconfirmed.allowance() {
+            0 => limit.portion_bytes().min(self.outbox.internal_first_bytes()),
+            allowance => limit.portion_bytes().min(allowance),
+        }
+    }
+
+    /// Whether its output waits until the peer confirms what it was sent.
+    pub(crate) fn awaits_confirmation(&self) -> bool {
+        self.portion_bytes() == 0
+    }
+
+    /// Takes written or encrypted bytes off the outbox.
+    pub(crate) fn advance_outbox(&mut self, bytes: usize) {
+        self.outbox.advance(bytes);
+        if let Some(limit) = &mut self.unsent_limit {
+            limit.unconfirmed.sent(bytes);
+        }
+    }
+
+    /// In a call over WebSocket, puts a numbered ping ahead of the next write if one is due.
+    #[inline]
+    pub(crate) fn ask_for_confirmation(&mut self, now_ms: u64) {
+        if let Some(limit) = &mut self.unsent_limit
+            && limit.unconfirmed.wants_ping(now_ms)
+            && let Some(ping) = self.framer.numbered_ping_frame(limit.unconfirmed.next_number())
+        {
+            self.outbox.internal_put_first(ping);
+            limit
+                .unconfirmed
+                .pinged(self.outbox.internal_first_bytes(), now_ms);
+        }
     }
 
     /// Whether part of a message or TLS record has arrived.
@@ -187,9 +222,10 @@ impl<S> Conn<S> {
 
     /// Whether there is output that can be written now. Under TLS, messages wait until the TLS handshake is complete.
     pub(crate) fn can_write(&self) -> bool {
+        let has_messages = !self.outbox.is_empty() && !self.awaits_confirmation();
         match &self.tls {
-            Some(tls) => tls.has_unsent() || (tls.is_established() && !self.outbox.is_empty()),
-            None => self.has_output(),
+            Some(tls) => tls.has_unsent() || (tls.is_established() && has_messages),
+            None => self.framer.has_unsent() || has_messages,
         }
     }
 

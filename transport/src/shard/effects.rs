@@ -242,6 +242,7 @@ impl<D: Driver> ShardIo<D> {
             None => conn.outbox.expire_media(self.now.mono_ms),
         };
         self.metrics.media_shed.add(shed as u64);
+        conn.ask_for_confirmation(self.now.mono_ms);
         Some(Flush::of(id))
     }
 
@@ -275,13 +276,17 @@ impl<D: Driver> ShardIo<D> {
         };
         conn.liveness.wrote(bytes);
         if let Some(limit) = &mut conn.unsent_limit {
-            limit.sent(bytes, conn.blocked, self.now.mono_ms);
+            let is_waiting = conn.blocked || limit.unconfirmed.is_holding();
+            limit.sent(bytes, is_waiting, self.now.mono_ms);
             limit.after_write(&conn.outbox, self.now.mono_ms);
             if conn.blocked && limit.rtt_ms.is_none() {
                 limit.rtt_ms = Some(self.sockets.rtt_ms(conn.socket).unwrap_or(0));
             }
         }
         self.meters.sent(flush.id, bytes, self.now.mono_ms);
+        if !conn.blocked && !conn.outbox.is_empty() {
+            conn.ask_for_confirmation(self.now.mono_ms);
+        }
         if !conn.blocked && conn.can_write() {
             if flush.bytes_left > 0 {
                 return false;

@@ -430,9 +430,14 @@ impl<D: Driver> Turn<D> {
                     let flow = self.deliver(id, ClientEvent::Ping(payload));
                     self.apply_flow(id, flow);
                 }
-                Item::Pong if std::mem::take(&mut conn.liveness.own_ping) => {}
                 Item::Pong => {
-                    self.deliver(id, ClientEvent::Activity);
+                    if let Some(number) = conn.framer.take_pong_number() {
+                        self.io.confirm_media(id, number);
+                        // Its ping has overtaken the queued messages, so it is no receipt for them.
+                        self.deliver(id, ClientEvent::Progress);
+                    } else if !std::mem::take(&mut conn.liveness.own_ping) {
+                        self.deliver(id, ClientEvent::Activity);
+                    }
                 }
                 Item::Close(echo) => {
                     if let Some(conn) = self.io.conns.get_mut(id) {

@@ -95,8 +95,9 @@ impl<D: Driver> ShardIo<D> {
             }
         }
         life.was_blocked = conn.blocked;
-        if conn.blocked && conn.authenticated && !life.retrying {
-            life.retrying = true;
+        let is_waiting = (conn.blocked && conn.authenticated) || conn.awaits_confirmation();
+        if is_waiting && !conn.liveness.retrying {
+            conn.liveness.retrying = true;
             self.timers
                 .start(Deadline::RetryWrite, now_ms + RETRY_WRITE_MS, id);
         }
@@ -107,7 +108,8 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         conn.liveness.retrying = false;
-        if mem::take(&mut conn.blocked) {
+        // The wait for a confirmation also ends by time, or by a pause of the input.
+        if mem::take(&mut conn.blocked) || (conn.unsent_limit.is_some() && conn.has_output()) {
             self.mark_dirty(id);
         }
     }

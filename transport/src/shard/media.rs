@@ -41,6 +41,22 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
+    /// Takes the pong to a numbered ping, which may let the connection's output go on.
+    pub(crate) fn confirm_media(&mut self, id: ConnId, number: u8) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+        let Some(limit) = &mut conn.unsent_limit else {
+            return;
+        };
+
+        let was_holding = limit.unconfirmed.is_holding();
+        limit.unconfirmed.answer_number(number, self.now.mono_ms);
+        if was_holding {
+            self.mark_dirty(id);
+        }
+    }
+
     fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
         if let Some(shed) = self
             .channel(id)
@@ -57,7 +73,7 @@ impl<D: Driver> ShardIo<D> {
                 conn.unsent_limit = Some(Box::new(UnsentLimit::new(self.now.mono_ms)));
             }
         }
-        if conn.blocked {
+        if conn.blocked || conn.awaits_confirmation() {
             // It may stay queued for long, so copy it instead of keeping the whole read buffer alive.
             self.metrics.copied_bytes.add(message.len() as u64);
             message = Bytes::copy_from_slice(&message);

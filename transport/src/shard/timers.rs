@@ -21,7 +21,7 @@ pub(crate) enum Deadline {
     Silence,
     /// The peer may have been sent nothing for the ping interval.
     KeepAlive,
-    /// The socket was full.
+    /// The socket was full, or output waited for a confirmation.
     RetryWrite,
     /// A ping waits in the kernel behind other bytes.
     Backlog,

@@ -140,7 +140,7 @@ pub(crate) fn write<D: Driver>(
             conn.blocked = taken < offered;
             let converted = converted(&scratch.cipher, &scratch.parts[place], buffer);
             match &mut conn.tls {
-                None if conn.framer.is_verbatim() => conn.outbox.advance(taken),
+                None if conn.framer.is_verbatim() => conn.advance_outbox(taken),
                 _ if taken == offered => {}
                 None => conn.framer.put_unsent(&converted[taken..]),
                 Some(tls) => tls.put_unsent(&converted[taken..]),
@@ -175,13 +175,13 @@ fn convert<S>(
     }
     match &mut conn.tls {
         Some(tls) if tls.has_unsent() => *buffer = tls.take_unsent(),
-        Some(tls) if tls.is_established() && !conn.outbox.is_empty() => {
+        Some(tls) if tls.is_established() && !conn.outbox.is_empty() && bytes_max > 0 => {
             cipher.resize(BATCH_SEALED_BYTES + SEAL_BYTES_MAX, 0);
             let wire = &mut cipher[*sealed..][..SEAL_BYTES_MAX];
             let done = tls
                 .seal(portion(conn.outbox.pieces(), bytes_max), wire)
                 .map_err(|_| Lost)?;
-            conn.outbox.advance(done.plain);
+            conn.advance_outbox(done.plain);
             *sealed += done.wire;
             return Ok(done.copied);
         }

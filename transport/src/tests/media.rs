@@ -1,6 +1,8 @@
-//! Held MEDIA frames in the loop. The shard counts as loaded from the start. A recipient's first frame is never held.
+//! MEDIA frames in the loop. The shard counts as loaded from the start. A recipient's first frame is never held.
 
 use super::*;
+use tungstenite::protocol::frame::FrameSocket;
+use tungstenite::protocol::frame::coding::{Control, OpCode};
 
 /// A budget that no test outlasts.
 const HOUR_MS: u64 = 3_600_000;
@@ -67,4 +69,43 @@ fn the_loop_wakes_for_frames_that_are_due() {
     for expected in ["b", "c"] {
         assert_eq!(receive(&mut client), expected);
     }
+}
+
+/// The test reads all that is written, as a proxy does, so only the missing pongs show that the listener is behind.
+#[test]
+fn frames_are_dropped_while_pings_are_overdue_and_flow_again_after_a_pong() {
+    let served = served(0);
+    let mut client = served.client();
+    say(&mut client, "media a");
+    assert!(client.read().unwrap().is_ping());
+    assert_eq!(receive(&mut client), "a");
+
+    let mut proxy = FrameSocket::new(tcp(&client).try_clone().unwrap());
+    let (forward, pings) = std::sync::mpsc::channel();
+    let reader = std::thread::spawn(move || {
+        loop {
+            let frame = proxy.read(None).unwrap().unwrap();
+            if frame.payload() == b"last" {
+                return;
+            }
+            if frame.header().opcode == OpCode::Control(Control::Ping) {
+                forward.send(frame.into_payload()).unwrap();
+            }
+        }
+    });
+
+    let speech = format!("media {}", "b".repeat(1000));
+    Wait::USUAL.every_ms(5).until(|| {
+        say(&mut client, &speech);
+        served.relay().metrics().media_shed > 0
+    });
+
+    Wait::USUAL.every_ms(5).until(|| {
+        if let Some(newest) = pings.try_iter().last() {
+            client.send(Message::Pong(newest)).unwrap();
+        }
+        say(&mut client, "media last");
+        reader.is_finished()
+    });
+    reader.join().unwrap();
 }

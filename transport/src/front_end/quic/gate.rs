@@ -2,12 +2,14 @@
 //!
 //! Datagrams wait here, and are handed over about a packet at a time. If media travels on a stream, the streams get one
 //! [portion](crate::limits::unsent) whenever the library has sent everything. After a probe timeout nothing is handed over
-//! until the peer acknowledges a packet: it might wait for the next probe, and those come at ever longer intervals.
+//! until the peer acknowledges a packet: it might wait for the next probe, and those come at ever longer intervals. Nor is
+//! anything while too much is unconfirmed, which shows a queue in the network that the congestion controller would fill.
 
 use super::window_floor::{observe, with_window_max};
 use crate::clock;
 use crate::limits::unsent::UnsentLimit;
 use bytes::Bytes;
+use drover_media::internal::Unconfirmed;
 use drover_media::limits::LANE_AGE_MS_MAX;
 use quinn_proto::{Connection, Transmit};
 use std::collections::VecDeque;
@@ -61,6 +63,8 @@ pub(super) struct Gate {
     /// A probe was sent, and nothing has been acknowledged since.
     is_silent: bool,
     counts: Counts,
+    /// Output was waiting for a confirmation when that was last checked.
+    was_holding: bool,
     /// When a packet was last lost while others queued.
     lost_at_ms: Option<u64>,
     /// Until then the path is [slow](SLOW_BYTES_PER_S).
@@ -106,6 +110,7 @@ impl Gate {
             is_blocked: false,
             is_silent: false,
             counts: Counts::of(quic),
+            was_holding: false,
             lost_at_ms: None,
             slow_until_ms: 0,
         })
@@ -121,6 +126,7 @@ impl Gate {
     /// Lets the streams hand over everything.
     pub(super) fn release_streams(&mut self) {
         (self.allowances, self.overtaking) = (None, None);
+        self.limit.unconfirmed = Unconfirmed::default();
     }
 
     pub(super) fn limits_streams(&self) -> bool {
@@ -134,17 +140,19 @@ impl Gate {
 
     /// Whether output waits for an acknowledgement, which must then be handled at once.
     pub(super) fn is_shut(&self) -> bool {
-        self.is_blocked || self.is_silent
+        self.is_blocked || self.is_silent || self.limit.unconfirmed.is_holding()
     }
 
     /// The bytes that streams of this class may hand over now.
     pub(super) fn allowance(&self, class: Class) -> usize {
         self.allowances
             .map_or(usize::MAX, |allowances| allowances[class as usize])
+            .min(self.limit.unconfirmed.allowance())
     }
 
     /// Notes bytes that were handed over. They count against the lower classes too.
     pub(super) fn spend(&mut self, class: Class, bytes: usize) {
+        self.limit.unconfirmed.sent(bytes);
         let reserved = self.limit.portion_bytes() / RESERVED_SHARE;
         if let Some([own, lower @ ..]) = self.allowances.as_mut().map(|all| &mut all[class as usize..]) {
             *own = own.saturating_sub(bytes);
@@ -199,6 +207,10 @@ impl Gate {
     /// Fills the library's next packet with datagrams. Returns whether it got any.
     fn hand_over(&mut self, quic: &mut Connection, now_ms: u64) -> bool {
         self.expire(now_ms);
+        if self.limit.unconfirmed.is_holding() {
+            return false;
+        }
+
         let (bytes_max, count) = (
             self.limit.portion_bytes().min(HANDED_BYTES_MAX),
             self.datagrams.len(),
@@ -210,6 +222,7 @@ impl Gate {
             if held > 0 && held + next.len() > bytes_max {
                 break;
             }
+            self.limit.unconfirmed.sent(next.len());
             // It fails if the path's MTU has shrunk meanwhile.
             let sent = self.pop().map(|next| quic.datagrams().send(next, true));
             self.shed += usize::from(sent != Some(Ok(())));
@@ -219,7 +232,29 @@ impl Gate {
 
     /// Runs `handle`, which gives the library a packet.
     pub(super) fn receive(&mut self, handle: impl FnOnce()) {
-        self.is_silent &= !observe(handle).1.has_acknowledged;
+        let ((), seen) = observe(handle);
+        self.is_silent &= !seen.has_acknowledged;
+
+        let unconfirmed = &mut self.limit.unconfirmed;
+        if unconfirmed.awaits_answer()
+            && let Some(packet) = seen.acknowledged
+        {
+            unconfirmed.answer_until(clock::mono_ms(packet.sent), clock::mono_ms(packet.at));
+        }
+    }
+
+    /// Puts a PING into the next packet if one is due. Called before anything is handed over.
+    pub(super) fn ask_for_confirmation(&mut self, quic: &mut Connection, now_ms: u64) {
+        let unconfirmed = &mut self.limit.unconfirmed;
+        unconfirmed.advance(now_ms);
+        if unconfirmed.wants_ping(now_ms) {
+            quic.ping();
+            unconfirmed.pinged(0, now_ms);
+        }
+
+        let is_holding = unconfirmed.is_holding();
+        self.is_renewed |= self.was_holding && !is_holding;
+        self.was_holding = is_holding;
     }
 
     /// [`Connection::poll_transmit`], with the datagrams that are due.
@@ -231,6 +266,7 @@ impl Gate {
         buffer: &mut Vec<u8>,
     ) -> Option<Transmit> {
         let now_ms = clock::mono_ms(now);
+        self.ask_for_confirmation(quic, now_ms);
         // Streams that wait for the library to run empty would wait for ever behind a steady supply of datagrams.
         if !self.is_silent && (!self.is_spent() || self.overtaking.is_some()) {
             self.hand_over(quic, now_ms);

@@ -420,6 +420,9 @@ impl Output {
         }
         self.has_datagram = true;
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
+        if (self.features & Features::MEDIA_DATAGRAMS).is_datagram(frame) {
+            gate.limit.unconfirmed.note_media(now_ms);
+        }
         gate.push(quic, datagram, now_ms);
         Some(gate.take_shed())
     }
@@ -447,8 +450,13 @@ impl Output {
         let mut shed = 0;
         if let Some(gate) = &mut self.gate {
             shed += gate.limit.before_write(outbox, now_ms);
-            let queue = self.media.as_mut().map(|media| &mut media.1);
-            shed += queue.map_or(0, |queue| queue.expire_media(gate.limit.departure_ms(now_ms)));
+            if let Some((_, queue)) = self.media.as_deref_mut()
+                && !queue.is_empty()
+            {
+                gate.limit.unconfirmed.note_media(now_ms);
+                shed += queue.expire_media(gate.limit.departure_ms(now_ms));
+            }
+            gate.ask_for_confirmation(quic, now_ms);
             if gate.is_spent() {
                 gate.probe_if_silent(quic);
             }

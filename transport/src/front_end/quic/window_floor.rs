@@ -26,10 +26,20 @@ pub(super) struct Observed {
     pub(super) has_asked_window: bool,
     /// A packet was newly acknowledged.
     pub(super) has_acknowledged: bool,
+    /// The last of those that called for it.
+    pub(super) acknowledged: Option<Acknowledged>,
+}
+
+/// When a packet was sent, and when its acknowledgement arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Acknowledged {
+    pub(super) sent: Instant,
+    pub(super) at: Instant,
 }
 
 thread_local! {
     static HAS_ASKED_WINDOW: Cell<bool> = const { Cell::new(false) };
+    static ACKNOWLEDGED: Cell<Option<Acknowledged>> = const { Cell::new(None) };
     static WINDOW_BYTES_MAX: Cell<u64> = const { Cell::new(u64::MAX) };
     static HAS_ACKNOWLEDGED: Cell<bool> = const { Cell::new(false) };
 }
@@ -38,10 +48,12 @@ thread_local! {
 pub(super) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
     HAS_ASKED_WINDOW.set(false);
     HAS_ACKNOWLEDGED.set(false);
+    ACKNOWLEDGED.set(None);
     let result = call();
     let observed = Observed {
         has_asked_window: HAS_ASKED_WINDOW.get(),
         has_acknowledged: HAS_ACKNOWLEDGED.get(),
+        acknowledged: ACKNOWLEDGED.get(),
     };
     (result, observed)
 }
@@ -133,6 +145,7 @@ impl Controller for Floored {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        ACKNOWLEDGED.set(Some(Acknowledged { sent, at: now }));
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
         self.floor_bytes = match rtt.get().saturating_sub(rtt.min()) {
             delay if delay <= self.delay_max => self.bytes,

@@ -17,6 +17,9 @@ const HEAD_BYTES_MAX: usize = 14;
 /// First byte of nearly every frame: FIN, no reserved bit, binary.
 const WHOLE_BINARY: u8 = 0x82;
 const WHOLE_TEXT: u8 = 0x81;
+const PONG: u8 = 0x8a;
+/// The payload of a numbered ping is this byte and the number.
+pub(crate) const NUMBERED: u8 = b'#';
 
 /// The bit of the opcode that all control frames have.
 const CONTROL: u8 = 0x08;
@@ -106,6 +109,8 @@ pub struct Codec {
     text: bool,
     /// The failure was text that is not UTF-8.
     pub(crate) saw_invalid_utf8: bool,
+    /// The number in the last pong. The public [`Item::Pong`] has no field for it.
+    pub(crate) pong_number: Option<u8>,
     /// An incomplete frame, or input that was buffered while the connection was paused.
     pub(crate) tail: BytesMut,
     /// Present while a fragmented message is incomplete.
@@ -126,6 +131,7 @@ impl Codec {
             tail: BytesMut::new(),
             slow: None,
             saw_invalid_utf8: false,
+            pong_number: None,
         };
         codec.set_limit(bytes_max);
         codec
@@ -229,6 +235,15 @@ impl Codec {
             let message = Inbound::framed(frame.freeze(), head.head_bytes - head_at);
             return Ok(Some(Item::Message(message)));
         }
+        // Every connection in a call sends these, so they avoid the slow path too.
+        if let [PONG, _, key_0, key_1, _, _, tag, number] = frame[..]
+            && head.payload_bytes == 2
+            && tag ^ key_0 == NUMBERED
+        {
+            self.pong_number = Some(number ^ key_1);
+            return Ok(Some(Item::Pong));
+        }
+
         let mut slow = self
             .slow
             .take()

@@ -222,9 +222,13 @@ impl Client {
 
     #[track_caller]
     pub(crate) fn bytes(&mut self) -> Bytes {
-        match self.0.read().unwrap() {
-            Message::Binary(bytes) => bytes,
-            other => panic!("{other:?}"),
+        loop {
+            match self.0.read().unwrap() {
+                Message::Binary(bytes) => return bytes,
+                // A connection in a call gets numbered pings.
+                Message::Ping(payload) if !payload.is_empty() => {}
+                other => panic!("{other:?}"),
+            }
         }
     }
 

@@ -264,6 +264,24 @@ fn a_path_with_three_quarters_of_a_calls_rate_is_full_of_young_frames() {
 }
 
 #[test]
+fn a_deep_queue_in_the_network_is_not_filled() {
+    for features in [Features::NONE, STREAMS, Features::ALL] {
+        for (kbit_per_s, gap_ms) in [(64, 20), (240, 5), (160, 5)] {
+            let setup = Setup {
+                queue_ms: 2000,
+                ..call(features, kbit_per_s, gap_ms)
+            };
+            let outcome = run(12, setup);
+            let fitting = (kbit_per_s * 12_000 / 8) as usize / FRAME_BYTES;
+            let percent = 100 * outcome.frames_ms.len() / fitting;
+            let found = (outcome.age_ms(50), outcome.age_ms(90), percent);
+            println!("{features:?}, {kbit_per_s} kbit/s: {found:?}");
+            assert!(found.0 <= 450 && found.1 <= 800 && found.2 >= 75);
+        }
+    }
+}
+
+#[test]
 fn after_an_outage_only_what_a_stream_had_sent_is_old() {
     // In the second case, the speaker resumes when the probes are far apart already.
     for pause_ms in [0..0, 1100..3000] {

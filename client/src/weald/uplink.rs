@@ -1,0 +1,37 @@
+//! What a call has sent and the relay has not confirmed (docs/reference/media.md).
+
+use std::time::Instant;
+
+use drover_media::internal::Unconfirmed;
+use drover_wire::weald::frame::{Frame, Wake};
+
+use crate::weald::connection::Incoming;
+
+/// Its pings are WAKE queries, which every transport carries.
+pub(crate) struct Uplink {
+    pub(crate) unconfirmed: Unconfirmed,
+    began: Instant,
+}
+
+impl Uplink {
+    pub(crate) fn new() -> Box<Self> {
+        Box::new(Self {
+            unconfirmed: Unconfirmed::default(),
+            began: Instant::now(),
+        })
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
+    }
+
+    /// Returns whether the frame answers one of the pings. Answers come in order, so a later query still gets its own.
+    pub(crate) fn take_answer(&mut self, incoming: &Incoming) -> bool {
+        let is_answer = self.unconfirmed.awaits_answer()
+            && matches!(incoming.frame(), Ok(Frame::Wake(Wake::Capability { .. })));
+        if is_answer {
+            self.unconfirmed.answer_oldest(self.now_ms());
+        }
+        is_answer
+    }
+}
