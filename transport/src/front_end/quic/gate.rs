@@ -1,6 +1,6 @@
 //! Keeps the output of a link in a call out of the library until it can leave, because the library drops nothing for its age.
 //!
-//! Datagrams wait here, and are handed over about a packet at a time. If media travels on a stream, the streams get one
+//! Datagrams wait here, and are handed over about a packet at a time. From the first MEDIA frame on, the streams get one
 //! [portion](crate::limits::unsent) whenever the library has sent everything. After a probe timeout nothing is handed over
 //! until the peer acknowledges a packet: it might wait for the next probe, and those come at ever longer intervals. Nor is
 //! anything while too much is unconfirmed, which shows a queue in the network that the congestion controller would fill.
@@ -20,20 +20,24 @@ use std::time::{Duration, Instant};
 const HANDED_BYTES_MAX: usize = 2000;
 /// Streams of lower priority keep this fraction of a portion, so that media cannot starve them.
 const RESERVED_SHARE: usize = 8;
+/// A download that has used up what may be unconfirmed must not silence the call. So what ranks above it may exceed that
+/// limit by as much as the download has sent, up to this.
+const CREDIT_BYTES_MAX: usize = 4096;
 
 /// Below this rate a path holds so few packets that a controller, which counts in full ones, keeps overflowing it. Media on
-/// a stream would then wait for one retransmission after another.
-const SLOW_BYTES_PER_S: u64 = 25_000;
+/// a stream would then wait for one retransmission after another. The rate includes the packets that are lost.
+const SLOW_BYTES_PER_S: u64 = 40_000;
 /// Such a path has overflowed if two losses come within this time, while packets queue for [`SLOW_QUEUE_MS`].
 const OVERFLOW_MS: u64 = 500;
 /// For this long after that, portions are small and so is what may be in flight before another packet: the path's rate for a
-/// round trip and [`SLOW_QUEUE_MS`], and at least [`SLOW_FLIGHT_BYTES_MIN`].
+/// round trip and [`SLOW_FLIGHT_MS`], which covers a delayed acknowledgement, and at least [`SLOW_FLIGHT_BYTES_MIN`].
 const SLOW_FOR_MS: u64 = 5_000;
 const SLOW_QUEUE_MS: u64 = 40;
+const SLOW_FLIGHT_MS: u64 = 70;
 const SLOW_FLIGHT_BYTES_MIN: u64 = 700;
 
 /// The streams that share an allowance, by priority.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum Class {
     Media,
     Control,
@@ -52,6 +56,8 @@ pub(super) struct Gate {
     shed: usize,
     /// By [`Class`], the bytes that may be handed over. `None` while the streams are not limited.
     allowances: Option<[usize; 3]>,
+    /// Media travels on a stream, where a lost packet delays the frames behind it.
+    pub(super) has_stream_media: bool,
     /// The library may still hold a download from before the streams were limited. So many classes overtake that.
     overtaking: Option<usize>,
     /// Stream data was handed over, and no packet has left since.
@@ -65,6 +71,10 @@ pub(super) struct Gate {
     counts: Counts,
     /// Output was waiting for a confirmation when that was last checked.
     was_holding: bool,
+    /// The first class that may carry a download.
+    downloads: Class,
+    /// See [`CREDIT_BYTES_MAX`].
+    credit_bytes: usize,
     /// When a packet was last lost while others queued.
     lost_at_ms: Option<u64>,
     /// Until then the path is [slow](SLOW_BYTES_PER_S).
@@ -104,6 +114,7 @@ impl Gate {
             buffer_bytes: quic.datagrams().send_buffer_space(),
             shed: 0,
             allowances: None,
+            has_stream_media: false,
             overtaking: None,
             awaits_packet: false,
             is_renewed: false,
@@ -111,6 +122,8 @@ impl Gate {
             is_silent: false,
             counts: Counts::of(quic),
             was_holding: false,
+            downloads: Class::Groups,
+            credit_bytes: 0,
             lost_at_ms: None,
             slow_until_ms: 0,
         })
@@ -120,6 +133,7 @@ impl Gate {
     pub(super) fn limit_streams(&mut self, downloads: Class) {
         if self.allowances.is_none() {
             (self.allowances, self.overtaking) = (Some([0; 3]), Some(downloads as usize));
+            self.downloads = downloads;
         }
     }
 
@@ -147,12 +161,29 @@ impl Gate {
     pub(super) fn allowance(&self, class: Class) -> usize {
         self.allowances
             .map_or(usize::MAX, |allowances| allowances[class as usize])
-            .min(self.limit.unconfirmed.allowance())
+            .min(self.unconfirmed_allowance(class))
+    }
+
+    fn unconfirmed_allowance(&self, class: Class) -> usize {
+        match self.limit.unconfirmed.allowance() {
+            0 if class < self.downloads => self.credit_bytes,
+            allowance => allowance,
+        }
+    }
+
+    /// Counts bytes that were handed over as unconfirmed.
+    fn note_unconfirmed(&mut self, class: Class, bytes: usize) {
+        if class >= self.downloads {
+            self.credit_bytes = (self.credit_bytes + bytes).min(CREDIT_BYTES_MAX);
+        } else if self.limit.unconfirmed.is_holding() {
+            self.credit_bytes = self.credit_bytes.saturating_sub(bytes);
+        }
+        self.limit.unconfirmed.sent(bytes);
     }
 
     /// Notes bytes that were handed over. They count against the lower classes too.
     pub(super) fn spend(&mut self, class: Class, bytes: usize) {
-        self.limit.unconfirmed.sent(bytes);
+        self.note_unconfirmed(class, bytes);
         let reserved = self.limit.portion_bytes() / RESERVED_SHARE;
         if let Some([own, lower @ ..]) = self.allowances.as_mut().map(|all| &mut all[class as usize..]) {
             *own = own.saturating_sub(bytes);
@@ -207,7 +238,7 @@ impl Gate {
     /// Fills the library's next packet with datagrams. Returns whether it got any.
     fn hand_over(&mut self, quic: &mut Connection, now_ms: u64) -> bool {
         self.expire(now_ms);
-        if self.limit.unconfirmed.is_holding() {
+        if self.unconfirmed_allowance(Class::Media) == 0 {
             return false;
         }
 
@@ -222,7 +253,7 @@ impl Gate {
             if held > 0 && held + next.len() > bytes_max {
                 break;
             }
-            self.limit.unconfirmed.sent(next.len());
+            self.note_unconfirmed(Class::Media, next.len());
             // It fails if the path's MTU has shrunk meanwhile.
             let sent = self.pop().map(|next| quic.datagrams().send(next, true));
             self.shed += usize::from(sent != Some(Ok(())));
@@ -268,7 +299,8 @@ impl Gate {
         let now_ms = clock::mono_ms(now);
         self.ask_for_confirmation(quic, now_ms);
         // Streams that wait for the library to run empty would wait for ever behind a steady supply of datagrams.
-        if !self.is_silent && (!self.is_spent() || self.overtaking.is_some()) {
+        let do_streams_wait = self.is_spent() && self.overtaking.is_none() && !self.was_holding;
+        if !self.is_silent && !do_streams_wait {
             self.hand_over(quic, now_ms);
         }
         loop {
@@ -297,7 +329,7 @@ impl Gate {
         if now_ms >= self.slow_until_ms {
             return u64::MAX;
         }
-        let flight_ms = quic.min_rtt().as_millis() as u64 + SLOW_QUEUE_MS;
+        let flight_ms = quic.min_rtt().as_millis() as u64 + SLOW_FLIGHT_MS;
         let flight = (self.limit.bytes_per_s() * flight_ms / 1000).max(SLOW_FLIGHT_BYTES_MIN);
         // The library wants room for a full packet before it sends any.
         flight + u64::from(quic.current_mtu())
@@ -312,7 +344,7 @@ impl Gate {
             .replace(now_ms)
             .is_some_and(|at_ms| now_ms < at_ms + OVERFLOW_MS);
         if (packets > 1 || is_repeated)
-            && self.limits_streams()
+            && self.has_stream_media
             && self.limit.bytes_per_s() < SLOW_BYTES_PER_S
         {
             self.slow_until_ms = now_ms + SLOW_FOR_MS;

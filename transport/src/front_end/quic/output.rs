@@ -291,12 +291,18 @@ impl Output {
 
     /// Media travels on a stream from now on, so the library may buffer little more than it can send.
     pub(super) fn carry_media(&mut self, quic: &mut Connection, now_ms: u64) {
-        let downloads = match self.features.contains(Features::GROUP_STREAMS) {
-            true => Class::Groups,
-            false => Class::Control,
-        };
+        let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
         gate.limit_streams(downloads);
+        gate.has_stream_media = true;
+    }
+
+    fn download_class(&self) -> Class {
+        if self.features.contains(Features::GROUP_STREAMS) {
+            Class::Groups
+        } else {
+            Class::Control
+        }
     }
 
     /// See [`drover_engine::Effects::open_stream`].
@@ -419,8 +425,11 @@ impl Output {
             return None;
         }
         self.has_datagram = true;
+        let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
         if (self.features & Features::MEDIA_DATAGRAMS).is_datagram(frame) {
+            // Datagrams overtake a download in the library, but not in the network's queue, which it would fill.
+            gate.limit_streams(downloads);
             gate.limit.unconfirmed.note_media(now_ms);
         }
         gate.push(quic, datagram, now_ms);

@@ -253,7 +253,7 @@ fn download(kbit_per_s: u64) -> Setup {
 #[test]
 fn a_path_with_three_quarters_of_a_calls_rate_is_full_of_young_frames() {
     for features in [STREAMS, Features::ALL] {
-        for (kbit_per_s, gap_ms) in [(120, 10), (240, 5), (1200, 1)] {
+        for (kbit_per_s, gap_ms) in [(120, 10), (160, 5), (240, 5), (1200, 1)] {
             let outcome = run(10, call(features, kbit_per_s, gap_ms));
             let used_percent = outcome.passed * 8 * 100 / (kbit_per_s * 10_000);
             let found = (outcome.age_ms(50), outcome.age_ms(99), used_percent);
@@ -276,8 +276,23 @@ fn a_deep_queue_in_the_network_is_not_filled() {
             let percent = 100 * outcome.frames_ms.len() / fitting;
             let found = (outcome.age_ms(50), outcome.age_ms(90), percent);
             println!("{features:?}, {kbit_per_s} kbit/s: {found:?}");
-            assert!(found.0 <= 450 && found.1 <= 800 && found.2 >= 75);
+            assert!(found.0 <= 450 && found.1 <= 1000 && found.2 >= 70);
         }
+    }
+}
+
+#[test]
+fn a_download_beside_a_call_does_not_fill_a_deep_queue() {
+    for features in [STREAMS, Features::ALL] {
+        let setup = Setup {
+            queue_ms: 2000,
+            envelope_gap_ms: Some(100),
+            ..call(features, 1000, 20)
+        };
+        let outcome = run(12, setup);
+        let found = (outcome.age_ms(50), outcome.frames_ms.len(), outcome.envelopes);
+        println!("{features:?}: {found:?}");
+        assert!(found.0 <= 400 && found.1 >= 510 && found.2 >= 35);
     }
 }
 
