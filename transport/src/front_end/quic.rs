@@ -11,6 +11,7 @@
 //! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
 //! | `gate` | holds back the output of a link in a call until it can leave |
+//! | `pacing` | keeps a connection to the rate that its congestion controller states |
 //! | `ecn`, `reset_key` | the fallback for paths that drop ECN-marked packets; the key of stateless resets |
 //! | `mapping` | Weald's hello, framing and close codes |
 //! | `padding` | keeps padding away from the frame parser |
@@ -30,6 +31,7 @@ mod listener;
 mod listing;
 mod mapping;
 mod output;
+pub(crate) mod pacing;
 pub(crate) mod padding;
 mod port;
 mod qlog;

@@ -8,6 +8,7 @@ use super::ecn::EcnFallback;
 use super::links::LinkId;
 use super::listener::QuicListener;
 use super::output::Output;
+use super::pacing::Pacer;
 use super::qlog::Trace;
 use super::stats::Sampled;
 use super::webtransport::{self, Progress, WebTransport};
@@ -128,6 +129,7 @@ pub(crate) struct Link {
     pub(super) datagrams_read: u64,
     state: State,
     ecn: EcnFallback,
+    pacer: Option<Box<Pacer>>,
     due: Due,
     malformed: u8,
     bytes_read: u64,
@@ -164,6 +166,7 @@ impl Link {
         window_floor::set_handshaking(&quic, true);
         Box::new(Self {
             ecn: EcnFallback::new(began),
+            pacer: Pacer::for_controller(config.tuning.congestion),
             peer: quic.remote_address(),
             state: State::Handshake(began + Duration::from_millis(config.handshake_timeout_ms)),
             code: config.error_code,
@@ -215,9 +218,13 @@ impl Link {
         segments: usize,
         buffer: &mut Vec<u8>,
     ) -> Option<Transmit> {
-        let mut transmit = match &mut self.output.gate {
-            Some(gate) => gate.transmit(&mut self.quic, now, segments, buffer),
-            None => self.quic.poll_transmit(now, segments, buffer),
+        let mut poll = |quic: &mut Connection, segments| match &mut self.output.gate {
+            Some(gate) => gate.transmit(quic, now, segments, buffer),
+            None => quic.poll_transmit(now, segments, buffer),
+        };
+        let mut transmit = match &mut self.pacer {
+            Some(pacer) => pacer.transmit(&mut self.quic, now, segments, poll),
+            None => poll(&mut self.quic, segments),
         }?;
         transmit.ecn = transmit.ecn.filter(|_| self.ecn.may_mark(&self.quic, now));
         Some(transmit)
@@ -430,7 +437,7 @@ impl Link {
             && self.quic.stats().udp_rx.bytes > self.bytes_read / 8 * 9 + UNREADABLE_BYTES_MAX
     }
 
-    /// When the library's timers or [`Self::advance`] are due.
+    /// When the library's timers, the pacer or [`Self::advance`] are due.
     pub(super) fn timeout(&mut self) -> Option<Instant> {
         let own = match self.state {
             State::Handshake(at) | State::Closing(at) | State::SessionClosed(at) | State::Closed(at) => {
@@ -438,7 +445,8 @@ impl Link {
             }
             State::Open | State::Gone => None,
         };
-        own.into_iter().chain(self.quic.poll_timeout()).min()
+        let paced = self.pacer.as_ref().and_then(|pacer| pacer.timeout());
+        own.into_iter().chain(paced).chain(self.quic.poll_timeout()).min()
     }
 
     /// Whether the link can be forgotten.

@@ -6,6 +6,8 @@ mod bottleneck;
 mod delivery;
 mod hostile;
 #[cfg(test)]
+mod pacing;
+#[cfg(test)]
 mod paths;
 
 pub use delivery::{Coverage, delivery};

@@ -58,6 +58,8 @@ fn registered() -> MutexGuard<'static, Vec<(&'static str, NewController)>> {
 impl Congestion {
     /// Adds a controller to this process, so that `DROVER_QUIC_CONGESTION` can name it. Call it before settings are read.
     ///
+    /// If the controller's `metrics` have a `pacing_rate` above 0, in bits per second, the relay sends no faster than that.
+    ///
     /// # Panics
     /// If the name is taken, or four controllers are registered already.
     pub fn register(name: &'static str, new: NewController) -> Self {
@@ -84,6 +86,11 @@ impl Congestion {
     pub fn named(name: &str) -> Option<Self> {
         let found = Self::all().into_iter().find(|(known, _)| *known == name);
         found.map(|(_, congestion)| congestion)
+    }
+
+    /// Whether [`Self::register`] added it.
+    pub(super) fn is_registered(self) -> bool {
+        CUSTOM.contains(&self)
     }
 }
 

@@ -119,6 +119,9 @@ impl Floored {
 impl Controller for Floored {
     fn window(&self) -> u64 {
         HAS_ASKED_WINDOW.set(true);
+        if super::pacing::is_holding() {
+            return 0;
+        }
         self.floored_window().min(WINDOW_BYTES_MAX.get())
     }
 

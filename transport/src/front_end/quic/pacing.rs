@@ -1,0 +1,138 @@
+//! Sends a connection's packets at the rate that its congestion controller states.
+//!
+//! quinn-proto writes `Controller::metrics().pacing_rate` to qlog, but paces by the window alone. So while a connection is
+//! ahead of its rate, the library is shown a window of zero. It then still sends probes, and acknowledgements if it has
+//! nothing else to send.
+//!
+//! With data waiting, the library sends an acknowledgement only in a packet with that data. Such a packet may therefore
+//! leave ahead of the rate, once the acknowledgement has waited for as long as the peer was promised.
+
+use super::tuning::Congestion;
+use quinn_proto::{Connection, FrameStats, Transmit};
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// The time whose bytes may leave at once. Timers count in milliseconds and fire up to two late, which must not lower the rate.
+const BURST: Duration = Duration::from_millis(2);
+/// The longest wait for the next packet, so that no rate silences a connection.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The `max_ack_delay` that quinn announces.
+const ACK_DELAY_MAX: Duration = Duration::from_millis(25);
+
+thread_local! {
+    static IS_HOLDING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the connection that this thread is polling has to wait for its rate. Its [window](super::window_floor) is then zero.
+pub(super) fn is_holding() -> bool {
+    IS_HOLDING.get()
+}
+
+/// Makes a call into the library during which [`is_holding`] is true.
+fn holding<R>(call: impl FnOnce() -> R) -> R {
+    /// Ends the hold even if the library panics.
+    struct Release;
+    impl Drop for Release {
+        fn drop(&mut self) {
+            IS_HOLDING.set(false);
+        }
+    }
+
+    let _release = Release;
+    IS_HOLDING.set(true);
+    call()
+}
+
+/// Keeps one connection to its controller's rate.
+#[derive(Default)]
+pub struct Pacer {
+    /// The bytes that the rate allowed at `counted_at` and that were not sent. It is negative while the connection is ahead.
+    credit_bytes: f64,
+    counted_at: Option<Instant>,
+    /// While the connection is ahead, when it may send again.
+    resume_at: Option<Instant>,
+    /// The ACK frames sent, and the [frames to acknowledge](frames_to_acknowledge) that had arrived before the last one.
+    acks_sent: u64,
+    frames_acknowledged: u64,
+    /// When the frames that arrived after it have to be acknowledged.
+    ack_due_at: Option<Instant>,
+}
+
+/// The received frames that call for an acknowledgement, as far as a sender's progress depends on it.
+fn frames_to_acknowledge(received: &FrameStats) -> u64 {
+    received.stream + received.datagram + received.ping + received.immediate_ack
+}
+
+/// The controller's rate in bytes per second, if it applies.
+fn bytes_per_s(quic: &Connection) -> Option<f64> {
+    // The packets that open and close a connection have deadlines of their own.
+    if quic.is_handshaking() || quic.is_closed() {
+        return None;
+    }
+    let bits_per_s = quic.congestion_state().metrics().pacing_rate?;
+    (bits_per_s > 0).then(|| bits_per_s as f64 / 8.0)
+}
+
+impl Pacer {
+    /// The pacer of a connection with this controller. The built-in controllers get none: CUBIC and NewReno state no rate,
+    /// and that of quinn's BBR rests on [a wrong estimate](super::bbr).
+    pub fn for_controller(congestion: Congestion) -> Option<Box<Self>> {
+        congestion.is_registered().then(Box::default)
+    }
+
+    /// When the connection has to be polled for packets again, besides the library's own timers.
+    pub fn timeout(&self) -> Option<Instant> {
+        let resume_at = self.resume_at?;
+        Some(self.ack_due_at.map_or(resume_at, |due_at| due_at.min(resume_at)))
+    }
+
+    /// Calls `poll` in place of [`Connection::poll_transmit`], with as many of the `segments` as the rate allows.
+    pub fn transmit(
+        &mut self,
+        quic: &mut Connection,
+        now: Instant,
+        segments: usize,
+        poll: impl FnOnce(&mut Connection, usize) -> Option<Transmit>,
+    ) -> Option<Transmit> {
+        let Some(bytes_per_s) = bytes_per_s(quic) else {
+            *self = Self::default();
+            return poll(quic, segments);
+        };
+        self.earn_credit(now, bytes_per_s);
+
+        let is_ack_due = self.ack_due_at.take_if(|due_at| *due_at <= now).is_some();
+        let transmit = if self.credit_bytes >= 0.0 || is_ack_due {
+            let covered = self.credit_bytes.max(0.0) / f64::from(quic.current_mtu());
+            let transmit = poll(quic, segments.min((covered as usize).saturating_add(1)));
+            self.credit_bytes -= transmit.as_ref().map_or(0.0, |transmit| transmit.size as f64);
+            transmit
+        } else {
+            // What leaves now is not charged, or the acknowledgements of a fast download could use up a low rate.
+            holding(|| poll(quic, 1))
+        };
+
+        self.credit_bytes = self.credit_bytes.max(-bytes_per_s * WAIT_MAX.as_secs_f64());
+        let is_ahead = self.credit_bytes < 0.0;
+        self.resume_at = is_ahead.then(|| now + Duration::from_secs_f64(-self.credit_bytes / bytes_per_s));
+        self.note_acknowledgements(quic, now);
+        transmit
+    }
+
+    fn earn_credit(&mut self, now: Instant, bytes_per_s: f64) {
+        let elapsed = now.saturating_duration_since(self.counted_at.replace(now).unwrap_or(now));
+        let earned_bytes = bytes_per_s * elapsed.as_secs_f64();
+        self.credit_bytes = (self.credit_bytes + earned_bytes).min(bytes_per_s * BURST.as_secs_f64());
+    }
+
+    fn note_acknowledgements(&mut self, quic: &Connection, now: Instant) {
+        let stats = quic.stats();
+        let received = frames_to_acknowledge(&stats.frame_rx);
+        if stats.frame_tx.acks > self.acks_sent {
+            self.acks_sent = stats.frame_tx.acks;
+            self.frames_acknowledged = received;
+            self.ack_due_at = None;
+        } else if received > self.frames_acknowledged {
+            self.ack_due_at.get_or_insert(now + ACK_DELAY_MAX);
+        }
+    }
+}
