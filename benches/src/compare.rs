@@ -251,7 +251,7 @@ impl Comparison {
                 label: format!("{} of {}", change.figure, pair.short),
                 tone: match change.verdict {
                     Verdict::Worse => Tone::Bad,
-                    Verdict::Better => Tone::Result,
+                    Verdict::Better => Tone::Result(0),
                     Verdict::Same | Verdict::Within => Tone::Baseline,
                 },
                 value,

@@ -1,9 +1,9 @@
-//! The flows of `--link compete=…`: bulk transfers over TCP or QUIC that share the bottleneck for as long as the link
-//! exists.
+//! The flows of `--link compete=…`: bulk transfers over TCP or QUIC that share the bottleneck. All of them connect
+//! before the measurement, and each sends from its start time for as long as the link exists.
 
 use crate::error::{Doing, Error};
+use crate::network;
 use crate::network::shape::{Competitor, Controller, Shapes};
-use crate::network::{self, COMPETITOR_PORTS};
 use crate::options::Options;
 use quinn::congestion::{BbrConfig, ControllerFactory, CubicConfig, NewRenoConfig};
 use quinn::crypto::rustls::QuicClientConfig;
@@ -13,58 +13,35 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::io::{copy, repeat, sink};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
+use tokio::time::sleep_until;
 
 /// QUIC's flow control windows. They are large, so that only congestion control limits the flow.
 const WINDOW_BYTES: u32 = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const DOING: &str = "run the competing flow";
 
 /// Runs `work` beside the competing flows, if the link has any. Call it at the client's end of the link.
 pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    const DOING: &str = "run the competing flow";
-    let Shapes { up, down, .. } = Shapes::parse(&args.network.link)?;
-    if up.competitor.or(down.competitor).is_none() {
+    let shapes = Shapes::parse(&args.network.link)?;
+    if !shapes.has_competitors() {
         return work();
     }
+
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .doing(DOING)?;
     let mut flows = JoinSet::new();
-    for (way, competitor) in [up.competitor, down.competitor].into_iter().enumerate() {
-        let Some(Competitor { is_quic, controller }) = competitor else {
-            continue;
-        };
-        let near = (network::CLIENT, COMPETITOR_PORTS[way]);
-        // The end at index `way` sends.
-        if is_quic {
-            let far = network::at_relay(|| UdpSocket::bind((network::relay_host(), 0)).doing(DOING))?;
-            let mut ends = [UdpSocket::bind(near).doing(DOING)?, far];
-            ends.rotate_left(way);
-            let (connected, handshake) = mpsc::channel();
-            flows.spawn_on(quic(ends, controller, connected), runtime.handle());
-            // A handshake that meets a full queue can outlast a short run. If it fails, that is reported below.
-            let _ = handshake.recv_timeout(CONNECT_TIMEOUT);
-        } else {
-            let listener = TcpListener::bind(near).doing(DOING)?;
-            let address = listener.local_addr().doing(DOING)?;
-            let far =
-                network::at_relay(|| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).doing(DOING))?;
-            let mut ends = [listener.accept().doing(DOING)?.0, far];
-            ends.rotate_left(way);
-            let name = match controller {
-                Controller::Cubic => "cubic",
-                Controller::NewReno => "reno",
-                Controller::Bbr => "bbr",
-            };
-            let set = rustix::net::sockopt::set_tcp_congestion(&ends[0], name);
-            set.map_err(io::Error::from)
-                .doing("set the competing flow's congestion controller")?;
-            flows.spawn_on(tcp(ends), runtime.handle());
+    for (way, shape) in [shapes.up, shapes.down].into_iter().enumerate() {
+        for (index, competitor) in shape.competitors.into_iter().enumerate() {
+            let port = network::competitor_port(way, index);
+            connect(competitor, way, port, &mut flows, runtime.handle())?;
         }
     }
+
     let result = work();
     // A flow ends only by an error, and the measured connections then had the link to themselves.
     if let Some(ended) = flows.try_join_next() {
@@ -78,12 +55,57 @@ pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>)
     result
 }
 
-async fn tcp(ends: [TcpStream; 2]) -> io::Result<()> {
+/// Connects a flow from this port of the client, and adds its task to `flows`. The end at index `way` sends.
+fn connect(
+    competitor: Competitor,
+    way: usize,
+    port: u16,
+    flows: &mut JoinSet<io::Result<()>>,
+    runtime: &Handle,
+) -> Result<(), Error> {
+    let near = (network::CLIENT, port);
+    let measured_from = network::measured_from();
+    let start = async move {
+        if let Some(delay) = competitor.start {
+            sleep_until((*measured_from.wait().await + delay).into()).await;
+        }
+    };
+
+    if competitor.is_quic {
+        let far = network::at_relay(|| UdpSocket::bind((network::relay_host(), 0)).doing(DOING))?;
+        let mut ends = [UdpSocket::bind(near).doing(DOING)?, far];
+        ends.rotate_left(way);
+        let (connected, handshake) = mpsc::channel();
+        flows.spawn_on(quic(ends, competitor.controller, connected, start), runtime);
+        // A handshake that meets a full queue can outlast a short run. If it fails, the flow's task says why.
+        let _ = handshake.recv_timeout(CONNECT_TIMEOUT);
+        return Ok(());
+    }
+
+    let listener = TcpListener::bind(near).doing(DOING)?;
+    let address = listener.local_addr().doing(DOING)?;
+    let far = network::at_relay(|| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).doing(DOING))?;
+    let mut ends = [listener.accept().doing(DOING)?.0, far];
+    ends.rotate_left(way);
+    let name = match competitor.controller {
+        Controller::Cubic => "cubic",
+        Controller::NewReno => "reno",
+        Controller::Bbr => "bbr",
+    };
+    let set = rustix::net::sockopt::set_tcp_congestion(&ends[0], name);
+    set.map_err(io::Error::from)
+        .doing("set the competing flow's congestion controller")?;
+    flows.spawn_on(tcp(ends, start), runtime);
+    Ok(())
+}
+
+async fn tcp(ends: [TcpStream; 2], start: impl Future<Output = ()>) -> io::Result<()> {
     let [from, to] = ends.map(|end| {
         end.set_nonblocking(true)
             .and_then(|()| tokio::net::TcpStream::from_std(end))
     });
     let (mut from, mut to, mut source, mut sink) = (from?, to?, repeat(0), sink());
+    start.await;
     tokio::try_join!(copy(&mut source, &mut from), copy(&mut to, &mut sink)).map(drop)
 }
 
@@ -91,6 +113,7 @@ async fn quic(
     [from, to]: [UdpSocket; 2],
     controller: Controller,
     connected: mpsc::Sender<()>,
+    start: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let factory: Arc<dyn ControllerFactory + Send + Sync> = match controller {
         Controller::Cubic => Arc::new(CubicConfig::default()),
@@ -121,13 +144,14 @@ async fn quic(
             .connect_with(client, address, "competitor")
             .map_err(io::Error::other)?
             .await?;
+        start.await;
         let mut stream = connection.open_uni().await?;
         copy(&mut repeat(0), &mut stream).await
     };
     let receive = async {
         let connection = to.accept().await.ok_or(io::ErrorKind::NotConnected)?.await?;
-        let mut stream = connection.accept_uni().await?;
         drop(connected);
+        let mut stream = connection.accept_uni().await?;
         copy(&mut stream, &mut sink()).await
     };
     tokio::try_join!(send, receive).map(drop)

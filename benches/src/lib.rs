@@ -102,5 +102,7 @@ mod wsframe;
 pub use args::BenchCommand;
 pub use error::Error;
 pub use interruption::abandon;
+#[doc(hidden)]
+pub use options::quic_client::InternalPacer;
 pub use options::quic_client::{HandleEvent, NewQuicClient, QuicClient};
 pub use runner::{run, run_with};

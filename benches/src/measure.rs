@@ -40,15 +40,25 @@ impl<'a> Window<'a> {
 
     /// As [`Self::open`], for a window that stays open after its load has ended. The link is recorded for `length`.
     pub(crate) fn open_for(server: Option<&'a Process>, length: Duration) -> Result<Self, Error> {
-        Self::begin(server, true, length)
+        Self::begin(server, true, length, None)
+    }
+
+    /// As [`Self::open`], after a ramp whose recording then precedes the link's time series.
+    pub(crate) fn open_after(server: Option<&'a Process>, ramp: Option<Recorder>) -> Result<Self, Error> {
+        Self::begin(server, true, Duration::MAX, ramp.map(Recorder::finish))
     }
 
     /// A window of a run that has several. After the first, the link's traces and outages continue.
     pub(crate) fn open_part(server: Option<&'a Process>, is_first: bool) -> Result<Self, Error> {
-        Self::begin(server, is_first, Duration::MAX)
+        Self::begin(server, is_first, Duration::MAX, None)
     }
 
-    fn begin(server: Option<&'a Process>, restarts_link: bool, length: Duration) -> Result<Self, Error> {
+    fn begin(
+        server: Option<&'a Process>,
+        restarts_link: bool,
+        length: Duration,
+        ramp: Option<Recording>,
+    ) -> Result<Self, Error> {
         crate::interruption::check()?;
         let server = match server {
             Some(process) => Some((process, process.mark()?, process.context_switches()?)),
@@ -60,7 +70,7 @@ impl<'a> Window<'a> {
             started: Instant::now(),
             series: Series::default(),
             sampled: (Duration::ZERO, 0),
-            link: crate::network::window_opens(restarts_link, length),
+            link: crate::network::window_opens(restarts_link, length, ramp),
         })
     }
 

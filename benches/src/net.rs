@@ -315,11 +315,11 @@ impl Net {
 /// Gives the packets of a shared socket to their connections, and lists those as ready to be read.
 fn read_shared(udp: &Udp, conns: &mut [Conn], ready: &mut Vec<(usize, bool)>) -> Result<(), Error> {
     let now = Instant::now();
-    let received = udp.receive(|from, packet| {
+    let received = udp.receive(|from, ecn, packet| {
         if let Some(number) = shared::addressee(&packet)
             && let Some(Link::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.link)
         {
-            quic.deliver(now, from, packet);
+            quic.deliver(now, from, ecn, packet);
             if ready.last() != Some(&(number, true)) {
                 ready.push((number, true));
             }

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | [`shape`] | a link's parameters, and Mahimahi traces |
 //! | [`model`] | whether and when a packet arrives, without I/O or a clock |
+//! | [`codel`] | when a managed queue drops or marks a packet |
 //! | [`namespace`] | namespaces, TUN devices, and the privileges for them |
 //! | [`carrier`] | the thread |
 //! | [`senders`] | the congestion state of the connections |
@@ -16,6 +17,7 @@
 
 pub(crate) mod capture;
 mod carrier;
+mod codel;
 mod model;
 pub(crate) mod namespace;
 pub(crate) mod recording;
@@ -26,7 +28,7 @@ use crate::error::{Doing, Error};
 use crate::options::Options;
 use crate::options::network::{CONGESTION, has_link, quic_settings};
 use carrier::Carrier;
-pub(crate) use model::COMPETITOR_PORTS;
+pub(crate) use model::competitor_port;
 use namespace::Namespace;
 use recording::{Recorder, Recording};
 pub(crate) use senders::Sender;
@@ -35,7 +37,8 @@ use shape::Shapes;
 use std::env;
 use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio::sync::SetOnce;
 
 /// The addresses of the two ends.
 pub(crate) const CLIENT: &str = "10.77.0.1";
@@ -47,6 +50,8 @@ const LATE_P99_MS_MAX: u64 = 2;
 /// The shortest interval of a link's time series. Longer runs get this many samples instead.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SAMPLES: f64 = 100.0;
+/// A ramp is sampled once in a round trip, which is the step of slow start, but at most this often.
+const RAMP_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// The link of the variant that is being measured.
 static CURRENT: Mutex<Option<Arc<Emulated>>> = Mutex::new(None);
@@ -70,6 +75,8 @@ struct Emulated {
     /// Where in its traces the current run begins, from 0 to 1.
     trace_share: Mutex<f64>,
     sample_interval: Duration,
+    /// When the first window opened.
+    measured_from: Arc<SetOnce<Instant>>,
     /// At the client's end and at the relay's. `None` if the kernel has no sock_diag.
     tcp_sockets: [Mutex<Option<TcpSockets>>; 2],
     /// Each QUIC client that was opened. The index identifies it.
@@ -82,14 +89,15 @@ impl Emulated {
         let shapes = Shapes::parse(&args.network.link)?;
         let tcp = tcp_congestion(args, &shapes);
         let devices = [
-            client.device(CLIENT, RELAY, &tcp)?,
-            relay.device(RELAY, CLIENT, &tcp)?,
+            client.device(CLIENT, RELAY, &tcp, shapes.marks_ecn())?,
+            relay.device(RELAY, CLIENT, &tcp, shapes.marks_ecn())?,
         ];
         let sockets = |end: &Namespace| end.within(|| Ok(Mutex::new(TcpSockets::open().ok())));
         Ok(Self {
             tcp_sockets: [sockets(&client)?, sockets(&relay)?],
             trace_share: Mutex::new(trace_share(args)),
             sample_interval: Duration::from_secs_f64(args.seconds / SAMPLES).max(SAMPLE_INTERVAL_MIN),
+            measured_from: Arc::default(),
             quic_clients: Mutex::default(),
             quic_page: Mutex::default(),
             client,
@@ -97,6 +105,18 @@ impl Emulated {
             carrier: Carrier::start(devices, shapes.clone(), seed).doing("start the link")?,
             shapes,
         })
+    }
+
+    /// Takes a sample at each `interval`, for at most `length`.
+    fn record(self: Arc<Self>, interval: Duration, length: Duration) -> Recorder {
+        let recording = Recording::new(&self.shapes, *lock(&self.trace_share));
+        let counted = self.clone();
+        Recorder::start(
+            recording,
+            [interval, length],
+            move || counted.carrier.take_counts(),
+            move |end| self.senders(end),
+        )
     }
 
     /// The senders at the client's end (0) or at the relay's (1).
@@ -202,26 +222,29 @@ pub(crate) fn join(args: &Options, client: &str, relay: &str, out: &mut dyn Writ
     }
 }
 
+/// Records the load before a window, so that the time series shows slow start. The traces begin at the run's stretch.
+pub(crate) fn ramp_begins() -> Option<Recorder> {
+    let link = current()?;
+    link.carrier.restart(*lock(&link.trace_share));
+    let interval = round_trip().clamp(RAMP_INTERVAL_MIN, link.sample_interval);
+    Some(link.record(interval, Duration::MAX))
+}
+
 /// Turns loss on, and records the link for at most `length`. With `restarts`, the traces return to the run's stretch
 /// and the outages begin again, so that all variants meet the same ones.
-pub(crate) fn window_opens(restarts: bool, length: Duration) -> Option<Recorder> {
+pub(crate) fn window_opens(restarts: bool, length: Duration, ramp: Option<Recording>) -> Option<Recorder> {
     let link = current()?;
-    let (share, shapes) = (*lock(&link.trace_share), [&link.shapes.up, &link.shapes.down]);
     if restarts {
-        link.carrier.restart(share);
+        link.carrier.restart(*lock(&link.trace_share));
     }
     link.carrier.set_lossy(true);
-    let recording = Recording::new(
-        shapes.map(|shape| [shape.has_bottleneck(), shape.competitor.is_some()]),
-        shapes.map(|shape| shape.trace_ms(share)),
-    );
-    let (counted, times) = (link.clone(), [link.sample_interval, length]);
-    Some(Recorder::start(
-        recording,
-        times,
-        move || counted.carrier.take_counts(),
-        move |end| link.senders(end),
-    ))
+    // This fails for every window but the first.
+    let _ = link.measured_from.set(Instant::now());
+
+    let interval = link.sample_interval;
+    let mut recorder = link.record(interval, length);
+    recorder.ramp = ramp;
+    Some(recorder)
 }
 
 /// Turns loss off while clients connect. A handshake doubles its timeout with each lost packet, so one burst can outlast
@@ -230,6 +253,18 @@ pub(crate) fn end_loss() {
     if let Some(link) = current() {
         link.carrier.set_lossy(false);
     }
+}
+
+/// Whether the emulated link sets ECN marks. Only then do the clients use ECN.
+pub(crate) fn marks_ecn() -> bool {
+    current().is_some_and(|link| link.shapes.marks_ecn())
+}
+
+/// The time at which the first window on the emulated link opens, which can be awaited.
+pub(crate) fn measured_from() -> Arc<SetOnce<Instant>> {
+    current()
+        .map(|link| link.measured_from.clone())
+        .unwrap_or_default()
 }
 
 /// Whether a variant is being measured over the emulated link.
@@ -244,7 +279,7 @@ pub(crate) fn round_trip() -> Duration {
 }
 
 /// Whether every packet that was sent before `time` has left the emulated link.
-pub(crate) fn has_carried(time: std::time::Instant) -> bool {
+pub(crate) fn has_carried(time: Instant) -> bool {
     current().is_none_or(|link| link.carrier.has_carried(time))
 }
 

@@ -3,8 +3,9 @@
 use crate::base::config::Config;
 use crate::base::config::Key;
 use crate::base::config::sections::quic as settings;
-use drover_benches::{HandleEvent, QuicClient};
-use drover_transport::quic::quinn_proto::{Side, TransportConfig};
+use drover_benches::{HandleEvent, InternalPacer, QuicClient};
+use drover_transport::internal::Pacer;
+use drover_transport::quic::quinn_proto::{Connection, Side, Transmit, TransportConfig};
 use drover_transport::quic::{QlogFilter, Tuning};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -59,5 +60,32 @@ impl QuicClient for Client {
             Box::new(move |connection, event| trace.handle_event(connection, event))
         });
         (transport, handle)
+    }
+
+    fn internal_pacer(&self) -> Option<Box<dyn InternalPacer>> {
+        let pacer = Pacer::for_controller(self.tuning.congestion)?;
+        Some(Box::new(ClientPacer(*pacer)))
+    }
+}
+
+/// The relay's pacer, at a client.
+struct ClientPacer(Pacer);
+
+impl InternalPacer for ClientPacer {
+    fn transmit(
+        &mut self,
+        connection: &mut Connection,
+        now: Instant,
+        segments: usize,
+        buffer: &mut Vec<u8>,
+    ) -> Option<Transmit> {
+        self.0
+            .transmit(connection, now, segments, |connection, segments| {
+                connection.poll_transmit(now, segments, buffer)
+            })
+    }
+
+    fn timeout(&self) -> Option<Instant> {
+        self.0.timeout()
     }
 }

@@ -171,6 +171,48 @@ fn a_shared_bottleneck_shows_both_flows_and_the_senders_state_in_every_form() {
 }
 
 #[test]
+fn codel_marks_the_packets_of_tcp_and_quic_in_both_directions() {
+    if !has_link() {
+        return;
+    }
+    // The first burst alone stays in the queue for longer than CoDel's interval.
+    let load =
+        "--spawn --connections 1 --size 1024 --window 24 --seconds 1 --runs 1 --transports ws,quic-streams";
+    for (scenario, way) in [("ingest", "up"), ("fanout", "down")] {
+        let report = report(&format!(
+            "{scenario} {load} --link {way}.rate=400,queue=1024,aqm=codel"
+        ));
+        for row in rows(&report, scenario) {
+            let samples = row["link_series"][0].as_array().unwrap();
+            let is_marked = |sample: &Value| sample[format!("{way}_marked_percent")].as_f64() > Some(0.0);
+            assert!(samples.iter().any(is_marked), "{row:#}");
+        }
+    }
+}
+
+#[test]
+fn each_competing_flow_waits_for_its_start_and_the_series_begins_with_the_load() {
+    if !has_link() {
+        return;
+    }
+    let link = "down.rate=2000,queue=1024,compete=tcp@0+tcp@0.1+quic@3600";
+    let report = report(&format!(
+        "fanout --spawn --connections 1 --rate 20 --transports ws --seconds 1 --runs 1 --link {link}"
+    ));
+    let row = rows(&report, "fanout")[0];
+    assert!(
+        figure(row, "down_flow1_kbit_per_s") > 0.0 && figure(row, "down_flow2_kbit_per_s") > 0.0,
+        "{row:#}"
+    );
+    // The third flow has only connected, which takes a few packets.
+    assert!(figure(row, "down_flow3_kbit_per_s") < 100.0, "{row:#}");
+
+    let first = &row["link_series"][0][0];
+    assert!(first["at_s"].as_f64().unwrap() <= 0.0, "{first}");
+    assert_eq!(first["down_flow2_kbit_per_s"], 0.0);
+}
+
+#[test]
 fn qlog_files_name_their_variant_and_come_in_pairs() {
     let files = Files::new();
     let options = "--transports quic-streams --vary DROVER_SHARDS=2 --seconds 0.1 --runs 1";

@@ -124,8 +124,8 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
         let wait = wait.and_then(|wait| wait.try_into().ok());
         rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&udp.socket, PollFlags::IN)], wait.as_ref()))?;
         let now = Instant::now();
-        udp.receive(
-            |from, packet| match endpoint.handle(now, from, None, None, packet, &mut Vec::new()) {
+        udp.receive(|from, _, packet| {
+            match endpoint.handle(now, from, None, None, packet, &mut Vec::new()) {
                 Some(DatagramEvent::NewConnection(incoming)) => {
                     if let Ok((handle, connection)) = endpoint.accept(incoming, now, &mut Vec::new(), None) {
                         members.push(Member {
@@ -155,8 +155,8 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
                     }
                 }
                 _ => (),
-            },
-        )?;
+            }
+        })?;
         while let Some(&Reverse((at, number))) = timers.peek()
             && at <= now
         {

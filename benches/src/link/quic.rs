@@ -5,7 +5,7 @@
 //! unless it is given a seat on a [shared](super::shared) one.
 
 use super::shared::{NumberedIds, Seat};
-use super::udp::Udp;
+use super::udp::{Sending, Udp};
 use super::{SETUP_TIMEOUT, Target};
 use crate::network::{self, Sender};
 use crate::options::quic_client::HandleEvent;
@@ -17,8 +17,8 @@ use drover_wire::quic::{self as mapping, CloseCode, Features, StreamHeader};
 use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
 use quinn_proto::crypto::rustls::QuicClientConfig;
 use quinn_proto::{
-    ClientConfig, Connection, ConnectionError, ConnectionHandle, ConnectionId, DatagramEvent, Dir, Endpoint,
-    EndpointConfig, Event, ReadError, StreamId, TransportConfig,
+    ClientConfig, Connection, ConnectionError, ConnectionHandle, ConnectionId, DatagramEvent, Dir,
+    EcnCodepoint, Endpoint, EndpointConfig, Event, ReadError, StreamId, TransportConfig,
 };
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, Read, Write};
@@ -53,8 +53,7 @@ pub(crate) struct Quic {
     pub(super) udp: Arc<Udp>,
     /// Whether others use the socket too. Its packets then come through [`Self::deliver`].
     is_shared: bool,
-    /// The address to send from, if it is not the socket's.
-    source: Option<IpAddr>,
+    sending: Sending,
     pub(super) is_blocking: bool,
     endpoint: Endpoint,
     handle: ConnectionHandle,
@@ -115,7 +114,14 @@ impl Quic {
     ) -> io::Result<Self> {
         let mut accepts = EndpointConfig::default();
         let is_shared = seat.is_some();
-        let source = seat.as_ref().and_then(|seat| seat.source(address));
+        let sending = Sending {
+            source: seat.as_ref().and_then(|seat| seat.source(address)),
+            uses_ecn: network::marks_ecn(),
+            pacer: target
+                .quic_client
+                .as_ref()
+                .and_then(|client| client.internal_pacer()),
+        };
         let udp = match seat {
             Some(Seat { udp, number }) => {
                 accepts.cid_generator(move || Box::new(NumberedIds(number)));
@@ -147,7 +153,7 @@ impl Quic {
         Ok(Self {
             udp,
             is_shared,
-            source,
+            sending,
             is_blocking: true,
             endpoint,
             handle,
@@ -180,17 +186,31 @@ impl Quic {
 
     /// When the next timer fires; now if frames are waiting to be read.
     pub(super) fn deadline(&mut self) -> Option<Instant> {
-        match self.inbound.is_empty() {
-            true => self.connection.poll_timeout(),
-            false => Some(Instant::now()),
+        if self.inbound.is_empty() {
+            self.timeout()
+        } else {
+            Some(Instant::now())
         }
     }
 
+    /// When the next timer of the library or of the pacer fires.
+    fn timeout(&mut self) -> Option<Instant> {
+        let paced = self.sending.pacer.as_ref().and_then(|pacer| pacer.timeout());
+        paced.into_iter().chain(self.connection.poll_timeout()).min()
+    }
+
     /// Takes one packet. [`Self::receive`] must follow.
-    pub(crate) fn deliver(&mut self, now: Instant, from: SocketAddr, packet: BytesMut) {
+    pub(crate) fn deliver(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        ecn: Option<EcnCodepoint>,
+        packet: BytesMut,
+    ) {
+        let ecn = if self.sending.uses_ecn { ecn } else { None };
         let event = self
             .endpoint
-            .handle(now, from, None, None, packet, &mut Vec::new());
+            .handle(now, from, None, ecn, packet, &mut Vec::new());
         let Some(DatagramEvent::ConnectionEvent(_, event)) = event else {
             return;
         };
@@ -212,7 +232,7 @@ impl Quic {
         let now = Instant::now();
         if !self.is_shared {
             let udp = Arc::clone(&self.udp);
-            udp.receive(|from, packet| self.deliver(now, from, packet))?;
+            udp.receive(|from, ecn, packet| self.deliver(now, from, ecn, packet))?;
         }
         self.connection.handle_timeout(now);
         while let Some(event) = self.connection.poll_endpoint_events() {
@@ -262,8 +282,7 @@ impl Quic {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let wait = self
-                .connection
-                .poll_timeout()
+                .timeout()
                 .map_or(end, |at| at.min(end))
                 .saturating_duration_since(now);
             let wait = wait.try_into().map_err(io::Error::other)?;
@@ -388,7 +407,7 @@ impl Write for Quic {
             self.outbound.drain(..count);
         }
         self.udp
-            .transmit_from(self.source, &mut self.connection, Instant::now());
+            .transmit_as(&mut self.sending, &mut self.connection, Instant::now());
         if let Some(watched) = &self.watched {
             let path = self.connection.stats().path;
             *watched.lock().unwrap_or_else(PoisonError::into_inner) = Sender {
@@ -407,6 +426,6 @@ impl Drop for Quic {
         let now = Instant::now();
         self.connection
             .close(now, CloseCode::Bye.code().into(), Bytes::new());
-        self.udp.transmit_from(self.source, &mut self.connection, now);
+        self.udp.transmit_as(&mut self.sending, &mut self.connection, now);
     }
 }

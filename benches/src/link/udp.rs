@@ -1,7 +1,8 @@
 //! A non-blocking UDP socket for quinn-proto, with batched reads and segmentation offload.
 
+use crate::options::quic_client::InternalPacer;
 use bytes::BytesMut;
-use quinn_proto::Connection;
+use quinn_proto::{Connection, EcnCodepoint};
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use std::cell::RefCell;
 use std::io::{self, IoSliceMut};
@@ -20,6 +21,16 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BATCH * READ_BYTES]);
     static SEND_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// How one connection's packets are sent.
+#[derive(Default)]
+pub(super) struct Sending {
+    /// One of the socket's addresses. `None` leaves the choice to the kernel.
+    pub(super) source: Option<IpAddr>,
+    /// Whether the packets say that they may be marked instead of dropped.
+    pub(super) uses_ecn: bool,
+    pub(super) pacer: Option<Box<dyn InternalPacer>>,
 }
 
 /// The socket and its offload capabilities.
@@ -45,8 +56,11 @@ impl Udp {
         }
     }
 
-    /// Passes every waiting packet to `handle`.
-    pub(crate) fn receive(&self, mut handle: impl FnMut(SocketAddr, BytesMut)) -> io::Result<()> {
+    /// Passes every waiting packet to `handle`, with its sender and its ECN bits.
+    pub(crate) fn receive(
+        &self,
+        mut handle: impl FnMut(SocketAddr, Option<EcnCodepoint>, BytesMut),
+    ) -> io::Result<()> {
         READ_BUFFER.with_borrow_mut(|buffer| {
             let mut chunks = buffer.chunks_mut(READ_BYTES);
             let mut slices: [_; BATCH] =
@@ -58,8 +72,9 @@ impl Udp {
                     count => count?,
                 };
                 for (meta, slice) in metas.iter().zip(&slices).take(count) {
+                    let ecn = meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
                     for packet in slice[..meta.len].chunks(meta.stride.max(1)) {
-                        handle(meta.addr, packet.into());
+                        handle(meta.addr, ecn, packet.into());
                     }
                 }
                 if count < BATCH {
@@ -71,21 +86,27 @@ impl Udp {
 
     /// Sends all that a connection has to send. A packet that the kernel refuses is lost, and QUIC recovers.
     pub(crate) fn transmit(&self, connection: &mut Connection, now: Instant) {
-        self.transmit_from(None, connection, now);
+        self.transmit_as(&mut Sending::default(), connection, now);
     }
 
-    /// As [`Self::transmit`], from one of the socket's addresses. `None` leaves the choice to the kernel.
-    pub(super) fn transmit_from(&self, source: Option<IpAddr>, connection: &mut Connection, now: Instant) {
+    /// As [`Self::transmit`], in the way that `sending` says.
+    pub(super) fn transmit_as(&self, sending: &mut Sending, connection: &mut Connection, now: Instant) {
         let fitting = SEND_BYTES / usize::from(connection.current_mtu());
         let segments = self.state.max_gso_segments().min(fitting);
         SEND_BUFFER.with_borrow_mut(|buffer| {
-            while let Some(transmit) = connection.poll_transmit(now, segments, buffer) {
+            while let Some(transmit) = match &mut sending.pacer {
+                Some(pacer) => pacer.transmit(connection, now, segments, buffer),
+                None => connection.poll_transmit(now, segments, buffer),
+            } {
+                let ecn = transmit
+                    .ecn
+                    .and_then(|ecn| quinn_udp::EcnCodepoint::from_bits(ecn as u8));
                 let transmit = Transmit {
                     destination: transmit.destination,
-                    ecn: None,
+                    ecn: if sending.uses_ecn { ecn } else { None },
                     contents: &buffer[..transmit.size],
                     segment_size: transmit.segment_size,
-                    src_ip: source,
+                    src_ip: sending.source,
                 };
                 let _ = self.state.send((&self.socket).into(), &transmit);
                 buffer.clear();

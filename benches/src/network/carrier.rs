@@ -1,7 +1,7 @@
 //! The thread that carries packets between the two TUN devices, as the [`Model`] of each direction says.
 
 use super::capture;
-use super::model::{Counts, Model};
+use super::model::{Counts, Model, Packet};
 use super::shape::Shapes;
 use crate::inflight::{Latencies, latencies, record};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -24,6 +24,11 @@ const BATCH: usize = 32;
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// How soon an idle thread notices that it should stop.
 const IDLE_NS: u64 = 20_000_000;
+
+/// The byte of an IPv4 header that has the two ECN bits. A sender sets one of them, and a congested queue both.
+const ECN_AT: usize = 1;
+const ECN_BITS: u8 = 0b11;
+const CHECKSUM_AT: usize = 10;
 
 /// The running thread.
 pub(super) struct Carrier {
@@ -143,7 +148,7 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
             for _ in 0..BATCH {
                 let packet = match (&devices[from]).read(&mut buffer) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    length => &buffer[..length?],
+                    length => &mut buffer[..length?],
                 };
                 let Some(connection) = connection(packet, from) else {
                     continue;
@@ -153,12 +158,20 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                 if from == CLIENT {
                     capture::packet(packet);
                 }
-                if let Some(at_ns) = models[from].send(shared.now_ns(), connection, packet.len() as u64)
+                let sent = Packet {
+                    connection,
+                    bytes: packet.len() as u64,
+                    is_ecn_capable: packet[ECN_AT] & ECN_BITS != 0,
+                };
+                if let Some(passage) = models[from].send(shared.now_ns(), sent)
                     && held_bytes < HELD_BYTES_MAX
                 {
+                    if passage.is_marked {
+                        mark_congestion(packet);
+                    }
                     held_bytes += packet.len();
                     count += 1;
-                    held.push(Reverse((at_ns, count, 1 - from, packet.to_vec())));
+                    held.push(Reverse((passage.at_ns, count, 1 - from, packet.to_vec())));
                 }
             }
         }
@@ -183,6 +196,20 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
     Ok(late)
 }
 
+/// Sets the ECN mark for congestion in an IPv4 packet, and computes its header's checksum anew (RFC 1071).
+fn mark_congestion(packet: &mut [u8]) {
+    packet[ECN_AT] |= ECN_BITS;
+    packet[CHECKSUM_AT..][..2].fill(0);
+
+    let header_words = usize::from(packet[0] & 15) * 2;
+    let words = packet.as_chunks().0.iter().take(header_words);
+    let sum = words.fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    });
+    packet[CHECKSUM_AT..][..2].copy_from_slice(&(!sum).to_be_bytes());
+}
+
 /// The protocol and the client's port of an IPv4 packet. `None` for others, such as the kernel's router solicitations.
 fn connection(packet: &[u8], from: usize) -> Option<u32> {
     let header_bytes = usize::from(packet.first().filter(|first| *first >> 4 == 4)? & 15) * 4;
@@ -194,4 +221,21 @@ fn connection(packet: &[u8], from: usize) -> Option<u32> {
         _ => [0, 0],
     };
     Some(u32::from_be_bytes([0, protocol, high, low]))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_marked_packet_has_a_valid_checksum() {
+        let mut packet = [
+            0x45, 0x02, 0, 0x73, 0, 0, 0x40, 0, 0x40, 0x11, 0xb8, 0x5f, 192, 168, 0, 1, 192, 168, 0, 199,
+            0xff, 0xff,
+        ];
+        let mut expected = packet;
+        expected[1] = 0x03;
+        expected[11] = 0x5e;
+
+        super::mark_congestion(&mut packet);
+        assert_eq!(packet, expected);
+    }
 }

@@ -3,18 +3,67 @@
 //! Each connection has its own random numbers and loss state, as clients on separate access networks do. With one state
 //! for all, a burst would be spread over many connections, and each would see independent losses. The bottleneck and the
 //! outages are shared.
+//!
+//! The queue is first in, first out, so the time at which a packet reaches its head is known when the packet arrives, and
+//! CoDel's decision for that time is taken at once. Only the queue's length then is not known. The length that the packet
+//! found stands in for it.
 
-use super::shape::Shape;
+use super::codel::Codel;
+use super::shape::{COMPETITORS_MAX, Shape};
 use fastrand::Rng;
 use hdrhistogram::Histogram;
 use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
 
 /// The bytes that one line of a Mahimahi trace lets through.
 const OPPORTUNITY_BYTES: u64 = 1500;
 const MS: u64 = 1_000_000;
 
-/// The client's ports of the competing flows: towards the relay, and from it. The kernel never picks them itself.
-pub(crate) const COMPETITOR_PORTS: [u16; 2] = [5201, 5202];
+/// The client's ports of the competing flows: first those towards the relay, then those from it. The kernel never picks
+/// them itself.
+pub(super) const COMPETITOR_PORTS: Range<u16> = 5201..5201 + 2 * COMPETITORS_MAX as u16;
+
+/// The client's port of a competing flow. `way` is 0 towards the relay and 1 from it.
+pub(crate) fn competitor_port(way: usize, index: usize) -> u16 {
+    COMPETITOR_PORTS.start + (way * COMPETITORS_MAX + index) as u16
+}
+
+/// What the model needs to know of a packet.
+#[derive(Clone, Copy)]
+pub(super) struct Packet {
+    /// Identifies its connection. The low 16 bits are the client's port.
+    pub(super) connection: u32,
+    pub(super) bytes: u64,
+    /// Whether its sender understands ECN marks.
+    pub(super) is_ecn_capable: bool,
+}
+
+impl Packet {
+    /// The place of its flow in [`Counts::competing_bytes`], if that is a competing one.
+    fn competitor(self) -> Option<usize> {
+        let port = self.connection as u16;
+        COMPETITOR_PORTS
+            .contains(&port)
+            .then(|| usize::from(port - COMPETITOR_PORTS.start))
+    }
+}
+
+/// A packet that gets through.
+#[derive(Clone, Copy)]
+pub(super) struct Passage {
+    /// When it arrives.
+    pub(super) at_ns: u64,
+    /// Whether it gets the ECN mark for congestion.
+    pub(super) is_marked: bool,
+}
+
+/// A packet in the bottleneck.
+struct Queued {
+    packet: Packet,
+    leaves_ns: u64,
+    /// CoDel drops it when it reaches the head of the queue. Until then it takes up room.
+    is_dropped: bool,
+}
 
 /// What one direction did during an interval. Except for `competing_bytes`, competing flows are left out.
 #[derive(Clone, Debug)]
@@ -23,11 +72,14 @@ pub(super) struct Counts {
     pub(super) capacity_bytes: f64,
     /// Bytes of IP packets that left the bottleneck.
     pub(super) carried_bytes: u64,
-    pub(super) competing_bytes: u64,
+    /// By competing flow, in the order of their ports. Those of the other direction send acknowledgements in this one.
+    pub(super) competing_bytes: [u64; 2 * COMPETITORS_MAX],
     /// Packets that entered the link.
     pub(super) packets: u64,
-    /// Packets that found the queue full.
+    /// Packets that found the queue full, or that CoDel dropped.
     pub(super) dropped: u64,
+    /// Packets that CoDel marked.
+    pub(super) marked: u64,
     /// Packets that the link's random loss or an outage took.
     pub(super) lost: u64,
     /// The time that each packet waited in the queue.
@@ -39,9 +91,10 @@ impl Default for Counts {
         Self {
             capacity_bytes: 0.0,
             carried_bytes: 0,
-            competing_bytes: 0,
+            competing_bytes: [0; _],
             packets: 0,
             dropped: 0,
+            marked: 0,
             lost: 0,
             waits_ns: Histogram::new_with_bounds(1_000, 60_000 * MS, 2).expect("constant bounds are valid"),
         }
@@ -52,17 +105,20 @@ impl Counts {
     pub(super) fn add(&mut self, other: &Self) {
         self.capacity_bytes += other.capacity_bytes;
         self.carried_bytes += other.carried_bytes;
-        self.competing_bytes += other.competing_bytes;
+        for (sum, bytes) in self.competing_bytes.iter_mut().zip(other.competing_bytes) {
+            *sum += bytes;
+        }
         self.packets += other.packets;
         self.dropped += other.dropped;
+        self.marked += other.marked;
         self.lost += other.lost;
         self.waits_ns += &other.waits_ns;
     }
 
-    fn carry(&mut self, bytes: u64, is_competing: bool) {
-        match is_competing {
-            true => self.competing_bytes += bytes,
-            false => self.carried_bytes += bytes,
+    fn carry(&mut self, packet: Packet) {
+        match packet.competitor() {
+            Some(flow) => self.competing_bytes[flow] += packet.bytes,
+            None => self.carried_bytes += packet.bytes,
         }
     }
 }
@@ -79,9 +135,9 @@ pub(super) struct Model {
     origin_ns: u64,
     /// The time of the trace at `origin_ns`.
     trace_from_ms: u64,
-    /// The departure time and size of each packet in the bottleneck, and whether it is a competing flow's.
-    queue: VecDeque<(u64, u64, bool)>,
+    queue: VecDeque<Queued>,
     queued_bytes: u64,
+    codel: Codel,
     /// The trace's current opportunity, counted through its repetitions, and the bytes that have used it.
     opportunity: u64,
     used_bytes: u64,
@@ -107,6 +163,7 @@ impl Model {
             origin_ns: 0,
             queue: VecDeque::new(),
             queued_bytes: 0,
+            codel: Codel::default(),
             opportunity: 0,
             used_bytes: 0,
             trace_from_ms: 0,
@@ -121,7 +178,7 @@ impl Model {
     pub(super) fn restart(&mut self, now_ns: u64, share: f64) {
         (self.origin_ns, self.opportunity, self.used_bytes) = (now_ns, 0, 0);
         self.trace_from_ms = self.shape.trace_ms(share).unwrap_or(0);
-        self.inherited_until_ns = self.queue.back().map_or(0, |(at_ns, ..)| *at_ns);
+        self.inherited_until_ns = self.queue.back().map_or(0, |last| last.leaves_ns);
     }
 
     /// The counts since the last call.
@@ -146,30 +203,30 @@ impl Model {
 
     /// Removes the packets that have left the bottleneck.
     fn release(&mut self, now_ns: u64) {
-        while let Some((at_ns, bytes, is_competing)) = self.queue.pop_front_if(|(at_ns, ..)| *at_ns <= now_ns)
-        {
-            if self.shape.trace.is_some() && at_ns <= self.inherited_until_ns {
-                self.counts.capacity_bytes += bytes as f64;
+        while let Some(left) = self.queue.pop_front_if(|first| first.leaves_ns <= now_ns) {
+            self.queued_bytes -= left.packet.bytes;
+            if left.is_dropped {
+                continue;
             }
-            self.queued_bytes -= bytes;
-            self.counts.carry(bytes, is_competing);
+            if self.shape.trace.is_some() && left.leaves_ns <= self.inherited_until_ns {
+                self.counts.capacity_bytes += left.packet.bytes as f64;
+            }
+            self.counts.carry(left.packet);
         }
     }
 
-    /// When a packet arrives; `None` if it is lost. The low 16 bits of `connection` are the client's port. `now_ns`
-    /// must not decrease.
-    pub(super) fn send(&mut self, now_ns: u64, connection: u32, bytes: u64) -> Option<u64> {
-        let is_competing = COMPETITOR_PORTS.contains(&(connection as u16));
+    /// When a packet arrives; `None` if it is lost. `now_ns` must not decrease.
+    pub(super) fn send(&mut self, now_ns: u64, packet: Packet) -> Option<Passage> {
+        let is_competing = packet.competitor().is_some();
         self.counts.packets += u64::from(!is_competing);
         let shape = &self.shape;
-        let flow = self.flows.entry(connection).or_insert_with(|| {
+        let flow = self.flows.entry(packet.connection).or_insert_with(|| {
             let mut rng = self.seeds.fork();
             let is_bad = rng.f64() < shape.bad_share();
             Flow { rng, is_bad }
         });
         if !self.is_lossy {
-            let delay_ns = (shape.delay_ms * 1e6).round() as u64;
-            return Some(self.depart(now_ns, bytes, is_competing)? + delay_ns);
+            return self.pass(now_ns, packet, self.shape.delay_ms);
         }
         // Every packet draws all three, so that no parameter shifts the losses of later packets.
         let [transition, loss, reorder] = [(); 3].map(|()| flow.rng.f64());
@@ -189,51 +246,83 @@ impl Model {
             return None;
         }
         let delay_ms = (shape.delay_ms + (2.0 * reorder - 1.0) * shape.reorder_ms).max(0.0);
-        Some(self.depart(now_ns, bytes, is_competing)? + (delay_ms * 1e6).round() as u64)
+        self.pass(now_ns, packet, delay_ms)
     }
 
-    /// When the packet's last byte leaves the bottleneck; `None` if its queue is full.
-    fn depart(&mut self, now_ns: u64, bytes: u64, is_competing: bool) -> Option<u64> {
+    /// Takes a packet through the bottleneck and the delay; `None` if the queue drops it.
+    fn pass(&mut self, now_ns: u64, packet: Packet, delay_ms: f64) -> Option<Passage> {
+        let delay_ns = (delay_ms * 1e6).round() as u64;
         if !self.shape.has_bottleneck() {
-            self.counts.carry(bytes, is_competing);
-            return Some(now_ns);
+            self.counts.carry(packet);
+            return Some(Passage {
+                at_ns: now_ns + delay_ns,
+                is_marked: false,
+            });
         }
+
         self.release(now_ns);
-        if (self.queued_bytes + bytes) as f64 > self.shape.queue_kib * 1024.0 {
-            self.counts.dropped += u64::from(!is_competing);
+        let is_measured = packet.competitor().is_none();
+        if (self.queued_bytes + packet.bytes) as f64 > self.shape.queue_kib * 1024.0 {
+            self.counts.dropped += u64::from(is_measured);
             return None;
         }
-        let free_ns = self.queue.back().map_or(now_ns, |(at_ns, ..)| *at_ns);
-        let at_ns = match self.shape.trace.as_deref() {
-            None => free_ns + (bytes as f64 * 8e6 / self.shape.rate_kbit).round() as u64,
-            Some(times) => {
-                // Opportunities that passed while the queue was empty are gone.
-                let first = first_opportunity(times, self.trace_ms(free_ns));
-                if first > self.opportunity {
-                    (self.opportunity, self.used_bytes) = (first, 0);
-                }
-                self.used_bytes += bytes;
-                while self.used_bytes > OPPORTUNITY_BYTES {
-                    self.opportunity += 1;
-                    self.used_bytes -= OPPORTUNITY_BYTES;
-                }
-                self.origin_ns + (time_of(times, self.opportunity) - self.trace_from_ms) * MS
-            }
+
+        let head_ns = self.queue.back().map_or(now_ns, |last| last.leaves_ns);
+        let is_signal =
+            self.shape.has_codel && self.codel.signals(head_ns, head_ns - now_ns, self.queued_bytes);
+        let is_marked = is_signal && self.shape.has_ecn && packet.is_ecn_capable;
+        let is_dropped = is_signal && !is_marked;
+        let leaves_ns = if is_dropped {
+            head_ns
+        } else {
+            self.transmit(head_ns, packet.bytes)
         };
-        if !is_competing {
+        self.queue.push_back(Queued {
+            packet,
+            leaves_ns,
+            is_dropped,
+        });
+        self.queued_bytes += packet.bytes;
+        if is_dropped {
+            self.counts.dropped += u64::from(is_measured);
+            return None;
+        }
+
+        if is_measured {
             // At a fixed rate, the packet's own transmission is not queueing.
             let begins_ns = if self.shape.trace.is_some() {
-                at_ns
+                leaves_ns
             } else {
-                free_ns
+                head_ns
             };
             self.counts
                 .waits_ns
                 .saturating_record(begins_ns.saturating_sub(now_ns));
+            self.counts.marked += u64::from(is_marked);
         }
-        self.queue.push_back((at_ns, bytes, is_competing));
-        self.queued_bytes += bytes;
-        Some(at_ns)
+        Some(Passage {
+            at_ns: leaves_ns + delay_ns,
+            is_marked,
+        })
+    }
+
+    /// When the last byte of a packet leaves that reaches the head of the queue at `head_ns`.
+    fn transmit(&mut self, head_ns: u64, bytes: u64) -> u64 {
+        let Some(times) = self.shape.trace.as_deref() else {
+            return head_ns + (bytes as f64 * 8e6 / self.shape.rate_kbit).round() as u64;
+        };
+
+        // Opportunities that passed while the queue was empty are gone.
+        let first = first_opportunity(times, self.trace_ms(head_ns));
+        if first > self.opportunity {
+            (self.opportunity, self.used_bytes) = (first, 0);
+        }
+        self.used_bytes += bytes;
+        while self.used_bytes > OPPORTUNITY_BYTES {
+            self.opportunity += 1;
+            self.used_bytes -= OPPORTUNITY_BYTES;
+        }
+        self.origin_ns + (time_of(times, self.opportunity) - self.trace_from_ms) * MS
     }
 }
 
@@ -256,6 +345,18 @@ mod tests {
     use super::super::shape::tests::{parse, with_trace};
     use super::*;
 
+    impl Model {
+        /// When a packet without ECN arrives.
+        fn arrival(&mut self, now_ns: u64, connection: u32, bytes: u64) -> Option<u64> {
+            let packet = Packet {
+                connection,
+                bytes,
+                is_ecn_capable: false,
+            };
+            Some(self.send(now_ns, packet)?.at_ns)
+        }
+    }
+
     fn model(list: &str, seed: u64) -> Model {
         Model::new(parse(list).expect(list).up, Rng::with_seed(seed))
     }
@@ -263,7 +364,7 @@ mod tests {
     /// Which of a connection's packets are lost, at one per ms.
     fn losses(mut model: Model, packets: u64) -> Vec<bool> {
         (0..packets)
-            .map(|at| model.send(at * MS, 0, 100).is_none())
+            .map(|at| model.arrival(at * MS, 0, 100).is_none())
             .collect()
     }
 
@@ -276,9 +377,9 @@ mod tests {
 
     #[test]
     fn the_delay_is_exact_and_reordering_stays_within_its_bounds() {
-        assert_eq!(model("delay=40.5", 1).send(7, 0, 1500), Some(40_500_007));
+        assert_eq!(model("delay=40.5", 1).arrival(7, 0, 1500), Some(40_500_007));
         let mut varied = model("delay=10,reorder=4", 1);
-        let delays: Vec<u64> = (0..5000).filter_map(|_| varied.send(0, 0, 100)).collect();
+        let delays: Vec<u64> = (0..5000).filter_map(|_| varied.arrival(0, 0, 100)).collect();
         let tenths = |ns: Option<&u64>| ns.map(|ns| ns / (MS / 10));
         assert_eq!(
             (tenths(delays.iter().min()), tenths(delays.iter().max())),
@@ -313,8 +414,8 @@ mod tests {
         let alone = losses(model(LINK, 7), 2000);
         let mut shared = model(&format!("{LINK},delay=9,reorder=3"), 7);
         let beside = (0..2000).map(|at| {
-            let is_lost = shared.send(at * 17, 4711, 900).is_none();
-            shared.send(at * 17, at as u32 % 3, 100);
+            let is_lost = shared.arrival(at * 17, 4711, 900).is_none();
+            shared.arrival(at * 17, at as u32 % 3, 100);
             is_lost
         });
         assert_eq!(beside.collect::<Vec<_>>(), alone);
@@ -327,7 +428,7 @@ mod tests {
         assert!((0..300).all(|at| lost[at] == (at % 100 >= 70)));
         let mut restarted = model("outage=30,period=100", 1);
         restarted.restart(80 * MS, 0.0);
-        assert!(restarted.send(149 * MS, 0, 1).is_some() && restarted.send(150 * MS, 0, 1).is_none());
+        assert!(restarted.arrival(149 * MS, 0, 1).is_some() && restarted.arrival(150 * MS, 0, 1).is_none());
     }
 
     #[test]
@@ -336,7 +437,7 @@ mod tests {
         let mut model = model("rate=8192,queue=10,delay=5", 1);
         let sent = (0..2000).map(|at| at * MS / 2);
         let passed: Vec<(u64, u64)> = sent
-            .filter_map(|at| Some((at, model.send(at, 0, 1024)?)))
+            .filter_map(|at| Some((at, model.arrival(at, 0, 1024)?)))
             .collect();
         assert!((6..).zip(&passed).all(|(ms, (_, arrived))| *arrived == ms * MS));
         assert_eq!(passed.len(), 1009);
@@ -351,7 +452,7 @@ mod tests {
         let shape = with_trace("2\n2\n5\n10\n", "queue=64").expect("a trace").up;
         let mut model = Model::new(shape, Rng::with_seed(1));
         let send = |model: &mut Model, ms: u64, sizes: &[u64]| -> Vec<u64> {
-            let arrivals = sizes.iter().filter_map(|bytes| model.send(ms * MS, 0, *bytes));
+            let arrivals = sizes.iter().filter_map(|bytes| model.arrival(ms * MS, 0, *bytes));
             arrivals.map(|ns| ns / MS).collect()
         };
         assert_eq!(send(&mut model, 0, &[1500; 6]), [2, 2, 5, 10, 12, 12]);
@@ -370,14 +471,47 @@ mod tests {
     }
 
     #[test]
+    fn codel_marks_the_packets_that_allow_it_and_drops_the_others() {
+        // A packet takes 1 ms. After a first burst, packets come at that rate, so 19 stay in the queue.
+        let run = |list: &str, is_ecn_capable| {
+            let mut model = model(&format!("rate=8192,{list}"), 1);
+            let packet = Packet {
+                connection: 7,
+                bytes: 1024,
+                is_ecn_capable,
+            };
+            let times_ms = [0; 19].into_iter().chain(0..2000);
+            let passages = Vec::from_iter(times_ms.filter_map(|ms| model.send(ms * MS, packet)));
+            // A dropped packet takes none of the link's time.
+            assert!((1..).zip(&passages).all(|(ms, passage)| passage.at_ns == ms * MS));
+
+            let counts = model.take_counts(3000 * MS);
+            assert_eq!(counts.carried_bytes, 1024 * passages.len() as u64);
+            assert_eq!(
+                counts.marked,
+                passages.iter().filter(|passage| passage.is_marked).count() as u64
+            );
+            (counts.dropped, counts.marked)
+        };
+
+        assert_eq!(run("aqm=none", true), (0, 0));
+        // Fifteen drops bring the wait down to 4 ms. Marks shorten no queue unless the sender reacts.
+        assert_eq!(run("aqm=codel", false), (15, 0));
+        assert_eq!(run("aqm=codel,ecn=off", true), (15, 0));
+        assert!(matches!(run("aqm=codel", true), (0, 100..=110)));
+    }
+
+    #[test]
     fn counts_show_the_queue_and_keep_a_competing_flow_apart() {
         // A packet takes 1 ms, and ten fit the queue.
         let mut model = model("rate=8192,queue=10", 1);
-        for connection in [u32::from(COMPETITOR_PORTS[0]); 2].into_iter().chain([7; 12]) {
-            model.send(0, connection, 1024);
+        let competitors = [0, 1].map(|index| u32::from(competitor_port(0, index)));
+        for connection in competitors.into_iter().chain([7; 12]) {
+            model.arrival(0, connection, 1024);
         }
         let counts = model.take_counts(5 * MS);
-        assert_eq!((counts.competing_bytes, counts.carried_bytes), (2048, 3072));
+        assert_eq!(counts.competing_bytes[..3], [1024, 1024, 0]);
+        assert_eq!(counts.carried_bytes, 3072);
         assert_eq!(
             (counts.capacity_bytes, counts.packets, counts.dropped),
             (5120.0, 12, 4)

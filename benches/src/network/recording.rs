@@ -2,12 +2,13 @@
 
 use super::model::Counts;
 use super::senders::{Id, Sender};
+use super::shape::{COMPETITORS_MAX, Shape, Shapes};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Figures by name, with `at_s` for the end of their interval.
+/// Figures by name, with `at_s` for the end of their interval. It is counted from the opening of the window.
 pub(crate) type LinkSample = BTreeMap<String, f64>;
 
 /// One direction during an interval.
@@ -25,7 +26,7 @@ struct Way {
 macro_rules! names {
     ($($name:literal),*) => { [[$(concat!("up_", $name)),*], [$(concat!("down_", $name)),*]] };
 }
-const NAMES: [[&str; 12]; 2] = names!(
+const NAMES: [[&str; 13]; 2] = names!(
     "kbit_per_s",
     "capacity_kbit_per_s",
     "used_percent",
@@ -34,11 +35,45 @@ const NAMES: [[&str; 12]; 2] = names!(
     "queue_p50_ms",
     "queue_p99_ms",
     "dropped_percent",
+    "marked_percent",
     "lost_percent",
     "retransmitted_percent",
     "rtt_ms",
     "window_kib"
 );
+/// The names of each competing flow's throughput.
+const FLOW_NAMES: [[&str; COMPETITORS_MAX]; 2] = names!(
+    "flow1_kbit_per_s",
+    "flow2_kbit_per_s",
+    "flow3_kbit_per_s",
+    "flow4_kbit_per_s",
+    "flow5_kbit_per_s",
+    "flow6_kbit_per_s",
+    "flow7_kbit_per_s",
+    "flow8_kbit_per_s"
+);
+
+/// What a direction of the link has, which decides the figures that apply to it.
+#[derive(Clone, Copy, Debug)]
+struct Parts {
+    has_bottleneck: bool,
+    has_codel: bool,
+    competitors: usize,
+}
+
+impl Parts {
+    fn of(shape: &Shape) -> Self {
+        Self {
+            has_bottleneck: shape.has_bottleneck(),
+            has_codel: shape.has_codel,
+            competitors: shape.competitors.len(),
+        }
+    }
+}
+
+fn kbit_per_s(bytes: f64, seconds: f64) -> f64 {
+    bytes * 8e-3 / seconds
+}
 
 impl Way {
     fn add(&mut self, other: &Self) {
@@ -62,11 +97,12 @@ impl Way {
     }
 
     /// A figure that does not apply is not finite.
-    fn values(&self, seconds: f64, [has_bottleneck, has_competitor]: [bool; 2]) -> [f64; 12] {
+    fn values(&self, seconds: f64, parts: Parts) -> [f64; 13] {
+        let has_competitor = parts.competitors > 0;
         let (link, sent) = (&self.link, self.sent as f64);
-        let (own, competing) = (link.carried_bytes as f64, link.competing_bytes as f64);
+        let own = link.carried_bytes as f64;
+        let competing = link.competing_bytes.iter().sum::<u64>() as f64;
         let only = |applies: bool, value: f64| if applies { value } else { f64::NAN };
-        let kbit_per_s = |bytes: f64| bytes * 8e-3 / seconds;
         let wait_ms = |quantile| {
             only(
                 !link.waits_ns.is_empty(),
@@ -74,14 +110,18 @@ impl Way {
             )
         };
         [
-            kbit_per_s(own),
-            only(has_bottleneck, kbit_per_s(link.capacity_bytes)),
+            kbit_per_s(own, seconds),
+            only(parts.has_bottleneck, kbit_per_s(link.capacity_bytes, seconds)),
             100.0 * (own + competing) / link.capacity_bytes,
-            only(has_competitor, kbit_per_s(competing)),
+            only(has_competitor, kbit_per_s(competing, seconds)),
             only(has_competitor, 100.0 * own / (own + competing)),
             wait_ms(0.5),
             wait_ms(0.99),
-            only(has_bottleneck, 100.0 * link.dropped as f64 / link.packets as f64),
+            only(
+                parts.has_bottleneck,
+                100.0 * link.dropped as f64 / link.packets as f64,
+            ),
+            only(parts.has_codel, 100.0 * link.marked as f64 / link.packets as f64),
             100.0 * link.lost as f64 / link.packets as f64,
             100.0 * self.retransmitted as f64 / sent,
             self.rtt_us / 1e3 / sent,
@@ -91,10 +131,9 @@ impl Way {
 }
 
 /// Both directions during one or more windows.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Recording {
-    /// For each direction, whether it has a bottleneck and whether it has a competing flow.
-    has: [[bool; 2]; 2],
+    parts: [Parts; 2],
     /// For each direction with a trace, where in it the run began.
     trace_from_ms: [Option<u64>; 2],
     seconds: f64,
@@ -103,21 +142,29 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
-    pub(super) fn new(has: [[bool; 2]; 2], trace_from_ms: [Option<u64>; 2]) -> Self {
+    /// An empty recording of a run that begins at the point `trace_share` of the traces, from 0 to 1.
+    pub(super) fn new(shapes: &Shapes, trace_share: f64) -> Self {
+        let shapes = [&shapes.up, &shapes.down];
         Self {
-            has,
-            trace_from_ms,
-            ..Self::default()
+            parts: shapes.map(Parts::of),
+            trace_from_ms: shapes.map(|shape| shape.trace_ms(trace_share)),
+            seconds: 0.0,
+            ways: Default::default(),
+            samples: Vec::new(),
         }
     }
 
     fn figures_of(&self, ways: &[Way; 2], seconds: f64) -> Vec<(&'static str, f64)> {
-        let all = (0..2).flat_map(|way| {
-            NAMES[way]
-                .into_iter()
-                .zip(ways[way].values(seconds, self.has[way]))
-        });
-        all.filter(|(_, value)| value.is_finite()).collect()
+        let mut figures = Vec::new();
+        for (at, (way, parts)) in ways.iter().zip(self.parts).enumerate() {
+            figures.extend(NAMES[at].into_iter().zip(way.values(seconds, parts)));
+
+            let flows_bytes = &way.link.competing_bytes[at * COMPETITORS_MAX..][..parts.competitors];
+            let rates = flows_bytes.iter().map(|bytes| kbit_per_s(*bytes as f64, seconds));
+            figures.extend(FLOW_NAMES[at].into_iter().zip(rates));
+        }
+        figures.retain(|(_, value)| value.is_finite());
+        figures
     }
 
     /// The figures of the whole time.
@@ -133,6 +180,18 @@ impl Recording {
     fn add(&mut self, ways: &[Way; 2], seconds: f64) {
         self.seconds += seconds;
         self.ways.iter_mut().zip(ways).for_each(|(sum, way)| sum.add(way));
+    }
+
+    /// Puts the samples of the ramp before its own. They get times up to 0, and count towards no figure.
+    fn prepend(&mut self, mut ramp: Self) {
+        for at_s in ramp
+            .samples
+            .iter_mut()
+            .filter_map(|sample| sample.get_mut("at_s"))
+        {
+            *at_s -= ramp.seconds;
+        }
+        self.samples.splice(..0, ramp.samples);
     }
 
     /// Adds a later window of the same run.
@@ -153,6 +212,8 @@ impl Recording {
 pub(crate) struct Recorder {
     stop: mpsc::Sender<()>,
     thread: JoinHandle<Recording>,
+    /// What was recorded of the load before this window.
+    pub(super) ramp: Option<Recording>,
 }
 
 impl Recorder {
@@ -193,14 +254,23 @@ impl Recorder {
             }
             recording
         });
-        Self { stop, thread }
+        Self {
+            stop,
+            thread,
+            ramp: None,
+        }
     }
 
     /// Takes the last sample.
     pub(crate) fn finish(self) -> Recording {
         drop(self.stop);
-        self.thread
+        let mut recording = self
+            .thread
             .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        if let Some(ramp) = self.ramp {
+            recording.prepend(ramp);
+        }
+        recording
     }
 }

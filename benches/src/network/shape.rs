@@ -5,9 +5,15 @@ use crate::error::Error;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 /// The latest time in a trace: a week.
 const TRACE_MS_MAX: f64 = 604_800_000.0;
+
+/// The most competing flows in one direction. Each has a port, a figure and a colour of its own.
+pub(crate) const COMPETITORS_MAX: usize = 8;
+/// The latest start of a competing flow: a day.
+const START_S_MAX: f64 = 86_400.0;
 
 /// A parameter that is a number: its name, unit, smallest and largest value, and field.
 type Number = (&'static str, &'static str, f64, f64, fn(&mut Shape) -> &mut f64);
@@ -46,8 +52,12 @@ pub(crate) struct Shape {
     /// The times in ms at which 1500 bytes may leave. They ascend, and the last is above 0.
     pub(super) trace: Option<Arc<[u64]>>,
     pub(super) queue_kib: f64,
-    /// A flow that shares the bottleneck.
-    pub(crate) competitor: Option<Competitor>,
+    /// Whether CoDel manages the queue. A full queue drops new packets either way.
+    pub(super) has_codel: bool,
+    /// Whether CoDel marks the packets that allow it, instead of dropping them.
+    pub(super) has_ecn: bool,
+    /// The flows that share the bottleneck.
+    pub(crate) competitors: Vec<Competitor>,
 }
 
 /// A bulk transfer beside the measured connections.
@@ -55,6 +65,8 @@ pub(crate) struct Shape {
 pub(crate) struct Competitor {
     pub(crate) is_quic: bool,
     pub(crate) controller: Controller,
+    /// When it starts, counted from the beginning of the measurement. `None` starts it with the link.
+    pub(crate) start: Option<Duration>,
 }
 
 /// The congestion controllers that both the kernel and quinn have.
@@ -66,8 +78,24 @@ pub(crate) enum Controller {
 }
 
 impl Competitor {
-    /// Parses `none`, or `tcp` or `quic` with an optional `:CONTROLLER`.
+    /// Parses `none`, or flows that are joined by `+`.
+    fn parse_all(value: &str) -> Result<Vec<Self>, String> {
+        let flows = value
+            .split('+')
+            .filter_map(|flow| Self::parse(flow.trim()).transpose());
+        let flows: Vec<Self> = flows.collect::<Result<_, _>>()?;
+        if flows.len() > COMPETITORS_MAX {
+            return Err(format!("a direction takes at most {COMPETITORS_MAX} flows"));
+        }
+        Ok(flows)
+    }
+
+    /// Parses `none`, or `tcp` or `quic` with an optional `:CONTROLLER` and an optional `@SECONDS`.
     fn parse(value: &str) -> Result<Option<Self>, &'static str> {
+        let (value, start) = match value.split_once('@') {
+            Some((flow, start)) => (flow, Some(parse_start(start)?)),
+            None => (value, None),
+        };
         let (protocol, controller) = value.split_once(':').unwrap_or((value, "cubic"));
         let controller = match controller {
             "cubic" => Controller::Cubic,
@@ -80,9 +108,17 @@ impl Competitor {
             "tcp" | "quic" => Ok(Some(Self {
                 is_quic: protocol == "quic",
                 controller,
+                start,
             })),
             _ => Err("none, tcp or quic expected, or one with its controller such as tcp:bbr"),
         }
+    }
+}
+
+fn parse_start(text: &str) -> Result<Duration, &'static str> {
+    match text.strip_suffix('s').unwrap_or(text).parse() {
+        Ok(seconds @ 0.0..=START_S_MAX) => Ok(Duration::from_secs_f64(f64::abs(seconds))),
+        _ => Err("a start in seconds expected after @, as in tcp@2.5, and at most a day"),
     }
 }
 
@@ -111,7 +147,9 @@ impl Shapes {
             rate_kbit: 0.0,
             trace: None,
             queue_kib: 64.0,
-            competitor: None,
+            has_codel: false,
+            has_ecn: true,
+            competitors: Vec::new(),
         };
         let (mut up, mut down, mut tcp) = (clean.clone(), clean, None);
         for pair in pairs {
@@ -139,22 +177,55 @@ impl Shapes {
             for shape in shapes {
                 match name {
                     "trace" => shape.trace = Some(trace(value)?),
-                    "compete" => shape.competitor = Competitor::parse(value).map_err(refuse)?,
+                    "compete" => {
+                        shape.competitors = Competitor::parse_all(value).map_err(|why| refuse(&why))?
+                    }
+                    "aqm" if matches!(value, "codel" | "none") => shape.has_codel = value == "codel",
+                    "aqm" => return Err(refuse("codel or none expected")),
+                    "ecn" if matches!(value, "on" | "off") => shape.has_ecn = value == "on",
+                    "ecn" => return Err(refuse("on or off expected")),
                     _ => shape.set(name, value).map_err(|why| refuse(&why))?,
                 }
             }
         }
-        // Without a bottleneck, a bulk transfer would only use up the CPU.
-        let is_asked = up.competitor.or(down.competitor).is_some();
-        for shape in [&mut up, &mut down] {
-            shape.competitor = shape.competitor.filter(|_| shape.has_bottleneck());
-        }
-        let checked = match is_asked && up.competitor.or(down.competitor).is_none() {
-            true => Err("compete needs a rate or a trace in its direction"),
-            false => up.check().and(down.check()),
-        };
+
+        let mut shapes = Self { up, down, tcp };
+        let checked = shapes
+            .confine_to_bottlenecks()
+            .and(shapes.up.check())
+            .and(shapes.down.check());
         checked.map_err(|why| Error::Usage(format!("link {}: {why}", pairs.join(","))))?;
-        Ok(Self { up, down, tcp })
+        Ok(shapes)
+    }
+
+    /// Takes competing flows and CoDel out of a direction without a bottleneck, where a bulk transfer would only use up
+    /// the CPU and no queue forms. Fails if one of them is then left in no direction.
+    fn confine_to_bottlenecks(&mut self) -> Result<(), &'static str> {
+        let asks_for_competitors = self.has_competitors();
+        let asks_for_codel = self.up.has_codel || self.down.has_codel;
+        for shape in [&mut self.up, &mut self.down] {
+            if !shape.has_bottleneck() {
+                shape.competitors.clear();
+                shape.has_codel = false;
+            }
+        }
+
+        if asks_for_competitors && !self.has_competitors() {
+            Err("compete needs a rate or a trace in its direction")
+        } else if asks_for_codel && !self.up.has_codel && !self.down.has_codel {
+            Err("aqm needs a rate or a trace in its direction")
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn has_competitors(&self) -> bool {
+        !self.up.competitors.is_empty() || !self.down.competitors.is_empty()
+    }
+
+    /// Whether the queue of either direction sets ECN marks.
+    pub(super) fn marks_ecn(&self) -> bool {
+        self.up.marks_ecn() || self.down.marks_ecn()
     }
 }
 
@@ -162,7 +233,9 @@ impl Shape {
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let Some((_, unit, min, max, field)) = NUMBERS.iter().find(|number| number.0 == name) else {
             let names = NUMBERS.map(|number| number.0).join(", ");
-            return Err(format!("unknown; the link has {names}, trace, compete and tcp"));
+            return Err(format!(
+                "unknown; the link has {names}, trace, aqm, ecn, compete and tcp"
+            ));
         };
         let number = value.strip_suffix(unit).unwrap_or(value).trim().parse().ok();
         *field(self) = number
@@ -192,6 +265,11 @@ impl Shape {
 
     pub(super) fn has_bottleneck(&self) -> bool {
         self.rate_kbit > 0.0 || self.trace.is_some()
+    }
+
+    /// Whether the queue sets ECN marks.
+    pub(super) fn marks_ecn(&self) -> bool {
+        self.has_codel && self.has_ecn
     }
 
     /// The time of the trace, in ms, that lies this share of its length from its start.
@@ -290,6 +368,21 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn each_competing_flow_has_its_own_protocol_controller_and_start() {
+        let Shapes { up, down, .. } = parse("down.rate=100,compete=tcp+quic:bbr@2.5").expect("a link");
+        let flows = down
+            .competitors
+            .iter()
+            .map(|flow| (flow.is_quic, flow.controller, flow.start));
+        let late = Some(Duration::from_millis(2500));
+        assert_eq!(
+            Vec::from_iter(flows),
+            [(false, Controller::Cubic, None), (true, Controller::Bbr, late)]
+        );
+        assert!(up.competitors.is_empty());
+    }
+
+    #[test]
     fn wrong_parameters_are_refused_by_name() {
         for (list, said) in [
             ("dealy=3", "the link has delay"),
@@ -306,6 +399,17 @@ pub(super) mod tests {
             ("rate=100,compete=udp", "tcp or quic"),
             ("rate=100,compete=tcp:vegas", "new_reno or bbr"),
             ("down.rate=100,up.compete=tcp", "needs a rate"),
+            ("rate=100,compete=tcp+", "tcp or quic"),
+            ("rate=100,compete=tcp@-1", "start in seconds"),
+            ("rate=100,compete=tcp@NaN", "start in seconds"),
+            ("rate=100,compete=tcp@1e30", "start in seconds"),
+            (
+                "rate=100,compete=tcp+tcp+tcp+tcp+tcp+tcp+tcp+tcp+tcp",
+                "at most 8",
+            ),
+            ("rate=100,aqm=red", "codel or none"),
+            ("rate=100,ecn=1", "on or off"),
+            ("delay=5,aqm=codel", "aqm needs a rate"),
         ] {
             let error = parse(list).expect_err(list);
             assert!(error.contains(said), "{list}: {error}");

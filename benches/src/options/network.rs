@@ -26,8 +26,9 @@ const LOOPBACK_ONLY: [&str; 7] = [
 #[derive(Clone, Debug, Args)]
 pub(crate) struct NetworkOptions {
     /// Put an emulated link before the spawned relay; a list of delay=MS, reorder=MS, loss=PERCENT, burst=PACKETS,
-    /// bad-loss=PERCENT, good-loss=PERCENT, outage=MS, period=MS, rate=KBIT, trace=FILE, queue=KIB, tcp=CONTROLLER,
-    /// compete=tcp or quic (a competing flow; tcp:bbr chooses its controller).
+    /// bad-loss=PERCENT, good-loss=PERCENT, outage=MS, period=MS, rate=KBIT, trace=FILE, queue=KIB, aqm=codel, ecn=off,
+    /// tcp=CONTROLLER, compete=tcp or quic (a competing flow; tcp:bbr chooses its controller, tcp@2 starts it 2 s into the
+    /// measurement, and + joins several).
     /// With up. or down. in front, a parameter is for one direction
     #[arg(long, value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) link: Vec<String>,

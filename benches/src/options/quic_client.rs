@@ -3,12 +3,28 @@
 
 use crate::error::Error;
 use crate::options::Options;
-use quinn_proto::{Connection, ConnectionEvent, TransportConfig};
+use quinn_proto::{Connection, ConnectionEvent, Transmit, TransportConfig};
 use std::sync::Arc;
 use std::time::Instant;
 
 /// Takes the place of [`Connection::handle_event`].
 pub type HandleEvent = Box<dyn Fn(&mut Connection, ConnectionEvent) + Send + Sync>;
+
+/// Keeps one connection to the rate that its congestion controller states. It is no part of the public interface.
+#[doc(hidden)]
+pub trait InternalPacer: Send + Sync {
+    /// Takes the place of [`Connection::poll_transmit`].
+    fn transmit(
+        &mut self,
+        connection: &mut Connection,
+        now: Instant,
+        segments: usize,
+        buffer: &mut Vec<u8>,
+    ) -> Option<Transmit>;
+
+    /// When [`Self::transmit`] has to be called again.
+    fn timeout(&self) -> Option<Instant>;
+}
 
 /// Configures the QUIC connections of the load generator.
 pub trait QuicClient: Send + Sync {
@@ -19,6 +35,12 @@ pub trait QuicClient: Send + Sync {
     #[doc(hidden)]
     fn internal_connection(&self, now: Instant, _id: u64) -> (TransportConfig, Option<HandleEvent>) {
         self.connection(now)
+    }
+
+    /// The pacer of a new connection, if its controller may state a rate.
+    #[doc(hidden)]
+    fn internal_pacer(&self) -> Option<Box<dyn InternalPacer>> {
+        None
     }
 }
 

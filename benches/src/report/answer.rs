@@ -298,7 +298,7 @@ fn ties(rows: &[(&RowDocument, String)], end: &RowDocument, figure: &Figure) -> 
     }
 }
 
-/// What the measured connections got of a bottleneck that they shared with a competing flow.
+/// What the measured connections got of a bottleneck that they shared with competing flows.
 fn shares(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
     let is_shared = |way: &&Direction| rows.iter().any(|(row, _)| row.median(way.share.name).is_some());
     let way = Direction::busy(&document.rows).find(is_shared)?;
@@ -312,7 +312,7 @@ fn shares(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String
     });
     let (each, way) = (Vec::from_iter(each).join("; "), way.title.to_lowercase());
     Some(format!(
-        " Beside the competing flow, the share of the {way} was {each}."
+        " Beside the competing traffic, the share of the {way} was {each}."
     ))
 }
 

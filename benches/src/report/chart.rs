@@ -1,4 +1,4 @@
-//! Draws plots as inline SVG: bars with their spread, and lines.
+//! Draws plots as inline SVG: bars and points with their spread, and lines.
 //!
 //! Each is drawn twice, for a wide window and for a phone, because text that is scaled down with a plot cannot be read.
 //! The page's style shows one of the two. The wide one is also kept as a file of its own.
@@ -13,8 +13,12 @@ const CHAR_WIDTH: f64 = 7.6;
 const LINE_HEIGHT: f64 = 16.0;
 const BAR_HEIGHT: f64 = 14.0;
 const PLOT_HEIGHT: f64 = 260.0;
-/// Colours that most people can distinguish, on a white and on a black background.
-const COLOURS: [&str; 6] = ["#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#8a8f00"];
+/// Colours for a white and for a black background. The first six also suit most colour-blind people.
+const COLOURS: [&str; 12] = [
+    "#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#8a8f00", "#8250df", "#a0522d", "#00c8c8",
+    "#e0218a", "#5fcf2f", "#b5a1ff",
+];
+const GRID: (&str, &str) = ("#8885", "none");
 const BASELINE_COLOUR: &str = "#8c8c8c";
 const BAD_COLOUR: &str = "#d43d2a";
 /// For lines that share a colour.
@@ -23,10 +27,21 @@ const DASHES: [&str; 4] = ["none", "7 4", "2 3", "9 3 2 3"];
 /// What a bar or line stands for, which gives its colour.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
-    Result,
+    /// The result with this number. Each has a colour of its own.
+    Result(usize),
     Baseline,
     /// An invalid result, or a worse one.
     Bad,
+}
+
+impl Tone {
+    fn colour(self) -> &'static str {
+        match self {
+            Tone::Result(number) => COLOURS[number % COLOURS.len()],
+            Tone::Baseline => BASELINE_COLOUR,
+            Tone::Bad => BAD_COLOUR,
+        }
+    }
 }
 
 /// One bar.
@@ -38,7 +53,7 @@ pub(crate) struct Bar {
     pub(crate) spread: (f64, f64),
 }
 
-/// One line.
+/// One line, or one point.
 pub(super) struct Series {
     pub(super) label: String,
     pub(super) tone: Tone,
@@ -47,12 +62,28 @@ pub(super) struct Series {
     pub(super) failed: Vec<(f64, f64)>,
     /// Error bars: an x, and the minimum and maximum over the runs there.
     pub(super) spreads: Vec<(f64, (f64, f64))>,
+    /// Horizontal error bars: a y, and the minimum and maximum of x there.
+    pub(super) x_spreads: Vec<(f64, (f64, f64))>,
+}
+
+impl Series {
+    /// A line without crosses and error bars.
+    pub(super) fn new(label: String, tone: Tone, points: Vec<(f64, f64)>) -> Self {
+        Self {
+            label,
+            tone,
+            points,
+            failed: Vec::new(),
+            spreads: Vec::new(),
+            x_spreads: Vec::new(),
+        }
+    }
 }
 
 /// How a value maps to a position on an axis.
 #[derive(Clone, Copy)]
 pub(super) enum Axis {
-    /// Linear, starting at 0.
+    /// Linear, and including 0.
     Linear,
     /// Logarithmic.
     Log,
@@ -93,13 +124,24 @@ impl Axis {
         match self {
             Axis::Linear => {
                 let most = if most > 0.0 { most } else { 1.0 };
+                let least = least.min(0.0);
+                let span = most - least;
                 let mut steps = round_values;
                 let step = steps
-                    .find(|step| most / step <= (count - 1) as f64)
-                    .unwrap_or(most);
-                (0..=(most / step).ceil() as usize)
-                    .map(|at| labelled(at as f64 * step))
-                    .collect()
+                    .find(|step| span / step <= (count - 1) as f64)
+                    .unwrap_or(span);
+
+                // A value just beyond a tick, such as the ramp before a run, would leave another step mostly empty.
+                // The axis then ends at that value, without a label.
+                let steps_from_zero = (least / step).ceil() as i64..=(most / step - 0.25).ceil() as i64;
+                let mut ticks = Vec::from_iter(steps_from_zero.map(|at| labelled(at as f64 * step)));
+                if least < ticks[0].0 {
+                    ticks.insert(0, (least, String::new()));
+                }
+                if most > ticks[ticks.len() - 1].0 {
+                    ticks.push((most, String::new()));
+                }
+                ticks
             }
             Axis::Log => {
                 let all: Vec<f64> = round_values.collect();
@@ -130,25 +172,32 @@ impl Axis {
     }
 }
 
-/// Bars from 0 on, each below its label, with its median and the range of its runs.
+/// Bars from 0 on, each below its label, with its median and the range of its runs, above an axis.
 pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
-    let most = bars.iter().map(|bar| bar.spread.1.max(bar.value));
-    let most = most.fold(0.0, f64::max).max(1e-12);
     plot(xml, title, |xml, width| {
         let text = |bar: &Bar| match [bar.value, bar.spread.0, bar.spread.1].map(|it| number(it, digits)) {
             [median, low, high] if low != high => format!("{median} ({low} to {high})"),
             [median, ..] => median,
         };
         let room = width - 10.0 - bars.iter().map(|bar| text_width(&text(bar))).fold(0.0, f64::max);
-        let place = |value: f64| 1.0 + value.max(0.0) / most * room;
+        let ends = bars.iter().map(|bar| bar.spread.1.max(bar.value).max(0.0));
+        let ticks = Axis::Linear.ticks(ends, if width > 500.0 { 9 } else { 3 });
+        let place = |value| scaled(Axis::Linear, &ticks, value, 1.0, 1.0 + room);
         let mut top = paragraph(xml, (1.0, 0.0), width, title) + 8.0;
         for bar in bars {
             top = paragraph(xml, (1.0, top), width, &bar.label) + 3.0;
-            let colour = match bar.tone {
-                Tone::Result => COLOURS[0],
-                Tone::Baseline => BASELINE_COLOUR,
-                Tone::Bad => BAD_COLOUR,
-            };
+            // The grid is drawn beside each bar only, so that it crosses no label.
+            for (value, _) in &ticks {
+                stroke(
+                    xml,
+                    &[
+                        (place(*value), top - 2.0),
+                        (place(*value), top + BAR_HEIGHT + 2.0),
+                    ],
+                    GRID,
+                    1.0,
+                );
+            }
             let (length, middle) = (round(place(bar.value) - 1.0).max(0.5), top + BAR_HEIGHT / 2.0);
             xml.leaf(
                 "rect",
@@ -157,22 +206,42 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
                     ("y", &top),
                     ("width", &length),
                     ("height", &BAR_HEIGHT),
-                    ("fill", &colour),
+                    ("fill", &bar.tone.colour()),
                 ],
             );
             let (from, to) = (place(bar.spread.0), place(bar.spread.1));
-            if from < to {
-                let ends = [from, to].map(|end| [(end, middle - 4.0), (end, middle + 4.0)]);
-                for points in [[(from, middle), (to, middle)], ends[0], ends[1]] {
-                    stroke(xml, &points, ("currentColor", "none"), 1.2);
-                }
-            }
+            error_bar(xml, [(from, middle), (to, middle)], "currentColor");
             let end = place(bar.value).max(to) + 6.0;
             label(xml, end, middle + 4.0, "start", &text(bar));
             top += BAR_HEIGHT + 6.0;
         }
-        top
+
+        let pen = ("currentColor", "none");
+        stroke(xml, &[(1.0, top), (1.0 + room, top)], pen, 1.0);
+        for (at, (value, text)) in ticks.iter().enumerate() {
+            stroke(xml, &[(place(*value), top), (place(*value), top + 5.0)], pen, 1.0);
+            label(
+                xml,
+                place(*value),
+                top + 18.0,
+                if at == 0 { "start" } else { "middle" },
+                text,
+            );
+        }
+        top + 24.0
     });
+}
+
+/// A horizontal or vertical line with a cap at each end. It is left out if the ends coincide.
+fn error_bar(xml: &mut Xml, [from, to]: [(f64, f64); 2], colour: &str) {
+    if from == to {
+        return;
+    }
+    let (dx, dy) = if from.0 == to.0 { (4.0, 0.0) } else { (0.0, 4.0) };
+    let cap = |(x, y): (f64, f64)| [(x - dx, y - dy), (x + dx, y + dy)];
+    for points in [[from, to], cap(from), cap(to)] {
+        stroke(xml, &points, (colour, "none"), 1.2);
+    }
 }
 
 /// Plots lines, with a horizontal line at `bound`. `titles` holds the titles of the x and y axes.
@@ -185,7 +254,14 @@ pub(super) fn lines(
 ) {
     let all = || series.iter().flat_map(|one| one.points.iter().chain(&one.failed));
     plot(xml, titles[1], |xml, width| {
-        let xs = axes[0].ticks(all().map(|point| point.0), if width > 500.0 { 9 } else { 5 });
+        let x_ends = series
+            .iter()
+            .flat_map(|one| &one.x_spreads)
+            .flat_map(|(_, (low, high))| [*low, *high]);
+        let xs = axes[0].ticks(
+            all().map(|point| point.0).chain(x_ends),
+            if width > 500.0 { 9 } else { 5 },
+        );
         let ends = series
             .iter()
             .flat_map(|one| &one.spreads)
@@ -198,13 +274,12 @@ pub(super) fn lines(
         let bottom = top + PLOT_HEIGHT;
         let x = |value| scaled(axes[0], &xs, value, left, right);
         let y = |value| scaled(axes[1], &ys, value, bottom, top);
-        let grid = ("#8885", "none");
         for (value, text) in &xs {
-            stroke(xml, &[(x(*value), top), (x(*value), bottom)], grid, 1.0);
+            stroke(xml, &[(x(*value), top), (x(*value), bottom)], GRID, 1.0);
             label(xml, x(*value), bottom + 18.0, "middle", text);
         }
         for (value, text) in &ys {
-            stroke(xml, &[(left, y(*value)), (right, y(*value))], grid, 1.0);
+            stroke(xml, &[(left, y(*value)), (right, y(*value))], GRID, 1.0);
             label(xml, left - 6.0, y(*value) + 4.0, "end", text);
         }
         if let Some(bound) = bound {
@@ -222,27 +297,27 @@ pub(super) fn lines(
         }
         below += 8.0;
         for (at, one) in series.iter().enumerate() {
-            let alike = series[..at].iter().filter(|other| other.tone == one.tone).count();
-            let pen = match one.tone {
-                Tone::Result => (
-                    COLOURS[alike % COLOURS.len()],
-                    DASHES[alike / COLOURS.len() % DASHES.len()],
-                ),
-                Tone::Baseline => (BASELINE_COLOUR, DASHES[alike % DASHES.len()]),
-                Tone::Bad => (BAD_COLOUR, DASHES[alike % DASHES.len()]),
-            };
+            let colour = one.tone.colour();
+            let alike = series[..at]
+                .iter()
+                .filter(|other| other.tone.colour() == colour)
+                .count();
+            let pen = (colour, DASHES[alike % DASHES.len()]);
             let points: Vec<_> = one.points.iter().map(|point| (x(point.0), y(point.1))).collect();
             stroke(xml, &points, pen, 1.8);
-            for (at, (low, high)) in one.spreads.iter().filter(|(_, (low, high))| low < high) {
-                let (at, ends) = (x(*at), [y(*low), y(*high)]);
-                let caps = ends.map(|end| [(at - 4.0, end), (at + 4.0, end)]);
-                for points in [ends.map(|end| (at, end)), caps[0], caps[1]] {
-                    stroke(xml, &points, (pen.0, "none"), 1.2);
-                }
+            for (at, (low, high)) in &one.spreads {
+                error_bar(xml, [(x(*at), y(*low)), (x(*at), y(*high))], colour);
+            }
+            for (at, (low, high)) in &one.x_spreads {
+                error_bar(xml, [(x(*low), y(*at)), (x(*high), y(*at))], colour);
             }
             // More dots than this would hide the line.
+            let radius = if points.len() == 1 { 5.0 } else { 2.5 };
             for (cx, cy) in points.iter().filter(|_| points.len() <= 40) {
-                xml.leaf("circle", &[("cx", cx), ("cy", cy), ("r", &2.5), ("fill", &pen.0)]);
+                xml.leaf(
+                    "circle",
+                    &[("cx", cx), ("cy", cy), ("r", &radius), ("fill", &pen.0)],
+                );
             }
             for (cx, cy) in one.failed.iter().map(|point| (x(point.0), y(point.1))) {
                 for dy in [-4.0, 4.0] {
@@ -371,26 +446,34 @@ mod tests {
     fn bars_are_as_long_as_their_values() {
         let bar = |value| Bar {
             label: format!("{value} <&>"),
-            tone: Tone::Result,
+            tone: Tone::Result(0),
             value,
             spread: (value * 0.5, value),
         };
         let mut xml = Xml::default();
         bars(&mut xml, "", 1, &[bar(10.0), bar(5.0), bar(0.0)]);
-        let widths = values(&xml.finish(), "rect", "width");
+        let text = xml.finish();
+        let widths = values(&text, "rect", "width");
         assert_eq!(widths.len(), 3);
         assert!((700.0..860.0).contains(&widths[0]));
         assert!((widths[0] - 2.0 * widths[1]).abs() < 1.0 && widths[2] < 1.0);
+        let tick = format!("x=\"{}\"", round(1.0 + widths[0]));
+        assert!(
+            text.lines()
+                .any(|line| line.contains(&tick) && line.contains(">10<")),
+            "{text}"
+        );
     }
 
     #[test]
     fn points_lie_inside_and_in_order() {
         let series = Series {
             label: "a".into(),
-            tone: Tone::Result,
+            tone: Tone::Result(0),
             points: vec![(0.0, 0.1), (0.9, 1.0), (0.99, 10.0), (1.0, 100.0)],
             failed: vec![(0.5, 100.0)],
             spreads: vec![(0.9, (0.5, 2.0))],
+            x_spreads: vec![(10.0, (0.9, 1.0))],
         };
         let mut xml = Xml::default();
         let axes = [Axis::Nines { last: 0.99 }, Axis::Log];
@@ -404,6 +487,8 @@ mod tests {
         assert!(((ys[0] - ys[1]) - (ys[2] - ys[3])).abs() < 0.5, "{ys:?}");
         let cap = format!("points=\"{},", round(xs[1] - 4.0));
         assert_eq!(text.matches(&cap).count(), 2, "an error bar has two caps");
+        let across = format!("points=\"{},{y} {},{y}\"", xs[1], xs[3], y = ys[2]);
+        assert!(text.contains(&across), "a horizontal error bar spans its range");
         assert!(text.contains("p99<") && text.contains("max<"), "{text}");
     }
 
@@ -416,13 +501,7 @@ mod tests {
             vec![(1e-9, 1e-9), (1e30, 1e30)],
         ] {
             let mut xml = Xml::default();
-            let one = Series {
-                label: String::new(),
-                tone: Tone::Baseline,
-                points,
-                failed: Vec::new(),
-                spreads: Vec::new(),
-            };
+            let one = Series::new(String::new(), Tone::Baseline, points);
             lines(&mut xml, ["x", "y"], [Axis::Linear, Axis::Log], &[one], None);
             assert!(!xml.finish().contains("NaN"));
         }

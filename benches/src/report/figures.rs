@@ -294,16 +294,20 @@ pub(super) fn question(row: &RowDocument) -> Option<&'static [Figure]> {
 /// The figures of one direction of the emulated link.
 pub(super) struct Direction {
     pub(super) title: &'static str,
+    /// What the names of its figures begin with.
+    pub(super) prefix: &'static str,
     pub(super) throughput: Figure,
     pub(super) capacity: Figure,
     pub(super) competing: Figure,
     used: Figure,
     pub(super) share: Figure,
-    pub(super) queue: Figure,
+    pub(super) median_queue: Figure,
+    queue: Figure,
     pub(super) dropped: Figure,
-    pub(super) retransmitted: Figure,
-    pub(super) rtt: Figure,
-    pub(super) window: Figure,
+    marked: Figure,
+    retransmitted: Figure,
+    rtt: Figure,
+    window: Figure,
     pub(super) trace_from: &'static str,
 }
 
@@ -311,6 +315,7 @@ macro_rules! direction {
     ($way:literal, $title:literal) => {
         Direction {
             title: $title,
+            prefix: $way,
             throughput: key!(concat!($way, "_kbit_per_s"), "throughput", "kbit/s", 0),
             capacity: key!(concat!($way, "_capacity_kbit_per_s"), "capacity", "kbit/s", 0),
             competing: key!(
@@ -321,8 +326,10 @@ macro_rules! direction {
             ),
             used: key!(concat!($way, "_used_percent"), "utilisation", "%", 0),
             share: key!(concat!($way, "_share_percent"), "own share", "%", 0),
+            median_queue: key!(concat!($way, "_queue_p50_ms"), "queue delay p50", "ms", 1),
             queue: key!(concat!($way, "_queue_p99_ms"), "queue delay p99", "ms", 1),
             dropped: key!(concat!($way, "_dropped_percent"), "queue drops", "%", 2),
+            marked: key!(concat!($way, "_marked_percent"), "ECN marks", "%", 2),
             retransmitted: key!(concat!($way, "_retransmitted_percent"), "retransmissions", "%", 2),
             rtt: key!(concat!($way, "_rtt_ms"), "round trip", "ms", 1),
             window: key!(concat!($way, "_window_kib"), "window", "KiB", 1),
@@ -347,15 +354,29 @@ impl Direction {
             .filter(move |way| most(&way.throughput) > busiest / 5.0 || most(&way.used) > 50.0)
     }
 
-    pub(super) fn figures(&self) -> [&Figure; 10] {
+    pub(super) fn figures(&self) -> [&Figure; 12] {
         [
             &self.throughput,
             &self.capacity,
             &self.used,
             &self.competing,
             &self.share,
+            &self.median_queue,
             &self.queue,
             &self.dropped,
+            &self.marked,
+            &self.retransmitted,
+            &self.rtt,
+            &self.window,
+        ]
+    }
+
+    /// The figures besides throughput that are worth a plot over time.
+    pub(super) fn plotted_over_time(&self) -> [&Figure; 6] {
+        [
+            &self.queue,
+            &self.dropped,
+            &self.marked,
             &self.retransmitted,
             &self.rtt,
             &self.window,

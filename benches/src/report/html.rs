@@ -25,12 +25,12 @@ const FIRST: [&str; 9] = [
 ];
 /// More figures than this do not fit beside a label. They continue in another table.
 const COLUMNS_MAX: usize = 11;
-/// A plot with more lines than this is unreadable.
+/// A plot with more lines than this is unreadable, and has no colours left.
 const LINES_MAX: usize = 12;
 
 /// The rows of a document, with their short labels.
-struct Shown<'a> {
-    document: &'a Document,
+pub(super) struct Shown<'a> {
+    pub(super) document: &'a Document,
     labels: Vec<String>,
     sweep: Option<Sweep<'a>>,
 }
@@ -118,25 +118,24 @@ fn body(xml: &mut Xml, document: &Document) {
 }
 
 impl Shown<'_> {
-    fn rows(&self) -> impl Iterator<Item = (&RowDocument, &String)> {
+    pub(super) fn rows(&self) -> impl Iterator<Item = (&RowDocument, &String)> {
         self.document.rows.iter().zip(&self.labels)
     }
 
+    /// A row has the same colour in every plot.
     fn tone(&self, row: &RowDocument) -> Tone {
-        match self.document.is_yardstick(row) {
-            true => Tone::Baseline,
-            false => Tone::Result,
-        }
+        let mut results = self
+            .document
+            .rows
+            .iter()
+            .filter(|other| !self.document.is_yardstick(other));
+        results
+            .position(|other| std::ptr::eq(other, row))
+            .map_or(Tone::Baseline, Tone::Result)
     }
 
-    fn series(&self, row: &RowDocument, label: &str, points: Vec<(f64, f64)>) -> Series {
-        Series {
-            label: marked(row, label),
-            tone: self.tone(row),
-            points,
-            failed: Vec::new(),
-            spreads: Vec::new(),
-        }
+    pub(super) fn series(&self, row: &RowDocument, label: &str, points: Vec<(f64, f64)>) -> Series {
+        Series::new(marked(row, label), self.tone(row), points)
     }
 
     fn warnings(&self, xml: &mut Xml) {
@@ -155,7 +154,7 @@ impl Shown<'_> {
     }
 
     /// Whether the rows differ in a figure by more than a hundredth.
-    fn differs(&self, figure: &Figure) -> bool {
+    pub(super) fn differs(&self, figure: &Figure) -> bool {
         let values = || {
             self.document
                 .rows
@@ -166,25 +165,29 @@ impl Shown<'_> {
     }
 
     /// One figure: as lines over the swept setting, or as bars.
-    fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
+    pub(super) fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
         let swept = self
             .sweep
             .iter()
             .flat_map(|sweep| &sweep.lines)
-            .filter_map(|(label, rows)| {
+            .enumerate()
+            .filter_map(|(number, (label, rows))| {
+                let tone = if self.document.is_yardstick(rows[0].1) {
+                    Tone::Baseline
+                } else {
+                    Tone::Result(number)
+                };
                 let points = |valid| {
                     let rows = rows.iter().filter(|(_, row)| row.valid == valid);
                     Vec::from_iter(rows.filter_map(|(x, row)| Some((*x, row.median(figure.name)?))))
                 };
                 let series = Series {
-                    label: label.clone(),
-                    tone: self.tone(rows[0].1),
-                    points: points(true),
                     failed: points(false),
                     spreads: rows
                         .iter()
                         .filter_map(|(x, row)| Some((*x, row.spread(figure.name)?)))
                         .collect(),
+                    ..Series::new(label.clone(), tone, points(true))
                 };
                 (series.points.len() + series.failed.len() > 1).then_some(series)
             });
@@ -214,7 +217,7 @@ impl Shown<'_> {
     }
 
     /// The columns in which the rows differ. The others follow in a sentence.
-    fn tables(&self, xml: &mut Xml, title: &str, columns: Vec<&Column>) {
+    pub(super) fn tables(&self, xml: &mut Xml, title: &str, columns: Vec<&Column>) {
         xml.words("h2", &[], title);
         let cells = |column: &Column| {
             let all = self.document.rows.iter().map(|row| column.cell(row));
@@ -247,61 +250,6 @@ impl Shown<'_> {
                 .map(|column| format!("{} {}", column.title, cells(column)[0]));
             let text = format!("The same in all rows: {}.", Vec::from_iter(each).join(", "));
             xml.words("p", &[("class", &"note")], text);
-        }
-    }
-
-    /// The table and the plots of one direction of the emulated link.
-    fn link(&self, xml: &mut Xml, way: &Direction) {
-        let columns = way.figures().map(Column::of);
-        let columns = columns.iter().filter(|column| column.is_in(&self.document.rows));
-        self.tables(xml, way.title, columns.collect());
-        for figure in way.plotted().into_iter().filter(|figure| self.differs(figure)) {
-            self.plot(xml, figure, &format!("{} {}", way.title, figure.title));
-        }
-        let over_time = |figure: &Figure, suffix: &str| {
-            let lines = self.rows().filter_map(|(row, label)| {
-                let samples = row.link_series.first()?.iter();
-                let points =
-                    samples.filter_map(|sample| Some((*sample.get("at_s")?, *sample.get(figure.name)?)));
-                Some(self.series(row, &format!("{label}{suffix}"), points.collect()))
-            });
-            Vec::from_iter(lines.filter(|line| line.points.len() > 1))
-        };
-        for figure in [
-            &way.throughput,
-            &way.queue,
-            &way.dropped,
-            &way.retransmitted,
-            &way.rtt,
-            &way.window,
-        ] {
-            let mut series = over_time(figure, "");
-            if figure.name == way.throughput.name {
-                let mut capacities = over_time(&way.capacity, ", capacity");
-                let all = Vec::from_iter(
-                    self.rows()
-                        .filter_map(|(row, _)| row.runs.first()?.get(way.capacity.name)),
-                );
-                if !capacities.is_empty() && all.iter().all(|kbit| (*kbit - all[0]).abs() <= 0.05 * all[0]) {
-                    capacities.truncate(1);
-                    capacities[0].label = "capacity".to_owned();
-                }
-                series.extend(over_time(&way.competing, ", competing flow"));
-                let grey = |line| Series {
-                    tone: Tone::Baseline,
-                    ..line
-                };
-                series.extend(capacities.into_iter().map(grey));
-            }
-            let title = format!("{} over time: {}", way.title, figure.title);
-            let values = series.iter().flat_map(|line| &line.points).map(|point| point.1);
-            section(
-                xml,
-                &title,
-                ["time in the first run, s", &title],
-                [Axis::Linear, axis(values)],
-                &series,
-            );
         }
     }
 
@@ -398,7 +346,7 @@ impl Shown<'_> {
 }
 
 /// Chooses a logarithmic axis if the values span a wide range.
-fn axis(values: impl Iterator<Item = f64>) -> Axis {
+pub(super) fn axis(values: impl Iterator<Item = f64>) -> Axis {
     let (least, most) = values.fold((f64::INFINITY, 0.0), |(least, most): (f64, f64), value| {
         (least.min(value), most.max(value))
     });
@@ -409,7 +357,7 @@ fn axis(values: impl Iterator<Item = f64>) -> Axis {
 }
 
 /// A heading and as many plots as the lines need, or nothing.
-fn section(xml: &mut Xml, title: &str, titles: [&str; 2], axes: [Axis; 2], series: &[Series]) {
+pub(super) fn section(xml: &mut Xml, title: &str, titles: [&str; 2], axes: [Axis; 2], series: &[Series]) {
     if !series.is_empty() {
         xml.words("h2", &[], title);
     }
@@ -572,6 +520,55 @@ mod tests {
             "{text}"
         );
         assert!(!text.contains(">lost</th>") && text.contains("lost 0."), "{text}");
+    }
+
+    #[test]
+    fn a_link_gets_a_point_for_each_row_and_a_colour_for_each_flow() {
+        let figures = |pairs: &[(&str, f64)]| {
+            pairs
+                .iter()
+                .map(|(name, value)| (name.to_string(), *value))
+                .collect()
+        };
+        let mut document = document();
+        document.rows.truncate(2);
+        for (row, delay_ms) in document.rows.iter_mut().zip([10.0, 80.0]) {
+            let run = |kbit: f64| {
+                figures(&[
+                    ("up_kbit_per_s", kbit),
+                    ("up_queue_p50_ms", delay_ms + kbit / 100.0),
+                    ("up_competing_kbit_per_s", 9.0),
+                ])
+            };
+            row.runs = vec![run(800.0), run(900.0), run(1000.0)];
+            row.median = run(900.0);
+            let sample = |at_s| {
+                figures(&[
+                    ("at_s", at_s),
+                    ("up_kbit_per_s", 5.0),
+                    ("up_flow1_kbit_per_s", 4.0),
+                    ("up_flow2_kbit_per_s", 3.0),
+                ])
+            };
+            row.link_series = vec![vec![sample(-0.5), sample(1.0)]];
+        }
+
+        let plots = plots(&document);
+        let plot = |start: &str| {
+            &plots
+                .iter()
+                .find(|(name, _)| name.starts_with(start))
+                .expect(start)
+                .1
+        };
+        let colours = |drawing: &str| {
+            let drawing = parsed(drawing);
+            let dots = drawing.descendants().filter(|node| node.has_tag_name("circle"));
+            std::collections::BTreeSet::from_iter(dots.filter_map(|dot| dot.attribute("fill"))).len()
+        };
+        assert_eq!(colours(plot("uplink-throughput-against-queueing-delay")), 2);
+        assert_eq!(colours(plot("uplink-flows-with")), 3);
+        assert!(plot("uplink-over-time-throughput").contains(">-0."));
     }
 
     #[test]

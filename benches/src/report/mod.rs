@@ -22,6 +22,7 @@ pub(crate) mod document;
 mod figures;
 mod html;
 pub(crate) mod labels;
+mod link;
 pub(crate) mod page;
 pub(crate) mod text;
 pub(crate) mod xml;

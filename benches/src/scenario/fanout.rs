@@ -12,6 +12,7 @@ use crate::inflight::{Latencies, latencies, record};
 use crate::lane::Lane;
 use crate::measure::{Row, Run, Window, lateness};
 use crate::net::{Load, Net};
+use crate::network;
 use crate::options::Options;
 use crate::peer;
 use drover_wire::weald::frame::Frame;
@@ -67,6 +68,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 }
 
 fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> Result<Run, Error> {
+    let recorded_ramp = network::ramp_begins();
     let mut pace = Schedule::new(args.rate, net.now_ns());
     load.closed_loop = args.rate.is_none();
     let started = Instant::now();
@@ -76,7 +78,7 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
     load.latencies.reset();
     load.delivered = 0;
     pace.late.reset();
-    let mut window = Window::open(bench.server.as_ref())?;
+    let mut window = Window::open_after(bench.server.as_ref(), recorded_ramp)?;
     let length = Duration::from_secs_f64(args.seconds);
     let mut outcome = Ok(());
     while outcome.is_ok() && window.lasts(length, load.delivered, &load.latencies) {

@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::inflight::{Latencies, latencies};
 use crate::measure::{Row, Run, Window};
 use crate::net::{Load, Net};
+use crate::network;
 use crate::options::Options;
 use crate::peer::open_all;
 use crate::process::Process;
@@ -42,7 +43,12 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     })? {
         load.add_writer(group(net.add(peer)?), size_bytes);
     }
-    let warm_rate = warm_up(&mut net, &mut load)?;
+    // On the emulated link, a warm-up would take the connections through slow start before the link is recorded.
+    let warm_rate = if network::is_emulated() {
+        0.0
+    } else {
+        warm_up(&mut net, &mut load)?
+    };
     let runs = super::repeat(args, |args| {
         load.prepare((warm_rate * (args.seconds + ramp().as_secs_f64()) * SPARE) as usize);
         measure(args, bench.server.as_ref(), &mut net, &mut load)
@@ -74,6 +80,7 @@ pub(super) fn measure(
     net: &mut Net,
     load: &mut Ingest,
 ) -> Result<Run, Error> {
+    let recorded_ramp = network::ramp_begins();
     load.start(net)?;
     let started = Instant::now();
     while started.elapsed() < ramp() {
@@ -81,7 +88,7 @@ pub(super) fn measure(
     }
     load.latencies.reset();
     load.acknowledged = 0;
-    let mut window = Window::open(server)?;
+    let mut window = Window::open_after(server, recorded_ramp)?;
     let length = Duration::from_secs_f64(args.seconds);
     let mut outcome = Ok(());
     while outcome.is_ok() && window.lasts(length, load.acknowledged, &load.latencies) {

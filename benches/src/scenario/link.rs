@@ -31,8 +31,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             "--size is that of an IP packet here: 36 to 1500".into(),
         ));
     }
-    let Shapes { up, down, .. } = Shapes::parse(&args.network.link)?;
-    if up.competitor.or(down.competitor).is_some() {
+    let shapes = Shapes::parse(&args.network.link)?;
+    if shapes.has_competitors() {
         return Err(Error::Usage(
             "link measures the link alone, without compete".into(),
         ));
@@ -53,8 +53,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             network::at_relay(|| bind(&network::relay_host()))?,
         );
         for (at, from, to, delay_ms) in [
-            (0, &client, &relay, up.delay_ms),
-            (1, &relay, &client, down.delay_ms),
+            (0, &client, &relay, shapes.up.delay_ms),
+            (1, &relay, &client, shapes.down.delay_ms),
         ] {
             let mut run = send(args, from, to, delay_ms)?;
             let p99s = run.latency_ms(0.99).zip(plain.latency_ms(0.99));

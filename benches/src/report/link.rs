@@ -1,0 +1,127 @@
+//! The part of a page that shows one direction of the emulated link.
+
+use super::chart::{Axis, Series, Tone};
+use super::document::RowDocument;
+use super::figures::{Direction, Figure};
+use super::html::{Shown, axis, section};
+use super::text::Column;
+use super::xml::Xml;
+use crate::network::shape::COMPETITORS_MAX;
+
+const TIME_TITLE: &str = "time in the first run, s (the measurement begins at 0)";
+
+impl Shown<'_> {
+    /// The table and the plots of one direction.
+    pub(super) fn link(&self, xml: &mut Xml, way: &Direction) {
+        let columns = way.figures().map(Column::of);
+        let columns = columns.iter().filter(|column| column.is_in(&self.document.rows));
+        self.tables(xml, way.title, columns.collect());
+
+        self.throughput_against_delay(xml, way);
+        for figure in way.plotted().into_iter().filter(|figure| self.differs(figure)) {
+            self.plot(xml, figure, &format!("{} {}", way.title, figure.title));
+        }
+
+        self.throughput_over_time(xml, way);
+        for figure in way.plotted_over_time() {
+            let title = format!("{} over time: {}", way.title, figure.title);
+            plot_over_time(xml, &title, &self.lines_over_time(figure));
+        }
+    }
+
+    /// Plots a point for each row, with the range of its runs on both axes.
+    fn throughput_against_delay(&self, xml: &mut Xml, way: &Direction) {
+        let points = self.rows().filter_map(|(row, label)| {
+            let delay = row.median(way.median_queue.name)?;
+            let throughput = row.median(way.throughput.name)?;
+            Some(Series {
+                spreads: vec![(delay, row.spread(way.throughput.name)?)],
+                x_spreads: vec![(throughput, row.spread(way.median_queue.name)?)],
+                ..self.series(row, label, vec![(delay, throughput)])
+            })
+        });
+        let title = format!("{} throughput against queueing delay", way.title);
+        let x_title = "median queueing delay, ms (up and to the left is better)";
+        let titles = [x_title, &format!("{title}, kbit/s")];
+        section(xml, &title, titles, [Axis::Linear; 2], &Vec::from_iter(points));
+    }
+
+    /// Plots the measured connections of all rows together, and each row's competing flows beside that row alone.
+    fn throughput_over_time(&self, xml: &mut Xml, way: &Direction) {
+        let title = format!("{} over time: {}", way.title, way.throughput.title);
+        if let [row] = &self.document.rows[..] {
+            return plot_over_time(xml, &title, &flows(row, way));
+        }
+
+        let mut capacities = self.lines_over_time(&way.capacity);
+        for line in &mut capacities {
+            line.label += ", capacity";
+            line.tone = Tone::Baseline;
+        }
+        let first_runs = self.document.rows.iter().filter_map(|row| row.runs.first());
+        let means = Vec::from_iter(first_runs.filter_map(|run| run.get(way.capacity.name)));
+        let are_alike = means
+            .iter()
+            .all(|mean| (*mean - means[0]).abs() <= 0.05 * means[0]);
+        if are_alike && !capacities.is_empty() {
+            capacities.truncate(1);
+            capacities[0].label = "capacity".to_owned();
+        }
+        let mut lines = self.lines_over_time(&way.throughput);
+        lines.extend(capacities);
+        plot_over_time(xml, &title, &lines);
+
+        for (row, label) in self
+            .rows()
+            .filter(|(row, _)| row.median(way.competing.name).is_some())
+        {
+            let title = format!("{} flows with {label}, kbit/s", way.title);
+            plot_over_time(xml, &title, &flows(row, way));
+        }
+    }
+
+    /// A line for each row that has this figure.
+    fn lines_over_time(&self, figure: &Figure) -> Vec<Series> {
+        let lines = self
+            .rows()
+            .map(|(row, label)| self.series(row, label, over_time(row, figure.name)));
+        lines.filter(|line| line.points.len() > 1).collect()
+    }
+}
+
+/// The throughput of a row's measured connections and of each competing flow, and the capacity that they share.
+fn flows(row: &RowDocument, way: &Direction) -> Vec<Series> {
+    let line = |label: &str, tone, figure: &str| Series::new(label.to_owned(), tone, over_time(row, figure));
+    let mut lines = vec![line("measured connections", Tone::Result(0), way.throughput.name)];
+    for number in 1..=COMPETITORS_MAX {
+        let figure = format!("{}_flow{number}_kbit_per_s", way.prefix);
+        lines.push(line(
+            &format!("competing flow {number}"),
+            Tone::Result(number),
+            &figure,
+        ));
+    }
+    lines.push(line("capacity", Tone::Baseline, way.capacity.name));
+    lines.retain(|line| line.points.len() > 1);
+    lines
+}
+
+/// A figure's samples in the row's first run.
+fn over_time(row: &RowDocument, figure: &str) -> Vec<(f64, f64)> {
+    let samples = row.link_series.first().into_iter().flatten();
+    let points = samples.filter_map(|sample| Some((*sample.get("at_s")?, *sample.get(figure)?)));
+    points.collect()
+}
+
+fn plot_over_time(xml: &mut Xml, title: &str, lines: &[Series]) {
+    // An empty queue is recorded as a fraction of a microsecond, which must not make the axis logarithmic.
+    let points = lines.iter().flat_map(|line| &line.points);
+    let values = points.map(|point| (point.1 * 100.0).round() / 100.0);
+    section(
+        xml,
+        title,
+        [TIME_TITLE, title],
+        [Axis::Linear, axis(values)],
+        lines,
+    );
+}
