@@ -182,7 +182,9 @@ fn codel_marks_the_packets_of_tcp_and_quic_in_both_directions() {
         let report = report(&format!(
             "{scenario} {load} --link {way}.rate=400,queue=1024,aqm=codel"
         ));
-        for row in rows(&report, scenario) {
+        let rows = rows(&report, scenario);
+        assert_eq!(rows.len(), 2);
+        for row in rows {
             let samples = row["link_series"][0].as_array().unwrap();
             let is_marked = |sample: &Value| sample[format!("{way}_marked_percent")].as_f64() > Some(0.0);
             assert!(samples.iter().any(is_marked), "{row:#}");
@@ -199,7 +201,7 @@ fn each_competing_flow_waits_for_its_start_and_the_series_begins_with_the_load()
     let report = report(&format!(
         "fanout --spawn --connections 1 --rate 20 --transports ws --seconds 1 --runs 1 --link {link}"
     ));
-    let row = rows(&report, "fanout")[0];
+    let row = rows(&report, "fanout-paced")[0];
     assert!(
         figure(row, "down_flow1_kbit_per_s") > 0.0 && figure(row, "down_flow2_kbit_per_s") > 0.0,
         "{row:#}"
