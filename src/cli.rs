@@ -195,7 +195,9 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
     let matches = with_checked_paths(Cli::command()).try_get_matches_from(trueseal::with_two_dashes(args));
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
-        Err(error) if error.kind() == ErrorKind::DisplayHelp => return print(&error.to_string()),
+        Err(error) if error.kind() == ErrorKind::DisplayHelp => {
+            return print(&tools::help(args).unwrap_or_else(|| error.to_string()));
+        }
         Err(error) => return Err(archive::name_command(args, usage(&error))),
     };
     if cli.version {

@@ -30,10 +30,7 @@ impl BenchCommand {
     /// The options, if the command is a measurement.
     pub(crate) fn options(&self) -> Option<Options> {
         let Measurement { scenario, options } = self.measurement.clone()?;
-        let scenario = Selected {
-            name: scenario.name,
-            has_calls: scenario.has_calls,
-        };
+        let scenario = Selected { name: scenario.name };
         Some(Options { scenario, ..options })
     }
 }

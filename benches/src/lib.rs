@@ -8,6 +8,7 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | `command`, `options` | the command line |
+//! | `help` | each scenario's help, and warnings about flags that it ignores |
 //! | `runner` | variants of a scenario, measured in alternation |
 //! | `sweep` | the combinations of `--vary`, checked before the first run |
 //! | `authority` | the founder: access sets, invites |
@@ -25,6 +26,7 @@
 //! | `inflight` | send times of the unanswered requests, and their latencies |
 //! | `process` | CPU time and memory of a process, from /proc |
 //! | `spawn` | a relay of this binary on a temporary directory |
+//! | `ports` | free ports for the servers that the bench starts |
 //! | `keyspace` | a temporary keyspace for relays on a database |
 //! | `children` | cleanup of child processes, their folders and keyspaces |
 //! | `interruption` | ending a measurement early on a signal |
@@ -69,6 +71,7 @@ mod compare;
 mod compat;
 mod competitor;
 mod error;
+mod help;
 mod inflight;
 mod interruption;
 mod keys;
@@ -84,6 +87,7 @@ mod network;
 mod options;
 mod peer;
 mod peers;
+mod ports;
 mod process;
 mod qlog;
 mod report;
@@ -101,6 +105,7 @@ mod wsframe;
 
 pub use args::BenchCommand;
 pub use error::Error;
+pub use help::{help, reference};
 pub use interruption::abandon;
 pub use options::quic_client::{HandleEvent, NewQuicClient, QuicClient};
 pub use runner::{run, run_with};

@@ -69,6 +69,13 @@ impl<'a> Window<'a> {
         self.started.elapsed()
     }
 
+    /// The CPU time of the server's busiest thread since the measurement started, ns.
+    pub(crate) fn busiest_thread_ns(&self) -> Option<u64> {
+        let (process, mark, _) = self.server.as_ref()?;
+        let threads = process.each_since(mark).ok()?;
+        threads.iter().map(|used| used.ran_ns).max()
+    }
+
     /// Whether a run of this length should continue. Takes a sample each second: `ops` and `latencies` are
     /// the totals so far.
     pub(crate) fn lasts(&mut self, length: Duration, ops: u64, latencies: &Latencies) -> bool {

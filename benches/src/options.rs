@@ -1,26 +1,32 @@
-//! The options, the same in every scenario.
+//! The options of all scenarios. [`crate::options::usage`] says which of them each one takes.
 
 mod attack;
 pub(crate) mod calls;
 pub(crate) mod env;
+pub(crate) mod heading;
 pub(crate) mod network;
 pub(crate) mod outputs;
 pub(crate) mod part;
 pub(crate) mod quic_client;
 mod shared;
+mod stated;
 pub(crate) mod tools;
+pub(crate) mod usage;
 
 use crate::error::Error;
 pub use attack::Attack;
 use calls::CallOptions;
 use clap::{Args, ValueEnum};
 use drover_wire::quic::Features;
+use heading::{CALLS, REPORT, RUNNING, SPAWNED, TRANSPORTS, WORKLOAD};
 use part::Part;
 use shared::Shared;
+use stated::Stated;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use usage::Usage;
 
 /// The transport between the load generator and the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -105,8 +111,6 @@ pub enum Side {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Selected {
     pub(crate) name: &'static str,
-    /// Whether it takes the options that describe calls.
-    pub(crate) has_calls: bool,
 }
 
 /// Which of a variant's runs is being measured.
@@ -117,170 +121,177 @@ pub(crate) struct Round {
     pub(crate) count: usize,
 }
 
+/// The defaults of `--seconds`, `--window` and `--missing`.
+const SECONDS: f64 = 5.0;
+const WINDOW: usize = 64;
+const MISSING: usize = 10;
+
 /// Options of a measurement.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Options {
     #[arg(skip)]
     pub(crate) scenario: Selected,
 
+    // This comes before the flags, because parsing a field removes its flag from the matches.
+    #[command(flatten)]
+    pub(crate) stated: Stated,
+
     /// Attacks to measure (hostile) [default: all]
-    #[arg(value_enum)]
+    #[arg(value_enum, help_heading = WORKLOAD)]
     pub(crate) attacks: Vec<Attack>,
 
     /// Start a relay of this binary on a temporary directory, with its rate limits and the caps on calls lifted
-    #[arg(long, conflicts_with_all = ["url", "pid"])]
+    #[arg(long, conflicts_with_all = ["url", "pid"], help_heading = SPAWNED)]
     pub(crate) spawn: bool,
 
     /// A running relay: ws://HOST:PORT/relay, wss://HOST:PORT/relay or quic://HOST:PORT
-    #[arg(long)]
+    #[arg(long, help_heading = RUNNING)]
     pub(crate) url: Option<String>,
 
     /// Verify the relay's certificate against this PEM file [default: the system's roots, and only a warning if that
     /// fails]
-    #[arg(long, value_name = "FILE", requires = "url")]
+    #[arg(long, value_name = "FILE", requires = "url", help_heading = RUNNING)]
     pub(crate) ca: Option<PathBuf>,
 
     /// Measure the CPU time and memory of this process
-    #[arg(long)]
+    #[arg(long, help_heading = RUNNING)]
     pub(crate) pid: Option<u32>,
 
     /// Invite link or its 32 hex digits: a bootstrap invite founds the workspace, a member invite joins it
-    #[arg(long, num_args = 1..=2, value_names = ["LINK", "CODE"])]
+    #[arg(long, num_args = 1..=2, value_names = ["LINK", "CODE"], help_heading = RUNNING)]
     pub(crate) invite: Vec<String>,
 
     /// The invite's one-time code, unless it follows the link
-    #[arg(long)]
+    #[arg(long, help_heading = RUNNING)]
     pub(crate) code: Option<String>,
 
     /// File of admitted devices and their groups, as --save-keys writes it
-    #[arg(long, conflicts_with = "invite")]
+    #[arg(long, conflicts_with = "invite", help_heading = RUNNING)]
     pub(crate) keys: Option<PathBuf>,
 
     /// Write the devices of a workspace that was founded here
-    #[arg(long)]
+    #[arg(long, help_heading = RUNNING)]
     pub(crate) save_keys: Option<PathBuf>,
 
     /// Length of one measured run, seconds
-    #[arg(long, default_value_t = 5.0)]
+    #[arg(long, default_value_t = SECONDS, help_heading = WORKLOAD)]
     pub(crate) seconds: f64,
 
     /// Authenticated connections under load [default: 64; fanout 200 subscribers; idle 9000; access 100 dropped;
     /// cluster's rolling restart 30; wakes 15000 absent devices]
-    #[arg(long)]
+    #[arg(long, help_heading = WORKLOAD)]
     pub(crate) connections: Option<usize>,
 
     /// Groups they are spread over [default: one per connection; fanout, replay, recon 1]
-    #[arg(long)]
+    #[arg(long, help_heading = WORKLOAD)]
     pub(crate) groups: Option<usize>,
 
     /// Ciphertext of one envelope or MEDIA frame, bytes; a list for media [default: 256; replay 1024; media 160]
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', help_heading = WORKLOAD)]
     pub(crate) size: Vec<usize>,
 
     /// Operations in flight per connection
-    #[arg(long, default_value_t = 64)]
+    #[arg(long, default_value_t = WINDOW, help_heading = WORKLOAD)]
     pub(crate) window: usize,
 
     /// Runs of each variant; medians and spread are shown
-    #[arg(long, default_value_t = 3, value_parser = at_least_one)]
+    #[arg(long, default_value_t = 3, value_parser = at_least_one, help_heading = REPORT)]
     pub(crate) runs: usize,
 
     /// SENDs per second (fanout: in place of the window; hosted; compare-transports)
-    #[arg(long)]
+    #[arg(long, help_heading = WORKLOAD)]
     pub(crate) rate: Option<f64>,
 
-    /// Calls; a list (media, cluster) [default: 80; video and files 10; cluster 20; 1 with more than 5
-    /// participants]
-    #[arg(long, value_delimiter = ',')]
+    /// Calls; a list [default: 80; video and files 10; 1 with more than 5 participants]
+    #[arg(long, value_delimiter = ',', help_heading = CALLS)]
     pub(crate) calls: Vec<usize>,
 
-    /// Participants of each call; above 5 the relay needs DROVER_LAB=on; a list (media) [default: 5]
-    #[arg(long, value_delimiter = ',')]
+    /// Participants of each call; above 5 the relay needs DROVER_LAB=on; a list [default: 5]
+    #[arg(long, value_delimiter = ',', help_heading = CALLS)]
     pub(crate) participants: Vec<usize>,
 
-    /// MEDIA frames per second and participant; a list (media) [default: 50]
-    #[arg(long, value_delimiter = ',')]
+    /// MEDIA frames per second and participant; a list [default: 50]
+    #[arg(long, value_delimiter = ',', help_heading = CALLS)]
     pub(crate) frames: Vec<f64>,
 
     #[command(flatten)]
     pub(crate) call: CallOptions,
 
-    /// Transports to compare; a list [default: that of --url, else ws; media ws,wss]
-    #[arg(long, value_enum, value_delimiter = ',')]
+    /// Transports to compare; a list [default: that of --url, else ws or the scenario's own]
+    #[arg(long, value_enum, value_delimiter = ',', help_heading = TRANSPORTS)]
     pub(crate) transports: Vec<Transport>,
 
     /// I/O drivers of the spawned relay to compare; a list of epoll, uring, tokio-uring. Unavailable ones are skipped
     /// [default: the relay's choice]
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', help_heading = SPAWNED)]
     pub(crate) drivers: Vec<String>,
 
     /// Compare values of a setting of the spawned relay, of a parameter of --link, or of congestion. Repeat it for every
     /// combination
-    #[arg(long, value_name = "NAME=A,B")]
+    #[arg(long, value_name = "NAME=A,B", help_heading = SPAWNED)]
     pub(crate) vary: Vec<String>,
 
     #[command(flatten)]
     pub(crate) network: network::NetworkOptions,
 
     /// Compare this build with another drover binary
-    #[arg(long, value_name = "PROGRAM")]
+    #[arg(long, value_name = "PROGRAM", help_heading = SPAWNED)]
     pub(crate) against: Option<PathBuf>,
 
     /// Raise the number of calls, from --calls on, until the p99 passes this many ms, and report the highest that passed
-    /// (media)
-    #[arg(long, value_name = "MS", conflicts_with = "replay_mb")]
+    #[arg(long, value_name = "MS", conflicts_with = "replay_mb", help_heading = WORKLOAD)]
     pub(crate) until_p99: Option<f64>,
 
-    /// How latencies are measured (media)
-    #[arg(long, value_enum, default_value_t)]
+    /// How latencies are measured
+    #[arg(long, value_enum, default_value_t, help_heading = CALLS)]
     pub(crate) latency: Latency,
 
-    /// Which participants this process runs (media)
-    #[arg(long, value_enum, default_value_t, conflicts_with_all = ["spawn", "pid"])]
+    /// Which participants this process runs
+    #[arg(long, value_enum, default_value_t, conflicts_with_all = ["spawn", "pid"], help_heading = CALLS)]
     pub(crate) side: Side,
 
     /// HOST:PORT of the relay's private listener, for shed frames and QUIC settings
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "spawn")]
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "spawn", help_heading = RUNNING)]
     pub(crate) metrics: Option<String>,
 
-    /// Measure again while one participant replays this many MB (media)
-    #[arg(long)]
+    /// Measure again while one participant replays this many MB
+    #[arg(long, help_heading = WORKLOAD)]
     pub(crate) replay_mb: Option<f64>,
 
     /// Envelopes in the stored log [default: 20000; drop 100000; history 300000 and 3000000]
-    #[arg(long)]
+    #[arg(long, help_heading = WORKLOAD)]
     pub(crate) envelopes: Option<usize>,
 
-    /// Numbers of workspaces; a list (hosted) or one number (cluster) [default: 100,1000; cluster 1000; --parts scale
-    /// 10000]
-    #[arg(long, value_delimiter = ',', value_parser = at_least_one)]
+    /// Numbers of workspaces; a list, except for cluster [default: media 1; capacity one for each shard; hosted 100,1000;
+    /// cluster 1000]
+    #[arg(long, value_delimiter = ',', value_parser = at_least_one, help_heading = WORKLOAD)]
     pub(crate) workspaces: Vec<usize>,
 
     /// What to measure; a list (cluster, hosted, peers) [default: all; hosted the mixed traffic alone]
-    #[arg(long, value_enum, value_delimiter = ',')]
+    #[arg(long, value_enum, value_delimiter = ',', help_heading = WORKLOAD)]
     pub(crate) parts: Vec<Part>,
 
     /// The nodes' lease (cluster) [default: 8]
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(2..=60))]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(2..=60), help_heading = WORKLOAD)]
     pub(crate) lease: Option<u64>,
 
-    /// Seed of the emulated link, and of the workload (media, hosted, compare-transports). Each run adds one
-    #[arg(long, default_value_t = 1)]
+    /// Seed of the emulated link, and of the traffic where that is random. Each run adds one
+    #[arg(long, default_value_t = 1, help_heading = WORKLOAD)]
     pub(crate) seed: u64,
 
     /// Envelopes the client lacks (recon)
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = MISSING, help_heading = WORKLOAD)]
     pub(crate) missing: usize,
 
     #[command(flatten)]
     pub(crate) outputs: outputs::Outputs,
 
     /// Where a spawned relay keeps its data, and baselines their log [default: the system's temporary directory]
-    #[arg(long)]
+    #[arg(long, help_heading = SPAWNED)]
     pub(crate) dir: Option<PathBuf>,
 
     /// A setting of the spawned relay (repeatable). DROVER_QUIC_* also applies to the bench's clients
-    #[arg(long, value_name = "NAME=VALUE")]
+    #[arg(long, value_name = "NAME=VALUE", help_heading = SPAWNED)]
     pub(crate) env: Vec<String>,
 
     /// Spawn this program instead of the running one
@@ -288,7 +299,7 @@ pub(crate) struct Options {
     pub(crate) spawn_command: Option<PathBuf>,
 
     /// Leave out the raw baselines, with which the figures are compared
-    #[arg(long)]
+    #[arg(long, help_heading = WORKLOAD)]
     pub(crate) no_baselines: bool,
 
     #[arg(skip)]
@@ -336,7 +347,10 @@ impl Options {
         ];
         let untouched = untouched && lists == [0; 4] && self.workspaces.is_empty() && self.lease.is_none();
         let untouched = untouched && self.call.traffic.is_none() && self.call.senders.is_none();
-        untouched && self.missing == 10 && self.window == 64 && self.rate.is_none_or(|rate| rate == 100.0)
+        untouched
+            && self.missing == MISSING
+            && self.window == WINDOW
+            && self.rate.is_none_or(|rate| rate == 100.0)
     }
 
     /// The seed of this run. It is the same for all variants of a round.
@@ -371,7 +385,7 @@ impl Options {
             || (self.latency, self.side) != (Latency::OneWay, Side::Both)
             || self.call != CallOptions::default()
             || self.size.len() > 1;
-        if media_only && !self.scenario.has_calls {
+        if media_only && !Usage::of(self.scenario.name).has_heading(CALLS) {
             return usage(
                 "--calls, --participants, --frames, --until-p99, --latency, --side, --replay-mb, \
                  --traffic, --senders, --playout-ms, --threads and a list of sizes are for media",

@@ -138,14 +138,22 @@ impl Process {
     /// The CPU time used since the mark.
     pub(crate) fn since(&self, mark: &CpuMark) -> Result<CpuTime, Error> {
         let mut used = CpuTime::default();
-        for (thread, now) in self.mark()?.threads {
-            let before = mark.threads.get(&thread).copied().unwrap_or_default();
-            used += CpuTime {
-                ran_ns: now.ran_ns.saturating_sub(before.ran_ns),
-                waited_ns: now.waited_ns.saturating_sub(before.waited_ns),
-            };
+        for of_thread in self.each_since(mark)? {
+            used += of_thread;
         }
         Ok(used)
+    }
+
+    /// The CPU time that each thread has used since the mark.
+    pub(crate) fn each_since(&self, mark: &CpuMark) -> Result<Vec<CpuTime>, Error> {
+        let used = self.mark()?.threads.into_iter().map(|(thread, now)| {
+            let before = mark.threads.get(&thread).copied().unwrap_or_default();
+            CpuTime {
+                ran_ns: now.ran_ns.saturating_sub(before.ran_ns),
+                waited_ns: now.waited_ns.saturating_sub(before.waited_ns),
+            }
+        });
+        Ok(used.collect())
     }
 
     /// Anonymous resident memory in bytes: `Anonymous` in smaps_rollup.

@@ -53,9 +53,14 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
     if let [client, relay] = &stated.network.join[..] {
         return network::join(stated, client, relay, out);
     }
-    let mut args = stated.clone();
+    let mut args = stated.without_ignored();
     args.env.extend(stated.network.settings());
     let is_linked = sweep::prepare(&args)?;
+    // The warnings come only now, because preparing a link may start the process again.
+    for warning in crate::help::warnings(stated) {
+        tell!("{warning}");
+    }
+
     // The baselines run on loopback, so ratios to them would mean nothing.
     args.no_baselines |= is_linked;
     let args = &args;

@@ -62,6 +62,9 @@ impl Saturation {
     /// The value of `stopped_by` after an error or a signal.
     pub(crate) const CUT_SHORT: &str = "an error or a signal";
 
+    /// The share of a core from which a thread counts as saturated.
+    pub(crate) const BUSY_CORES: f64 = 0.85;
+
     /// The last failure of the lowest load above `calls` that failed.
     pub(crate) fn limit(&self, calls: usize) -> Option<&Step> {
         let held_later = |at: usize, calls| {
@@ -89,6 +92,9 @@ pub(crate) struct Step {
     pub(crate) lost: f64,
     #[serde(default)]
     pub(crate) server_cores: Option<f64>,
+    /// The share of a core that the server's busiest thread used. A server is at its limit when one of its threads is.
+    #[serde(default)]
+    pub(crate) busiest_thread_cores: Option<f64>,
     /// `None` if the load passed.
     pub(crate) failed_by: Option<String>,
 }

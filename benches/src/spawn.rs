@@ -3,6 +3,7 @@
 use crate::error::{Doing, Error};
 use crate::keys::{hex, random};
 use crate::options::{Options, Transport};
+use crate::ports::{free_address, public_address};
 use crate::{children, network, wait};
 use drover_client::internal::launch::{self, Banner, Process};
 use rustix::process::{Pid, Signal, kill_process};
@@ -408,16 +409,6 @@ pub(crate) fn wait_for_listener(address: &str, deadline: Instant) -> Result<(), 
     let timeout = deadline.saturating_duration_since(Instant::now());
     let listens = wait::until(timeout, 10, || TcpStream::connect(address).is_ok());
     listens.then_some(()).ok_or("it does not listen")
-}
-
-/// A free loopback address.
-pub(crate) fn free_address() -> Result<String, Error> {
-    launch::free_address().doing("find a free port")
-}
-
-/// A free address for a listener that the load generator reaches, through the lossy link if there is one.
-pub(crate) fn public_address() -> Result<String, Error> {
-    Ok(free_address()?.replace("127.0.0.1", &network::relay_host()))
 }
 
 fn log_tail(path: &Path) -> String {

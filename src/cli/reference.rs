@@ -10,7 +10,7 @@ const HEAD: &str = "\
 
 <!-- Generated from the command line's definition: UPDATE_DOCS=1 cargo test -p drover --lib page_of_commands -->
 
-This page lists every command and flag. `drover COMMAND --help` prints the same, and the package installs it as man pages, such as
+This page lists every command and flag. `drover help COMMAND` prints the same, and the package installs it as man pages, such as
 `man drover-workspace-new`. Under systemd, run commands on the relay's data with [`drover-admin`](../operating/install.md#running-commands).
 ";
 
@@ -147,6 +147,9 @@ fn section(out: &mut String, command: &Command, parent: Option<&Command>) {
     let _ = writeln!(out, "\n```text\n{}\n```", forms.join("\n"));
     subcommands(out, command);
     arguments(out, command, parent);
+    if name == "drover bench" {
+        let _ = write!(out, "\n{}", drover_benches::reference());
+    }
 
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
         let _ = writeln!(out, "\n```text\n{}\n```", notes.to_string().trim_end());

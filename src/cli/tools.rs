@@ -5,6 +5,7 @@ use crate::base::failure::Failure;
 use crate::base::limits;
 use crate::base::output::Output;
 use crate::cli::demo;
+use std::ffi::OsString;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -38,6 +39,16 @@ impl Command {
             #[cfg(feature = "conform")]
             Self::Conform(args) => super::conform::run(&args, out),
         }
+    }
+}
+
+/// The help that these arguments of the program ask for, if a tool writes it itself. The bench does, because most of its flags
+/// are for only some of its scenarios.
+pub(super) fn help(args: &[OsString]) -> Option<String> {
+    match args {
+        #[cfg(feature = "bench")]
+        [_, command, words @ ..] if command == "bench" => drover_benches::help(words),
+        _ => None,
     }
 }
 

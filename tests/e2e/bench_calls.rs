@@ -106,9 +106,19 @@ fn one_sender_reaches_many_from_several_threads_and_from_a_file() {
 
 #[test]
 fn capacity_answers_in_voice_calls() {
-    let report =
-        measured("capacity --spawn --calls 2 --until-p99 60000 --env WEALD_RELAY_MAX_CONCURRENT_CALLS=2");
+    let report = measured(
+        "capacity --spawn --calls 2 --until-p99 60000 --no-baselines \
+         --env WEALD_RELAY_MAX_CONCURRENT_CALLS=2 --env DROVER_SHARDS=3",
+    );
     let row = rows(&report, "media-saturated")[0];
+    assert!(
+        row["what"]
+            .as_str()
+            .unwrap()
+            .contains("3 workspaces on 3 of 3 shards"),
+        "{row:#}"
+    );
+    assert!(figure(row, "calls_per_core") > 0.0 && figure(row, "busiest_thread_cores") > 0.0);
     assert!((1.0..4.5).contains(&figure(row, "worst_mos")));
     let answer = format!("{} voice calls of 5 at a p99 of 60000 ms;", figure(row, "calls"));
     assert!(
@@ -116,6 +126,36 @@ fn capacity_answers_in_voice_calls() {
         "{}",
         report["answer"]
     );
+}
+
+/// A workspace may hold one call here, so three calls fit only if each is in a workspace of its own.
+#[test]
+fn calls_are_spread_over_the_workspaces() {
+    let line = format!("{SMALL} --calls 3 --participants 2 --frames 10 --env DROVER_WORKSPACE_CALLS=1");
+    let report = measured(&format!("{line} --workspaces 3"));
+    let row = rows(&report, "media")[0];
+    assert_eq!(row["settings"]["workspaces"], 3.0);
+
+    let due = (figure(row, "ops") + figure(row, "lost")) / figure(row, "sent_share");
+    assert_eq!(due.round(), 3.0 * 2.0 * 5.0);
+    bench(&format!("{line} --workspaces 2 --seconds 0.5 --runs 1"), 69);
+}
+
+#[test]
+fn a_flag_that_is_missing_from_a_scenarios_help_gets_a_warning() {
+    let help = String::from_utf8(bench("media --help", 0).stdout).unwrap();
+    assert!(
+        help.contains("--workspaces") && !help.contains("--window"),
+        "{help}"
+    );
+
+    let done = bench(
+        &format!("{SMALL} --calls 1 --participants 2 --seconds 0.1 --runs 1 --window 8"),
+        0,
+    );
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert_eq!(said.matches("warning:").count(), 1, "{said}");
+    assert!(said.contains("media ignores --window"), "{said}");
 }
 
 /// Their calls are full, so a generator that joined those of the other would be refused.

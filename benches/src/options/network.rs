@@ -2,6 +2,8 @@
 
 use crate::error::Error;
 use crate::options::Options;
+use crate::options::heading::{LINK, TRANSPORTS};
+use crate::options::usage::Usage;
 use clap::Args;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,19 +13,9 @@ pub(crate) const CONGESTION: &str = "DROVER_QUIC_CONGESTION";
 /// The relay's setting for the folder of qlog traces.
 pub(crate) const QLOG_DIR: &str = "DROVER_QUIC_QLOG_DIR";
 
-/// Scenarios that need a server or a port that the link's namespaces do not reach.
-const LOOPBACK_ONLY: [&str; 7] = [
-    "baseline",
-    "blob",
-    "cluster",
-    "database",
-    "federation",
-    "peers",
-    "trueseal",
-];
-
 /// Options for the emulated link and for traces.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = LINK)]
 pub(crate) struct NetworkOptions {
     /// Put an emulated link before the spawned relay; a list of delay=MS, reorder=MS, loss=PERCENT, burst=PACKETS,
     /// bad-loss=PERCENT, good-loss=PERCENT, outage=MS, period=MS, rate=KBIT, trace=FILE, queue=KIB, tcp=CONTROLLER,
@@ -42,7 +34,7 @@ pub(crate) struct NetworkOptions {
     pub(crate) pcap: Option<PathBuf>,
 
     /// Write qlog traces of the QUIC clients, and of a spawned relay, to this folder
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = TRANSPORTS)]
     pub(crate) qlog: Option<PathBuf>,
 
     /// Only link these two named network namespaces, for benches/link
@@ -89,7 +81,8 @@ pub(crate) fn has_link(args: &Options) -> bool {
 pub(crate) fn check(args: &Options) -> Result<(), Error> {
     match args.scenario.name {
         "link" => Ok(()),
-        name if LOOPBACK_ONLY.contains(&name) => Err(Error::Usage(format!(
+        // It needs a server or a port that the link's namespaces do not reach.
+        name if !Usage::of(name).has_heading(LINK) => Err(Error::Usage(format!(
             "{name} does not run over the emulated link"
         ))),
         _ if args.is_spawned() => Ok(()),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 /// Where and how a report is written.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = super::heading::REPORT)]
 pub(crate) struct Outputs {
     /// Also write the whole report to this file, for `compare` and other programs
     #[arg(long, value_name = "FILE")]

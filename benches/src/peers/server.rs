@@ -3,7 +3,7 @@
 use crate::error::{Doing, Error};
 use crate::options::Options;
 use crate::process::Process;
-use crate::{children, spawn};
+use crate::{children, ports};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Server {
         for (name, content) in files {
             std::fs::write(dir.path().join(name), content).doing("write the other server's files")?;
         }
-        let address: SocketAddr = spawn::free_address()?.parse().expect("a socket address");
+        let address: SocketAddr = ports::free_address()?.parse().expect("a socket address");
         let child = Command::new(program)
             .args(arguments)
             .arg(address.port().to_string())

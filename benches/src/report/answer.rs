@@ -6,8 +6,6 @@ use super::labels::{self, Sweep};
 use super::text::number;
 use crate::settings::Saturation;
 
-/// All calls of a measurement are on one shard, which counts as saturated from this share of a core on.
-const BUSY_CORES: f64 = 0.85;
 /// From this share of packets on, the sentence mentions the drops at the bottleneck.
 const DROPS_PERCENT: f64 = 1.0;
 /// The most variants that a sentence lists.
@@ -154,7 +152,15 @@ pub(super) fn sentence(document: &Document) -> String {
                     found
                 })
             });
-            Vec::from_iter(each).join(" ")
+            let peers = document
+                .rows
+                .iter()
+                .filter(|row| document.is_yardstick(row))
+                .filter_map(|row| {
+                    let found = capacity(row, row.saturation.as_ref()?)?;
+                    Some(format!("{}: {found}", row.name.trim_end_matches("-saturated")))
+                });
+            Vec::from_iter(each.chain(peers)).join(" ")
         }
         ([_, _, ..], Some(figure)) => {
             let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, figure));
@@ -182,18 +188,24 @@ pub(super) fn sentence(document: &Document) -> String {
 /// What a search found, and what ended it.
 fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
     let calls = row.median("calls")?;
-    let cores = saturation
-        .limit(calls as usize)
-        .and_then(|step| step.server_cores);
+    let limit = saturation.limit(calls as usize);
+    let cores = limit.and_then(|step| step.server_cores);
+    // Older reports have no figure for a thread, but all their calls were on one shard.
+    let busiest = limit.and_then(|step| step.busiest_thread_cores).or(cores);
+    let is_busy = busiest.is_some_and(|cores| cores >= Saturation::BUSY_CORES);
     let by = saturation.stopped_by.split([',', ':']).next().unwrap_or_default();
     let (at_least, end) = match cores {
         _ if by == Saturation::CUT_SHORT => ("At least ", format!("{by} ended the search")),
         _ if by.starts_with("the most") => ("At least ", "the bench tries no more".to_owned()),
-        Some(cores) if cores >= BUSY_CORES && by.starts_with("the generator") => (
-            "At least ",
-            format!("{by} ended the search, with the relay at {cores:.2} cores"),
-        ),
-        Some(cores) if cores >= BUSY_CORES => ("", "the relay's CPU ended the search".to_owned()),
+        Some(cores)
+            if by.starts_with("the generator's share") || (is_busy && by.starts_with("the generator")) =>
+        {
+            (
+                "At least ",
+                format!("{by} ended the search, with the relay at {cores:.2} cores"),
+            )
+        }
+        Some(_) if is_busy => ("", "the relay's CPU ended the search".to_owned()),
         _ if by.starts_with("the generator") => {
             ("At least ", format!("{by} ended the search, not the relay"))
         }
@@ -214,9 +226,14 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
         .setting("participants")
         .map_or_else(String::new, |count| format!(" of {count}"));
     let (calls, bound) = (number(calls, 0), saturation.until_p99_ms);
-    Some(format!(
-        "{at_least}{calls} {traffic}calls{size} at a p99 of {bound} ms; {end}."
-    ))
+    let mut found = format!("{at_least}{calls} {traffic}calls{size} at a p99 of {bound} ms; {end}.");
+    if let Some(per_core) = row.median("calls_per_core") {
+        found += &format!(
+            " That is {} calls per core of the server's CPU time.",
+            number(per_core, 0)
+        );
+    }
+    Some(found)
 }
 
 /// How a figure changes along each line of a sweep, if there are few.
@@ -386,6 +403,20 @@ mod tests {
             behind.starts_with("At least 100 calls") && behind.contains("not the relay"),
             "{behind}"
         );
+    }
+
+    #[test]
+    fn a_relay_of_several_shards_is_full_only_when_one_of_them_is() {
+        let said = |busiest| {
+            let mut document = document();
+            document.rows.retain(|row| row.saturation.is_some());
+            let step = &mut document.rows[0].saturation.as_mut().expect("a search").steps[1];
+            step.server_cores = Some(1.6);
+            step.busiest_thread_cores = Some(busiest);
+            sentence(&document)
+        };
+        assert!(said(0.9).contains("the relay's CPU ended the search"));
+        assert!(said(0.4).contains("with the relay at 1.60 cores"));
     }
 
     fn said(rows: impl IntoIterator<Item = crate::measure::Row>) -> String {

@@ -53,7 +53,7 @@ const LONG_TURNS: Figure = key!("turns_above_10_ms", "turns above 10 ms", 0);
 const CPU_TO_TENTH: Figure = key!("cpu_ratio", "CPU / that of a tenth", 2);
 
 /// The figures of the rows that measure a load: how much of it, how fast, and at what cost.
-pub(super) static LOAD: [Figure; 12] = [
+pub(super) static LOAD: [Figure; 13] = [
     RATE,
     P50,
     P99,
@@ -62,6 +62,7 @@ pub(super) static LOAD: [Figure; 12] = [
     LOST,
     key!("shed", "dropped by the relay", 0),
     key!("calls", "calls", 0),
+    key!("calls_per_core", "calls per core", 0),
     CPU,
     key!("server_cores", "server", 2),
     key!("server_waited_cores", "waited", 2),

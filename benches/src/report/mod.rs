@@ -253,6 +253,7 @@ pub(crate) mod tests {
             p99_ms: Some(calls as f64 / 10.0),
             lost: 0.0,
             server_cores: Some(calls as f64 / 125.0),
+            busiest_thread_cores: None,
             failed_by: failed_by.map(str::to_owned),
         };
         found.saturation = Some(Saturation {

@@ -54,6 +54,7 @@ const COLUMNS: &[Column] = &[
     column("unanswered", "unanswered", 0),
     column("shed", "shed", 0),
     column("calls", "calls", 0),
+    column("calls_per_core", "calls per core", 0),
     column("mb_per_s", "MB per s", 0),
     column("rounds_max", "rounds", 0),
     column("cpu_ms_each", "CPU ms each", 2),

@@ -13,7 +13,7 @@ use crate::measure::{Row, Run, Window};
 use crate::net::Net;
 use crate::options::Options;
 use crate::peer::Peer;
-use crate::spawn::free_address;
+use crate::ports::free_address;
 use crate::wsframe::encoded;
 use drover_wire::id::Hash;
 use drover_wire::weald::blob::{Request, Response};

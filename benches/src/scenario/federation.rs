@@ -7,7 +7,7 @@ use crate::keys::random;
 use crate::measure::{Row, Run, Window};
 use crate::options::Options;
 use crate::process::Process;
-use crate::spawn::{self, Relay};
+use crate::spawn::Relay;
 use drover_client::federation::{self as client, Link, Machine, State};
 use drover_wire::federation::text::unhex;
 use drover_wire::federation::{Draft, Envelope, Frame, Identity, Limits, Trust, Uuid, body};
@@ -115,7 +115,7 @@ fn start(
         file(hub.key_file())?,
         file(json!({ "version": 1, "edges": records }).to_string())?,
     );
-    let address = spawn::public_address()?;
+    let address = crate::ports::public_address()?;
     let scheme = args
         .transport()
         .quic()

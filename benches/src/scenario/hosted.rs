@@ -222,10 +222,7 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
     let length = Duration::from_secs_f64(args.seconds);
     let mut arrivals = Arrivals::new();
     traffic.run_for(WARM_UP, &mut Arrivals::new(), |_| ())?;
-    let shards = bench
-        .server
-        .as_ref()
-        .map_or(Ok(Vec::new()), |server| server.threads_named("drover-shard"))?;
+    let shards = bench.shards()?;
     let marks = shards
         .iter()
         .map(|shard| shard.mark())

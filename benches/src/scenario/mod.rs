@@ -147,6 +147,14 @@ impl Bench {
         Ok(run)
     }
 
+    /// The threads of the relay's shards, if its process is known.
+    fn shards(&self) -> Result<Vec<Process>, Error> {
+        match &self.server {
+            Some(server) => server.threads_named("drover-shard"),
+            None => Ok(Vec::new()),
+        }
+    }
+
     /// The I/O driver of a spawned relay, if it reports one.
     fn driver(&self) -> Option<String> {
         self.relay.as_ref()?.driver()

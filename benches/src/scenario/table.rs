@@ -1,4 +1,4 @@
-//! The list of scenarios. A new one is a file in this folder and an entry in [`SCENARIOS`].
+//! The list of scenarios. A new one is a file in this folder and an entry in [`SCENARIOS`] and in [`crate::options::usage`].
 
 use super::{
     access, drop, fanout, history, hosted, hostile, idle, ingest, join, media, open, recon, replay,
@@ -30,7 +30,7 @@ pub(crate) fn compared() -> Vec<(&'static str, &'static str)> {
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     /// One line for `--help`.
-    about: &'static str,
+    pub(crate) about: &'static str,
     /// Measures one variant of the relay: `args.transport()`, started with `args.env`.
     pub(crate) run: Measure,
     /// Measures the same work without the relay, once per round.
@@ -43,8 +43,6 @@ pub(crate) struct Scenario {
     pub(crate) transports: &'static [Transport],
     /// The transports of a spawned relay without `--transports`, if not just ws.
     pub(crate) default_transports: &'static [Transport],
-    /// Whether it takes the options that describe calls.
-    pub(crate) has_calls: bool,
     /// Whether `run` is called once with all transports and runs, and interleaves them itself.
     pub(crate) interleaves: bool,
     /// Whether `run` alternates between its rows itself, so that a single variant is set up only once.
@@ -65,7 +63,6 @@ impl Scenario {
             compared: &[],
             transports: Transport::ALL,
             default_transports: &[],
-            has_calls: false,
             interleaves: false,
             alternates: false,
             compares_builds: false,
@@ -100,13 +97,6 @@ impl Scenario {
 
     const fn demanding(self, demand: fn(&Options) -> Demand) -> Self {
         Self { demand, ..self }
-    }
-
-    const fn with_calls(self) -> Self {
-        Self {
-            has_calls: true,
-            ..self
-        }
     }
 
     /// The entry of [`SCENARIOS`] with this name.
@@ -279,15 +269,14 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
                 ("media", "raw-quinn-tokio"),
             ],
         )
-        .over(Transport::ALL, &[Transport::Ws, Transport::Wss])
-        .with_calls(),
+        .over(Transport::ALL, &[Transport::Ws, Transport::Wss]),
     Scenario::new(
         "capacity",
-        "How many voice calls one core carries, with a p99 of 20 ms",
+        "How many voice calls a relay carries with a p99 of 20 ms, beside coturn",
         media::run,
     )
-    .over(Transport::ALL, &[Transport::Wss])
-    .with_calls(),
+    .beside(media::coturn_capacity, &[("media-saturated", "coturn-saturated")])
+    .over(Transport::ALL, &[Transport::Wss]),
     Scenario::new(
         "trueseal",
         "TrueSeal push, delivery and idle sessions, beside Weald (needs --spawn)",
@@ -367,7 +356,6 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
             ],
         )
         .over(&[Transport::Ws], &[])
-        .with_calls()
     },
     Scenario::new(
         "skald",
@@ -403,8 +391,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
             ("fanout-paced", "redis-pubsub-paced-tls"),
             ("media", "coturn"),
         ],
-    )
-    .with_calls(),
+    ),
     Scenario::new(
         "history",
         "First use of a long log after a restart (needs --spawn)",
@@ -427,7 +414,6 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
             "Calls and chat over each transport of one relay",
             transports::run,
         )
-        .with_calls()
     },
     Scenario::new(
         "call-downlink",
@@ -457,8 +443,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         "all",
         "The scenarios from ingest to media, except hostile",
         nothing,
-    )
-    .with_calls(),
+    ),
 ];
 
 fn one(row: Row) -> Vec<Row> {

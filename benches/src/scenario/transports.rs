@@ -16,7 +16,7 @@ use crate::measure::{Row, Run, Window, lateness};
 use crate::net::{Load, Net};
 use crate::options::{Options, Transport};
 use crate::peer::{self, Peer, open_all};
-use crate::{network, spawn};
+use crate::{network, ports};
 use drover_wire::id::GroupId;
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::frame::Frame;
@@ -64,7 +64,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if args.calls.is_empty() {
         args.calls.push(CALLS);
     }
-    let plain = spawn::public_address()?;
+    let plain = ports::public_address()?;
     if transports.contains(&Transport::Ws) {
         args.env.insert(0, format!("DROVER_PLAIN_LISTEN={plain}"));
     }

@@ -5,8 +5,9 @@ use crate::error::{Doing as _, Error};
 use crate::keys::{hex, random};
 use crate::keyspace::Keyspace;
 use crate::options::Options;
+use crate::ports::free_address;
 use crate::process::Process;
-use crate::spawn::{self, Relay, free_address};
+use crate::spawn::{self, Relay};
 use std::time::Duration;
 use std::{env, fs};
 

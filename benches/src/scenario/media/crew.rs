@@ -4,7 +4,6 @@
 //! server's CPU time and shows the progress, none of which may delay a frame.
 
 use super::calls::{Calls, Counts};
-use super::frames::call_id;
 use super::listener::{self, Heard};
 use super::plan::Plan;
 use super::replay::Replay;
@@ -17,7 +16,7 @@ use crate::peer::Peer;
 use crate::process::{self, Process};
 use crate::scenario::drain::drain;
 use crate::scenario::{RAMP, TICK, joined};
-use drover_wire::id::GroupId;
+use drover_wire::id::CallId;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
@@ -94,15 +93,13 @@ impl Crew {
         })
     }
 
-    /// Adds the plan's next connections.
-    pub(super) fn add(&mut self, peers: Vec<Peer>, group: GroupId, session: u64) -> Result<(), Error> {
+    /// Adds the plan's next connections. `id_of` gives the id of the call with a number.
+    pub(super) fn add(&mut self, peers: Vec<Peer>, id_of: impl Fn(usize) -> CallId) -> Result<(), Error> {
         for peer in peers {
             let (call, place) = self.plan.seat(self.connections);
             let turn = call % self.workers.len();
             self.workers[turn].net.add(peer)?;
-            self.workers[turn]
-                .load
-                .add(call, call_id(group, session, call), place);
+            self.workers[turn].load.add(call, id_of(call), place);
             self.connections += 1;
         }
         Ok(())
@@ -140,9 +137,18 @@ impl Crew {
             at_ns,
         } = watched?;
         let error = outcomes.iter_mut().find_map(|outcome| outcome.error.take());
+        let busiest_ns = window.busiest_thread_ns();
         let mut run = window.close_after(args, error.map_or(Ok(()), Err), delivered, taken)?;
         run.elapsed_ns = at_ns.max(1);
-        Ok(self.completed(run, &outcomes))
+
+        let mut run = self.completed(run, &outcomes);
+        if let Some(busiest_ns) = busiest_ns
+            && run.server.is_some()
+        {
+            let cores = busiest_ns as f64 / run.elapsed_ns as f64;
+            run.extra.push(("busiest_thread_cores", cores));
+        }
+        Ok(run)
     }
 
     /// Adds what the workers counted.

@@ -14,6 +14,7 @@
 //! | [`listener`] | the call quality at each listener, with [`emodel`] |
 //! | [`crew`] | the threads, and one measured run |
 //! | [`room`] | their connections |
+//! | [`spread`] | the workspaces that share the calls |
 //! | [`saturate`] | the search for the most calls within a bound |
 //! | [`others`] | the same calls through forwarders and coturn |
 //! | [`far`] | the process that echoes frames |
@@ -30,6 +31,7 @@ mod plan;
 mod replay;
 mod room;
 mod saturate;
+mod spread;
 
 use super::ingest::Ingest;
 use super::{Bench, LOADERS, keeping, repeat, row};
@@ -38,12 +40,13 @@ use crate::measure::{Row, Run};
 use crate::options::{Options, Side};
 use crate::settings::Settings;
 use crate::traffic::Traffic;
-use crate::workspace::DEVICES_MAX;
-pub(super) use others::{baselines, coturn};
+pub(super) use others::{baselines, coturn, coturn_capacity};
 pub(super) use plan::Plan;
 use replay::Replay;
 use room::Room;
 pub(super) use room::join;
+use saturate::{CONNECTIONS_MAX, Venue as _, saturate};
+use spread::Spread;
 
 /// The p99 that `capacity` allows: the length of one frame of voice.
 const CAPACITY_P99_MS: f64 = 20.0;
@@ -54,7 +57,10 @@ pub(crate) fn with_presets(args: &Options) -> Options {
     if args.scenario.name == "capacity" {
         args.call.traffic.get_or_insert(Traffic::Voice);
         args.until_p99.get_or_insert(CAPACITY_P99_MS);
-        args.env.insert(0, "DROVER_SHARDS=1".into());
+        // Further shards would only pass connections on to the workspace's.
+        if args.workspaces == [1] {
+            args.env.insert(0, "DROVER_SHARDS=1".into());
+        }
     }
     args
 }
@@ -70,55 +76,80 @@ pub(super) fn devices(plans: &[Plan]) -> usize {
 
 /// One run of a plan on new connections.
 pub(super) fn once(args: &Options, bench: &Bench, plan: Plan) -> Result<Row, Error> {
-    let run = Room::open(args, bench, plan)?.measure(args, plan.calls)?;
+    let run = Room::open(args, bench, &[], plan)?.measure(args, plan.calls)?;
     Ok(with_settings(
         row("call", plan.what("MEDIA"), vec![run]),
         plan.settings(),
     ))
 }
 
-/// Measures every plan on one relay.
+/// Measures every plan, on one relay for each number of workspaces.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    keeping(args, |rows| add_rows(args, rows))
+    let plans = Plan::all(args)?;
+    let devices_each = |workspaces: usize| {
+        let of_plan = |plan: &Plan| {
+            let calls = match args.until_p99 {
+                Some(_) => CONNECTIONS_MAX / plan.participants,
+                None => plan.calls,
+            };
+            calls.div_ceil(workspaces) * plan.participants + LOADERS
+        };
+        plans.iter().map(of_plan).max().unwrap_or(1)
+    };
+
+    keeping(args, |rows| {
+        for workspaces in workspace_counts(args) {
+            add_rows(
+                args,
+                &plans,
+                &Spread::enter(args, workspaces, devices_each)?,
+                rows,
+            )?;
+        }
+        Ok(())
+    })
 }
 
-fn add_rows(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
-    let (plans, transport) = (&Plan::all(args)?, args.transport());
-    let devices = match args.until_p99 {
-        Some(_) => DEVICES_MAX,
-        None => devices(plans),
-    };
-    let bench = Bench::enter(args, devices)?;
-    let driver = bench.driver();
-    let settings = |plan: &Plan| {
-        let mut settings = plan.settings();
-        settings.insert("transport".into(), transport.name().into());
-        settings.extend(
-            driver
-                .as_deref()
-                .map(|driver| ("driver".to_owned(), driver.into())),
+/// The numbers of workspaces to measure with. `None` stands for one on each shard.
+fn workspace_counts(args: &Options) -> Vec<Option<usize>> {
+    if !args.is_spawned() {
+        // An invite or a key file opens one workspace.
+        vec![Some(1)]
+    } else if !args.workspaces.is_empty() {
+        args.workspaces.iter().copied().map(Some).collect()
+    } else if args.scenario.name == "capacity" {
+        vec![None]
+    } else {
+        vec![Some(1)]
+    }
+}
+
+fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>) -> Result<(), Error> {
+    let bench = &spread.bench;
+    let transport = args.transport().name();
+    let mut over = format!("MEDIA over {transport}");
+    let mut variant = Settings::from([("transport".to_owned(), transport.into())]);
+    if let Some(driver) = bench.driver() {
+        over += &format!(", {driver}");
+        variant.insert("driver".into(), driver.as_str().into());
+    }
+    // A row of one workspace needs no such setting unless others stand beside it. Without it, it pairs with older reports.
+    if spread.workspaces() > 1 || workspace_counts(args).len() > 1 {
+        let shards = bench.shards()?.len();
+        let used = shards.min(spread.workspaces());
+        over += &format!(
+            ", {} workspaces on {used} of {shards} shards",
+            spread.workspaces()
         );
-        settings
-    };
-    let over = match &driver {
-        Some(driver) => format!("MEDIA over {}, {driver}", transport.name()),
-        None => format!("MEDIA over {}", transport.name()),
-    };
+        variant.insert("workspaces".into(), spread.workspaces().into());
+    }
+    let settings = |plan: &Plan| Settings::from_iter(plan.settings().into_iter().chain(variant.clone()));
+
     for plan in plans {
-        let mut room = Room::open(args, &bench, *plan)?;
+        let mut room = Room::open(args, bench, &spread.others, *plan)?;
         if let Some(bound_ms) = args.until_p99 {
-            crate::tell!("{}, from here on up", plan.what(&over));
-            let (calls, mut runs, saturation) = saturate::saturate(args, bound_ms, &mut room)?;
-            for run in &mut runs {
-                run.extra.push(("calls", calls as f64));
-            }
-            let what = Plan { calls, ..*plan }.what(&format!("{over}, the most with p99 <= {bound_ms} ms"));
-            let mut settings = settings(plan);
-            // The number of calls is the search's result, not a setting.
-            settings.remove("calls");
-            settings.insert("until_p99_ms".into(), bound_ms.into());
-            let mut found = with_settings(row("media-saturated", what, runs), settings);
-            found.saturation = Some(saturation);
+            let mut found = saturate(args, bound_ms, *plan, &over, &mut room)?;
+            found.settings.extend(variant.clone());
             rows.push(found);
             continue;
         }
@@ -139,7 +170,7 @@ fn add_rows(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
             settings(plan),
         ));
         if let Some(mb) = args.replay_mb.filter(|_| is_complete) {
-            let runs = replayed(args, &bench, &mut room, mb)?;
+            let runs = replayed(args, bench, &mut room, mb)?;
             let what = plan.what(&format!("{over}, while one participant replays"));
             rows.push(with_settings(row("media-replay", what, runs), settings(plan)));
         }

@@ -1,17 +1,20 @@
 //! The same calls through servers other than the relay: the raw TCP and QUIC forwarders, and coturn.
 
+use super::crew::Crew;
 use super::plan::Plan;
-use super::room::{forwarded, load_forwarder};
+use super::room::{forwarded, forwarded_crew, load_forwarder};
+use super::saturate::{Venue, saturate};
 use super::with_settings;
 use crate::baseline::forward::Forwarder;
 use crate::baseline::quic;
 use crate::error::{Doing, Error};
 use crate::link::Link;
-use crate::measure::Row;
+use crate::measure::{Row, Run};
 use crate::options::tools::Stack;
 use crate::options::{Options, Side, Transport};
 use crate::peer::{Peer, open_all};
 use crate::peers::coturn;
+use crate::peers::server::Server;
 use std::time::Duration;
 
 /// The TCP forwarders, with the shortest time between two turns in µs.
@@ -51,22 +54,82 @@ pub(crate) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// Measures coturn, if it is installed.
+/// Measures coturn, if it is installed. With `--until-p99`, it searches for the most calls, as it does on the relay.
 pub(crate) fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
-    for plan in Plan::all(args)?.into_iter().filter(|_| has_equal_frames(args)) {
+    if !has_equal_frames(args) {
+        return Ok(rows);
+    }
+
+    for plan in Plan::all(args)? {
         let Some(server) = coturn::start(args)? else { break };
-        let mut peers = Vec::new();
-        for _ in 0..plan.calls {
-            let call = crate::link::turn::call(server.address, plan.participants)
-                .doing("set up a call on coturn")?;
-            peers.extend(call.into_iter().map(Link::Turn).map(Peer::from));
+        let what = format!("coturn {} over UDP", server.version);
+        if let Some(bound_ms) = args.until_p99 {
+            // Each step starts a server of its own. This one has only told its version.
+            drop(server);
+            let mut venue = Coturn {
+                args,
+                plan,
+                running: None,
+            };
+            let found = saturate(args, bound_ms, plan, &what, &mut venue)?;
+            rows.push(Row {
+                name: "coturn-saturated",
+                ..found
+            });
+        } else {
+            let runs = load_forwarder(args, plan, join_coturn(&server, plan)?, true, &server.process()?)?;
+            rows.push(with_settings(
+                Row::new("coturn", plan.what(&what), runs),
+                plan.settings(),
+            ));
         }
-        let runs = load_forwarder(args, plan, peers, true, &server.process()?)?;
-        let what = plan.what(&format!("coturn {} over UDP", server.version));
-        rows.push(with_settings(Row::new("coturn", what, runs), plan.settings()));
     }
     Ok(rows)
+}
+
+/// As [`coturn`], if the relay is on this machine too. A comparison with another machine would say nothing.
+pub(crate) fn coturn_capacity(args: &Options) -> Result<Vec<Row>, Error> {
+    if args.is_spawned() {
+        coturn(args)
+    } else {
+        Ok(Vec::new())
+    }
+}
+
+fn join_coturn(server: &Server, plan: Plan) -> Result<Vec<Peer>, Error> {
+    let mut peers = Vec::new();
+    for _ in 0..plan.calls {
+        let call =
+            crate::link::turn::call(server.address, plan.participants).doing("set up a call on coturn")?;
+        peers.extend(call.into_iter().map(Link::Turn).map(Peer::from));
+    }
+    Ok(peers)
+}
+
+/// coturn in a search.
+struct Coturn<'a> {
+    args: &'a Options,
+    plan: Plan,
+    running: Option<(Server, Crew)>,
+}
+
+impl Venue for Coturn<'_> {
+    /// Starts afresh, because TURN's permissions expire after five minutes and our client does not renew them.
+    fn prepare(&mut self, calls: usize) -> Result<(), Error> {
+        self.running = None;
+        let plan = Plan { calls, ..self.plan };
+        let server =
+            coturn::start(self.args)?.ok_or_else(|| Error::Spawn("coturn does not start again".into()))?;
+        let crew = forwarded_crew(self.args, plan, join_coturn(&server, plan)?, true)?;
+        self.running = Some((server, crew));
+        Ok(())
+    }
+
+    fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error> {
+        let (server, crew) = self.running.as_mut().expect("a search prepares each load");
+        crew.measure(args, calls, Some(&server.process()?))
+    }
 }
 
 /// The forwarders parse nothing, so they need frames of one size.

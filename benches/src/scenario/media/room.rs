@@ -3,6 +3,7 @@
 use super::crew::Crew;
 use super::frames::{Template, call_id};
 use super::plan::Plan;
+use super::saturate::Venue;
 use crate::baseline::forward::{self, Forwarder};
 use crate::error::Error;
 use crate::measure::Run;
@@ -11,6 +12,7 @@ use crate::options::{Options, Side};
 use crate::peer::{Peer, open_all};
 use crate::process::Process;
 use crate::scenario::Bench;
+use crate::workspace::Workspace;
 use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
@@ -20,6 +22,8 @@ use std::time::Duration;
 /// Participants who are connected to a relay.
 pub(super) struct Room<'a> {
     pub(super) bench: &'a Bench,
+    /// The workspaces that the calls take in turn, beginning with the bench's.
+    workspaces: Vec<&'a Workspace>,
     /// Distinguishes its calls from those of other generators, and from earlier ones that the relay may still
     /// hold.
     session: u64,
@@ -27,10 +31,16 @@ pub(super) struct Room<'a> {
 }
 
 impl<'a> Room<'a> {
-    /// Connects this process's participants and joins them to their calls.
-    pub(super) fn open(args: &Options, bench: &'a Bench, plan: Plan) -> Result<Self, Error> {
+    /// Connects this process's participants and joins them to their calls, in the bench's workspace and the `others`.
+    pub(super) fn open(
+        args: &Options,
+        bench: &'a Bench,
+        others: &'a [Workspace],
+        plan: Plan,
+    ) -> Result<Self, Error> {
         let mut room = Self {
             bench,
+            workspaces: std::iter::once(&bench.workspace).chain(others).collect(),
             session: match plan.side {
                 Side::Both => u64::from_le_bytes(crate::keys::random()),
                 // Both sides must derive the same call ids.
@@ -38,7 +48,7 @@ impl<'a> Room<'a> {
             },
             crew: Crew::new(args, plan, false)?,
         };
-        room.grow(plan.calls).map_err(|error| match error {
+        room.prepare(plan.calls).map_err(|error| match error {
             // The caps on calls have the same code, so a relay that refuses the second call also gets here.
             Error::Refused {
                 code: Code::RateLimited,
@@ -50,27 +60,32 @@ impl<'a> Room<'a> {
         })?;
         Ok(room)
     }
+}
 
+impl Venue for Room<'_> {
     /// Lets more join, until there are this many calls.
-    pub(super) fn grow(&mut self, calls: usize) -> Result<(), Error> {
+    fn prepare(&mut self, calls: usize) -> Result<(), Error> {
         let (plan, first, bench, session) = (self.crew.plan, self.crew.connections, self.bench, self.session);
-        let group = bench.workspace.root();
+        let workspaces = &self.workspaces;
+        let workspace_of = |call: usize| workspaces[call % workspaces.len()];
+        let id_of = |call: usize| call_id(workspace_of(call).root(), session, call);
+
         let peers = open_all((calls * plan.places().len()).saturating_sub(first), |number| {
             let (call, place) = plan.seat(first + number);
+            let group = workspace_of(call).root();
             // A participant uses the same device whichever process runs it.
-            let device = bench.workspace.device(call * plan.participants + place);
+            let device = workspace_of(call).device(call / workspaces.len() * plan.participants + place);
             let mut peer = Peer::authenticated(&bench.target, device, &[group])?;
-            peer.send(&join(group, call_id(group, session, call)))?;
+            peer.send(&join(group, id_of(call)))?;
             // A join is not acknowledged, so send a query after it: frames are handled in order.
             peer.send(&encoded(&Frame::Wake(Wake::Query)))?;
             peer.answer(|frame| matches!(frame, Frame::Wake(Wake::Capability { .. })).then_some(()))?;
             Ok(peer)
         })?;
-        self.crew.add(peers, group, session)
+        self.crew.add(peers, id_of)
     }
 
-    /// Measures one run with `calls` calls.
-    pub(super) fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error> {
+    fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error> {
         let before = self.bench.metrics().and_then(|page| Counters::of(&page));
         let mut run = self.crew.measure(args, calls, self.bench.server.as_ref())?;
         let after = self.bench.metrics().and_then(|page| Counters::of(&page));
@@ -123,10 +138,21 @@ pub(super) fn load_forwarder(
     is_masked: bool,
     process: &Process,
 ) -> Result<Vec<Run>, Error> {
+    let mut crew = forwarded_crew(args, plan, peers, is_masked)?;
+    crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
+}
+
+/// The participants at a server that is not a relay.
+pub(super) fn forwarded_crew(
+    args: &Options,
+    plan: Plan,
+    peers: Vec<Peer>,
+    is_masked: bool,
+) -> Result<Crew, Error> {
     let mut crew = Crew::new(args, plan, is_masked)?;
     crew.is_relay = false;
-    crew.add(peers, GroupId([0; 32]), 0)?;
-    crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
+    crew.add(peers, |call| call_id(GroupId([0; 32]), 0, call))?;
+    Ok(crew)
 }
 
 /// Media counters from the relay's /metrics.

@@ -1,16 +1,30 @@
-//! Finds the most calls whose p99 stays within a bound: grows the load by half until it fails twice, then bisects.
+//! Finds the most calls whose p99 stays within a bound: grows the load until it fails, bisects, and confirms the result.
 
-use super::room::Room;
+use super::plan::Plan;
 use crate::error::Error;
-use crate::measure::Run;
+use crate::measure::{Row, Run};
 use crate::options::Options;
 use crate::report::text::fit;
 use crate::settings::{Saturation, Step};
 
 /// The most connections of a search. More would run short of local ports.
-const CONNECTIONS_MAX: usize = 16_000;
-/// The reason for a failed load if the generator, not the relay, was the limit.
+pub(super) const CONNECTIONS_MAX: usize = 16_000;
+/// The reasons for a failed load if the server was not the limit, or not alone.
 const GENERATOR: &str = "the generator, which could not send as evenly or as much";
+const BUSY_GENERATOR: &str = "the generator, which had no time to spare for reading";
+const BUSY_MACHINE: &str = "the generator's share of the cores, all of which were busy";
+/// The range of the factor by which the load grows until it first fails.
+const GROWTH_MIN: f64 = 1.5;
+const GROWTH_MAX: f64 = 4.0;
+
+/// A server whose calls can be measured in any number.
+pub(super) trait Venue {
+    /// Makes sure that this many calls are set up.
+    fn prepare(&mut self, calls: usize) -> Result<(), Error>;
+
+    /// Measures one run with this many calls.
+    fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error>;
+}
 
 /// The state of the search, which picks the next number of calls.
 #[derive(Debug)]
@@ -19,6 +33,8 @@ struct Search {
     most: usize,
     good: Option<usize>,
     bad: Option<usize>,
+    /// The factor from `good` to the next load, while none has failed.
+    growth: f64,
 }
 
 impl Search {
@@ -28,6 +44,7 @@ impl Search {
             most: most.max(1),
             good: None,
             bad: None,
+            growth: GROWTH_MIN,
         }
     }
 
@@ -35,107 +52,213 @@ impl Search {
     fn next(&self) -> Option<usize> {
         match (self.good, self.bad) {
             (None, None) => Some(self.first),
-            (Some(good), None) => (good < self.most).then(|| (good + good.div_ceil(2)).min(self.most)),
+            (Some(good), None) => {
+                let grown = (good as f64 * self.growth).ceil() as usize;
+                (good < self.most).then_some(grown.min(self.most))
+            }
             (None, Some(bad)) => (bad > 1).then_some(bad / 2),
             (Some(good), Some(bad)) => (bad - good > (good / 20).max(1)).then_some((good + bad) / 2),
         }
     }
 
-    fn record(&mut self, calls: usize, held: bool) {
-        if held {
-            self.good = self.good.max(Some(calls));
-        } else {
-            self.bad = Some(self.bad.map_or(calls, |bad| bad.min(calls)));
-        }
+    /// Notes a load that held, while the busiest thread used this share of a core, if that is known.
+    fn held(&mut self, calls: usize, busy: Option<f64>) {
+        self.good = self.good.max(Some(calls));
+        // A frame gets cheaper as the load rises, so the load at which that thread would be full is seldom too much.
+        self.growth = busy.map_or(GROWTH_MIN, |busy| busy.recip().clamp(GROWTH_MIN, GROWTH_MAX));
+    }
+
+    fn failed(&mut self, calls: usize) {
+        self.bad = Some(self.bad.map_or(calls, |bad| bad.min(calls)));
     }
 }
 
-/// The steps of a search so far, and the run of the highest load that passed.
-#[derive(Default)]
-struct Progress {
+/// The loads to confirm, from `calls` down. The steps double from a twentieth to a half, so that a noisy machine gets a result too.
+fn descent(calls: usize) -> impl Iterator<Item = usize> {
+    let mut percent = 5;
+    std::iter::successors(Some(calls), move |calls| {
+        let lower = calls - (calls * percent / 100).max(1);
+        percent = (2 * percent).min(50);
+        (lower > 0).then_some(lower)
+    })
+}
+
+/// A search in progress.
+struct Progress<'a> {
+    args: &'a Options,
+    bound_ms: f64,
+    /// The machine's cores.
+    cores: usize,
+    venue: &'a mut dyn Venue,
     steps: Vec<Step>,
+    /// The highest load that has passed, and its run.
     best: Option<(usize, Run)>,
 }
 
-/// Finds the highest load that passes and measures it `--runs` times. The row includes the steps of the
-/// search. After an error, the result is the highest load that had passed.
+/// Finds the highest load that passes, from `plan.calls` on, and measures it `--runs` times. `of` says what carries the calls.
+/// The row includes the steps of the search. After an error, the result is the highest load that had passed.
 pub(super) fn saturate(
     args: &Options,
     bound_ms: f64,
-    room: &mut Room<'_>,
-) -> Result<(usize, Vec<Run>, Saturation), Error> {
-    let mut progress = Progress::default();
-    match (search(args, bound_ms, room, &mut progress), progress.best) {
-        (Err(error), Some((calls, run))) => {
-            args.shared.failures().push(error);
-            let saturation = Saturation {
-                until_p99_ms: bound_ms,
-                stopped_by: Saturation::CUT_SHORT.to_owned(),
-                steps: progress.steps,
-            };
-            Ok((calls, vec![run], saturation))
-        }
-        (found, _) => found,
-    }
-}
-
-fn search(
-    args: &Options,
-    bound_ms: f64,
-    room: &mut Room<'_>,
-    Progress { steps, best }: &mut Progress,
-) -> Result<(usize, Vec<Run>, Saturation), Error> {
-    let plan = room.crew.plan;
-    let mut search = Search::new(
+    plan: Plan,
+    of: &str,
+    venue: &mut dyn Venue,
+) -> Result<Row, Error> {
+    crate::tell!("{}, from here on up", plan.what(of));
+    let search = Search::new(
         plan.calls,
         plan.calls_max().min(CONNECTIONS_MAX / plan.participants),
     );
-    while let Some(calls) = search.next() {
-        let holds = match room.grow(calls) {
-            Ok(()) => {
-                let mut attempt = || {
-                    let (run, holds) = measure(args, bound_ms, calls, room, steps)?;
-                    if holds {
-                        *best = Some((calls, run));
-                    }
-                    Ok::<_, Error>(holds)
-                };
-                attempt()? || attempt()?
-            }
-            Err(error) => {
-                steps.push(refused(calls, error)?);
-                false
-            }
-        };
-        search.record(calls, holds);
-    }
-    let held = steps.iter().filter(|step| step.failed_by.is_none());
-    let mut held: Vec<usize> = held.map(|step| step.calls).collect();
-    held.sort_unstable_by(|a, b| b.cmp(a));
-    for calls in held {
-        let (mut runs, mut holding) = (Vec::new(), 0);
-        for later in 0..args.runs {
-            let (run, holds) = measure(&args.later(later), bound_ms, calls, room, steps)?;
-            holding += usize::from(holds);
-            // An invalid run counts as a failure of the load, and is left out of the result.
-            runs.extend(run.invalid().is_none().then_some(run));
-        }
-        if holding * 2 > args.runs {
-            let mut saturation = Saturation {
-                until_p99_ms: bound_ms,
-                stopped_by: format!("the most that this bench asks for, {} calls", search.most),
-                steps: std::mem::take(steps),
-            };
+    let mut saturation = Saturation {
+        until_p99_ms: bound_ms,
+        stopped_by: format!("the most that this bench asks for, {} calls", search.most),
+        steps: Vec::new(),
+    };
+
+    let mut progress = Progress {
+        args,
+        bound_ms,
+        cores: std::thread::available_parallelism().map_or(1, usize::from),
+        venue,
+        steps: Vec::new(),
+        best: None,
+    };
+    let found = progress.find(search);
+    saturation.steps = progress.steps;
+    let (calls, mut runs) = match (found, progress.best) {
+        (Ok((calls, runs)), _) => {
             if let Some(failed_by) = saturation.limit(calls).and_then(|step| step.failed_by.clone()) {
                 saturation.stopped_by = failed_by;
             }
-            return Ok((calls, runs, saturation));
+            (calls, runs)
+        }
+        (Err(error), Some((calls, run))) => {
+            args.shared.failures().push(error);
+            Saturation::CUT_SHORT.clone_into(&mut saturation.stopped_by);
+            (calls, vec![run])
+        }
+        (Err(error), None) => return Err(error),
+    };
+
+    for run in &mut runs {
+        run.extra.push(("calls", calls as f64));
+        if let Some(cores) = server_cores(run).filter(|cores| *cores > 0.0) {
+            run.extra.push(("calls_per_core", calls as f64 / cores));
         }
     }
-    *best = None;
-    Err(Error::Unexpected(format!(
-        "p99 above {bound_ms} ms, frames lost, or the generator behind its schedule, at every load"
-    )))
+
+    let mut settings = plan.settings();
+    // The number of calls is the search's result, not a setting.
+    settings.remove("calls");
+    settings.insert("until_p99_ms".into(), bound_ms.into());
+    Ok(Row {
+        name: "media-saturated",
+        settings,
+        what: Plan { calls, ..plan }.what(&format!("{of}, the most with p99 <= {bound_ms} ms")),
+        runs,
+        saturation: Some(saturation),
+    })
+}
+
+impl Progress<'_> {
+    /// The highest load that holds in most of its runs, and those runs.
+    fn find(&mut self, mut search: Search) -> Result<(usize, Vec<Run>), Error> {
+        while let Some(calls) = search.next() {
+            match self.try_load(calls)? {
+                Some(run) => {
+                    search.held(calls, busiest(&run));
+                    self.best = Some((calls, run));
+                }
+                None => search.failed(calls),
+            }
+        }
+
+        for calls in search.good.into_iter().flat_map(descent) {
+            if let Some(runs) = self.confirm(calls)? {
+                return Ok((calls, runs));
+            }
+        }
+        self.best = None;
+        Err(Error::Unexpected(format!(
+            "p99 above {} ms, frames lost, or the generator behind its schedule, at every load",
+            self.bound_ms
+        )))
+    }
+
+    /// A run in which this load held, if there is one.
+    fn try_load(&mut self, calls: usize) -> Result<Option<Run>, Error> {
+        if let Err(error) = self.venue.prepare(calls) {
+            self.steps.push(refused(calls, error)?);
+            return Ok(None);
+        }
+
+        for _ in 0..2 {
+            let (run, holds) = self.measure(self.args, calls)?;
+            if holds {
+                return Ok(Some(run));
+            }
+            // The second attempt is for a hiccup of the machine. A load that saturates something would fail it too.
+            let is_thread_full = busiest(&run).is_some_and(|cores| cores >= Saturation::BUSY_CORES);
+            if is_thread_full || fills_machine(&run, self.cores) {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// The valid ones of `--runs` runs, if this load holds in most.
+    fn confirm(&mut self, calls: usize) -> Result<Option<Vec<Run>>, Error> {
+        self.venue.prepare(calls)?;
+        let mut runs = Vec::new();
+        let mut failures = 0;
+        for later in 0..self.args.runs {
+            let (run, holds) = self.measure(&self.args.later(later), calls)?;
+            failures += usize::from(!holds);
+            if 2 * failures >= self.args.runs {
+                return Ok(None);
+            }
+            if run.invalid().is_none() {
+                runs.push(run);
+            }
+        }
+        Ok(Some(runs))
+    }
+
+    /// Measures one load, prints the result at once and adds it to the steps. Returns the run, and whether the load held.
+    fn measure(&mut self, args: &Options, calls: usize) -> Result<(Run, bool), Error> {
+        let mut run = self.venue.measure(args, calls)?;
+        if let Some(error) = run.cut_short.as_ref().and_then(|_| args.shared.failures().pop()) {
+            return Err(error);
+        }
+        run.bound_ms = self.bound_ms;
+
+        let failed_by = failed_by(&run, self.bound_ms, self.cores);
+        let step = Step {
+            calls,
+            offered_per_s: extra(&run, "offered_per_s"),
+            rate_per_s: run.rate(),
+            p99_ms: p99_ms(&run),
+            lost: extra(&run, "lost"),
+            server_cores: server_cores(&run),
+            busiest_thread_cores: run.extra("busiest_thread_cores"),
+            failed_by: failed_by.map(str::to_owned),
+        };
+        let verdict = match failed_by {
+            None => "held".to_owned(),
+            Some(GENERATOR) => "invalid, the generator fell behind".to_owned(),
+            Some(by) => format!("stopped by {}", by.split(',').next().unwrap_or(by)),
+        };
+        crate::tell!(
+            "{calls:>6} calls: {:>7.0} frames/s offered, {:>7.0} forwarded, p99 {:>8.3} ms, {} lost: {verdict}",
+            step.offered_per_s,
+            step.rate_per_s,
+            step.p99_ms.unwrap_or(f64::NAN),
+            step.lost,
+        );
+
+        self.steps.push(step);
+        Ok((run, failed_by.is_none()))
+    }
 }
 
 /// The failed step for a load that exceeds a limit on calls or connections.
@@ -158,60 +281,55 @@ fn refused(calls: usize, error: Error) -> Result<Step, Error> {
         p99_ms: None,
         lost: 0.0,
         server_cores: None,
+        busiest_thread_cores: None,
         failed_by: Some(failed_by),
     })
 }
 
-/// Measures one load, prints the result at once and adds it to `steps`. Returns the run, and whether the load held.
-fn measure(
-    args: &Options,
-    bound_ms: f64,
-    calls: usize,
-    room: &mut Room<'_>,
-    steps: &mut Vec<Step>,
-) -> Result<(Run, bool), Error> {
-    let mut run = room.measure(args, calls)?;
-    if let Some(error) = run.cut_short.as_ref().and_then(|_| args.shared.failures().pop()) {
-        return Err(error);
+/// Why a load failed on a machine with this many cores; `None` if it passed.
+fn failed_by(run: &Run, bound_ms: f64, cores: usize) -> Option<&'static str> {
+    if run.invalid().is_some() {
+        return Some(GENERATOR);
     }
-    run.bound_ms = bound_ms;
-    let failed_by = failed_by(&run, bound_ms);
-    let step = Step {
-        calls,
-        offered_per_s: extra(&run, "offered_per_s"),
-        rate_per_s: run.rate(),
-        p99_ms: p99_ms(&run),
-        lost: extra(&run, "lost"),
-        server_cores: run.server.map(|time| time.ran_ns as f64 / run.elapsed_ns as f64),
-        failed_by: failed_by.map(str::to_owned),
+    let symptom = if extra(run, "lost") + extra(run, "unanswered") > 0.0 {
+        "frames lost"
+    } else if p99_ms(run).is_none_or(|p99_ms| p99_ms > bound_ms) {
+        "the p99"
+    } else {
+        return None;
     };
-    crate::tell!(
-        "{calls:>6} calls: {:>7.0} frames/s offered, {:>7.0} forwarded, p99 {:>8.3} ms, {} lost: {}",
-        step.offered_per_s,
-        step.rate_per_s,
-        step.p99_ms.unwrap_or(f64::NAN),
-        step.lost,
-        match failed_by {
-            None => "held".to_owned(),
-            Some(GENERATOR) => "invalid, the generator fell behind".to_owned(),
-            Some(by) => format!("stopped by {by}"),
-        }
-    );
-    steps.push(step);
-    Ok((run, failed_by.is_none()))
+
+    // A generator that sends on time can still read too late, or take the core that the server needs.
+    if generator_thread_cores(run) >= Saturation::BUSY_CORES {
+        Some(BUSY_GENERATOR)
+    } else if fills_machine(run, cores) {
+        Some(BUSY_MACHINE)
+    } else {
+        Some(symptom)
+    }
 }
 
-/// Why a load failed; `None` if it passed.
-fn failed_by(run: &Run, bound_ms: f64) -> Option<&'static str> {
-    if run.invalid().is_some() {
-        Some(GENERATOR)
-    } else if extra(run, "lost") + extra(run, "unanswered") > 0.0 {
-        Some("frames lost")
-    } else if p99_ms(run).is_none_or(|p99_ms| p99_ms > bound_ms) {
-        Some("the p99")
-    } else {
-        None
-    }
+/// Whether the generator and a server on the same machine left hardly any of its cores idle.
+fn fills_machine(run: &Run, cores: usize) -> bool {
+    let generator_cores = run.generator_ran_ns as f64 / run.elapsed_ns as f64;
+    server_cores(run).is_some_and(|server| server + generator_cores >= Saturation::BUSY_CORES * cores as f64)
+}
+
+fn server_cores(run: &Run) -> Option<f64> {
+    run.server.map(|time| time.ran_ns as f64 / run.elapsed_ns as f64)
+}
+
+/// The share of a core that each of the generator's threads used, on average.
+fn generator_thread_cores(run: &Run) -> f64 {
+    run.generator_ran_ns as f64 / run.elapsed_ns as f64 / extra(run, "generator_threads").max(1.0)
+}
+
+/// The share of a core that the busiest thread of the server or the generator used, if the server's is known.
+fn busiest(run: &Run) -> Option<f64> {
+    Some(
+        run.extra("busiest_thread_cores")?
+            .max(generator_thread_cores(run)),
+    )
 }
 
 fn extra(run: &Run, name: &str) -> f64 {
@@ -234,7 +352,11 @@ mod tests {
         let mut tried = 0;
         while let Some(calls) = search.next() {
             assert!((1..=most).contains(&calls), "{calls}");
-            search.record(calls, calls <= limit);
+            if calls <= limit {
+                search.held(calls, None);
+            } else {
+                search.failed(calls);
+            }
             tried += 1;
             assert!(tried < 100, "{search:?}");
         }
@@ -261,7 +383,7 @@ mod tests {
         let run = |sent_share, lost, p99_ms| {
             let mut run = crate::report::tests::run(1000, 1, p99_ms);
             run.extra = vec![("sent_share", sent_share), ("lost", lost)];
-            failed_by(&run, 2.0)
+            failed_by(&run, 2.0, 2)
         };
         assert_eq!(run(1.0, 0.0, 1.9), None);
         assert_eq!(run(1.0, 0.0, 2.1), Some("the p99"));
@@ -270,12 +392,46 @@ mod tests {
     }
 
     #[test]
+    fn the_server_is_not_blamed_while_the_generator_or_the_machine_is_full() {
+        let blamed = |server_ms, generator_share: f64, cores| {
+            let mut run = crate::report::tests::run(1000, server_ms, 30.0);
+            run.elapsed_ns = 1_000_000_000;
+            run.generator_ran_ns = (generator_share * 1e9) as u64;
+            failed_by(&run, 20.0, cores)
+        };
+        assert_eq!(blamed(500, 0.9, 8), Some(BUSY_GENERATOR));
+        assert_eq!(blamed(1200, 0.7, 2), Some(BUSY_MACHINE));
+        assert_eq!(blamed(1200, 0.7, 8), Some("the p99"));
+    }
+
+    #[test]
+    fn idle_threads_let_the_load_grow_faster() {
+        let after = |busy| {
+            let mut search = Search::new(80, 3200);
+            search.held(80, busy);
+            search.next()
+        };
+        assert_eq!(
+            [None, Some(0.9), Some(0.5), Some(0.0)].map(after),
+            [120, 120, 160, 320].map(Some)
+        );
+    }
+
+    #[test]
+    fn a_load_that_is_not_confirmed_falls_in_growing_steps() {
+        assert_eq!(
+            Vec::from_iter(descent(100)),
+            [100, 95, 86, 69, 42, 21, 11, 6, 3, 2, 1]
+        );
+    }
+
+    #[test]
     fn half_of_a_round_trip_is_what_the_bound_is_for() {
         let mut run = crate::report::tests::run(1000, 1, 3.0);
         run.extra = vec![("sent_share", 1.0)];
-        assert_eq!(failed_by(&run, 2.0), Some("the p99"));
+        assert_eq!(failed_by(&run, 2.0, 2), Some("the p99"));
         run.is_round_trip = true;
-        assert_eq!(failed_by(&run, 2.0), None);
+        assert_eq!(failed_by(&run, 2.0, 2), None);
     }
 
     #[test]

@@ -1,0 +1,306 @@
+//! What the [table of usages](crate::options::usage) tells the user: each scenario's help, the warnings about flags that it
+//! ignores, and the scenarios' part of the reference of commands.
+
+use crate::command::BenchCommand;
+use crate::options::part::Part;
+use crate::options::usage::Usage;
+use crate::options::{Attack, Options, heading};
+use crate::scenario::table::{SCENARIOS, Scenario};
+use clap::builder::PossibleValue;
+use clap::{Arg, Args as _, Command, ValueEnum};
+use std::ffi::OsString;
+use std::fmt::Write as _;
+
+/// The longest line of a help.
+const WIDTH: usize = 120;
+/// The column in which the descriptions of a list begin.
+const INDENT: usize = 30;
+
+fn command() -> Command {
+    BenchCommand::augment_args(Command::new("drover bench"))
+}
+
+/// The flags of a measurement that are not hidden.
+pub(crate) fn flags() -> Vec<Arg> {
+    let mut command = command().disable_help_flag(true);
+    // Only an argument of a built command knows how many values it takes.
+    command.build();
+    let is_flag = |flag: &&Arg| !flag.is_hide_set() && flag.get_id() != "scenario";
+    command.get_arguments().filter(is_flag).cloned().collect()
+}
+
+/// A flag as it is written, without its value.
+fn name(flag: &Arg) -> String {
+    flag.get_long()
+        .map_or_else(|| flag.to_string(), |long| format!("--{long}"))
+}
+
+/// A line for each stated flag that has no effect.
+pub(crate) fn warnings(args: &Options) -> Vec<String> {
+    let scenario = args.scenario.name;
+    let usage = Usage::of(scenario);
+
+    let mut warnings = Vec::new();
+    for flag in flags().iter().filter(|flag| args.stated.contains(flag.get_id())) {
+        let name = name(flag);
+        let is_for_running_relay = flag.get_help_heading() == Some(heading::RUNNING);
+        if !usage.takes(flag) {
+            warnings.push(format!(
+                "warning: {scenario} ignores {name}; `drover bench {scenario} --help` lists what it takes"
+            ));
+        } else if is_for_running_relay && args.is_spawned() {
+            warnings.push(format!("warning: {scenario} ignores {name} with --spawn"));
+        } else if flag.get_id() == "workspaces" && !args.is_spawned() {
+            warnings.push(format!("warning: {scenario} ignores {name} without --spawn"));
+        }
+    }
+    warnings
+}
+
+/// The answer to `drover bench WORDS`, where the words ask for help. It is the help of the scenario that they name, or else the
+/// list of scenarios. `None` if they name a subcommand, whose help is the parser's.
+pub fn help(words: &[OsString]) -> Option<String> {
+    let others = words.iter().filter(|word| *word != "--help" && *word != "-h");
+    let parser = command().no_binary_name(true).ignore_errors(true);
+    let matches = parser.try_get_matches_from(others).ok()?;
+    if matches.subcommand().is_some() {
+        return None;
+    }
+    Some(matches.get_one("scenario").map_or_else(overview, of_scenario))
+}
+
+fn overview() -> String {
+    let mut out = String::from(
+        "Measure a relay: rates, latencies, server CPU time, memory\n\n\
+         Usage: drover bench <SCENARIO> [OPTIONS]\n       drover bench <COMMAND>\n\nScenarios:\n",
+    );
+    for scenario in SCENARIOS {
+        entry(&mut out, scenario.name, scenario.about);
+    }
+
+    out += "\nCommands:\n";
+    for tool in command().get_subcommands().filter(|tool| !tool.is_hide_set()) {
+        let about = tool.get_about().map(ToString::to_string);
+        entry(&mut out, tool.get_name(), &about.unwrap_or_default());
+    }
+
+    out + "\n`drover bench SCENARIO --help` shows a scenario's options with an example, and `drover help bench` those of all.\n\
+           To begin, try `drover bench capacity --spawn`.\n"
+}
+
+fn of_scenario(scenario: &Scenario) -> String {
+    let Scenario { name, about, .. } = *scenario;
+    let usage = Usage::of(name);
+    let mut out = format!(
+        "{about}\n\nUsage: drover bench {name} [OPTIONS]\n\nExample:\n  drover bench {}\n",
+        usage.example
+    );
+
+    let flags = flags();
+    for heading in heading::ALL {
+        let is_listed = |flag: &&Arg| flag.get_help_heading() == Some(heading) && usage.takes(flag);
+        let listed = Vec::from_iter(flags.iter().filter(is_listed));
+        if !listed.is_empty() {
+            let _ = writeln!(out, "\n{heading}:");
+        }
+        for flag in listed {
+            describe(&mut out, flag, scenario);
+        }
+    }
+    out
+}
+
+/// Adds a flag with its meaning in this scenario, its default and its values.
+fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
+    let field = flag.get_id().as_str();
+    let mut text = match Usage::of(scenario.name).meaning(field) {
+        None if field == "transports" => {
+            let names = Vec::from_iter(scenario.default_transports.iter().map(|it| it.name()));
+            let defaults = if names.is_empty() {
+                "ws".to_owned()
+            } else {
+                names.join(",")
+            };
+            format!("Transports to compare; a list [default: {defaults}, or that of --url]")
+        }
+        None | Some("") => flag.get_help().map(ToString::to_string).unwrap_or_default(),
+        Some(meaning) => meaning.to_owned(),
+    };
+    if let [default] = flag.get_default_values()
+        && flag.get_action().takes_values()
+    {
+        let _ = write!(text, " [default: {}]", default.to_string_lossy());
+    }
+    entry(out, &flag.to_string(), &text);
+
+    let values = match field {
+        "transports" => possible(scenario.transports.iter()),
+        "attacks" => possible(Attack::ALL.iter()),
+        "parts" => possible(
+            Part::value_variants()
+                .iter()
+                .filter(|part| part.scenario() == scenario.name),
+        ),
+        _ if flag.get_action().takes_values() => flag.get_possible_values(),
+        _ => Vec::new(),
+    };
+    for value in values {
+        let about = value.get_help().map(ToString::to_string).unwrap_or_default();
+        // In the list of all parts, each says whose it is.
+        let about = about.trim_start_matches(&format!("{}: ", scenario.name));
+        entry(out, &format!("    {}", value.get_name()), about);
+    }
+}
+
+fn possible<'a, T: ValueEnum + 'a>(values: impl Iterator<Item = &'a T>) -> Vec<PossibleValue> {
+    values.filter_map(ValueEnum::to_possible_value).collect()
+}
+
+/// Adds a term and its description, which is wrapped within its column.
+fn entry(out: &mut String, term: &str, description: &str) {
+    let mut line = format!("  {term} ");
+    if line.len() >= INDENT {
+        let _ = writeln!(out, "{}", line.trim_end());
+        line.clear();
+    }
+    line = format!("{line:0$}", INDENT - 1);
+
+    for word in description.split_whitespace() {
+        if line.len() + 1 + word.len() > WIDTH {
+            let _ = writeln!(out, "{line}");
+            line = " ".repeat(INDENT - 1);
+        }
+        let _ = write!(line, " {word}");
+    }
+    let _ = writeln!(out, "{}", line.trim_end());
+}
+
+/// Markdown that says which flags each scenario takes.
+pub fn reference() -> String {
+    let flags = flags();
+    let quoted = |is_listed: &dyn Fn(&Arg) -> bool| {
+        let listed = flags.iter().filter(|flag| is_listed(flag));
+        Vec::from_iter(listed.map(|flag| format!("`{}`", name(flag)))).join(", ")
+    };
+    let groups = || {
+        heading::ALL
+            .into_iter()
+            .filter(|group| *group != heading::WORKLOAD)
+    };
+
+    let mut out = String::from(
+        "A scenario warns of a flag that it does not take, and `drover bench SCENARIO --help` explains those that it does. \
+         Some flags come in groups, of which every scenario takes the last:\n\n| Group | Flags |\n| --- | --- |\n",
+    );
+    for group in groups() {
+        let members = quoted(&|flag| flag.get_help_heading() == Some(group));
+        let _ = writeln!(out, "| {group} | {members} |");
+    }
+
+    out += "\n| Scenario, with an example | Groups | Further flags |\n| --- | --- | --- |\n";
+    for scenario in SCENARIOS {
+        let usage = Usage::of(scenario.name);
+        let is_grouped = |flag: &Arg| {
+            flag.get_help_heading()
+                .is_some_and(|group| usage.has_heading(group))
+        };
+        let further = quoted(&|flag| usage.takes(flag) && !is_grouped(flag));
+        let _ = writeln!(
+            out,
+            "| `{}` | {} | {further} |",
+            usage.example,
+            usage.headings.join("; ")
+        );
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::tests::parse;
+
+    fn help_for(line: &str) -> Option<String> {
+        help(&Vec::from_iter(line.split(' ').map(OsString::from)))
+    }
+
+    #[test]
+    fn a_scenarios_help_has_its_example_and_only_its_flags() {
+        for line in [
+            "ingest --help",
+            "-h ingest",
+            "--transports ws ingest --spawn --help",
+        ] {
+            let help = help_for(line).expect(line);
+            assert!(
+                help.contains("drover bench ingest --spawn") && help.contains("--window"),
+                "{help}"
+            );
+            assert!(
+                !help.contains("--calls") && !help.contains("--workspaces"),
+                "{help}"
+            );
+        }
+
+        let peers = help_for("peers --help").expect("a help");
+        assert!(
+            peers.contains("fanout-paced") && !peers.contains("failover"),
+            "{peers}"
+        );
+
+        let overview = help_for("--help").expect("a help");
+        assert!(
+            overview.contains("capacity") && overview.contains("merge") && !overview.contains("--window")
+        );
+        assert_eq!(help_for("compare --help"), None);
+        assert_eq!(help_for("help compare"), None);
+    }
+
+    #[test]
+    fn every_help_fits_a_terminal() {
+        for scenario in SCENARIOS {
+            let help = of_scenario(scenario);
+            assert!(help.lines().all(|line| line.len() <= WIDTH), "{help}");
+        }
+    }
+
+    #[test]
+    fn each_stated_flag_without_effect_gets_a_warning() {
+        for (line, ignored) in [
+            (
+                "ingest --spawn --workspaces 4 --missing 10",
+                &["--workspaces", "--missing"][..],
+            ),
+            ("media --spawn --window 64 --workspaces 4", &["--window"]),
+            ("media --url ws://h --keys k --workspaces 4", &["--workspaces"]),
+            ("replay --spawn --keys k", &["--keys"]),
+            ("open pings --spawn", &["[ATTACKS]..."]),
+            ("baseline --spawn", &["--spawn"]),
+            ("capacity --spawn --workspaces 2", &[]),
+        ] {
+            let warnings = warnings(&parse(line).expect(line));
+            assert_eq!(warnings.len(), ignored.len(), "{line}: {warnings:?}");
+            for flag in ignored {
+                assert!(
+                    warnings.iter().any(|it| it.contains(&format!("ignores {flag}"))),
+                    "{warnings:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_scenario_does_not_see_the_workload_that_it_ignores() {
+        let line = "archive --spawn --seconds 9 --connections 9 --groups 9 --size 9 --window 9 --rate 9 --envelopes 9 \
+                    --workspaces 9 --missing 9 --until-p99 9 --runs 9";
+        let seen = parse(line).expect("arguments").without_ignored();
+        let expected = Options {
+            stated: seen.stated.clone(),
+            ..parse("archive --spawn --runs 9").expect("arguments")
+        };
+        assert_eq!(format!("{seen:?}"), format!("{expected:?}"));
+
+        let kept = parse("ingest --spawn --window 9").expect("arguments");
+        assert_eq!(kept.without_ignored().window, 9);
+    }
+}
