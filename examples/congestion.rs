@@ -37,14 +37,14 @@ impl Controller for Delay {
         self.round_bytes += bytes;
         self.round_was_quick |= now - sent < rtt.min() + TARGET;
         let elapsed = now - *self.round_began.get_or_insert(now);
-        // A sender with too little to send learns nothing about the path, so its round begins again.
-        if is_app_limited || elapsed > rtt.get() {
+        if elapsed > rtt.get() {
             self.round_began = Some(now);
             let round_bytes = std::mem::take(&mut self.round_bytes) as f64;
-            if !std::mem::take(&mut self.round_was_quick) && !is_app_limited {
+            if !std::mem::take(&mut self.round_was_quick) {
                 self.has_filled_path = true;
                 self.bytes_per_rtt = (0.8 * round_bytes * rtt.min().div_duration_f64(elapsed)).max(3000.0);
             } else if !is_app_limited {
+                // Only a sender that has used its rate has learnt that the path can take more.
                 self.bytes_per_rtt *= if self.has_filled_path { 1.05 } else { 1.5 };
             }
         }
