@@ -82,12 +82,19 @@ impl Scene {
             .metric("weald_relay_frame_bytes_total{direction=\"in\"}")
     }
 
-    /// Waits until the server has read that many bytes since `before`. It may take any time, as long as it keeps reading.
+    /// Waits until the server has read that many bytes since `before`. It may take any time, as long as it keeps
+    /// working through input that it has postponed, during which it reads nothing new.
     async fn has_read(&self, before: u64, bytes: usize) {
-        const STEPS: u64 = 64;
-        for step in 1..=STEPS {
-            let expected = before + bytes as u64 * step / STEPS;
-            until("more was read", || self.bytes_in() >= expected).await;
+        // Few enough for the slowest machine, and enough that the metrics are not polled without a pause.
+        const SHARES_PER_WAIT: u64 = 64;
+        let is_done = || self.bytes_in() >= before + bytes as u64;
+        let shares = || {
+            self.relay
+                .metric("weald_relay_deferred_shares_total{reason=\"idle\"}")
+        };
+        while !is_done() {
+            let expected = shares() + SHARES_PER_WAIT;
+            until("the input was worked on", || shares() >= expected || is_done()).await;
         }
     }
 
