@@ -20,6 +20,9 @@ const PING: Frame = { tag: Tag.WAKE, fields: [5, []] };
 /** A connection that is silent for one interval is pinged, and is given up after a second one. */
 const SILENCE_MS = 10_000;
 
+/** The longest that a MEDIA frame waits for others to share a packet with. */
+const GATHER_MS_MAX = 100;
+
 /** The frames that a relay sends without having been asked. */
 const EVENT_TAGS: number[] = [Tag.SUB_ACK, Tag.PUSH, Tag.HANDSHAKE, Tag.LIVE, Tag.CALL, Tag.MEDIA];
 
@@ -45,6 +48,9 @@ export class Connection {
   private watchdog: ReturnType<typeof setInterval> | undefined;
   private hasHeard = true;
   private hasUnconfirmedMedia = false;
+  /** MEDIA frames that wait to share a packet. */
+  private readonly gathered: Bytes[] = [];
+  private gatherTimer: ReturnType<typeof setTimeout> | undefined;
 
   private constructor(private readonly relay: string) {}
 
@@ -100,9 +106,16 @@ export class Connection {
 
   /** Sends a MEDIA frame, unless it would have to queue behind too many others. Returns whether it was sent. */
   sendMedia(fields: Value[]): boolean {
-    if (this.failure || !this.uplink.admit(performance.now())) return false;
+    const now = performance.now();
+    if (this.failure || !this.uplink.admit(now)) return false;
 
-    this.channel.sendMedia(encodeFrame({ tag: Tag.MEDIA, fields }));
+    this.gathered.push(encodeFrame({ tag: Tag.MEDIA, fields }));
+    if (this.uplink.shouldGather(now)) {
+      this.gatherTimer ??= setTimeout(() => this.sendGathered(), GATHER_MS_MAX);
+    } else {
+      this.sendGathered();
+    }
+
     this.hasUnconfirmedMedia = true;
     if (this.uplink.needsPing) this.confirmMedia();
     return true;
@@ -126,10 +139,19 @@ export class Connection {
     this.uplink.measured(sampleMs);
   }
 
+  private sendGathered(): void {
+    clearTimeout(this.gatherTimer);
+    this.gatherTimer = undefined;
+    if (this.failure) return;
+    for (const frame of this.gathered) this.channel.sendMedia(frame);
+    this.gathered.length = 0;
+  }
+
   /** Sends a ping behind the latest MEDIA frames, whose answer shows that they have left the uplink. */
   private confirmMedia(): void {
     if (!this.hasUnconfirmedMedia) return;
     this.hasUnconfirmedMedia = false;
+    this.sendGathered();
 
     // A refused frame has left the uplink too, and a call repeats its signals until the relay accepts it again.
     const frames = this.uplink.takeUnpinged();

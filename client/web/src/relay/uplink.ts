@@ -11,6 +11,9 @@ const FRAMES_PER_PING = 3;
 const FRAMES_PER_SECOND = 50;
 const SECOND_MS = 1000;
 
+/** For this long after a dropped frame, the uplink counts as full. */
+const GATHER_FOR_MS = 2000;
+
 /**
  * How long a frame may queue. Beside datagrams, a lost ping is sent again while the frames flow on, and the browser
  * drops old datagrams itself, so the allowance is larger.
@@ -24,11 +27,17 @@ export class Uplink {
   private confirmations: { at: number; frames: number }[] = [];
   private startedAt = -Infinity;
   private lastFrameAt = -Infinity;
+  private droppedAt = -Infinity;
 
   constructor(private readonly transport: Transport) {}
 
   get needsPing(): boolean {
     return this.unpinged >= FRAMES_PER_PING;
+  }
+
+  /** Whether frames should leave together with the next ping. In packets of their own, a third of the bytes are headers. */
+  shouldGather(now: number): boolean {
+    return this.transport === "websocket" && now - this.droppedAt < GATHER_FOR_MS;
   }
 
   /** Whether a frame may be sent now. If so, it counts as sent. */
@@ -37,7 +46,10 @@ export class Uplink {
     if (now - this.lastFrameAt > SECOND_MS) this.startedAt = now;
     this.lastFrameAt = now;
 
-    if (this.unconfirmed >= this.window(now)) return false;
+    if (this.unconfirmed >= this.window(now)) {
+      this.droppedAt = now;
+      return false;
+    }
     this.unconfirmed++;
     this.unpinged++;
     return true;
