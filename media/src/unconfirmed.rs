@@ -24,6 +24,11 @@ const WINDOW_BYTES_MIN: u64 = 600;
 const HARMLESS_BYTES: u64 = 4096;
 /// How long a probe's result is used. A path's own delay can rise, and a window for the old one would starve the call.
 const WINDOW_FOR_MS: u64 = 5_000;
+/// While the window applies, a pong may be later by this much, which is what TCP waits before it repeats a lost segment. A
+/// short queue loses many, and draining after each would leave the path idle.
+const RETRANSMISSION_MS: u64 = 200;
+/// For the same reason, one late pong leaves at least this share of a window that applies.
+const WINDOW_KEPT_PERCENT: u64 = 85;
 /// A window that has held nothing back for this long is not renewed, and a call without frames for this long has ended.
 const QUIET_MS: u64 = 2_000;
 /// A peer that answers nothing for this long after a ping was due is not waited for, so that it still hears its call.
@@ -74,6 +79,8 @@ pub struct Unconfirmed {
     round_trip_ms: Option<u64>,
     window_bytes: u64,
     call_until_ms: u64,
+    /// The answers are pongs, which TCP holds up behind each lost segment. QUIC's acknowledgements pass a loss.
+    has_pongs: bool,
 }
 
 /// The queue that the window aims at. It grows with the round trip, because a long path's delay varies more: a lost packet or
@@ -97,6 +104,10 @@ impl Unconfirmed {
 
     fn bytes(&self) -> u64 {
         self.sent_bytes.saturating_sub(self.confirmed.bytes)
+    }
+
+    fn tolerates_retransmissions(&self) -> bool {
+        self.has_pongs && matches!(self.state, State::Windowed { .. })
     }
 
     /// The most bytes of the next write. A frame may exceed any allowance but 0.
@@ -128,7 +139,10 @@ impl Unconfirmed {
             return;
         };
 
-        let limit_ms = round_trip_ms + 2 * queue_ms(round_trip_ms);
+        let mut limit_ms = round_trip_ms + 2 * queue_ms(round_trip_ms);
+        if self.tolerates_retransmissions() {
+            limit_ms += RETRANSMISSION_MS;
+        }
         let due_ms = self.pings.front().map_or(now_ms, |ping| ping.at_ms + limit_ms);
         let is_abandoned = now_ms > due_ms.max(self.confirmed.at_ms) + PATIENCE_MS;
         self.state = match self.state {
@@ -211,6 +225,7 @@ impl Unconfirmed {
     /// Takes the answer to the ping with this number, which stands for those before it too. Other numbers are ignored.
     pub fn answer_number(&mut self, number: u8, now_ms: u64) {
         if let Some(place) = self.pings.iter().position(|ping| ping.number == number) {
+            self.has_pongs = true;
             (0..=place).for_each(|_| self.answer_oldest(now_ms));
         }
     }
@@ -247,7 +262,11 @@ impl Unconfirmed {
         let round_trip_ms = known_ms.min(taken_ms);
         let target_ms = round_trip_ms + queue_ms(round_trip_ms);
         let elapsed_ms = now_ms.saturating_sub(ping.confirmed_before.at_ms).max(1);
-        let window_bytes = (delivered_bytes * target_ms / elapsed_ms).max(WINDOW_BYTES_MIN);
+        let mut window_bytes = (delivered_bytes * target_ms / elapsed_ms).max(WINDOW_BYTES_MIN);
+        if self.tolerates_retransmissions() {
+            window_bytes = window_bytes.max(self.window_bytes * WINDOW_KEPT_PERCENT / 100);
+        }
+
         // An answer in time shows only that the path carries at least this much.
         if taken_ms > target_ms || window_bytes > self.window_bytes {
             self.window_bytes = window_bytes;

@@ -134,6 +134,33 @@ fn a_path_that_becomes_longer_is_not_taken_for_a_narrow_one() {
 }
 
 #[test]
+fn a_retransmission_neither_drains_the_path_nor_collapses_the_window() {
+    let mut unconfirmed = Unconfirmed {
+        state: State::Windowed {
+            until_ms: WINDOW_FOR_MS,
+            full_ms: 0,
+        },
+        round_trip_ms: Some(40),
+        window_bytes: 5000,
+        has_pongs: true,
+        ..Unconfirmed::default()
+    };
+    unconfirmed.note_media(0);
+    unconfirmed.sent(1000);
+    unconfirmed.pinged(0, 0);
+
+    unconfirmed.advance(400);
+    unconfirmed.answer_oldest(400);
+    unconfirmed.sent(4000);
+    assert!(!unconfirmed.is_holding());
+
+    // A longer wait is more than a retransmission.
+    unconfirmed.pinged(0, 400);
+    unconfirmed.advance(1000);
+    assert_eq!(unconfirmed.state, State::Draining);
+}
+
+#[test]
 fn a_peer_that_never_answers_gets_every_frame() {
     let outcome = call(|_| Path {
         answers: false,
