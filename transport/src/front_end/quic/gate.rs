@@ -35,6 +35,11 @@ const SLOW_FOR_MS: u64 = 5_000;
 const SLOW_QUEUE_MS: u64 = 40;
 const SLOW_FLIGHT_MS: u64 = 70;
 const SLOW_FLIGHT_BYTES_MIN: u64 = 700;
+/// Beyond this, enough packets are in flight to be acknowledged at once. [`SLOW_QUEUE_MS`] then takes the place of
+/// [`SLOW_FLIGHT_MS`], which would overflow a short queue.
+const PROMPT_ACK_BYTES: u64 = 1600;
+/// That begins only after this time, in which the packets that the overflow has lost are sent again.
+const REPAIR_MS: u64 = 2_000;
 
 /// The streams that share an allowance, by priority.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -79,6 +84,7 @@ pub(super) struct Gate {
     lost_at_ms: Option<u64>,
     /// Until then the path is [slow](SLOW_BYTES_PER_S).
     slow_until_ms: u64,
+    slow_since_ms: u64,
 }
 
 /// Totals of a connection.
@@ -126,6 +132,7 @@ impl Gate {
             credit_bytes: 0,
             lost_at_ms: None,
             slow_until_ms: 0,
+            slow_since_ms: 0,
         })
     }
 
@@ -329,16 +336,33 @@ impl Gate {
         if now_ms >= self.slow_until_ms {
             return u64::MAX;
         }
-        let flight_ms = quic.min_rtt().as_millis() as u64 + SLOW_FLIGHT_MS;
-        let flight = (self.limit.bytes_per_s() * flight_ms / 1000).max(SLOW_FLIGHT_BYTES_MIN);
+        let round_trip_ms = quic.min_rtt().as_millis() as u64;
+        let bytes_with = |extra_ms: u64| self.limit.bytes_per_s() * (round_trip_ms + extra_ms) / 1000;
+        let least = bytes_with(SLOW_FLIGHT_MS).clamp(SLOW_FLIGHT_BYTES_MIN, PROMPT_ACK_BYTES);
+        let is_repairing = now_ms < self.slow_since_ms + REPAIR_MS;
+        let extra_ms = if is_repairing {
+            SLOW_FLIGHT_MS
+        } else {
+            SLOW_QUEUE_MS
+        };
+        let flight = bytes_with(extra_ms).max(least);
         // The library wants room for a full packet before it sends any.
         flight + u64::from(quic.current_mtu())
     }
 
     fn note_losses(&mut self, quic: &Connection, packets: u64, now_ms: u64) {
-        if packets == 0 || quic.rtt() < quic.min_rtt() + Duration::from_millis(SLOW_QUEUE_MS) {
+        let is_slow = now_ms < self.slow_until_ms;
+        if (packets == 0 && !is_slow) || quic.rtt() < quic.min_rtt() + Duration::from_millis(SLOW_QUEUE_MS) {
             return;
         }
+        if is_slow && self.limit.bytes_per_s() < SLOW_BYTES_PER_S {
+            // Packets still queue, so the path would overflow as soon as the bound ended.
+            self.slow_until_ms = now_ms + SLOW_FOR_MS;
+        }
+        if packets == 0 {
+            return;
+        }
+
         let is_repeated = self
             .lost_at_ms
             .replace(now_ms)
@@ -347,6 +371,9 @@ impl Gate {
             && self.has_stream_media
             && self.limit.bytes_per_s() < SLOW_BYTES_PER_S
         {
+            if !is_slow {
+                self.slow_since_ms = now_ms;
+            }
             self.slow_until_ms = now_ms + SLOW_FOR_MS;
             self.limit.shrink();
         }
