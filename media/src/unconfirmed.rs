@@ -24,10 +24,8 @@ const WINDOW_BYTES_MIN: u64 = 600;
 const HARMLESS_BYTES: u64 = 4096;
 /// How long a probe's result is used. A path's own delay can rise, and a window for the old one would starve the call.
 const WINDOW_FOR_MS: u64 = 5_000;
-/// While the window applies, a pong may be later by this much, which is what TCP waits before it repeats a lost segment. A
-/// short queue loses many, and draining after each would leave the path idle.
-const RETRANSMISSION_MS: u64 = 200;
-/// For the same reason, one late pong leaves at least this share of a window that applies.
+/// One late pong leaves at least this share of the window. A short queue loses many segments, and TCP holds the pongs up
+/// behind each, which says little about the path's rate.
 const WINDOW_KEPT_PERCENT: u64 = 85;
 /// A window that has held nothing back for this long is not renewed, and a call without frames for this long has ended.
 const QUIET_MS: u64 = 2_000;
@@ -106,10 +104,6 @@ impl Unconfirmed {
         self.sent_bytes.saturating_sub(self.confirmed.bytes)
     }
 
-    fn tolerates_retransmissions(&self) -> bool {
-        self.has_pongs && matches!(self.state, State::Windowed { .. })
-    }
-
     /// The most bytes of the next write. A frame may exceed any allowance but 0.
     #[inline]
     pub fn allowance(&self) -> usize {
@@ -139,10 +133,7 @@ impl Unconfirmed {
             return;
         };
 
-        let mut limit_ms = round_trip_ms + 2 * queue_ms(round_trip_ms);
-        if self.tolerates_retransmissions() {
-            limit_ms += RETRANSMISSION_MS;
-        }
+        let limit_ms = round_trip_ms + 2 * queue_ms(round_trip_ms);
         let due_ms = self.pings.front().map_or(now_ms, |ping| ping.at_ms + limit_ms);
         let is_abandoned = now_ms > due_ms.max(self.confirmed.at_ms) + PATIENCE_MS;
         self.state = match self.state {
@@ -263,7 +254,7 @@ impl Unconfirmed {
         let target_ms = round_trip_ms + queue_ms(round_trip_ms);
         let elapsed_ms = now_ms.saturating_sub(ping.confirmed_before.at_ms).max(1);
         let mut window_bytes = (delivered_bytes * target_ms / elapsed_ms).max(WINDOW_BYTES_MIN);
-        if self.tolerates_retransmissions() {
+        if self.has_pongs {
             window_bytes = window_bytes.max(self.window_bytes * WINDOW_KEPT_PERCENT / 100);
         }
 

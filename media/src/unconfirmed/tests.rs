@@ -134,7 +134,7 @@ fn a_path_that_becomes_longer_is_not_taken_for_a_narrow_one() {
 }
 
 #[test]
-fn a_retransmission_neither_drains_the_path_nor_collapses_the_window() {
+fn a_retransmission_does_not_collapse_the_window() {
     let mut unconfirmed = Unconfirmed {
         state: State::Windowed {
             until_ms: WINDOW_FOR_MS,
@@ -142,22 +142,15 @@ fn a_retransmission_neither_drains_the_path_nor_collapses_the_window() {
         },
         round_trip_ms: Some(40),
         window_bytes: 5000,
-        has_pongs: true,
         ..Unconfirmed::default()
     };
     unconfirmed.note_media(0);
     unconfirmed.sent(1000);
     unconfirmed.pinged(0, 0);
 
-    unconfirmed.advance(400);
-    unconfirmed.answer_oldest(400);
+    unconfirmed.answer_number(0, 400);
     unconfirmed.sent(4000);
     assert!(!unconfirmed.is_holding());
-
-    // A longer wait is more than a retransmission.
-    unconfirmed.pinged(0, 400);
-    unconfirmed.advance(1000);
-    assert_eq!(unconfirmed.state, State::Draining);
 }
 
 #[test]
