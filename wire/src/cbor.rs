@@ -13,13 +13,15 @@ use std::ops::Deref;
 use minicbor::Encoder;
 use minicbor::encode::Write;
 
+// The major types, which are the top three bits of an item's first byte.
 const UINT: u8 = 0;
 const BYTES: u8 = 2;
 const TEXT: u8 = 3;
-const ARRAY: u8 = 4;
+pub(crate) const ARRAY: u8 = 4;
 const MAP: u8 = 5;
 const SIMPLE: u8 = 7;
 
+// The simple values that the subset allows.
 const FALSE: u64 = 20;
 const TRUE: u64 = 21;
 const NULL: u64 = 22;
@@ -77,7 +79,7 @@ impl<'a> Reader<'a> {
         Self { rest: document }
     }
 
-    /// What has not been read yet.
+    /// The bytes that have not been read yet.
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -256,7 +258,7 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// As [`Self::uint`]; another simple value is [`Error::WrongType`].
     pub fn null(&mut self) -> Result<(), Error> {
-        // No other form can carry 22: `f8 16` is not the shortest, a float's argument is larger.
+        // Only the byte `f6` yields this argument: `f8 16` is not the shortest form, and a float's argument is larger.
         if self.expect(SIMPLE)? == NULL {
             Ok(())
         } else {
@@ -278,11 +280,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// One head: major type and argument.
+    /// Reads one head, and returns its major type and its argument.
     #[inline(always)]
     fn head(&mut self) -> Result<(u8, u64), Error> {
         let (&first, rest) = self.rest.split_first().ok_or(Error::Truncated)?;
         self.rest = rest;
+
+        // The low five bits are the argument itself, or say how many bytes it has. `least` is the smallest argument
+        // that needs so many.
         let (argument, least) = match first & 0x1f {
             value @ 0..=23 => return Ok((first >> 5, u64::from(value))),
             24 => (u64::from(u8::from_be_bytes(self.argument()?)), 24),
@@ -291,6 +296,7 @@ impl<'a> Reader<'a> {
             27 => (u64::from_be_bytes(self.argument()?), 1 << 32),
             _ => return Err(Error::Reserved),
         };
+
         if argument < least {
             return Err(Error::NonShortest);
         }
@@ -343,13 +349,14 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     /// An unsigned integer.
     #[inline(always)]
     pub fn uint(&mut self, value: impl Into<u64>) -> &mut Self {
-        self.head(0, value.into())
+        self.head(UINT, value.into())
     }
 
-    /// The shortest head of a major type. Inlined, a constant one is a single store.
+    /// Writes the shortest head that carries `argument`. Once inlined, a constant head is a single store.
     #[inline(always)]
     fn head(&mut self, major: u8, argument: u64) -> &mut Self {
-        let (first, [.., a, b, c, d]) = (major << 5, argument.to_be_bytes());
+        let first = major << 5;
+        let [.., a, b, c, d] = argument.to_be_bytes();
         match argument {
             0..24 => self.raw(&[first | d]),
             24..0x100 => self.raw(&[first | 24, d]),
@@ -368,7 +375,7 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     /// The head of a byte string. The caller writes the content.
     #[inline(always)]
     pub fn bytes_head(&mut self, len: usize) -> &mut Self {
-        self.head(2, len as u64)
+        self.head(BYTES, len as u64)
     }
 
     /// A text string.
@@ -380,7 +387,7 @@ impl<W: Write<Error = Infallible>> Writer<W> {
     /// The head of an array; its elements follow.
     #[inline]
     pub fn array(&mut self, count: usize) -> &mut Self {
-        self.head(4, count as u64)
+        self.head(ARRAY, count as u64)
     }
 
     /// The head of a map; keys, ascending, and values follow in turn.
@@ -415,7 +422,7 @@ impl<W: Write<Error = Infallible>> Writer<W> {
         self
     }
 
-    /// Bytes that are encoded already.
+    /// Copies bytes that are CBOR already.
     #[inline(always)]
     pub fn raw(&mut self, encoded: &[u8]) -> &mut Self {
         let Ok(()) = self.0.writer_mut().write_all(encoded);
@@ -449,7 +456,7 @@ pub struct HeadBuf {
 }
 
 impl HeadBuf {
-    /// Enough for the largest use, the 109 bytes that can precede an envelope's ciphertext.
+    /// The buffer's size in bytes. Its largest use is for the 109 bytes that can precede an envelope's ciphertext.
     pub const CAPACITY: usize = 128;
 
     /// An empty buffer.
@@ -475,7 +482,7 @@ impl Deref for HeadBuf {
     }
 }
 
-/// Appends to a vector. Unlike minicbor's own writer for one it is inlined, so that a head is a store instead of two calls.
+/// A sink that appends to a vector. Unlike minicbor's own it is inlined, so that a head is a store instead of two calls.
 pub(crate) struct Appender<'a>(pub(crate) &'a mut Vec<u8>);
 
 impl Write for Appender<'_> {

@@ -1,4 +1,4 @@
-//! The paths of release 0.1. They are not `doc(hidden)`, which semver tools count as a removal.
+//! The module paths of release 0.1. These re-exports are not `doc(hidden)`, which semver tools count as a removal.
 
 #[doc(no_inline)]
 pub use crate::weald::{

@@ -1,6 +1,6 @@
 //! Lowercase hexadecimal.
 
-/// Two digits per byte.
+/// Encodes `bytes` with two lowercase digits for each.
 pub fn encode(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits

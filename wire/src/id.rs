@@ -31,7 +31,7 @@ macro_rules! bytes_id {
             }
         }
 
-        // The same order as the derived one, but the slice comparison runs only when the first eight bytes are equal.
+        // This order equals the derived one, but the slices are compared only when the first eight bytes are equal.
         impl Ord for $name {
             fn cmp(&self, other: &Self) -> Ordering {
                 let prefixes = self.prefix().cmp(&other.prefix());

@@ -21,6 +21,10 @@ pub const VERSION: u64 = 1;
 /// The largest variable-length integer.
 pub const VARINT_MAX: u64 = (1 << 62) - 1;
 
+// The types of unidirectional streams.
+const GROUP_STREAM: u64 = 1;
+const MEDIA_STREAM: u64 = 2;
+
 /// A violation of the mapping. The connection is closed with [`CloseCode::Protocol`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -53,17 +57,20 @@ pub const fn varint_len(value: u64) -> usize {
 pub fn put_varint(value: u64, out: &mut impl BufMut) {
     assert!(value <= VARINT_MAX, "{value} does not fit a varint");
     let len = varint_len(value);
-    out.put_uint(value | u64::from(len.trailing_zeros()) << (8 * len - 2), len);
+    // The top two bits hold the base-2 logarithm of the length.
+    let length_bits = u64::from(len.trailing_zeros()) << (8 * len - 2);
+    out.put_uint(value | length_bits, len);
 }
 
 /// Decodes a variable-length integer. Longer encodings than necessary are valid.
 pub fn varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let first = *bytes.first()?;
     let len = 1 << (first >> 6);
-    let rest = bytes.get(1..len)?.iter();
-    let value = rest.fold(u64::from(first & 0x3f), |value, &byte| {
-        value << 8 | u64::from(byte)
-    });
+
+    let mut value = u64::from(first & 0x3f);
+    for &byte in bytes.get(1..len)? {
+        value = value << 8 | u64::from(byte);
+    }
     Some((value, len))
 }
 
@@ -84,6 +91,7 @@ pub fn frame(bytes: &[u8], bytes_max: usize) -> Result<Option<(&[u8], usize)>, V
     if len > bytes_max as u64 {
         return Err(Violation::TooLong(len));
     }
+
     let frame = bytes[start..].get(..len as usize);
     Ok(frame.map(|frame| (frame, start + frame.len())))
 }
@@ -121,6 +129,8 @@ impl Features {
 
     /// Whether these features put the encoded `frame` in a datagram. Looks only at the frame's tag.
     pub const fn is_datagram(self, frame: &[u8]) -> bool {
+        // A frame begins with the CBOR head of an array of two, and its tag: 21 for LIVE, or 24 for MEDIA, which takes
+        // two bytes.
         match frame {
             [0x82, 0x18, 24, ..] => self.contains(Self::MEDIA_DATAGRAMS),
             [0x82, 21, ..] => self.contains(Self::LIVE_DATAGRAMS),
@@ -179,10 +189,10 @@ impl StreamHeader {
     pub fn encode(&self, out: &mut impl BufMut) {
         match self {
             Self::Group(group) => {
-                put_varint(1, out);
+                put_varint(GROUP_STREAM, out);
                 out.put_slice(&group.0);
             }
-            Self::Media => put_varint(2, out),
+            Self::Media => put_varint(MEDIA_STREAM, out),
         }
     }
 
@@ -193,10 +203,10 @@ impl StreamHeader {
     pub fn decode(bytes: &[u8]) -> Result<Option<(Self, usize)>, Violation> {
         match varint(bytes) {
             None => Ok(None),
-            Some((1, at)) => Ok(bytes[at..]
+            Some((GROUP_STREAM, at)) => Ok(bytes[at..]
                 .first_chunk()
                 .map(|id| (Self::Group(GroupId(*id)), at + id.len()))),
-            Some((2, at)) => Ok(Some((Self::Media, at))),
+            Some((MEDIA_STREAM, at)) => Ok(Some((Self::Media, at))),
             Some((other, _)) => Err(Violation::StreamType(other)),
         }
     }

@@ -1,5 +1,12 @@
 //! WebSocket frame headers for unfragmented data messages (RFC 6455 §5.2), which the hot path writes and reads directly.
 
+/// The first byte of a binary frame that ends its message.
+const FINAL_BINARY: u8 = 0x82;
+/// The second byte of a header in which a 16-bit length follows. A smaller value is the length itself.
+const LENGTH_IN_16_BITS: u8 = 126;
+/// The second byte of a header in which a 64-bit length follows.
+const LENGTH_IN_64_BITS: u8 = 127;
+
 /// The length of an unmasked header for a payload of this size: 2, 4 or 10 bytes.
 pub const fn head_len(payload_bytes: usize) -> usize {
     if payload_bytes < 126 {
@@ -14,14 +21,14 @@ pub const fn head_len(payload_bytes: usize) -> usize {
 /// Appends the header of an unmasked, final binary frame, as a server sends it.
 #[inline]
 pub fn binary_head(payload_bytes: usize, out: &mut Vec<u8>) {
-    out.push(0x82);
+    out.push(FINAL_BINARY);
     if payload_bytes < 126 {
         out.push(payload_bytes as u8);
     } else if payload_bytes < 65_536 {
-        out.push(126);
+        out.push(LENGTH_IN_16_BITS);
         out.extend_from_slice(&(payload_bytes as u16).to_be_bytes());
     } else {
-        out.push(127);
+        out.push(LENGTH_IN_64_BITS);
         out.extend_from_slice(&(payload_bytes as u64).to_be_bytes());
     }
 }
@@ -32,15 +39,16 @@ pub fn binary_head(payload_bytes: usize, out: &mut Vec<u8>) {
 pub fn head_before(payload_bytes: usize, space: &mut [u8]) -> Option<usize> {
     let at = space.len().checked_sub(head_len(payload_bytes))?;
     let head = &mut space[at..];
-    head[0] = 0x82;
+
+    head[0] = FINAL_BINARY;
     match head.len() {
         2 => head[1] = payload_bytes as u8,
         4 => {
-            head[1] = 126;
+            head[1] = LENGTH_IN_16_BITS;
             head[2..].copy_from_slice(&(payload_bytes as u16).to_be_bytes());
         }
         _ => {
-            head[1] = 127;
+            head[1] = LENGTH_IN_64_BITS;
             head[2..].copy_from_slice(&(payload_bytes as u64).to_be_bytes());
         }
     }
@@ -51,11 +59,11 @@ pub fn head_before(payload_bytes: usize, space: &mut [u8]) -> Option<usize> {
 /// incomplete.
 pub fn message_len(bytes: &[u8]) -> usize {
     let length = match *bytes {
-        [_, 127, ..] => bytes
+        [_, LENGTH_IN_64_BITS, ..] => bytes
             .get(2..10)
             .and_then(|b| Some(10 + u64::from_be_bytes(b.try_into().ok()?))),
-        [_, 126, a, b, ..] => Some(4 + u64::from(u16::from_be_bytes([a, b]))),
-        [_, n, ..] if n < 126 => Some(2 + u64::from(n)),
+        [_, LENGTH_IN_16_BITS, a, b, ..] => Some(4 + u64::from(u16::from_be_bytes([a, b]))),
+        [_, n, ..] if n < LENGTH_IN_16_BITS => Some(2 + u64::from(n)),
         _ => None,
     };
     length.map_or(bytes.len(), |n| n.min(bytes.len() as u64) as usize)
