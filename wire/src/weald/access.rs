@@ -12,9 +12,9 @@ pub const LIST_MAX: usize = 4096;
 /// External keys that can jointly confirm a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quorum {
-    /// Signatures needed, 1 to the number of keys.
+    /// The number of signatures needed, from 1 to the number of keys.
     pub threshold: u8,
-    /// Strictly ascending.
+    /// The keys of the quorum's members, strictly ascending.
     pub keys: Vec<PublicKey>,
     /// Confirmations, in any order. The set's signature does not cover them.
     pub sigs: Vec<(PublicKey, Signature)>,
@@ -38,8 +38,15 @@ pub struct AccessSet {
     pub sig: Signature,
 }
 
-/// Fields of a set; the signer signs all but the last.
+/// The number of fields in a set; the signer signs all but the last.
 const FIELDS: usize = 11;
+
+/// Whether an encoding has the quorum's confirmations, which the set's signature does not cover.
+#[derive(Clone, Copy)]
+enum Confirmations {
+    Included,
+    Omitted,
+}
 
 impl AccessSet {
     /// Decodes a whole set; a list of more than [`LIST_MAX`] is a decode failure.
@@ -73,7 +80,7 @@ impl AccessSet {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut w = Writer::new(&mut out);
-        self.write(w.array(FIELDS), true);
+        self.write(w.array(FIELDS), Confirmations::Included);
         w.bytes(self.sig);
         out
     }
@@ -81,12 +88,12 @@ impl AccessSet {
     /// What the signer signs: the first ten fields, quorum signatures emptied.
     pub fn signing_input(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        self.write(Writer::new(&mut out).array(FIELDS - 1), false);
+        self.write(Writer::new(&mut out).array(FIELDS - 1), Confirmations::Omitted);
         out
     }
 
     /// Writes the first ten fields, with or without the quorum's confirmations.
-    fn write(&self, w: &mut Writer<&mut Vec<u8>>, confirmations: bool) {
+    fn write(&self, w: &mut Writer<&mut Vec<u8>>, confirmations: Confirmations) {
         w.bytes(self.workspace)
             .uint(self.version)
             .bytes(self.prev_hash)
@@ -99,7 +106,10 @@ impl AccessSet {
                 w.null();
             }
             Some(quorum) => {
-                let sigs: &[_] = if confirmations { &quorum.sigs } else { &[] };
+                let sigs: &[_] = match confirmations {
+                    Confirmations::Included => &quorum.sigs,
+                    Confirmations::Omitted => &[],
+                };
                 w.array(3).uint(quorum.threshold).bytes_array(&quorum.keys);
                 write_signatures(w, sigs);
             }
@@ -112,7 +122,8 @@ impl AccessSet {
         Hash::of(&[&self.signing_input()])
     }
 
-    /// The shape rules of docs/protocol/access.md: non-empty, sorted, threshold in range.
+    /// Checks the shape rules of docs/protocol/access.md: the lists are sorted, all but `pending` have an element, and the
+    /// threshold is in range.
     ///
     /// # Errors
     /// `reject/malformed_header`.
@@ -159,6 +170,7 @@ pub(crate) fn list<T: From<[u8; 32]>>(r: &mut Reader<'_>) -> Result<Vec<T>, cbor
 /// Reads a list of at most [`LIST_MAX`] `[key, signature]` pairs.
 pub(crate) fn signatures(r: &mut Reader<'_>) -> Result<Vec<(PublicKey, Signature)>, cbor::Error> {
     let count = r.array_up_to(LIST_MAX)?;
+    // The count is untrusted, so the allocation is bounded by how many pairs the remaining input can hold.
     let encoded_len = 1 + 34 + 66;
     let mut sigs = Vec::with_capacity(count.min(r.rest().len() / encoded_len));
     for _ in 0..count {

@@ -14,6 +14,23 @@ use crate::weald::access::LIST_MAX;
 use crate::weald::error::Code;
 use crate::weald::retention::{Control, Destruction, Manifest, Policy, Resolution};
 
+/// The form numbers of the requests.
+mod form {
+    pub(super) const PUT: u8 = 1;
+    pub(super) const GET: u8 = 2;
+    pub(super) const MULTIPART_PART: u8 = 3;
+    pub(super) const MULTIPART_COMPLETE: u8 = 4;
+    pub(super) const MULTIPART_ABORT: u8 = 5;
+    pub(super) const CONTROL: u8 = 6;
+    pub(super) const MANIFEST: u8 = 7;
+    pub(super) const POLICY: u8 = 8;
+    pub(super) const DESTRUCTION: u8 = 9;
+    pub(super) const LIST: u8 = 10;
+    pub(super) const RESOLUTION: u8 = 11;
+    pub(super) const POSITION: u8 = 12;
+    pub(super) const QUOTA: u8 = 13;
+}
+
 /// A part of a multipart upload: its one-based number and its entity tag, which the relay ignores.
 pub type Part<'a> = (u32, &'a [u8]);
 
@@ -43,7 +60,7 @@ pub enum Request<'a> {
     },
     MultipartComplete {
         session: &'a [u8],
-        /// At most 4096, in the client's order.
+        /// The uploaded parts: at most 4096, in the client's order.
         parts: Vec<Part<'a>>,
     },
     MultipartAbort {
@@ -78,26 +95,26 @@ impl<'a> Request<'a> {
     /// The form's number, 1 to 13.
     pub const fn form(&self) -> u8 {
         match self {
-            Self::Put { .. } => 1,
-            Self::Get { .. } => 2,
-            Self::MultipartPart { .. } => 3,
-            Self::MultipartComplete { .. } => 4,
-            Self::MultipartAbort { .. } => 5,
-            Self::Control(_) => 6,
-            Self::Manifest(_) => 7,
-            Self::Policy(_) => 8,
-            Self::Destruction(_) => 9,
-            Self::List { .. } => 10,
-            Self::Resolution(_) => 11,
-            Self::Position { .. } => 12,
-            Self::Quota { .. } => 13,
+            Self::Put { .. } => form::PUT,
+            Self::Get { .. } => form::GET,
+            Self::MultipartPart { .. } => form::MULTIPART_PART,
+            Self::MultipartComplete { .. } => form::MULTIPART_COMPLETE,
+            Self::MultipartAbort { .. } => form::MULTIPART_ABORT,
+            Self::Control(_) => form::CONTROL,
+            Self::Manifest(_) => form::MANIFEST,
+            Self::Policy(_) => form::POLICY,
+            Self::Destruction(_) => form::DESTRUCTION,
+            Self::List { .. } => form::LIST,
+            Self::Resolution(_) => form::RESOLUTION,
+            Self::Position { .. } => form::POSITION,
+            Self::Quota { .. } => form::QUOTA,
         }
     }
 
     fn read(mut r: Reader<'a>) -> Result<Self, Code> {
         r.array_of(2)?;
-        let request = match r.uint()? {
-            1 => {
+        let request = match r.u8()? {
+            form::PUT => {
                 r.array_of(4)?;
                 Self::Put {
                     workspace: r.bytes()?,
@@ -106,7 +123,7 @@ impl<'a> Request<'a> {
                     ciphertext_bytes: r.uint()?,
                 }
             }
-            2 => {
+            form::GET => {
                 r.array_of(3)?;
                 Self::Get {
                     workspace: r.bytes()?,
@@ -114,7 +131,7 @@ impl<'a> Request<'a> {
                     hash: Hash(*r.fixed()?),
                 }
             }
-            3 => {
+            form::MULTIPART_PART => {
                 r.array_of(3)?;
                 Self::MultipartPart {
                     session: r.bytes()?,
@@ -122,39 +139,44 @@ impl<'a> Request<'a> {
                     part_bytes: r.uint()?,
                 }
             }
-            4 => {
+            form::MULTIPART_COMPLETE => {
                 r.array_of(2)?;
                 Self::MultipartComplete {
                     session: r.bytes()?,
                     parts: parts(&mut r)?,
                 }
             }
-            5 => {
+            form::MULTIPART_ABORT => {
                 r.array_of(1)?;
                 Self::MultipartAbort { session: r.bytes()? }
             }
-            6 => Self::Control(Control::read(&mut r)?),
-            7 => Self::Manifest(Manifest::read(&mut r)?),
-            8 => Self::Policy(Policy::read(&mut r)?),
-            9 => Self::Destruction(Destruction::read(&mut r)?),
-            10 => {
+            form::CONTROL => Self::Control(Control::read(&mut r)?),
+            form::MANIFEST => Self::Manifest(Manifest::read(&mut r)?),
+            form::POLICY => Self::Policy(Policy::read(&mut r)?),
+            form::DESTRUCTION => Self::Destruction(Destruction::read(&mut r)?),
+            form::LIST => {
                 r.array_of(2)?;
                 Self::List {
                     workspace: r.bytes()?,
                     group: GroupId(*r.fixed()?),
                 }
             }
-            11 => Self::Resolution(Resolution::read(&mut r)?),
-            form @ (12 | 13) => {
+            form::RESOLUTION => Self::Resolution(Resolution::read(&mut r)?),
+            form::POSITION => {
                 r.array_of(1)?;
-                let group = GroupId(*r.fixed()?);
-                match form {
-                    12 => Self::Position { group },
-                    _ => Self::Quota { group },
+                Self::Position {
+                    group: GroupId(*r.fixed()?),
+                }
+            }
+            form::QUOTA => {
+                r.array_of(1)?;
+                Self::Quota {
+                    group: GroupId(*r.fixed()?),
                 }
             }
             _ => return Err(Code::MalformedHeader),
         };
+
         r.finish()?;
         Ok(request)
     }
@@ -213,6 +235,7 @@ impl<'a> Request<'a> {
     }
 }
 
+/// Reads the parts of a completed upload. The allocation is bounded by the remaining input.
 fn parts<'a>(r: &mut Reader<'a>) -> Result<Vec<Part<'a>>, Code> {
     let count = r.array_up_to(LIST_MAX)?;
     let mut parts = Vec::with_capacity(count.min(r.rest().len() / PART_BYTES_MIN));

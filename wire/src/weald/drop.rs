@@ -21,7 +21,7 @@ const AGAINST: u64 = 2;
 /// An instruction to delete a group's envelopes below a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The group.
+    /// The group whose envelopes are to be deleted.
     pub group: GroupId,
     /// Content address of the envelope that carries the checkpoint.
     pub checkpoint: Hash,
@@ -29,12 +29,13 @@ pub struct Request {
     pub snapshots: Vec<Hash>,
     /// The newest retention control's epoch.
     pub epoch: u64,
-    /// The version of the policy that authorizes it. If set, `destruction_digest` is ignored. Eight bytes on the wire.
+    /// The version of the policy that authorizes the request, as eight bytes on the wire. If it is set,
+    /// `destruction_digest` is ignored.
     pub policy_version: Option<u64>,
-    /// The target of the destruction that authorizes it. Its length is not checked, since a wrong length simply matches
-    /// nothing.
+    /// The target of the destruction that authorizes the request. Its length is not checked, since a wrong length simply
+    /// matches nothing.
     pub destruction_digest: Option<Vec<u8>>,
-    /// Made by the newest retention control's verifier.
+    /// The signature of the newest retention control's verifier.
     pub sig: Signature,
 }
 
@@ -52,6 +53,7 @@ impl Request {
         if r.uint()? != RUN {
             return Err(Code::MalformedHeader);
         }
+
         r.array_of(FIELDS)?;
         let request = Self {
             group: GroupId(*r.fixed()?),
@@ -111,11 +113,11 @@ pub enum Verdict {
     GroupFrozen,
     /// The group has no retention control.
     NoRetentionChain,
-    /// The request's epoch is not the newest. Holds the newest epoch.
+    /// The request's epoch is not the newest. The value is the newest epoch.
     StaleEpoch(u64),
-    /// Not signed by the newest control's verifier.
+    /// The request is not signed by the newest control's verifier.
     BadSignature,
-    /// Neither a policy nor a destruction allows it.
+    /// Neither a policy nor a destruction allows the deletion.
     NoAuthorization,
     /// The authorizing policy or destruction has not taken effect yet.
     AuthorizationNotDue,
@@ -143,6 +145,7 @@ impl Verdict {
             None => 0,
             Some((_, digits)) => digits.parse().ok()?,
         };
+
         let all = [
             Verdict::GroupFrozen,
             Verdict::NoRetentionChain,
@@ -174,9 +177,9 @@ pub use Response as Answer;
 pub enum Response {
     /// The deletion was carried out.
     Ran {
-        /// Envelopes deleted.
+        /// The number of envelopes deleted.
         deleted: u64,
-        /// Bytes of their ciphertext.
+        /// The bytes of ciphertext in the deleted envelopes.
         bytes: u64,
         /// Envelopes below the checkpoint that are kept as anchors: this or an earlier DROP's checkpoint and snapshots.
         kept: u64,

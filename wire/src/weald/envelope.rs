@@ -12,7 +12,7 @@ pub const CT_BYTES_MAX: usize = 1_048_576;
 /// The only envelope version, regardless of the session's protocol version.
 pub const ENVELOPE_VERSION: u8 = 1;
 
-/// Number of fields.
+/// The number of fields in an envelope.
 const FIELDS: usize = 8;
 
 /// One envelope; `ct` borrows from the message.
@@ -20,15 +20,15 @@ const FIELDS: usize = 8;
 pub struct Envelope<'a> {
     /// The envelope version. Decoding does not check it; the relay requires 1 when it accepts an envelope.
     pub v: u8,
-    /// 0 plaintext, 1 MLS.
+    /// How `ct` is encrypted: 0 for plaintext, 1 for MLS.
     pub enc: u8,
-    /// The group it belongs to.
+    /// The group that the envelope belongs to.
     pub group: GroupId,
     /// The MLS epoch; any value is valid.
     pub epoch: u64,
-    /// Relay-assigned cursor; ignored inbound.
+    /// The sequence number that the relay assigns. A client's value is ignored.
     pub seq: u64,
-    /// Relay receipt time in ms; ignored inbound.
+    /// When the relay received the envelope, in milliseconds. A client's value is ignored.
     pub ts_ms: u64,
     /// The content address that the sender claims; compare with [`Self::content_hash`].
     pub hash: Hash,
@@ -49,6 +49,7 @@ impl<'a> Envelope<'a> {
         if enc > 1 {
             return Err(Code::MalformedHeader.into());
         }
+
         let envelope = Self {
             v,
             enc,
@@ -91,9 +92,10 @@ impl<'a> Envelope<'a> {
             self.seq,
             self.ts_ms,
         ];
+        let group_and_hash = 2 * (head_len(32) + 32);
         head_len(FIELDS as u64)
             + integers.into_iter().map(head_len).sum::<usize>()
-            + 2 * (head_len(32) + 32)
+            + group_and_hash
             + head_len(self.ct.len() as u64)
             + self.ct.len()
     }

@@ -10,7 +10,7 @@ use blake3::platform::{Platform, le_bytes_from_words_32, words_from_le_bytes_32}
 use blake3::{BLOCK_LEN, CHUNK_LEN, IncrementCounter, OUT_LEN};
 use std::ops::Range;
 
-/// Envelopes that are hashed at once.
+/// The number of envelopes that are hashed at once.
 pub const LANES: usize = 8;
 /// BLAKE3's initial chaining value.
 const IV: [u32; 8] = [
@@ -29,10 +29,22 @@ const CHUNK_END: u8 = 2;
 const ROOT: u8 = 8;
 
 /// What a content address covers besides `ct`.
-type Fields = (u8, u8, GroupId, u64);
+#[derive(PartialEq)]
+struct Fields {
+    v: u8,
+    enc: u8,
+    group: GroupId,
+    epoch: u64,
+}
 
+#[inline]
 fn fields(envelope: &Envelope<'_>) -> Fields {
-    (envelope.v, envelope.enc, envelope.group, envelope.epoch)
+    Fields {
+        v: envelope.v,
+        enc: envelope.enc,
+        group: envelope.group,
+        epoch: envelope.epoch,
+    }
 }
 
 /// One expected envelope.
@@ -48,17 +60,28 @@ impl Lane {
     const EMPTY: Self = Self {
         input: [0; CHUNK_LEN],
         ct: 0..0,
-        fields: (0, 0, GroupId([0; 32]), 0),
+        fields: Fields {
+            v: 0,
+            enc: 0,
+            group: GroupId([0; 32]),
+            epoch: 0,
+        },
     };
 
-    /// `None` if the envelope is too long.
+    /// Copies the input of the envelope's hash into this lane. Returns `None` if it is longer than one BLAKE3 chunk.
     fn fill(&mut self, envelope: &Envelope<'_>) -> Option<()> {
         let heads = envelope.hashed_heads();
         let ct = heads.len()..heads.len() + envelope.ct.len();
-        *self.input.as_chunks_mut().0.get_mut((ct.end - 1) / BLOCK_LEN)? = [0; BLOCK_LEN];
+
+        // The last block is padded with zeros, and may still hold bytes of an earlier input.
+        let (blocks, _) = self.input.as_chunks_mut::<BLOCK_LEN>();
+        let last_block = blocks.get_mut((ct.end - 1) / BLOCK_LEN)?;
+        *last_block = [0; BLOCK_LEN];
+
         self.input[..ct.start].copy_from_slice(&heads);
         self.input[ct.clone()].copy_from_slice(envelope.ct);
-        (self.ct, self.fields) = (ct, fields(envelope));
+        self.ct = ct;
+        self.fields = fields(envelope);
         Some(())
     }
 
@@ -102,13 +125,23 @@ impl Default for EnvelopeHashes {
 impl EnvelopeHashes {
     /// Hashes the first [`LANES`] envelopes, up to one that is too long, and forgets all earlier ones.
     pub fn expect(&mut self, envelopes: &[Envelope<'_>]) {
-        let pairs = self.lanes.iter_mut().zip(envelopes);
-        self.expected = 0..pairs.map_while(|(lane, envelope)| lane.fill(envelope)).count();
-        let lanes = &self.lanes[self.expected.clone()];
-        // The blocks that all inputs have, other than a last one.
+        let mut filled = 0;
+        for (lane, envelope) in self.lanes.iter_mut().zip(envelopes) {
+            if lane.fill(envelope).is_none() {
+                break;
+            }
+            filled += 1;
+        }
+        self.expected = 0..filled;
+        let lanes = &self.lanes[..filled];
+
+        // The leading blocks that all inputs have are hashed side by side. An input's last block is never among them,
+        // because it has its own length and flags.
         let shared = lanes.iter().map(|lane| (lane.ct.end - 1) / BLOCK_LEN).min();
         let shared = shared.unwrap_or_default();
-        // `hash_many` takes that length as a constant.
+
+        // `hash_many` takes the inputs' length as a constant, so each number of shared blocks needs a call of its own.
+        // Without a shared block, every lane starts from the initial chaining value.
         macro_rules! side_by_side {
             ($($blocks:literal)*) => {
                 match shared {
@@ -116,7 +149,8 @@ impl EnvelopeHashes {
                         let inputs = self.lanes.each_ref().map(|lane| {
                             lane.input.first_chunk::<{ $blocks * BLOCK_LEN }>().expect("less than a chunk")
                         });
-                        let (inputs, out) = (&inputs[..lanes.len()], self.hashes.as_flattened_mut());
+                        let inputs = &inputs[..lanes.len()];
+                        let out = self.hashes.as_flattened_mut();
                         self.platform.hash_many(inputs, &IV, 0, IncrementCounter::No, 0, CHUNK_START, 0, out);
                     })*
                     _ => self.hashes.fill(le_bytes_from_words_32(&IV)),
@@ -124,6 +158,8 @@ impl EnvelopeHashes {
             };
         }
         side_by_side!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
+
+        // Each lane hashes its remaining blocks alone.
         for (lane, value) in lanes.iter().zip(&mut self.hashes) {
             lane.finish(self.platform, shared, value);
         }
@@ -174,7 +210,8 @@ mod tests {
 
     #[test]
     fn an_envelope_that_was_not_expected_gets_no_hash() {
-        let (mut hashes, expected) = (EnvelopeHashes::default(), envelope(b"abc"));
+        let mut hashes = EnvelopeHashes::default();
+        let expected = envelope(b"abc");
         let group = GroupId([8; 32]);
         hashes.expect(&[expected; 7]);
         for other in [

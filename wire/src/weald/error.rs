@@ -8,7 +8,7 @@ pub enum Class {
     Retry,
     /// These bytes can never be accepted.
     Reject,
-    /// Valid bytes, refused by current state.
+    /// The bytes are valid, but the current state refuses them.
     Denied,
     /// A quota was reached.
     Quota,
@@ -128,7 +128,7 @@ impl From<crate::cbor::Error> for Code {
 /// The detail of an ERROR frame, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Detail {
-    /// Absent: the empty byte string.
+    /// There is no detail, which is sent as the empty byte string.
     #[default]
     None,
     /// A limit or count, always 8 bytes big-endian.
@@ -161,7 +161,7 @@ pub struct Refusal {
     pub code: Code,
     /// Seconds to wait before a retry; 0 means absent.
     pub retry_after_s: u32,
-    /// Further data.
+    /// What the client is told besides the code, such as the limit that it has exceeded.
     pub detail: Detail,
 }
 

@@ -25,6 +25,54 @@ pub const REGISTER_URL_BYTES_MAX: usize = 512;
 /// The newest protocol version this relay speaks.
 pub const PROTOCOL_VERSION: u16 = 4;
 
+/// The tags of the frames. A frame is `[tag, body]`.
+mod tag {
+    pub(super) const CONNECT: u64 = 1;
+    pub(super) const CONNECT_ACK: u64 = 2;
+    pub(super) const AUTH_CHALLENGE: u64 = 3;
+    pub(super) const AUTH: u64 = 4;
+    pub(super) const AUTH_ACK: u64 = 5;
+    pub(super) const ACCESS: u64 = 6;
+    pub(super) const SUB: u64 = 7;
+    pub(super) const SUB_ACK: u64 = 8;
+    pub(super) const RECON: u64 = 9;
+    pub(super) const PUSH: u64 = 10;
+    pub(super) const SEND: u64 = 11;
+    pub(super) const SEND_ACK: u64 = 12;
+    pub(super) const BLOB: u64 = 13;
+    pub(super) const BYE: u64 = 14;
+    pub(super) const ERROR: u64 = 15;
+    pub(super) const WRAP: u64 = 16;
+    pub(super) const HANDSHAKE: u64 = 17;
+    pub(super) const JOIN: u64 = 18;
+    pub(super) const DROP: u64 = 19;
+    pub(super) const INVITE: u64 = 20;
+    pub(super) const LIVE: u64 = 21;
+    pub(super) const KEYS: u64 = 22;
+    pub(super) const CALL: u64 = 23;
+    pub(super) const MEDIA: u64 = 24;
+    pub(super) const WAKE: u64 = 25;
+}
+
+/// The numbers of the forms of KEYS, whose body is `[form, fields]`.
+mod keys_form {
+    pub(super) const PUBLISH: u8 = 1;
+    pub(super) const PUBLISHED: u8 = 2;
+    pub(super) const FETCH: u8 = 3;
+    pub(super) const BUNDLES: u8 = 4;
+    pub(super) const NONE: u8 = 5;
+}
+
+/// The numbers of the forms of WAKE, whose body is `[form, fields]`.
+mod wake_form {
+    pub(super) const REGISTER: u64 = 1;
+    pub(super) const REGISTERED: u64 = 2;
+    pub(super) const CLEAR: u64 = 3;
+    pub(super) const CLEARED: u64 = 4;
+    pub(super) const QUERY: u64 = 5;
+    pub(super) const CAPABILITY: u64 = 6;
+}
+
 /// Why a message could not be decoded, and whether that closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecodeError {
@@ -215,41 +263,64 @@ impl fmt::Debug for Wake<'_> {
 impl Frame<'_> {
     /// The frame's permanent tag, 1 to 25.
     pub const fn tag(&self) -> u8 {
-        self.id().0
+        let tag = match self {
+            Frame::Connect { .. } => tag::CONNECT,
+            Frame::ConnectAck { .. } => tag::CONNECT_ACK,
+            Frame::AuthChallenge { .. } => tag::AUTH_CHALLENGE,
+            Frame::Auth { .. } => tag::AUTH,
+            Frame::AuthAck { .. } => tag::AUTH_ACK,
+            Frame::Access { .. } => tag::ACCESS,
+            Frame::Sub { .. } => tag::SUB,
+            Frame::SubAck { .. } => tag::SUB_ACK,
+            Frame::Recon { .. } => tag::RECON,
+            Frame::Push { .. } => tag::PUSH,
+            Frame::Send { .. } => tag::SEND,
+            Frame::SendAck { .. } => tag::SEND_ACK,
+            Frame::Blob { .. } => tag::BLOB,
+            Frame::Bye { .. } => tag::BYE,
+            Frame::Error { .. } => tag::ERROR,
+            Frame::Wrap { .. } => tag::WRAP,
+            Frame::Handshake { .. } => tag::HANDSHAKE,
+            Frame::Join { .. } => tag::JOIN,
+            Frame::Drop { .. } => tag::DROP,
+            Frame::Invite { .. } => tag::INVITE,
+            Frame::Live { .. } => tag::LIVE,
+            Frame::Keys(_) => tag::KEYS,
+            Frame::Call { .. } => tag::CALL,
+            Frame::Media { .. } => tag::MEDIA,
+            Frame::Wake(_) => tag::WAKE,
+        };
+        tag as u8
     }
 
     /// The frame's name as in docs/protocol/frames.md, for metrics.
     pub const fn name(&self) -> &'static str {
-        self.id().1
-    }
-
-    const fn id(&self) -> (u8, &'static str) {
         match self {
-            Frame::Connect { .. } => (1, "CONNECT"),
-            Frame::ConnectAck { .. } => (2, "CONNECT_ACK"),
-            Frame::AuthChallenge { .. } => (3, "AUTH_CHALLENGE"),
-            Frame::Auth { .. } => (4, "AUTH"),
-            Frame::AuthAck { .. } => (5, "AUTH_ACK"),
-            Frame::Access { .. } => (6, "ACCESS"),
-            Frame::Sub { .. } => (7, "SUB"),
-            Frame::SubAck { .. } => (8, "SUB_ACK"),
-            Frame::Recon { .. } => (9, "RECON"),
-            Frame::Push { .. } => (10, "PUSH"),
-            Frame::Send { .. } => (11, "SEND"),
-            Frame::SendAck { .. } => (12, "SEND_ACK"),
-            Frame::Blob { .. } => (13, "BLOB"),
-            Frame::Bye { .. } => (14, "BYE"),
-            Frame::Error { .. } => (15, "ERROR"),
-            Frame::Wrap { .. } => (16, "WRAP"),
-            Frame::Handshake { .. } => (17, "HANDSHAKE"),
-            Frame::Join { .. } => (18, "JOIN"),
-            Frame::Drop { .. } => (19, "DROP"),
-            Frame::Invite { .. } => (20, "INVITE"),
-            Frame::Live { .. } => (21, "LIVE"),
-            Frame::Keys(_) => (22, "KEYS"),
-            Frame::Call { .. } => (23, "CALL"),
-            Frame::Media { .. } => (24, "MEDIA"),
-            Frame::Wake(_) => (25, "WAKE"),
+            Frame::Connect { .. } => "CONNECT",
+            Frame::ConnectAck { .. } => "CONNECT_ACK",
+            Frame::AuthChallenge { .. } => "AUTH_CHALLENGE",
+            Frame::Auth { .. } => "AUTH",
+            Frame::AuthAck { .. } => "AUTH_ACK",
+            Frame::Access { .. } => "ACCESS",
+            Frame::Sub { .. } => "SUB",
+            Frame::SubAck { .. } => "SUB_ACK",
+            Frame::Recon { .. } => "RECON",
+            Frame::Push { .. } => "PUSH",
+            Frame::Send { .. } => "SEND",
+            Frame::SendAck { .. } => "SEND_ACK",
+            Frame::Blob { .. } => "BLOB",
+            Frame::Bye { .. } => "BYE",
+            Frame::Error { .. } => "ERROR",
+            Frame::Wrap { .. } => "WRAP",
+            Frame::Handshake { .. } => "HANDSHAKE",
+            Frame::Join { .. } => "JOIN",
+            Frame::Drop { .. } => "DROP",
+            Frame::Invite { .. } => "INVITE",
+            Frame::Live { .. } => "LIVE",
+            Frame::Keys(_) => "KEYS",
+            Frame::Call { .. } => "CALL",
+            Frame::Media { .. } => "MEDIA",
+            Frame::Wake(_) => "WAKE",
         }
     }
 }

@@ -22,9 +22,9 @@ pub const USES_MAX: u8 = 64;
 /// The largest sealed bundle.
 pub const BUNDLE_BYTES_MAX: usize = 262_144;
 
-/// Fields of a record; the issuer signs all but the last.
+/// The number of fields in a record; the issuer signs all but the last.
 const FIELDS: usize = 12;
-/// Bits per symbol.
+/// The number of bits that one symbol of a code stands for.
 const SYMBOL_BITS: usize = 5;
 /// Crockford Base32, in value order.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
@@ -121,13 +121,17 @@ impl Record {
     }
 }
 
+/// Reads a sealed bundle: its group, its epoch and its ciphertext.
 fn bundle(r: &mut Reader<'_>) -> Result<(GroupId, u64, Vec<u8>), Code> {
     r.array_of(3)?;
-    let (group, epoch, ct) = (GroupId(*r.fixed()?), r.uint()?, r.bytes()?);
+    let group = GroupId(*r.fixed()?);
+    let epoch = r.uint()?;
+    let ct = r.bytes()?;
     bounded(ct.len(), BUNDLE_BYTES_MAX)?;
     Ok((group, epoch, ct.to_vec()))
 }
 
+/// Returns `size` if it is at most `max`, and otherwise `reject/malformed_header`.
 fn bounded(size: usize, max: usize) -> Result<usize, Code> {
     if size <= max {
         Ok(size)
@@ -148,6 +152,7 @@ pub fn canonical_code(text: &str) -> Option<[u8; CODE_SYMBOLS]> {
             symbol if ALPHABET.contains(&symbol) => Some(symbol),
             _ => None,
         });
+
     let mut code = [0; CODE_SYMBOLS];
     for symbol in &mut code {
         *symbol = symbols.next()??;
@@ -162,7 +167,8 @@ pub fn grouped_code(bits: u64) -> String {
         if place == 4 || place == 8 {
             text.push('-');
         }
-        let value = bits >> (SYMBOL_BITS * (CODE_SYMBOLS - 1 - place)) & 0x1f;
+        let symbols_after = CODE_SYMBOLS - 1 - place;
+        let value = (bits >> (SYMBOL_BITS * symbols_after)) & 0x1f;
         text.push(char::from(ALPHABET[value as usize]));
     }
     text

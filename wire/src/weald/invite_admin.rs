@@ -4,12 +4,21 @@ use crate::cbor::{Reader, Writer};
 use crate::id::Token;
 use crate::weald::error::Code;
 
+/// The tags of the requests. A body is an array that begins with a tag, and a response has that of its request.
+mod tag {
+    pub(super) const AUTHORITY: u64 = 0;
+    pub(super) const CREATE: u64 = 1;
+    pub(super) const LIST: u64 = 2;
+    pub(super) const REVOKE: u64 = 3;
+    pub(super) const REFRESH: u64 = 4;
+}
+
 /// A decoded request. The lengths of tokens and groups are not checked, since a wrong length simply matches nothing, and
 /// a revocation gets the same response for any token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // docs/protocol/invites.md, by name.
 pub enum Request<'a> {
-    /// Whether this device may administer invites.
+    /// Ask whether this device may administer invites.
     Authority,
     /// Store this [record](crate::weald::invite::Record), byte for byte.
     Create { record: &'a [u8] },
@@ -17,7 +26,7 @@ pub enum Request<'a> {
     List,
     /// Revoke this invite.
     Revoke { token: &'a [u8] },
-    /// A newer sealed bundle for one scope of a live invite.
+    /// Store a newer sealed bundle for one scope of a live invite.
     Refresh {
         token: &'a [u8],
         group: &'a [u8],
@@ -33,12 +42,13 @@ impl<'a> Request<'a> {
     /// `reject/noncanonical_cbor`, or `reject/malformed_header` for an unknown tag or a wrong element count.
     pub fn decode(body: &'a [u8]) -> Result<Self, Code> {
         let mut r = Reader::new(body);
-        let request = match head(&mut r)? {
-            (0, 1) => Self::Authority,
-            (1, 2) => Self::Create { record: r.bytes()? },
-            (2, 1) => Self::List,
-            (3, 2) => Self::Revoke { token: r.bytes()? },
-            (4, 5) => Self::Refresh {
+        let (tag, count) = head(&mut r)?;
+        let request = match (tag, count) {
+            (tag::AUTHORITY, 1) => Self::Authority,
+            (tag::CREATE, 2) => Self::Create { record: r.bytes()? },
+            (tag::LIST, 1) => Self::List,
+            (tag::REVOKE, 2) => Self::Revoke { token: r.bytes()? },
+            (tag::REFRESH, 5) => Self::Refresh {
                 token: r.bytes()?,
                 group: r.bytes()?,
                 epoch: r.uint()?,
@@ -55,10 +65,10 @@ impl<'a> Request<'a> {
         let mut out = Vec::new();
         let mut w = Writer::new(&mut out);
         match *self {
-            Self::Authority => w.array(1).uint(0u8),
-            Self::Create { record } => w.array(2).uint(1u8).bytes(record),
-            Self::List => w.array(1).uint(2u8),
-            Self::Revoke { token } => w.array(2).uint(3u8).bytes(token),
+            Self::Authority => w.array(1).uint(tag::AUTHORITY),
+            Self::Create { record } => w.array(2).uint(tag::CREATE).bytes(record),
+            Self::List => w.array(1).uint(tag::LIST),
+            Self::Revoke { token } => w.array(2).uint(tag::REVOKE).bytes(token),
             Self::Refresh {
                 token,
                 group,
@@ -66,7 +76,7 @@ impl<'a> Request<'a> {
                 ct,
             } => w
                 .array(5)
-                .uint(4u8)
+                .uint(tag::REFRESH)
                 .bytes(token)
                 .bytes(group)
                 .uint(epoch)
@@ -79,11 +89,11 @@ impl<'a> Request<'a> {
 /// The state of an invite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It can be redeemed.
+    /// The invite can be redeemed.
     Live,
-    /// An authorizer revoked it.
+    /// An authorizer revoked the invite.
     Revoked,
-    /// No seat is left, or it expired.
+    /// The invite has no seat left, or has expired.
     Spent,
 }
 
@@ -109,23 +119,23 @@ impl State {
 #[allow(missing_docs)]
 pub struct Summary {
     pub token: Token,
-    /// When the relay stored it, not what the record claims.
+    /// When the relay stored the invite, not what the record claims.
     pub issued_at_ms: u64,
     pub expires_ms: u64,
-    /// Seats left.
+    /// The number of seats that are left.
     pub remaining: u8,
-    /// Seats it was issued with.
+    /// The number of seats that the invite was issued with.
     pub seats: u8,
     pub scope_count: u16,
     pub state: State,
 }
 
-/// Fields of a summary.
+/// The number of fields in a summary.
 const SUMMARY_FIELDS: usize = 7;
 /// Bytes of the smallest summary.
 const SUMMARY_BYTES_MIN: usize = 1 + 17 + 5 + 5;
 
-/// A response.
+/// The relay's response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Response<'a> {
@@ -148,12 +158,13 @@ impl<'a> Response<'a> {
     /// As [`Request::decode`]; an unknown state is `reject/malformed_header`.
     pub fn decode(body: &'a [u8]) -> Result<Self, Code> {
         let mut r = Reader::new(body);
-        let response = match head(&mut r)? {
-            (0, 2) => Self::Authority(flag(&mut r)?),
-            (1, 2) => Self::Created { token: r.bytes()? },
-            (2, 2) => Self::List(summaries(&mut r)?),
-            (3, 2) => Self::Revoked { token: r.bytes()? },
-            (4, _) => return RefreshAnswer::decode(body).map(|_| Self::Refreshed),
+        let (tag, count) = head(&mut r)?;
+        let response = match (tag, count) {
+            (tag::AUTHORITY, 2) => Self::Authority(flag(&mut r)?),
+            (tag::CREATE, 2) => Self::Created { token: r.bytes()? },
+            (tag::LIST, 2) => Self::List(summaries(&mut r)?),
+            (tag::REVOKE, 2) => Self::Revoked { token: r.bytes()? },
+            (tag::REFRESH, _) => return RefreshAnswer::decode(body).map(|_| Self::Refreshed),
             _ => return Err(Code::MalformedHeader),
         };
         r.finish()?;
@@ -166,19 +177,19 @@ impl<'a> Response<'a> {
         let mut w = Writer::new(&mut out);
         match self {
             Self::Authority(yes) => {
-                w.array(2).uint(0u8).uint(u8::from(*yes));
+                w.array(2).uint(tag::AUTHORITY).uint(u8::from(*yes));
             }
             Self::Created { token } => {
-                w.array(2).uint(1u8).bytes(token);
+                w.array(2).uint(tag::CREATE).bytes(token);
             }
             Self::List(summaries) => {
-                w.array(2).uint(2u8).array(summaries.len());
+                w.array(2).uint(tag::LIST).array(summaries.len());
                 for summary in summaries {
                     summary.write(&mut w);
                 }
             }
             Self::Revoked { token } => {
-                w.array(2).uint(3u8).bytes(token);
+                w.array(2).uint(tag::REVOKE).bytes(token);
             }
             Self::Refreshed => return RefreshAnswer::Bare.encode(),
         }
@@ -204,12 +215,17 @@ impl RefreshAnswer {
     /// As [`Request::decode`]; the response to another request is `reject/malformed_header`.
     pub fn decode(body: &[u8]) -> Result<Self, Code> {
         let mut r = Reader::new(body);
-        let answer = match head(&mut r)? {
-            (4, 1) => Self::Bare,
-            (4, 2) => match flag(&mut r)? {
-                true => Self::Accepted,
-                false => Self::Refused,
-            },
+        let (tag, count) = head(&mut r)?;
+        let answer = match (tag, count) {
+            (tag::REFRESH, 1) => Self::Bare,
+            (tag::REFRESH, 2) => {
+                let is_accepted = flag(&mut r)?;
+                if is_accepted {
+                    Self::Accepted
+                } else {
+                    Self::Refused
+                }
+            }
             _ => return Err(Code::MalformedHeader),
         };
         r.finish()?;
@@ -221,15 +237,15 @@ impl RefreshAnswer {
         let mut out = Vec::new();
         let mut w = Writer::new(&mut out);
         match self {
-            Self::Accepted => w.array(2).uint(4u8).uint(1u8),
-            Self::Refused => w.array(2).uint(4u8).uint(0u8),
-            Self::Bare => w.array(1).uint(4u8),
+            Self::Accepted => w.array(2).uint(tag::REFRESH).uint(1u8),
+            Self::Refused => w.array(2).uint(tag::REFRESH).uint(0u8),
+            Self::Bare => w.array(1).uint(tag::REFRESH),
         };
         out
     }
 }
 
-/// Reads 0 or 1.
+/// Reads a boolean that is encoded as the integer 0 or 1.
 fn flag(r: &mut Reader<'_>) -> Result<bool, Code> {
     match r.uint()? {
         flag @ 0..=1 => Ok(flag == 1),
@@ -245,6 +261,7 @@ fn head(r: &mut Reader<'_>) -> Result<(u64, usize), Code> {
     }
 }
 
+/// Reads the list of invites. The allocation is bounded by the remaining input.
 fn summaries(r: &mut Reader<'_>) -> Result<Vec<Summary>, Code> {
     let count = r.array()?;
     let mut summaries = Vec::with_capacity(count.min(r.rest().len() / SUMMARY_BYTES_MIN));

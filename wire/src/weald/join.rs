@@ -4,6 +4,18 @@
 use crate::cbor::{Reader, Writer};
 use crate::id::{GroupId, Hash};
 
+/// The numbers of the steps. A request or a response is an array that begins with one.
+mod step {
+    pub(super) const RESERVE: u64 = 0;
+    pub(super) const BUNDLES: u64 = 1;
+    pub(super) const COMMIT: u64 = 2;
+    pub(super) const RECORD: u64 = 3;
+    pub(super) const PARK: u64 = 4;
+}
+
+/// Bytes of the smallest encoded [`Bundle`].
+const BUNDLE_BYTES_MIN: usize = 37;
+
 /// A decoded request. Field lengths are not checked, since a value of the wrong length simply matches nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
@@ -40,26 +52,27 @@ impl<'a> Request<'a> {
         let mut r = Reader::new(body);
         let count = r.array().ok()?;
         let step = r.uint().ok()?;
+
         let mut bytes = || r.bytes().ok();
         let request = match (step, count) {
-            (0, 5) => Self::Reserve {
+            (step::RESERVE, 5) => Self::Reserve {
                 token: bytes()?,
                 code: std::str::from_utf8(bytes()?).ok()?,
                 nonce: bytes()?,
                 device: bytes()?,
             },
-            (1, 3) => Self::Bundles {
+            (step::BUNDLES, 3) => Self::Bundles {
                 token: bytes()?,
                 group: bytes()?,
             },
-            (2, 5) => Self::Commit {
+            (step::COMMIT, 5) => Self::Commit {
                 token: bytes()?,
                 nonce: bytes()?,
                 device: bytes()?,
                 group: bytes()?,
             },
-            (3, 2) => Self::Record { token: bytes()? },
-            (4, 4) => Self::Park {
+            (step::RECORD, 2) => Self::Record { token: bytes()? },
+            (step::PARK, 4) => Self::Park {
                 token: bytes()?,
                 nonce: bytes()?,
                 device: bytes()?,
@@ -82,12 +95,12 @@ impl<'a> Request<'a> {
                 device,
             } => w
                 .array(5)
-                .uint(0u8)
+                .uint(step::RESERVE)
                 .bytes(token)
                 .bytes(code)
                 .bytes(nonce)
                 .bytes(device),
-            Self::Bundles { token, group } => w.array(3).uint(1u8).bytes(token).bytes(group),
+            Self::Bundles { token, group } => w.array(3).uint(step::BUNDLES).bytes(token).bytes(group),
             Self::Commit {
                 token,
                 nonce,
@@ -95,15 +108,18 @@ impl<'a> Request<'a> {
                 group,
             } => w
                 .array(5)
-                .uint(2u8)
+                .uint(step::COMMIT)
                 .bytes(token)
                 .bytes(nonce)
                 .bytes(device)
                 .bytes(group),
-            Self::Record { token } => w.array(2).uint(3u8).bytes(token),
-            Self::Park { token, nonce, device } => {
-                w.array(4).uint(4u8).bytes(token).bytes(nonce).bytes(device)
-            }
+            Self::Record { token } => w.array(2).uint(step::RECORD).bytes(token),
+            Self::Park { token, nonce, device } => w
+                .array(4)
+                .uint(step::PARK)
+                .bytes(token)
+                .bytes(nonce)
+                .bytes(device),
         };
         out
     }
@@ -118,7 +134,7 @@ pub struct Bundle<'a> {
     pub ct: &'a [u8],
 }
 
-/// A response.
+/// The relay's response to one step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Response<'a> {
@@ -134,18 +150,20 @@ impl<'a> Response<'a> {
     pub fn decode(step: u8, body: &'a [u8]) -> Option<Self> {
         let mut r = Reader::new(body);
         r.array_of(2).ok()?;
-        let response = match (step, r.uint().ok()?) {
-            (0, 0) => Self::Reserved {
+        let answered_step = r.uint().ok()?;
+
+        let response = match (u64::from(step), answered_step) {
+            (step::RESERVE, step::RESERVE) => Self::Reserved {
                 expires_at_ms: r.uint().ok()?,
             },
-            (1, 1) => Self::Bundles(bundles(&mut r)?),
-            (2, 2) => Self::Committed {
+            (step::BUNDLES, step::BUNDLES) => Self::Bundles(bundles(&mut r)?),
+            (step::COMMIT, step::COMMIT) => Self::Committed {
                 receipt: Hash(*r.fixed().ok()?),
             },
-            (3, 3) => Self::Record {
+            (step::RECORD, step::RECORD) => Self::Record {
                 record: r.bytes().ok()?,
             },
-            (4, 0) => Self::Parked {
+            (step::PARK, step::RESERVE) => Self::Parked {
                 expires_at_ms: r.uint().ok()?,
             },
             _ => return None,
@@ -161,19 +179,19 @@ impl<'a> Response<'a> {
         w.array(2);
         match self {
             Self::Reserved { expires_at_ms } | Self::Parked { expires_at_ms } => {
-                w.uint(0u8).uint(*expires_at_ms);
+                w.uint(step::RESERVE).uint(*expires_at_ms);
             }
             Self::Bundles(bundles) => {
-                w.uint(1u8).array(bundles.len());
+                w.uint(step::BUNDLES).array(bundles.len());
                 for bundle in bundles {
                     w.array(3).bytes(bundle.group).uint(bundle.epoch).bytes(bundle.ct);
                 }
             }
             Self::Committed { receipt } => {
-                w.uint(2u8).bytes(receipt);
+                w.uint(step::COMMIT).bytes(receipt);
             }
             Self::Record { record } => {
-                w.uint(3u8).bytes(record);
+                w.uint(step::RECORD).bytes(record);
             }
         }
         out
@@ -182,8 +200,8 @@ impl<'a> Response<'a> {
 
 fn bundles<'a>(r: &mut Reader<'a>) -> Option<Vec<Bundle<'a>>> {
     let count = r.array().ok()?;
-    // The count is untrusted, so the allocation is bounded by the remaining input: a bundle takes at least 37 bytes.
-    let mut bundles = Vec::with_capacity(count.min(r.rest().len() / 37));
+    // The count is untrusted, so the allocation is bounded by the remaining input.
+    let mut bundles = Vec::with_capacity(count.min(r.rest().len() / BUNDLE_BYTES_MIN));
     for _ in 0..count {
         r.array_of(3).ok()?;
         bundles.push(Bundle {

@@ -21,7 +21,7 @@ pub use auth::{AuthState, WriteMode};
 pub use envelope::push_head;
 pub use spans::Span;
 
-use fields::{Fields, Refused};
+use fields::{Fields, MapError};
 
 use crate::cbor::{self, Reader, Writer};
 use crate::id::{GroupId, Hash, PublicKey, Signature};
@@ -40,14 +40,18 @@ mod tag {
     pub(super) const ERROR: u64 = 8;
 }
 
-/// Whether a message is in the map form: no frame of the array form begins with such a byte.
+/// The key under which every frame has its tag.
+const TAG_KEY: u8 = 0;
+
+/// Whether a message is in the map form, which begins with the head of a map of two to four keys. No frame of the array
+/// form begins with such a byte.
 pub const fn is_map(message: &[u8]) -> bool {
     matches!(message, [0xa2..=0xa4, ..])
 }
 
 /// Whether a message starts like a CONNECT in map form. The rest is not checked.
 pub fn is_connect(message: &[u8]) -> bool {
-    is_map(message) && message.get(1..3) == Some(&[0, tag::CONNECT as u8])
+    is_map(message) && message.get(1..3) == Some(&[TAG_KEY, tag::CONNECT as u8])
 }
 
 /// One frame; slices borrow from the message it was decoded from.
@@ -55,7 +59,7 @@ pub fn is_connect(message: &[u8]) -> bool {
 pub enum MapFrame<'a> {
     /// The client's offer, or the relay's reply, which has the selected version and no groups.
     Connect {
-        /// At least 1.
+        /// The protocol version, which is at least 1.
         version: u16,
         /// Groups the client will ask for.
         groups: List32<'a>,
@@ -64,7 +68,7 @@ pub enum MapFrame<'a> {
     Proof {
         /// The authenticating device.
         device_key: PublicKey,
-        /// Over the challenge, as in the array form.
+        /// The signature over the challenge, as in the array form.
         signature: Signature,
     },
     /// AUTH from the relay: the challenge, or the acknowledgement of the proof.
@@ -76,25 +80,25 @@ pub enum MapFrame<'a> {
     },
     /// Several subscriptions with one cursor.
     Sub {
-        /// At least one.
+        /// The groups to subscribe to; at least one.
         groups: List32<'a>,
-        /// As in the array form; absent is 0.
+        /// The cursor for all the groups, as in the array form; absent is 0.
         from_seq: Option<u64>,
         /// Whether to skip stored envelopes, because the client will reconcile; absent is `false`.
         no_backfill: Option<bool>,
     },
     /// RECON with the payload of the array form.
     Recon {
-        /// The group.
+        /// The group that is being reconciled.
         group: GroupId,
-        /// See [`recon`](crate::weald::recon).
+        /// The encoded ranges; see [`recon`](crate::weald::recon).
         payload: &'a [u8],
     },
     /// RECON with a list of fingerprints.
     ReconList {
-        /// The group.
+        /// The group that is being reconciled.
         group: GroupId,
-        /// Ascending and disjoint; see [`answer_list`].
+        /// The ranges with their fingerprints, ascending and disjoint; see [`answer_list`].
         spans: Vec<Span>,
     },
     /// An envelope from the relay. It also acknowledges a SEND, by echoing the envelope with `seq` and `ts` filled in.
@@ -103,11 +107,11 @@ pub enum MapFrame<'a> {
     Send(Envelope<'a>),
     /// A refusal.
     Error {
-        /// Class and code.
+        /// The error code, which also determines the class.
         code: Code,
         /// The hash of the state that the client must catch up with.
         state: Option<Hash>,
-        /// Milliseconds to wait.
+        /// How many milliseconds the client should wait before a retry.
         retry_after_ms: Option<u64>,
     },
 }
@@ -122,53 +126,67 @@ impl<'a> MapFrame<'a> {
         if message.len() > FRAME_BYTES_MAX {
             return Err(DecodeError::closing(Refusal::plain(Code::EnvelopeTooLarge)));
         }
-        Self::read(message).map_err(|refused| refused.0)
+        Self::read(message).map_err(|MapError(error)| error)
     }
 
-    fn read(message: &'a [u8]) -> Result<Self, Refused> {
+    fn read(message: &'a [u8]) -> Result<Self, MapError> {
         if !is_map(message) {
             return Err(cbor::Error::WrongType.into());
         }
+
         let mut r = Reader::new(message);
         let count = r.map()?;
-        if r.uint() == Ok(0) {
-            match (r.uint()?, count, r.uint()) {
-                (tag @ (tag::PUSH | tag::SEND), 2, Ok(1)) => {
-                    let envelope = envelope::read_last(r)?;
-                    return Ok(match tag {
-                        tag::PUSH => Self::Push(envelope),
-                        _ => Self::Send(envelope),
-                    });
-                }
-                (tag::CONNECT..=tag::SEND | tag::ERROR, ..) => {}
-                // As in the array form, an unknown tag is reported before the rest is read.
-                _ => return Err(Code::MalformedHeader.into()),
+        let starts_with_tag = r.uint() == Ok(u64::from(TAG_KEY));
+        if starts_with_tag {
+            // As in the array form, an unknown tag is reported before the rest is read.
+            let tag = r.uint()?;
+            if !matches!(tag, tag::CONNECT..=tag::SEND | tag::ERROR) {
+                return Err(Code::MalformedHeader.into());
+            }
+
+            // `{0: tag, 1: envelope}` is read directly, so that only the envelope takes two passes.
+            if matches!(tag, tag::PUSH | tag::SEND) && count == 2 && r.uint() == Ok(1) {
+                let envelope = envelope::read_last(r)?;
+                return Ok(match tag {
+                    tag::PUSH => Self::Push(envelope),
+                    _ => Self::Send(envelope),
+                });
             }
         }
+        Self::read_by_key(message)
+    }
+
+    /// Reads any frame but a well-formed PUSH or SEND: first the encoding of the whole map, then its keys, then the values.
+    fn read_by_key(message: &'a [u8]) -> Result<Self, MapError> {
         let mut r = Reader::new(message);
         let mut fields = Fields::<4>::read(&mut r, Code::MalformedHeader)?;
         r.finish()?;
-        let tag = fields.value(0)?.uint()?;
+
+        let tag = fields.value(usize::from(TAG_KEY))?.uint()?;
         let (required, optional): (&[usize], &[usize]) = match tag {
             tag::CONNECT | tag::RECON => (&[0, 1, 2], &[]),
             tag::AUTH | tag::SUB => (&[0, 1], &[2, 3]),
             _ => (&[0, 1], &[]),
         };
         fields.require(required, optional)?;
+
         Ok(match tag {
             tag::CONNECT => Self::Connect {
                 version: offer(fields.value(1)?)?,
                 groups: List32::read(fields.value(2)?)?,
             },
             tag::AUTH => auth::read(&mut fields)?,
-            tag::SUB => Self::Sub {
-                groups: match List32::read(fields.value(1)?)? {
-                    groups if groups.is_empty() => return Err(Code::MalformedHeader.into()),
-                    groups => groups,
-                },
-                from_seq: fields.optional(2, Reader::uint)?,
-                no_backfill: fields.optional(3, Reader::bool)?,
-            },
+            tag::SUB => {
+                let groups = List32::read(fields.value(1)?)?;
+                if groups.is_empty() {
+                    return Err(Code::MalformedHeader.into());
+                }
+                Self::Sub {
+                    groups,
+                    from_seq: fields.optional(2, Reader::uint)?,
+                    no_backfill: fields.optional(3, Reader::bool)?,
+                }
+            }
             tag::RECON => {
                 let group = GroupId(*fields.value(1)?.fixed()?);
                 let body = fields.value(2)?;
@@ -181,17 +199,18 @@ impl<'a> MapFrame<'a> {
                 }
             }
             tag::ERROR => error(fields.value(1)?)?,
-            // A PUSH or SEND with the right keys was handled above.
+            // A PUSH or SEND with the right keys was handled by `read`.
             _ => return Err(Code::MalformedHeader.into()),
         })
     }
 
     /// Appends the frame's only encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        // After the head of a map, keys and values alternate. Each `u8` literal below is a key.
         let w = &mut Writer::new(out);
         match self {
             Self::Connect { version, groups } => {
-                w.map(3).uint(0u8).uint(tag::CONNECT);
+                w.map(3).uint(TAG_KEY).uint(tag::CONNECT);
                 w.uint(1u8).uint(*version).uint(2u8);
                 groups.write(w);
             }
@@ -199,11 +218,11 @@ impl<'a> MapFrame<'a> {
                 device_key,
                 signature,
             } => {
-                w.map(3).uint(0u8).uint(tag::AUTH);
+                w.map(3).uint(TAG_KEY).uint(tag::AUTH);
                 w.uint(1u8).bytes(device_key).uint(2u8).bytes(signature);
             }
             Self::Auth { key, state } => {
-                w.map(3).uint(0u8).uint(tag::AUTH);
+                w.map(3).uint(TAG_KEY).uint(tag::AUTH);
                 w.uint(1u8).bytes(key).uint(3u8);
                 state.write(w);
             }
@@ -212,8 +231,8 @@ impl<'a> MapFrame<'a> {
                 from_seq,
                 no_backfill,
             } => {
-                let count = 2 + usize::from(from_seq.is_some()) + usize::from(no_backfill.is_some());
-                groups.write(w.map(count).uint(0u8).uint(tag::SUB).uint(1u8));
+                let count = 2 + count_present([from_seq.is_some(), no_backfill.is_some()]);
+                groups.write(w.map(count).uint(TAG_KEY).uint(tag::SUB).uint(1u8));
                 if let Some(seq) = from_seq {
                     w.uint(2u8).uint(*seq);
                 }
@@ -222,26 +241,26 @@ impl<'a> MapFrame<'a> {
                 }
             }
             Self::Recon { group, payload } => {
-                w.map(3).uint(0u8).uint(tag::RECON);
+                w.map(3).uint(TAG_KEY).uint(tag::RECON);
                 w.uint(1u8).bytes(group).uint(2u8).bytes(payload);
             }
             Self::ReconList { group, spans } => {
-                w.map(3).uint(0u8).uint(tag::RECON);
+                w.map(3).uint(TAG_KEY).uint(tag::RECON);
                 spans::write(w.uint(1u8).bytes(group).uint(2u8), spans);
             }
             Self::Push(envelope) => {
-                envelope::write(w.map(2).uint(0u8).uint(tag::PUSH).uint(1u8), envelope);
+                envelope::write(w.map(2).uint(TAG_KEY).uint(tag::PUSH).uint(1u8), envelope);
             }
             Self::Send(envelope) => {
-                envelope::write(w.map(2).uint(0u8).uint(tag::SEND).uint(1u8), envelope);
+                envelope::write(w.map(2).uint(TAG_KEY).uint(tag::SEND).uint(1u8), envelope);
             }
             Self::Error {
                 code,
                 state,
                 retry_after_ms,
             } => {
-                let count = 2 + usize::from(state.is_some()) + usize::from(retry_after_ms.is_some());
-                w.map(2).uint(0u8).uint(tag::ERROR).uint(1u8).map(count);
+                let count = 2 + count_present([state.is_some(), retry_after_ms.is_some()]);
+                w.map(2).uint(TAG_KEY).uint(tag::ERROR).uint(1u8).map(count);
                 w.uint(1u8).text(code.class().as_str());
                 w.uint(2u8).text(code.as_str());
                 if let Some(hash) = state {
@@ -326,10 +345,18 @@ pub fn encode_refusal(refusal: &Refusal, out: &mut Vec<u8>) {
     frame.encode(out);
 }
 
-fn error<'a>(r: &mut Reader<'a>) -> Result<MapFrame<'a>, Refused> {
+/// The number of optional keys that a map has, given whether each is present.
+fn count_present<const N: usize>(optional_keys: [bool; N]) -> usize {
+    optional_keys.into_iter().filter(|&is_present| is_present).count()
+}
+
+/// Reads the body of an ERROR: `{1: class, 2: code, ?3: state hash, ?4: milliseconds}`.
+fn error<'a>(r: &mut Reader<'a>) -> Result<MapFrame<'a>, MapError> {
     let mut fields = Fields::<5>::read(r, Code::MalformedHeader)?;
     fields.require(&[1, 2], &[3, 4])?;
-    let (class, word) = (fields.value(1)?.text()?, fields.value(2)?.text()?);
+
+    let class = fields.value(1)?.text()?;
+    let word = fields.value(2)?.text()?;
     Ok(MapFrame::Error {
         code: Code::lookup(class.as_bytes(), word.as_bytes()).ok_or(Code::MalformedHeader)?,
         state: fields.optional(3, |r| r.fixed().map(|bytes| Hash(*bytes)))?,

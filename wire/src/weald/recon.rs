@@ -42,10 +42,14 @@ const LONG_LIST_IDS_MAX: usize = 3 * IDS_MAX;
 
 /// The version of the payload format.
 const PAYLOAD_VERSION: u64 = 1;
+// The numbers of the modes on the wire.
+const MODE_SKIP: u64 = 0;
+const MODE_FINGERPRINT: u64 = 1;
+const MODE_IDS: u64 = 2;
 /// The domain separation prefix of a fingerprint's input.
 const FINGERPRINT_LABEL: &[u8; 31] = b"weald negentropy fingerprint v1";
 
-/// An item from its parts.
+/// Builds the item of the envelope with this sequence number and id.
 pub fn item(seq: u64, id: &Hash) -> Item {
     let mut out = [0; 40];
     out[..8].copy_from_slice(&seq.to_be_bytes());
@@ -101,6 +105,8 @@ pub fn decode(payload: &[u8]) -> Result<Vec<Range>, Code> {
     if !(1..=RANGES_MAX).contains(&count) {
         return Err(Code::MalformedHeader);
     }
+
+    // The count is untrusted, so the allocation is bounded by the remaining input.
     let range_bytes_min = 4;
     let mut ranges: Vec<Range> = Vec::with_capacity(count.min(r.rest().len() / range_bytes_min));
     for _ in 0..count {
@@ -113,6 +119,7 @@ pub fn decode(payload: &[u8]) -> Result<Vec<Range>, Code> {
         }
         ranges.push(range);
     }
+
     if ranges.last().is_none_or(|last| last.upper != OPEN_END) {
         return Err(Code::MalformedHeader);
     }
@@ -124,12 +131,12 @@ fn read_range(r: &mut Reader<'_>) -> Result<Range, Code> {
     r.array_of(3)?;
     let upper = r.uint()?;
     let mode = match r.uint()? {
-        0 => {
+        MODE_SKIP => {
             r.null()?;
             Mode::Skip
         }
-        1 => Mode::Fingerprint(Hash(*r.fixed()?)),
-        2 => {
+        MODE_FINGERPRINT => Mode::Fingerprint(Hash(*r.fixed()?)),
+        MODE_IDS => {
             let count = r.array()?;
             if count > IDS_MAX {
                 return Err(Code::MalformedHeader);
@@ -147,19 +154,20 @@ fn read_range(r: &mut Reader<'_>) -> Result<Range, Code> {
 
 /// Appends a payload of these ranges to `out`.
 pub fn encode(ranges: &[Range], out: &mut Vec<u8>) {
-    let bytes = |range: &Range| match &range.mode {
+    let bytes_max = |range: &Range| match &range.mode {
         Mode::Ids(ids) => 16 + ids.len() * 34,
         Mode::Skip | Mode::Fingerprint(_) => 46,
     };
-    out.reserve(8 + ranges.iter().map(bytes).sum::<usize>());
+    out.reserve(8 + ranges.iter().map(bytes_max).sum::<usize>());
+
     let mut w = Writer::new(out);
     w.array(2).uint(PAYLOAD_VERSION).array(ranges.len());
     for range in ranges {
         w.array(3).uint(range.upper);
         match &range.mode {
-            Mode::Skip => w.uint(0u8).null(),
-            Mode::Fingerprint(hash) => w.uint(1u8).bytes(hash),
-            Mode::Ids(ids) => w.uint(2u8).bytes_array(ids),
+            Mode::Skip => w.uint(MODE_SKIP).null(),
+            Mode::Fingerprint(hash) => w.uint(MODE_FINGERPRINT).bytes(hash),
+            Mode::Ids(ids) => w.uint(MODE_IDS).bytes_array(ids),
         };
     }
 }
@@ -179,6 +187,7 @@ pub(crate) fn begin_fingerprint(hasher: &mut Hasher, count: usize) {
     hasher.update(&(count as u64).to_be_bytes());
 }
 
+/// Completes a fingerprint that [`begin_fingerprint`] started.
 pub(crate) fn end_fingerprint(hasher: &Hasher) -> Hash {
     Hash(*hasher.finalize().as_bytes())
 }
@@ -189,7 +198,7 @@ pub(crate) fn end_fingerprint(hasher: &Hasher) -> Hash {
 pub fn opening(items: &[Item]) -> Vec<Range> {
     let items = &items[..first_from(items, OPEN_END)];
     let mut reply = Reply::default();
-    reply.describe_range(items, OPEN_END, 0, false);
+    reply.describe_range(items, OPEN_END, 0);
     reply.ranges
 }
 
@@ -207,7 +216,8 @@ pub struct Step {
 /// Processes the relay's answer, as returned by [`decode`], for a client that holds `items`.
 pub fn client_step(items: &[Item], incoming: &[Range]) -> Step {
     let mut reply = Reply::default();
-    let (mut want, mut send) = (Vec::new(), Vec::new());
+    let mut want = Vec::new();
+    let mut send = Vec::new();
     for span in spans(items, incoming) {
         let local = span.local;
         let settled = match &span.range.mode {
@@ -220,12 +230,18 @@ pub fn client_step(items: &[Item], incoming: &[Range]) -> Step {
                 ids == *theirs
             }
         };
-        reply.describe_range(local, span.range.upper, span.ranges_left, settled);
+        if settled {
+            reply.push(span.range.upper, Mode::Skip);
+        } else {
+            reply.describe_range(local, span.range.upper, span.ranges_left);
+        }
     }
+
     for ids in [&mut want, &mut send] {
         ids.sort_unstable();
         ids.dedup();
     }
+
     let open = reply.ranges.iter().any(|range| range.mode != Mode::Skip);
     Step {
         want,
@@ -242,6 +258,7 @@ struct Span<'a> {
     ranges_left: usize,
 }
 
+/// Pairs each incoming range with the local items that lie in it.
 fn spans<'a>(items: &'a [Item], incoming: &'a [Range]) -> impl Iterator<Item = Span<'a>> {
     let mut rest = items;
     incoming.iter().enumerate().map(move |(place, range)| {
@@ -272,6 +289,7 @@ fn sorted_ids(items: &[Item]) -> Vec<Hash> {
 #[derive(Debug, Default)]
 struct Reply {
     ranges: Vec<Range>,
+    /// The number of ids in lists longer than [`IDLIST_ITEMS`], which [`LONG_LIST_IDS_MAX`] limits.
     long_list_ids: usize,
 }
 
@@ -280,17 +298,12 @@ impl Reply {
         self.ranges.push(Range { upper, mode });
     }
 
-    /// Appends a skip for a settled range, and otherwise describes the local items `local`. `ranges_left` is the number
-    /// of incoming ranges that follow, each of which needs at least one range in the message.
-    fn describe_range(&mut self, local: &[Item], upper: u64, ranges_left: usize, is_settled: bool) {
+    /// Describes the items `local` of a range that is not settled, by their ids or by fingerprints. `ranges_left` is the
+    /// number of incoming ranges that follow, each of which needs at least one range in the message.
+    fn describe_range(&mut self, local: &[Item], upper: u64, ranges_left: usize) {
         let mut rest = local;
-        if is_settled {
-            return self.push(upper, Mode::Skip);
-        }
-        for bound in self
-            .describe(&mut rest, 0..local.len(), upper, ranges_left, None)
-            .unwrap_or_default()
-        {
+        let bounds = self.describe(&mut rest, 0..local.len(), upper, ranges_left, None);
+        for bound in bounds.unwrap_or_default() {
             let (bucket, behind) = rest.split_at(first_from(rest, bound));
             self.push(bound, Mode::Fingerprint(fingerprint(bucket)));
             rest = behind;
@@ -309,24 +322,33 @@ impl Reply {
         own: Option<Hash>,
     ) -> Option<Vec<u64>> {
         let count = local.len();
-        if count > IDLIST_ITEMS {
+        let is_long = count > IDLIST_ITEMS;
+        if is_long {
             let parts = RANGES_MAX
                 .saturating_sub(self.ranges.len() + ranges_left)
                 .clamp(1, SPLIT_FACTOR);
             let bounds = bucket_bounds(items, local.clone(), parts, upper);
-            // A range that cannot be split is listed if the list fits.
+            if bounds.len() > 1 {
+                return Some(bounds);
+            }
+
+            // A range that cannot be split is listed if the list fits. Otherwise it keeps its fingerprint, which the caller
+            // has to compute unless it is known.
             let fits = count <= IDS_MAX && self.long_list_ids + count <= LONG_LIST_IDS_MAX;
-            match (bounds.len(), fits, own) {
-                (1, true, _) => {}
-                (1, false, Some(own)) => {
-                    self.push(upper, Mode::Fingerprint(own));
-                    return Some(Vec::new());
-                }
-                _ => return Some(bounds),
+            if !fits {
+                let Some(own) = own else {
+                    return Some(bounds);
+                };
+                self.push(upper, Mode::Fingerprint(own));
+                return Some(Vec::new());
             }
         }
-        self.push(upper, Mode::Ids(sorted_ids(&copy(items, local)?)));
-        self.long_list_ids += if count > IDLIST_ITEMS { count } else { 0 };
+
+        let ids = sorted_ids(&copy(items, local)?);
+        self.push(upper, Mode::Ids(ids));
+        if is_long {
+            self.long_list_ids += count;
+        }
         Some(Vec::new())
     }
 }

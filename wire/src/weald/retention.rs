@@ -29,7 +29,7 @@ pub const FIRST_SEQUENCE: u64 = 1;
 /// Names the key that signs a group's retention records in one epoch (form 6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Control {
-    /// The group.
+    /// The group that the record belongs to.
     pub group: GroupId,
     /// Retention epoch; 0 is the first.
     pub epoch: u64,
@@ -37,37 +37,37 @@ pub struct Control {
     pub verifier: PublicKey,
     /// The digest of the previous control. Its length is not checked, since a wrong length simply matches nothing.
     pub prev: Option<Vec<u8>>,
-    /// Made by the previous control's verifier, or in epoch 0 by this control's own.
+    /// The signature of the previous control's verifier, or in epoch 0 by this control's own.
     pub sig: Signature,
 }
 
 /// Lists every blob that a group still needs (form 7). Blobs that it omits become eligible for deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The group.
+    /// The group that the record belongs to.
     pub group: GroupId,
     /// The epoch of the newest control.
     pub epoch: u64,
-    /// Starts at [`FIRST_SEQUENCE`] and increases by one with each manifest.
+    /// The manifest's number, which starts at [`FIRST_SEQUENCE`] and increases by one with each manifest.
     pub sequence: u64,
     /// The digest of the previous manifest. Its length is not checked.
     pub prev: Option<Vec<u8>>,
-    /// At most [`LIST_MAX`](crate::weald::access::LIST_MAX), in the signer's order.
+    /// The blobs that are still needed: at most [`LIST_MAX`](crate::weald::access::LIST_MAX), in the signer's order.
     pub blobs: Vec<Hash>,
-    /// Made by the newest control's verifier.
+    /// The signature of the newest control's verifier.
     pub sig: Signature,
 }
 
 /// Selects the genuine one of two conflicting controls, which unfreezes the group (form 11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resolution {
-    /// The group.
+    /// The group that the record belongs to.
     pub group: GroupId,
     /// The epoch that both controls claim.
     pub epoch: u64,
     /// The verifier of the selected control.
     pub verifier: PublicKey,
-    /// Made by `verifier`.
+    /// The signature of `verifier`.
     pub sig: Signature,
 }
 
@@ -175,7 +175,7 @@ pub enum ManifestFault {
     /// The epoch is not that of the newest control.
     #[error("stale_epoch")]
     Epoch,
-    /// Not signed by the newest control's verifier.
+    /// The manifest is not signed by the newest control's verifier.
     #[error("bad_signature")]
     Signature,
     /// The sequence number is not the next one.
@@ -200,10 +200,12 @@ impl Manifest {
         if !self.is_signed_by(&control.verifier) {
             return Err(ManifestFault::Signature);
         }
+
         let next = latest.map_or(Some(FIRST_SEQUENCE), |(sequence, _)| sequence.checked_add(1));
         if Some(self.sequence) != next {
             return Err(ManifestFault::Sequence);
         }
+
         let before = latest.as_ref().map(|(_, digest)| digest.as_ref());
         if self.prev.as_deref() != before {
             return Err(ManifestFault::Predecessor);

@@ -8,19 +8,19 @@ use crate::weald::error::{Code, Refusal};
 /// The largest ciphertext of a wrap.
 pub const CT_BYTES_MAX: usize = 262_144;
 
-/// Number of fields.
+/// The number of fields in a wrap.
 const FIELDS: usize = 4;
 
 /// A wrap that a client publishes; `ct` borrows from the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wrap<'a> {
-    /// The group whose secret it is.
+    /// The group whose secret is wrapped.
     pub group: GroupId,
     /// The MLS epoch; any value is valid.
     pub epoch: u64,
-    /// The key under which it is stored.
+    /// The key under which the wrap is stored.
     pub tag: WrapTag,
-    /// 1 to [`CT_BYTES_MAX`] bytes.
+    /// The encrypted secret, of 1 to [`CT_BYTES_MAX`] bytes.
     pub ct: &'a [u8],
 }
 
@@ -53,7 +53,8 @@ impl<'a> Wrap<'a> {
 
     /// The canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.ct.len() + 84);
+        let overhead_bytes_max = 84;
+        let mut out = Vec::with_capacity(self.ct.len() + overhead_bytes_max);
         Writer::new(&mut out)
             .array(FIELDS)
             .bytes(self.group)

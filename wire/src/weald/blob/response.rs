@@ -6,6 +6,23 @@ use crate::weald::access::{LIST_MAX, list};
 use crate::weald::error::Code;
 use crate::weald::retention::write_nullable;
 
+/// The form numbers of the responses.
+mod form {
+    pub(super) const UPLOAD: u8 = 1;
+    pub(super) const EXISTS: u8 = 2;
+    pub(super) const MULTIPART: u8 = 3;
+    pub(super) const DOWNLOAD: u8 = 4;
+    pub(super) const NOT_FOUND: u8 = 5;
+    pub(super) const PART_UPLOAD: u8 = 6;
+    pub(super) const COMPLETED: u8 = 7;
+    pub(super) const ABORTED: u8 = 8;
+    pub(super) const ACK: u8 = 9;
+    pub(super) const LISTING: u8 = 10;
+    pub(super) const RESOLVED: u8 = 11;
+    pub(super) const POSITION: u8 = 12;
+    pub(super) const QUOTA: u8 = 13;
+}
+
 /// Bytes of the smallest entry of a listing.
 const ENTRY_BYTES_MIN: usize = 3;
 
@@ -24,7 +41,7 @@ pub struct Position {
     pub blobs: Vec<Hash>,
 }
 
-/// A response.
+/// The relay's response to a BLOB request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // docs/protocol/retention.md, by name.
 pub enum Response<'a> {
@@ -58,7 +75,7 @@ pub enum Response<'a> {
     Quota {
         stored_bytes: u64,
         reserved_bytes: u64,
-        /// `None` is unlimited.
+        /// The quota in bytes, or `None` if there is no limit.
         limit_bytes: Option<u64>,
     },
 }
@@ -75,47 +92,47 @@ impl<'a> Response<'a> {
     /// The form's number, 1 to 13.
     pub const fn form(&self) -> u8 {
         match self {
-            Self::Upload { .. } => 1,
-            Self::Exists => 2,
-            Self::Multipart { .. } => 3,
-            Self::Download { .. } => 4,
-            Self::NotFound => 5,
-            Self::PartUpload { .. } => 6,
-            Self::Completed => 7,
-            Self::Aborted => 8,
-            Self::Ack(_) => 9,
-            Self::Listing(_) => 10,
-            Self::Resolved => 11,
-            Self::Position(_) => 12,
-            Self::Quota { .. } => 13,
+            Self::Upload { .. } => form::UPLOAD,
+            Self::Exists => form::EXISTS,
+            Self::Multipart { .. } => form::MULTIPART,
+            Self::Download { .. } => form::DOWNLOAD,
+            Self::NotFound => form::NOT_FOUND,
+            Self::PartUpload { .. } => form::PART_UPLOAD,
+            Self::Completed => form::COMPLETED,
+            Self::Aborted => form::ABORTED,
+            Self::Ack(_) => form::ACK,
+            Self::Listing(_) => form::LISTING,
+            Self::Resolved => form::RESOLVED,
+            Self::Position(_) => form::POSITION,
+            Self::Quota { .. } => form::QUOTA,
         }
     }
 
     fn read(mut r: Reader<'a>) -> Result<Self, Code> {
         r.array_of(2)?;
-        let form = r.uint()?;
+        let form = r.u8()?;
         let response = match form {
-            1 | 4 | 6 => {
+            form::UPLOAD | form::DOWNLOAD | form::PART_UPLOAD => {
                 r.array_of(2)?;
                 let url = std::str::from_utf8(r.bytes()?).map_err(|_| Code::MalformedHeader)?;
                 let expires_in_s = r.uint()?;
                 match form {
-                    1 => Self::Upload { url, expires_in_s },
-                    4 => Self::Download { url, expires_in_s },
+                    form::UPLOAD => Self::Upload { url, expires_in_s },
+                    form::DOWNLOAD => Self::Download { url, expires_in_s },
                     _ => Self::PartUpload { url, expires_in_s },
                 }
             }
-            2 | 5 | 7 | 8 | 11 => {
+            form::EXISTS | form::NOT_FOUND | form::COMPLETED | form::ABORTED | form::RESOLVED => {
                 r.array_of(0)?;
                 match form {
-                    2 => Self::Exists,
-                    5 => Self::NotFound,
-                    7 => Self::Completed,
-                    8 => Self::Aborted,
+                    form::EXISTS => Self::Exists,
+                    form::NOT_FOUND => Self::NotFound,
+                    form::COMPLETED => Self::Completed,
+                    form::ABORTED => Self::Aborted,
                     _ => Self::Resolved,
                 }
             }
-            3 => {
+            form::MULTIPART => {
                 r.array_of(3)?;
                 Self::Multipart {
                     session: *r.fixed()?,
@@ -123,16 +140,16 @@ impl<'a> Response<'a> {
                     expires_in_s: r.uint()?,
                 }
             }
-            9 => {
+            form::ACK => {
                 r.array_of(1)?;
                 Self::Ack(Hash(*r.fixed()?))
             }
-            10 => {
+            form::LISTING => {
                 r.array_of(1)?;
                 Self::Listing(entries(&mut r)?)
             }
-            12 => Self::Position(Position::read(&mut r)?),
-            13 => {
+            form::POSITION => Self::Position(Position::read(&mut r)?),
+            form::QUOTA => {
                 r.array_of(3)?;
                 Self::Quota {
                     stored_bytes: r.uint()?,
@@ -142,6 +159,7 @@ impl<'a> Response<'a> {
             }
             _ => return Err(Code::MalformedHeader),
         };
+
         r.finish()?;
         Ok(response)
     }
@@ -215,6 +233,7 @@ impl Position {
     }
 }
 
+/// Reads the `[name, size]` pairs of a listing. The allocation is bounded by the remaining input.
 fn entries<'a>(r: &mut Reader<'a>) -> Result<Vec<(&'a [u8], u64)>, cbor::Error> {
     let count = r.array_up_to(LIST_MAX)?;
     let mut entries = Vec::with_capacity(count.min(r.rest().len() / ENTRY_BYTES_MIN));

@@ -1,7 +1,7 @@
 //! Decodes frames (docs/protocol/frames.md). The order of the checks decides the error code.
 
 use super::{BytesList, FRAME_BYTES_MAX, REGISTER_URL_BYTES_MAX, WAKE_BYTES_MAX};
-use super::{DecodeError, Frame, Keys, List32, PROTOCOL_VERSION, Wake};
+use super::{DecodeError, Frame, Keys, List32, PROTOCOL_VERSION, Wake, keys_form, tag, wake_form};
 use crate::cbor::{Error, Reader};
 use crate::id::{CallId, GroupId, Hash, PublicKey, Signature};
 use crate::weald::error::{Code, Detail, Refusal};
@@ -16,26 +16,27 @@ impl<'a> Frame<'a> {
         if message.len() > FRAME_BYTES_MAX {
             return Err(DecodeError::closing(Refusal::plain(Code::EnvelopeTooLarge)));
         }
+
         let mut r = Reader::new(message);
         r.array_of(2)?;
         let tag = r.uint()?;
         let frame = match tag {
-            1 => connect(&mut r)?,
-            2 => connect_ack(&mut r)?,
-            3 => {
+            tag::CONNECT => connect(&mut r)?,
+            tag::CONNECT_ACK => connect_ack(&mut r)?,
+            tag::AUTH_CHALLENGE => {
                 r.array_of(1)?;
                 Frame::AuthChallenge {
                     challenge: r.bytes()?,
                 }
             }
-            4 => {
+            tag::AUTH => {
                 r.array_of(2)?;
                 Frame::Auth {
                     device_key: PublicKey(*r.fixed()?),
                     signature: Signature(*r.fixed()?),
                 }
             }
-            5 => {
+            tag::AUTH_ACK => {
                 r.array_of(5)?;
                 Frame::AuthAck {
                     key_packages_remaining: r.u32()?,
@@ -45,60 +46,60 @@ impl<'a> Frame<'a> {
                     min_enc: r.u8()?,
                 }
             }
-            6 => {
+            tag::ACCESS => {
                 r.array_of(1)?;
                 Frame::Access { body: r.bytes()? }
             }
-            7 => {
+            tag::SUB => {
                 r.array_of(2)?;
                 Frame::Sub {
                     group: GroupId(*r.fixed()?),
                     from_seq: r.uint()?,
                 }
             }
-            8 => {
+            tag::SUB_ACK => {
                 r.array_of(2)?;
                 Frame::SubAck {
                     group: GroupId(*r.fixed()?),
                     head_seq: r.uint()?,
                 }
             }
-            9 => {
+            tag::RECON => {
                 r.array_of(2)?;
                 Frame::Recon {
                     group: GroupId(*r.fixed()?),
                     payload: r.bytes()?,
                 }
             }
-            10 => {
+            tag::PUSH => {
                 r.array_of(1)?;
                 Frame::Push { envelope: r.bytes()? }
             }
-            11 => {
+            tag::SEND => {
                 r.array_of(1)?;
                 Frame::Send { envelope: r.bytes()? }
             }
-            12 => {
+            tag::SEND_ACK => {
                 r.array_of(2)?;
                 Frame::SendAck {
                     hash: Hash(*r.fixed()?),
                     seq: r.uint()?,
                 }
             }
-            13 => {
+            tag::BLOB => {
                 r.array_of(1)?;
                 Frame::Blob { payload: r.bytes()? }
             }
-            14 => {
+            tag::BYE => {
                 r.array_of(1)?;
                 Frame::Bye { reason: r.bytes()? }
             }
-            15 => error(&mut r)?,
-            16 => {
+            tag::ERROR => error(&mut r)?,
+            tag::WRAP => {
                 r.array_of(1)?;
                 Frame::Wrap { body: r.bytes()? }
             }
-            17 => {
+            tag::HANDSHAKE => {
                 r.array_of(3)?;
                 Frame::Handshake {
                     group: GroupId(*r.fixed()?),
@@ -106,19 +107,19 @@ impl<'a> Frame<'a> {
                     message: r.bytes()?,
                 }
             }
-            18 => {
+            tag::JOIN => {
                 r.array_of(1)?;
                 Frame::Join { body: r.bytes()? }
             }
-            19 => {
+            tag::DROP => {
                 r.array_of(1)?;
                 Frame::Drop { payload: r.bytes()? }
             }
-            20 => {
+            tag::INVITE => {
                 r.array_of(1)?;
                 Frame::Invite { body: r.bytes()? }
             }
-            21 => {
+            tag::LIVE => {
                 r.array_of(3)?;
                 Frame::Live {
                     group: GroupId(*r.fixed()?),
@@ -126,8 +127,8 @@ impl<'a> Frame<'a> {
                     ct: r.bytes()?,
                 }
             }
-            22 => Frame::Keys(keys(&mut r)?),
-            23 => {
+            tag::KEYS => Frame::Keys(keys(&mut r)?),
+            tag::CALL => {
                 r.array_of(5)?;
                 Frame::Call {
                     call_id: CallId(*r.fixed()?),
@@ -137,7 +138,7 @@ impl<'a> Frame<'a> {
                     body: r.bytes()?,
                 }
             }
-            24 => {
+            tag::MEDIA => {
                 r.array_of(4)?;
                 Frame::Media {
                     call_id: CallId(*r.fixed()?),
@@ -146,16 +147,17 @@ impl<'a> Frame<'a> {
                     ct: r.bytes()?,
                 }
             }
-            25 => {
+            tag::WAKE => {
                 if message.len() > WAKE_BYTES_MAX {
                     return Err(Code::EnvelopeTooLarge.into());
                 }
-                Frame::Wake(wake(&mut r).map_err(|refused| refused.0)?)
+                Frame::Wake(wake(&mut r).map_err(|WakeError(code)| code)?)
             }
             // The tag is checked before the body, so that a frame of a later protocol version gets a different code than
             // a corrupt one.
             _ => return Err(Code::MalformedHeader.into()),
         };
+
         r.finish()?;
         Ok(frame)
     }
@@ -196,8 +198,11 @@ fn connect_ack<'a>(r: &mut Reader<'a>) -> Result<Frame<'a>, DecodeError> {
 
 fn error<'a>(r: &mut Reader<'a>) -> Result<Frame<'a>, DecodeError> {
     r.array_of(4)?;
-    let (class, word) = (r.bytes()?, r.bytes()?);
-    let (retry_after_s, detail) = (r.u32()?, r.bytes()?);
+    let class = r.bytes()?;
+    let word = r.bytes()?;
+    let retry_after_s = r.u32()?;
+    let detail = r.bytes()?;
+
     let code = Code::lookup(class, word).ok_or(Code::MalformedHeader)?;
     Ok(Frame::Error {
         code,
@@ -209,24 +214,24 @@ fn error<'a>(r: &mut Reader<'a>) -> Result<Frame<'a>, DecodeError> {
 fn keys<'a>(r: &mut Reader<'a>) -> Result<Keys<'a>, DecodeError> {
     r.array_of(2)?;
     Ok(match r.u8()? {
-        1 => Keys::Publish {
+        keys_form::PUBLISH => Keys::Publish {
             packages: BytesList::read(r)?,
         },
-        2 => {
+        keys_form::PUBLISHED => {
             r.array_of(1)?;
             Keys::Published { remaining: r.u32()? }
         }
-        3 => {
+        keys_form::FETCH => {
             r.array_of(2)?;
             Keys::Fetch {
                 device: PublicKey(*r.fixed()?),
                 count: r.u8()?,
             }
         }
-        4 => Keys::Bundles {
+        keys_form::BUNDLES => Keys::Bundles {
             packages: BytesList::read(r)?,
         },
-        5 => {
+        keys_form::NONE => {
             r.array_of(0)?;
             Keys::None
         }
@@ -235,15 +240,15 @@ fn keys<'a>(r: &mut Reader<'a>) -> Result<Keys<'a>, DecodeError> {
 }
 
 /// An error in a WAKE body. WAKE maps CBOR errors to different codes than the other frames do.
-struct WakeRefused(Code);
+struct WakeError(Code);
 
-impl From<Code> for WakeRefused {
+impl From<Code> for WakeError {
     fn from(code: Code) -> Self {
         Self(code)
     }
 }
 
-impl From<Error> for WakeRefused {
+impl From<Error> for WakeError {
     fn from(error: Error) -> Self {
         Self(match error {
             Error::NonShortest | Error::Reserved | Error::Trailing => Code::NoncanonicalCbor,
@@ -253,14 +258,10 @@ impl From<Error> for WakeRefused {
 }
 
 /// Reads a WAKE body. Fields are validated left to right, so a bad handle is reported before a corrupt field after it.
-fn wake<'a>(r: &mut Reader<'a>) -> Result<Wake<'a>, WakeRefused> {
+fn wake<'a>(r: &mut Reader<'a>) -> Result<Wake<'a>, WakeError> {
     r.array_of(2)?;
-    let form = r.uint()?;
-    if !(1..=6).contains(&form) {
-        return Err(Code::MalformedHeader.into());
-    }
-    Ok(match form {
-        1 => {
+    Ok(match r.uint()? {
+        wake_form::REGISTER => {
             r.array_of(3)?;
             let handle = r.bytes()?.try_into().map_err(|_| Code::PushHandleMalformed)?;
             let categories = r.u8()?;
@@ -273,25 +274,25 @@ fn wake<'a>(r: &mut Reader<'a>) -> Result<Wake<'a>, WakeRefused> {
                 expires_at_ms: r.uint()?,
             }
         }
-        2 => {
+        wake_form::REGISTERED => {
             r.array_of(1)?;
             Wake::Registered {
                 expires_at_ms: r.uint()?,
             }
         }
-        3 => {
+        wake_form::CLEAR => {
             r.array_of(0)?;
             Wake::Clear
         }
-        4 => {
+        wake_form::CLEARED => {
             r.array_of(0)?;
             Wake::Cleared
         }
-        5 => {
+        wake_form::QUERY => {
             r.array_of(0)?;
             Wake::Query
         }
-        _ => {
+        wake_form::CAPABILITY => {
             r.array_of(2)?;
             let enabled = r.bool()?;
             let register_url = r.text()?;
@@ -303,6 +304,7 @@ fn wake<'a>(r: &mut Reader<'a>) -> Result<Wake<'a>, WakeRefused> {
                 register_url,
             }
         }
+        _ => return Err(Code::MalformedHeader.into()),
     })
 }
 
@@ -317,6 +319,8 @@ pub fn is_register_url(url: &str) -> bool {
     if url.len() > REGISTER_URL_BYTES_MAX || url.contains(ambiguous) {
         return false;
     }
+
+    // The URL has the form `scheme://[user@]host[:port][/path]`, with an IPv6 host in brackets.
     let Some((scheme, rest)) = url.split_once("://") else {
         return false;
     };
@@ -326,6 +330,7 @@ pub fn is_register_url(url: &str) -> bool {
         Some(v6) => v6.split(']').next().unwrap_or_default(),
         None => host_port.split(':').next().unwrap_or_default(),
     };
+
     if scheme.eq_ignore_ascii_case("https") {
         !host.is_empty()
     } else {

@@ -1,6 +1,6 @@
 //! Encodes frames. Each has exactly one encoding, which is appended to the caller's buffer.
 
-use super::{Frame, Keys, Wake};
+use super::{Frame, Keys, Wake, keys_form, tag, wake_form};
 use crate::cbor::{Appender, Writer};
 use crate::weald::error::Refusal;
 
@@ -10,6 +10,7 @@ impl Frame<'_> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let w = &mut Writer::new(Appender(out));
         w.array(2).uint(self.tag());
+
         match *self {
             Frame::Connect {
                 version,
@@ -112,16 +113,16 @@ impl Keys<'_> {
     fn write(&self, w: &mut Writer<Appender<'_>>) {
         w.array(2);
         match *self {
-            Keys::Publish { packages } => packages.write(w.uint(1u8)),
+            Keys::Publish { packages } => packages.write(w.uint(keys_form::PUBLISH)),
             Keys::Published { remaining } => {
-                w.uint(2u8).array(1).uint(remaining);
+                w.uint(keys_form::PUBLISHED).array(1).uint(remaining);
             }
             Keys::Fetch { device, count } => {
-                w.uint(3u8).array(2).bytes(device).uint(count);
+                w.uint(keys_form::FETCH).array(2).bytes(device).uint(count);
             }
-            Keys::Bundles { packages } => packages.write(w.uint(4u8)),
+            Keys::Bundles { packages } => packages.write(w.uint(keys_form::BUNDLES)),
             Keys::None => {
-                w.uint(5u8).array(0);
+                w.uint(keys_form::NONE).array(0);
             }
         }
     }
@@ -136,19 +137,23 @@ impl Wake<'_> {
                 categories,
                 expires_at_ms,
             } => w
-                .uint(1u8)
+                .uint(wake_form::REGISTER)
                 .array(3)
                 .bytes(handle)
                 .uint(categories)
                 .uint(expires_at_ms),
-            Wake::Registered { expires_at_ms } => w.uint(2u8).array(1).uint(expires_at_ms),
-            Wake::Clear => w.uint(3u8).array(0),
-            Wake::Cleared => w.uint(4u8).array(0),
-            Wake::Query => w.uint(5u8).array(0),
+            Wake::Registered { expires_at_ms } => w.uint(wake_form::REGISTERED).array(1).uint(expires_at_ms),
+            Wake::Clear => w.uint(wake_form::CLEAR).array(0),
+            Wake::Cleared => w.uint(wake_form::CLEARED).array(0),
+            Wake::Query => w.uint(wake_form::QUERY).array(0),
             Wake::Capability {
                 enabled,
                 register_url,
-            } => w.uint(6u8).array(2).bool(enabled).text(register_url),
+            } => w
+                .uint(wake_form::CAPABILITY)
+                .array(2)
+                .bool(enabled)
+                .text(register_url),
         };
     }
 }
@@ -168,11 +173,9 @@ pub fn encode_refusal(refusal: &Refusal, out: &mut Vec<u8>) {
 /// Appends a PUSH frame up to its envelope, which is `envelope_bytes` long. The caller appends the envelope.
 #[inline]
 pub fn push_head(envelope_bytes: usize, out: &mut Vec<u8>) {
-    // Takes the tag from an empty PUSH, so that the number is defined in one place.
-    let tag = Frame::Push { envelope: &[] }.tag();
     Writer::new(Appender(out))
         .array(2)
-        .uint(tag)
+        .uint(tag::PUSH)
         .array(1)
         .bytes_head(envelope_bytes);
 }

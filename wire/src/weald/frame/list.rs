@@ -9,7 +9,9 @@ use minicbor::encode::Write;
 
 use crate::cbor::{Error, Reader, Writer};
 
-/// Bytes of one encoded 32-byte string: `58 20` and its content.
+/// The CBOR head of a 32-byte string.
+const STRING_HEAD: [u8; 2] = [0x58, 0x20];
+/// Bytes of one encoded 32-byte string: its head and its content.
 const STRIDE: usize = 34;
 
 /// A borrowed, still encoded list of 32-byte strings. Every element has the same encoded length.
@@ -20,7 +22,7 @@ impl<'a> List32<'a> {
     /// Wraps encoded elements, given without the array header; `None` if they are not all 32-byte strings.
     pub fn from_encoded(elements: &'a [u8]) -> Option<Self> {
         let (chunks, rest) = elements.as_chunks::<STRIDE>();
-        let whole = rest.is_empty() && chunks.iter().all(|chunk| chunk.starts_with(&[0x58, 0x20]));
+        let whole = rest.is_empty() && chunks.iter().all(|chunk| chunk.starts_with(&STRING_HEAD));
         whole.then_some(Self(elements))
     }
 

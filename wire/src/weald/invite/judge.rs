@@ -28,28 +28,28 @@ const BOOTSTRAP_CAP: &[u8] = b"admin";
 /// The first rule that a record breaks, in the order of the checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// Over [`SCOPES_MAX`] scopes.
+    /// The invite has more than [`SCOPES_MAX`] scopes.
     #[error("too many scopes")]
     ScopeCount,
-    /// Scopes that do not strictly ascend.
+    /// The scopes do not strictly ascend.
     #[error("scopes do not ascend")]
     ScopeOrder,
-    /// Over [`CAPS_MAX`] capabilities.
+    /// The invite has more than [`CAPS_MAX`] capabilities.
     #[error("too many capabilities")]
     CapCount,
-    /// Capabilities that do not strictly ascend.
+    /// The capabilities do not strictly ascend.
     #[error("capabilities do not ascend")]
     CapOrder,
     /// An unknown capability.
     #[error("unknown capability")]
     UnknownCap,
-    /// Not 1 to [`USES_MAX`] seats.
+    /// The number of seats is not between 1 and [`USES_MAX`].
     #[error("seats out of range")]
     Uses,
-    /// Expires no later than it was issued.
+    /// The invite expires no later than it was issued.
     #[error("expires before it is issued")]
     Lifetime,
-    /// Not exactly one bundle per scope, in the order of the scopes.
+    /// The invite does not have exactly one bundle per scope, in the order of the scopes.
     #[error("bundles do not pair with scopes")]
     BundlePairing,
     /// A bundle without ciphertext, or over [`BUNDLE_BYTES_MAX`].
@@ -61,13 +61,13 @@ pub enum Fault {
     /// The scopes lack the root group, whose id is the workspace's.
     #[error("the workspace is no scope")]
     RootScope,
-    /// No scopes, which only a bootstrap invite may have.
+    /// The invite has no scopes, which is allowed only for a bootstrap invite.
     #[error("no scope")]
     Scopeless,
     /// A bootstrap invite whose capabilities are not exactly `admin`.
     #[error("bootstrap invite with other capabilities than admin")]
     BootstrapCaps,
-    /// Past its expiry.
+    /// The invite has expired.
     #[error("expired")]
     Expired,
 }
@@ -124,7 +124,11 @@ impl Record {
             (self.scopes.iter().eq(bundled), Fault::BundlePairing),
             (self.bundles.iter().all(sized), Fault::BundleSize),
         ];
-        rules.into_iter().try_for_each(|(kept, fault)| holds(kept, fault))
+
+        for (kept, fault) in rules {
+            holds(kept, fault)?;
+        }
+        Ok(())
     }
 
     /// Checks that the issuer signed the first eleven fields.
@@ -159,14 +163,22 @@ impl Record {
     }
 }
 
+/// Fails with `fault` unless the rule is `kept`.
 fn holds(kept: bool, fault: Fault) -> Result<(), Fault> {
     if kept { Ok(()) } else { Err(fault) }
 }
 
+/// Whether `cap` is one of [`CAPABILITIES`], or names a ticket transition between two states.
 fn is_capability(cap: &[u8]) -> bool {
-    CAPABILITIES.contains(&cap)
-        || std::str::from_utf8(cap)
-            .ok()
-            .and_then(|cap| cap.strip_prefix(TRANSITION)?.split_once("->"))
-            .is_some_and(|(from, to)| !from.is_empty() && !to.is_empty())
+    if CAPABILITIES.contains(&cap) {
+        return true;
+    }
+
+    let Ok(cap) = std::str::from_utf8(cap) else {
+        return false;
+    };
+    let states = cap
+        .strip_prefix(TRANSITION)
+        .and_then(|rest| rest.split_once("->"));
+    states.is_some_and(|(from, to)| !from.is_empty() && !to.is_empty())
 }

@@ -36,6 +36,7 @@ pub struct ListAnswering {
     place: usize,
     stage: Stage,
     scan: ScanBudget,
+    /// The most items that the answer may owe.
     sends: usize,
     answer: ListAnswer,
 }
@@ -43,13 +44,13 @@ pub struct ListAnswering {
 /// The stages of answering one range.
 #[derive(Debug)]
 enum Stage {
-    /// Not started.
+    /// Work on the range has not started.
     Begin,
-    /// Hashing the items, to compare with the peer's fingerprint.
+    /// The items are being hashed, to compare with the peer's fingerprint.
     Compare,
     /// The fingerprints differ.
     Differ,
-    /// Hashing the parts of a split. Holds the next part's lower bound, then the remaining upper bounds.
+    /// The parts of a split are being hashed. The list has the next part's lower bound, then the remaining upper bounds.
     Split(Vec<u64>),
 }
 
@@ -71,7 +72,8 @@ impl ListAnswering {
         }
     }
 
-    /// As [`Answering::step`](crate::weald::recon::Answering::step).
+    /// Scans about `items_max` items, and returns whether the answer is complete, as
+    /// [`Answering::step`](crate::weald::recon::Answering::step) does.
     pub fn step(&mut self, mut items: &[Item], items_max: usize) -> bool {
         self.step_over(&mut items, items_max)
     }
@@ -94,26 +96,34 @@ impl ListAnswering {
             upper,
             fingerprint,
         } = self.incoming[self.place];
+
         self.stage = match &mut self.stage {
             Stage::Begin => {
                 self.scan.begin_range()?;
                 Stage::Compare
             }
-            Stage::Compare => match self.scan.fingerprint(items, lower..upper)? == fingerprint {
-                true => Stage::Split(Vec::new()),
-                false => Stage::Differ,
-            },
+            Stage::Compare => {
+                if self.scan.fingerprint(items, lower..upper)? == fingerprint {
+                    // A range that agrees is left out of the answer, so it has no parts to hash.
+                    Stage::Split(Vec::new())
+                } else {
+                    Stage::Differ
+                }
+            }
             Stage::Differ => {
                 let mine = self.scan.positions(items, lower..upper);
+                // This form cannot list ids, so all items of a short range are owed. So are items that share one
+                // sequence number, which no split can separate.
                 if mine.len() <= IDLIST_ITEMS || items.seq(mine.start) == items.seq(mine.end - 1) {
                     let count = mine.len().min(self.sends - self.answer.owed.len());
-                    self.answer
-                        .owed
-                        .extend(copy(items, mine.start..mine.start + count)?);
+                    let owed = copy(items, mine.start..mine.start + count)?;
+                    self.answer.owed.extend(owed);
                 }
-                let to_come = self.incoming.len() - self.place - 1;
+
+                // The split leaves room in the answer for one span of each later range.
+                let ranges_left = self.incoming.len() - self.place - 1;
                 let parts = RANGES_MAX
-                    .saturating_sub(self.answer.spans.len() + to_come)
+                    .saturating_sub(self.answer.spans.len() + ranges_left)
                     .clamp(1, SPLIT_FACTOR);
                 Stage::Split([vec![lower], bucket_bounds(items, mine, parts, upper)].concat())
             }

@@ -5,7 +5,7 @@ use crate::id::{PublicKey, Signature};
 use crate::weald::error::Code;
 
 use super::MapFrame;
-use super::fields::{Fields, Refused};
+use super::fields::{Fields, MapError};
 
 /// Whether the relay accepts durable writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,18 +37,18 @@ pub struct AuthState<'a> {
     pub key_packages_remaining: u32,
     /// Whether writes are accepted, and if not, why.
     pub write_mode: WriteMode<'a>,
-    /// 0 if plaintext is accepted, 1 if it is refused.
+    /// The minimum encryption: 0 if plaintext is accepted, 1 if it is refused.
     pub min_enc: u8,
 }
 
 /// Reads AUTH. The client's has a signature (key 2), the relay's a state (key 3); both or neither is an error.
-pub(super) fn read<'a>(fields: &mut Fields<'a, 4>) -> Result<MapFrame<'a>, Refused> {
-    if fields.are(&[0, 1, 2], &[]) {
+pub(super) fn read<'a>(fields: &mut Fields<'a, 4>) -> Result<MapFrame<'a>, MapError> {
+    if fields.has_keys(&[0, 1, 2], &[]) {
         Ok(MapFrame::Proof {
             device_key: PublicKey(*fields.value(1)?.fixed()?),
             signature: Signature(*fields.value(2)?.fixed()?),
         })
-    } else if fields.are(&[0, 1, 3], &[]) {
+    } else if fields.has_keys(&[0, 1, 3], &[]) {
         Ok(MapFrame::Auth {
             key: fields.value(1)?.bytes()?,
             state: AuthState::read(fields.value(3)?)?,
@@ -59,12 +59,16 @@ pub(super) fn read<'a>(fields: &mut Fields<'a, 4>) -> Result<MapFrame<'a>, Refus
 }
 
 impl<'a> AuthState<'a> {
-    fn read(r: &mut Reader<'a>) -> Result<Self, Refused> {
+    fn read(r: &mut Reader<'a>) -> Result<Self, MapError> {
         let mut fields = Fields::<6>::read(r, Code::MalformedHeader)?;
         fields.require(&[1, 2, 3, 4], &[5])?;
-        let (relay_time_ms, key_packages_remaining) = (fields.value(1)?.uint()?, fields.value(2)?.u32()?);
-        let (mode, min_enc) = (fields.value(3)?.text()?, fields.value(4)?.u8()?);
+
+        let relay_time_ms = fields.value(1)?.uint()?;
+        let key_packages_remaining = fields.value(2)?.u32()?;
+        let mode = fields.value(3)?.text()?;
+        let min_enc = fields.value(4)?.u8()?;
         let reason = fields.optional(5, Reader::text)?;
+
         let write_mode = match (mode, reason) {
             ("full", None) => WriteMode::Full,
             ("read_only", reason) => WriteMode::ReadOnly { reason },
@@ -73,6 +77,7 @@ impl<'a> AuthState<'a> {
         if min_enc > 1 {
             return Err(Code::MalformedHeader.into());
         }
+
         Ok(Self {
             relay_time_ms,
             key_packages_remaining,
@@ -86,7 +91,9 @@ impl<'a> AuthState<'a> {
             WriteMode::Full => None,
             WriteMode::ReadOnly { reason } => reason,
         };
-        w.map(4 + usize::from(reason.is_some()));
+        let count = if reason.is_some() { 5 } else { 4 };
+
+        w.map(count);
         w.uint(1u8).uint(self.relay_time_ms);
         w.uint(2u8).uint(self.key_packages_remaining);
         w.uint(3u8).text(self.write_mode.as_str());

@@ -5,17 +5,18 @@ use crate::id::{GroupId, Hash};
 use crate::weald::envelope::Envelope;
 use crate::weald::error::Code;
 
-use super::fields::{Fields, Refused};
-use super::tag;
+use super::fields::{Fields, MapError};
+use super::{TAG_KEY, tag};
 
-/// Keys 1 to 8, all of them required.
+/// The keys of an envelope, all of them required.
 const KEYS: [usize; 8] = [1, 2, 3, 4, 5, 6, 7, 8];
 
 /// Reads an envelope that is the last value of its frame.
-pub(super) fn read_last(mut r: Reader<'_>) -> Result<Envelope<'_>, Refused> {
+pub(super) fn read_last(mut r: Reader<'_>) -> Result<Envelope<'_>, MapError> {
     let mut fields = Fields::<9>::read(&mut r, Code::UnknownRequiredField)?;
     r.finish()?;
     fields.require(&KEYS, &[])?;
+
     let envelope = Envelope {
         v: fields.value(1)?.u8()?,
         enc: fields.value(2)?.u8()?,
@@ -40,7 +41,7 @@ pub(super) fn write(w: &mut Writer<&mut Vec<u8>>, envelope: &Envelope<'_>) {
 /// Appends a PUSH frame up to and including the head of `ct`; `ct` itself follows unchanged.
 pub fn push_head(envelope: &Envelope<'_>, out: &mut Vec<u8>) {
     write_head(
-        Writer::new(out).map(2).uint(0u8).uint(tag::PUSH).uint(1u8),
+        Writer::new(out).map(2).uint(TAG_KEY).uint(tag::PUSH).uint(1u8),
         envelope,
     );
 }

@@ -5,21 +5,21 @@ use crate::weald::error::Code;
 use crate::weald::frame::DecodeError;
 
 /// A decoding error in the map form, where a wrong length gets a different code than in the array form.
-pub(super) struct Refused(pub(super) DecodeError);
+pub(super) struct MapError(pub(super) DecodeError);
 
-impl From<DecodeError> for Refused {
+impl From<DecodeError> for MapError {
     fn from(error: DecodeError) -> Self {
         Self(error)
     }
 }
 
-impl From<Code> for Refused {
+impl From<Code> for MapError {
     fn from(code: Code) -> Self {
         Self(code.into())
     }
 }
 
-impl From<cbor::Error> for Refused {
+impl From<cbor::Error> for MapError {
     fn from(error: cbor::Error) -> Self {
         match error {
             cbor::Error::WrongLength => Code::MalformedHeader.into(),
@@ -31,7 +31,8 @@ impl From<cbor::Error> for Refused {
 /// The values of the keys 0 to `N` - 1, each as a reader positioned at the value.
 pub(super) struct Fields<'a, const N: usize> {
     values: [Option<Reader<'a>>; N],
-    others: bool,
+    /// Whether the map has a key of `N` or above.
+    has_higher_key: bool,
     /// The code for an unknown or missing key.
     refusal: Code,
 }
@@ -41,12 +42,13 @@ impl<'a, const N: usize> Fields<'a, N> {
     ///
     /// A key that is a byte string, an array or a simple value counts as an unknown key, and reading stops there; the
     /// protocol's test vectors have such a case. Other key types are outside the CBOR subset.
-    pub(super) fn read(r: &mut Reader<'a>, refusal: Code) -> Result<Self, Refused> {
+    pub(super) fn read(r: &mut Reader<'a>, refusal: Code) -> Result<Self, MapError> {
         let mut fields = Self {
             values: [None; N],
-            others: false,
+            has_higher_key: false,
             refusal,
         };
+
         let mut last = None;
         for _ in 0..r.map()? {
             let key = match r.uint() {
@@ -57,12 +59,11 @@ impl<'a, const N: usize> Fields<'a, N> {
                 return Err(cbor::Error::KeyOrder.into());
             }
             last = Some(key);
-            match usize::try_from(key)
-                .ok()
-                .and_then(|key| fields.values.get_mut(key))
-            {
+
+            let index = usize::try_from(key).ok();
+            match index.and_then(|index| fields.values.get_mut(index)) {
                 Some(value) => *value = Some(*r),
-                None => fields.others = true,
+                None => fields.has_higher_key = true,
             }
             r.skip()?;
         }
@@ -70,8 +71,8 @@ impl<'a, const N: usize> Fields<'a, N> {
     }
 
     /// Fails if a required key is missing, or a key is neither required nor optional.
-    pub(super) fn require(&self, required: &[usize], optional: &[usize]) -> Result<(), Refused> {
-        if self.are(required, optional) {
+    pub(super) fn require(&self, required: &[usize], optional: &[usize]) -> Result<(), MapError> {
+        if self.has_keys(required, optional) {
             Ok(())
         } else {
             Err(self.refusal.into())
@@ -79,12 +80,12 @@ impl<'a, const N: usize> Fields<'a, N> {
     }
 
     /// Whether all required keys are present, and all other keys are optional ones.
-    pub(super) fn are(&self, required: &[usize], optional: &[usize]) -> bool {
+    pub(super) fn has_keys(&self, required: &[usize], optional: &[usize]) -> bool {
         let fits = |(key, value): (usize, &Option<Reader<'a>>)| match value {
             Some(_) => required.contains(&key) || optional.contains(&key),
             None => !required.contains(&key),
         };
-        !self.others && self.values.iter().enumerate().all(fits)
+        !self.has_higher_key && self.values.iter().enumerate().all(fits)
     }
 
     /// The value of a required key.

@@ -1,12 +1,12 @@
 //! RECON as a list of fingerprints (docs/reference/map-form.md). Each range has its own bounds, and there are no id lists. An
 //! answer omits the ranges that agree, and items outside every range are not reconciled.
 
-use crate::cbor::{Reader, Writer};
+use crate::cbor::{self, Reader, Writer};
 use crate::id::Hash;
 use crate::weald::error::Code;
 use crate::weald::recon::RANGES_MAX;
 
-use super::fields::{Fields, Refused};
+use super::fields::{Fields, MapError};
 
 /// Bytes of the smallest encoded span.
 const SPAN_BYTES_MIN: usize = 1 + 2 + 2 + 1 + 34;
@@ -18,21 +18,22 @@ pub struct Span {
     pub lower: u64,
     /// Exclusive upper bound, above the lower; [`OPEN_END`](crate::weald::recon::OPEN_END) for no bound.
     pub upper: u64,
-    /// As in the array form.
+    /// The fingerprint of the items, computed as in the array form.
     pub fingerprint: Hash,
 }
 
 /// Whether the next CBOR item is an array of spans rather than a byte string payload.
 pub(super) fn are_next(r: &Reader<'_>) -> bool {
-    r.rest().first().is_some_and(|first| first >> 5 == 4)
+    r.rest().first().is_some_and(|first| first >> 5 == cbor::ARRAY)
 }
 
 /// Reads at most [`RANGES_MAX`] spans, which must be ascending and disjoint.
-pub(super) fn read(r: &mut Reader<'_>) -> Result<Vec<Span>, Refused> {
+pub(super) fn read(r: &mut Reader<'_>) -> Result<Vec<Span>, MapError> {
     let count = r.array()?;
     if count > RANGES_MAX {
         return Err(Code::MalformedHeader.into());
     }
+
     let mut spans: Vec<Span> = Vec::with_capacity(count.min(r.rest().len() / SPAN_BYTES_MIN));
     for _ in 0..count {
         let mut fields = Fields::<4>::read(r, Code::MalformedHeader)?;
@@ -42,6 +43,7 @@ pub(super) fn read(r: &mut Reader<'_>) -> Result<Vec<Span>, Refused> {
             upper: fields.value(2)?.uint()?,
             fingerprint: Hash(*fields.value(3)?.fixed()?),
         };
+
         let least = spans.last().map_or(0, |previous| previous.upper);
         if span.lower < least || span.lower >= span.upper {
             return Err(Code::MalformedHeader.into());

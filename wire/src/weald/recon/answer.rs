@@ -13,12 +13,12 @@ pub struct Response {
     /// The items to push: the first `sends` owed items in ascending id order.
     pub owed: Vec<Item>,
     /// The incoming ranges that contain owed items, ascending.
-    open: Vec<Open>,
+    open: Vec<OwingRange>,
 }
 
 /// An incoming range that contains owed items.
 #[derive(Debug)]
-struct Open {
+struct OwingRange {
     upper: u64,
     /// The index of the last answer range that covers it.
     range: usize,
@@ -33,7 +33,7 @@ impl Response {
     /// fingerprint as its last answer range, so that the client asks again.
     pub fn reopen(&mut self, sent: usize) {
         for item in self.owed.get(sent..).unwrap_or_default() {
-            cut(&mut self.open, item);
+            mark_truncated(&mut self.open, item);
         }
         for span in self.open.iter().filter(|span| span.is_truncated) {
             self.ranges[span.range].mode = Mode::Fingerprint(span.own);
@@ -41,7 +41,8 @@ impl Response {
     }
 }
 
-fn cut(open: &mut [Open], item: &Item) {
+/// Marks the range that contains `item` as having an owed item that is not sent in this round.
+fn mark_truncated(open: &mut [OwingRange], item: &Item) {
     let place = open.partition_point(|span| span.upper <= item_seq(item));
     if let Some(span) = open.get_mut(place) {
         span.is_truncated = true;
@@ -73,15 +74,15 @@ pub struct Answering {
 /// The stages of answering one range.
 #[derive(Debug)]
 enum Stage {
-    /// Not started.
+    /// Work on the range has not started.
     Begin,
-    /// Hashing the items, to compare with the peer's fingerprint.
+    /// The items are being hashed, to compare with the peer's fingerprint.
     Compare,
-    /// Looking up the items in the peer's id list. Marks which of the peer's ids were found.
+    /// The items are being looked up in the peer's id list. The flags say which of the peer's ids the relay holds.
     LookUp(Vec<bool>),
     /// The items differ from the peer's, and will be listed or split. Holds their fingerprint, if known.
     Describe(Option<Hash>),
-    /// Hashing the buckets of a split. Holds the next bucket's lower bound, then the remaining upper bounds.
+    /// The buckets of a split are being hashed. The list has the next bucket's lower bound, then the remaining upper bounds.
     Split(Vec<u64>),
     /// The range is answered. Holds the fingerprint of its last part, if known.
     Done(Option<Hash>),
@@ -130,25 +131,29 @@ impl Answering {
     fn advance(&mut self, items: &mut impl Items) -> Option<()> {
         let Range { upper, ref mode } = self.incoming[self.place];
         let lower = self.incoming[..self.place].last().map_or(0, |range| range.upper);
-        let mut compared = |is_equal, own| match is_equal {
-            true => {
-                self.reply.push(upper, Mode::Skip);
-                Stage::Done(own)
-            }
-            false => Stage::Describe(own),
+
+        // Answers a range that needs no further round. `own` is the relay's fingerprint, if it is known.
+        let mut settle = |own: Option<Hash>| {
+            self.reply.push(upper, Mode::Skip);
+            Stage::Done(own)
         };
+
         self.stage = match &mut self.stage {
             Stage::Begin => {
                 self.scan.begin_range()?;
                 match mode {
-                    Mode::Skip => compared(true, None),
+                    Mode::Skip => settle(None),
                     Mode::Fingerprint(_) => Stage::Compare,
                     Mode::Ids(theirs) => Stage::LookUp(vec![false; theirs.len()]),
                 }
             }
             Stage::Compare => {
                 let own = self.scan.fingerprint(items, lower..upper)?;
-                compared(*mode == Mode::Fingerprint(own), Some(own))
+                if *mode == Mode::Fingerprint(own) {
+                    settle(Some(own))
+                } else {
+                    Stage::Describe(Some(own))
+                }
             }
             Stage::LookUp(held) => {
                 let theirs = if let Mode::Ids(theirs) = mode {
@@ -161,7 +166,8 @@ impl Answering {
                         match theirs.binary_search(&item_id(item)) {
                             Ok(place) => held[place] = true,
                             Err(_) => {
-                                if !std::mem::replace(&mut self.has_missing, true) {
+                                if !self.has_missing {
+                                    self.has_missing = true;
                                     self.missing.open(upper);
                                 }
                                 self.missing.add(item);
@@ -169,7 +175,13 @@ impl Answering {
                         }
                     }
                 })?;
-                compared(held.iter().all(|held| *held), None)
+
+                // What the peer lacks is pushed. The range needs a description only if the relay lacks something.
+                if held.iter().all(|held| *held) {
+                    settle(None)
+                } else {
+                    Stage::Describe(None)
+                }
             }
             Stage::Describe(own) => {
                 let local = self.scan.positions(items, lower..upper);
@@ -180,10 +192,13 @@ impl Answering {
                 }
             }
             Stage::Split(bounds) => {
-                let own = self.scan.fingerprint(items, bounds[0]..bounds[1])?;
-                self.reply.push(bounds[1], Mode::Fingerprint(own));
+                let bucket = bounds[0]..bounds[1];
+                let own = self.scan.fingerprint(items, bucket.clone())?;
+                self.reply.push(bucket.end, Mode::Fingerprint(own));
+
                 bounds.remove(0);
-                if bounds.len() > 1 {
+                let has_more_buckets = bounds.len() > 1;
+                if has_more_buckets {
                     return Some(());
                 }
                 Stage::Done(Some(own))
@@ -193,9 +208,13 @@ impl Answering {
                 if self.has_missing
                     && let Some(span) = self.missing.open.last_mut()
                 {
-                    span.own = own.or_else(|| self.scan.fingerprint(items, lower..upper))?;
+                    span.own = match *own {
+                        Some(own) => own,
+                        None => self.scan.fingerprint(items, lower..upper)?,
+                    };
                     span.range = self.reply.ranges.len() - 1;
                 }
+
                 self.has_missing = false;
                 self.place += 1;
                 Stage::Begin
@@ -226,13 +245,13 @@ struct Missing {
     items: Vec<Item>,
     /// The largest id kept by the last trim. Larger ids cannot be among the first `sends`.
     last: Option<Hash>,
-    open: Vec<Open>,
+    open: Vec<OwingRange>,
 }
 
 impl Missing {
     /// Starts a range that ends at `upper`. Items added from now on belong to it.
     fn open(&mut self, upper: u64) {
-        self.open.push(Open {
+        self.open.push(OwingRange {
             upper,
             range: 0,
             own: Hash([0; 32]),
@@ -240,16 +259,20 @@ impl Missing {
         });
     }
 
+    /// Keeps `item` as a candidate, unless it cannot be among the first `sends`.
     fn add(&mut self, item: &Item) {
         if self.sends == 0 || self.last.is_some_and(|last| last < item_id(item)) {
-            return cut(&mut self.open, item);
+            mark_truncated(&mut self.open, item);
+            return;
         }
+
         self.items.push(*item);
         if self.items.len() / 2 >= self.sends {
             self.trim();
         }
     }
 
+    /// Keeps the `sends` candidates with the smallest ids, and marks the ranges of the others as truncated.
     fn trim(&mut self) {
         let Some(last) = self.sends.checked_sub(1) else {
             return;
@@ -258,7 +281,7 @@ impl Missing {
             let (_, item, _) = self.items.select_nth_unstable_by_key(last, item_id);
             self.last = Some(item_id(item));
             for item in self.items.drain(self.sends..) {
-                cut(&mut self.open, &item);
+                mark_truncated(&mut self.open, &item);
             }
         }
     }

@@ -61,10 +61,15 @@ pub(crate) fn bucket_bounds(
     upper: u64,
 ) -> Vec<u64> {
     let size = positions.len().div_ceil(parts);
-    let (mut bounds, mut at) = (Vec::new(), positions.start);
+    let mut bounds = Vec::new();
+    let mut at = positions.start;
     while at + size < positions.end {
-        at = items.rank(items.seq(at + size - 1) + 1);
-        bounds.extend((at < positions.end).then(|| items.seq(at)));
+        // A bound is a sequence number, so the bucket takes every item that shares the number of its last one.
+        let last_seq = items.seq(at + size - 1);
+        at = items.rank(last_seq + 1);
+        if at < positions.end {
+            bounds.push(items.seq(at));
+        }
     }
     bounds.push(upper);
     bounds
@@ -78,11 +83,27 @@ pub(crate) fn bucket_bounds(
 pub(crate) struct ScanBudget {
     /// The number of items that this step may still read.
     pub(crate) left: usize,
-    /// Items from this sequence number on arrived after the request and are ignored.
+    /// The sequence number at which the scan ends. Items from there on arrived after the request and are ignored.
     end: u64,
+    /// The sequence number at which an interrupted [`Self::visit`] continues.
     resume_at: Option<u64>,
-    /// The fingerprint in progress, and the item count it began with.
-    hashing: Option<(Box<Hasher>, usize)>,
+    hashing: Option<PartialFingerprint>,
+}
+
+/// A fingerprint whose items have not all been hashed yet.
+#[derive(Debug)]
+struct PartialFingerprint {
+    hasher: Box<Hasher>,
+    /// The number of items that the range had when hashing began.
+    count: usize,
+}
+
+impl PartialFingerprint {
+    fn begin(count: usize) -> Self {
+        let mut hasher = Box::<Hasher>::default();
+        begin_fingerprint(&mut hasher, count);
+        Self { hasher, count }
+    }
 }
 
 impl ScanBudget {
@@ -98,7 +119,11 @@ impl ScanBudget {
 
     /// Charges the fixed cost of a range; `None` if the budget is used up.
     pub(crate) fn begin_range(&mut self) -> Option<()> {
-        (self.left > 0).then(|| self.left = self.left.saturating_sub(RANGE_ITEMS))
+        if self.left == 0 {
+            return None;
+        }
+        self.left = self.left.saturating_sub(RANGE_ITEMS);
+        Some(())
     }
 
     /// The positions of the items with these sequence numbers.
@@ -116,12 +141,17 @@ impl ScanBudget {
         let mut rest = self.positions(items, self.resume_at.unwrap_or(seqs.start)..seqs.end);
         while !rest.is_empty() {
             self.resume_at = Some(items.seq(rest.start));
-            let wanted = self.left.min(rest.len()).checked_sub(1)?;
+            if self.left == 0 {
+                return None;
+            }
             let run = items.run(rest.start)?;
-            let last = wanted.min(run.len() - 1);
+
+            // A scan resumes at a sequence number, so it takes the items that share one together, even beyond the budget.
+            let last = self.left.min(rest.len()).min(run.len()) - 1;
             let same_seq = |item: &&Item| item_seq(item) == item_seq(&run[last]);
             let count = last + run[last..].iter().take_while(same_seq).count();
             each(&run[..count]);
+
             rest.start += count;
             self.left = self.left.saturating_sub(count);
         }
@@ -133,24 +163,26 @@ impl ScanBudget {
     pub(crate) fn fingerprint(&mut self, items: &mut impl Items, seqs: Range<u64>) -> Option<Hash> {
         let positions = self.positions(items, seqs.clone());
         if let Some(cached) = items.cached(positions.clone()) {
-            (self.resume_at, self.hashing) = (None, None);
+            self.resume_at = None;
+            self.hashing = None;
             return Some(cached);
         }
-        let (mut hasher, count) = self.hashing.take().unwrap_or_else(|| {
-            let mut hasher = Box::<Hasher>::default();
-            begin_fingerprint(&mut hasher, positions.len());
-            (hasher, positions.len())
+
+        let mut partial = match self.hashing.take() {
+            Some(partial) => partial,
+            None => PartialFingerprint::begin(positions.len()),
+        };
+        let visited = self.visit(items, seqs, |run| {
+            partial.hasher.update(run.as_flattened());
         });
-        if self
-            .visit(items, seqs, |run| _ = hasher.update(run.as_flattened()))
-            .is_none()
-        {
-            self.hashing = Some((hasher, count));
+        if visited.is_none() {
+            self.hashing = Some(partial);
             return None;
         }
-        let fingerprint = end_fingerprint(&hasher);
+
+        let fingerprint = end_fingerprint(&partial.hasher);
         // If items were deleted between steps, the fingerprint matches nothing and the peer asks again. Do not cache it.
-        if count == positions.len() {
+        if partial.count == positions.len() {
             items.cache(positions, fingerprint);
         }
         Some(fingerprint)

@@ -12,44 +12,44 @@ use crate::weald::error::{Code, Detail, Refusal};
 /// The minimum delay before a record signed by a sole authorizer takes effect, in seconds: 7 days.
 pub const SOLE_AUTHORIZER_DELAY_S: u64 = 604_800;
 
-/// Fields of either record; all but the last are signed.
+/// The number of fields in a policy or a destruction; all but the last are signed.
 const FIELDS: usize = 7;
 
 /// Says when blobs that no manifest lists any more may be deleted (form 8).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// The group.
+    /// The group that the record belongs to.
     pub group: GroupId,
-    /// Starts at 1 and increases by one with each policy.
+    /// The policy's number, which starts at 1 and increases by one with each policy.
     pub version: u64,
     /// Days after a manifest claimed a blob until the blob may be deleted.
     pub media_after_days: u32,
-    /// For clients; the relay never evaluates it.
+    /// The retention period of text in days. It is for clients; the relay never evaluates it.
     pub text_after_days: u32,
     /// The Unix time in seconds before which this policy deletes nothing.
     pub not_before_s: u64,
-    /// At least one key. The list is stored, but authorization does not use it.
+    /// The authorizers that the record names, at least one. The list is stored, but authorization does not use it.
     pub authorizers: Vec<PublicKey>,
-    /// May be in any order and include other keys; see [`authorize`].
+    /// The signatures, which may be in any order and include other keys than the authorizers'; see [`authorize`].
     pub sigs: Vec<(PublicKey, Signature)>,
 }
 
 /// An order to destroy one object (form 9).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destruction {
-    /// The group.
+    /// The group that the record belongs to.
     pub group: GroupId,
-    /// [`Self::BLOB`] or [`Self::DROP_BEFORE`]. Any other kind has no effect.
+    /// The kind of the target: [`Self::BLOB`] or [`Self::DROP_BEFORE`]. Any other kind has no effect.
     pub kind: Vec<u8>,
     /// A blob's hash, or the digest by which a DROP refers to this record.
     pub target: Hash,
-    /// Eight bytes on the wire.
+    /// The version of a policy that the order refers to, as eight bytes on the wire.
     pub policy_version: Option<u64>,
     /// The Unix time in seconds before which the target is kept.
     pub not_before_s: u64,
-    /// At least one key. The list is stored, but authorization does not use it.
+    /// The authorizers that the record names, at least one. The list is stored, but authorization does not use it.
     pub authorizers: Vec<PublicKey>,
-    /// May be in any order and include other keys; see [`authorize`].
+    /// The signatures, which may be in any order and include other keys than the authorizers'; see [`authorize`].
     pub sigs: Vec<(PublicKey, Signature)>,
 }
 
@@ -60,10 +60,10 @@ pub enum Refused {
     /// The workspace has no access set, or the set has no authorizers.
     #[error("no_authorizers")]
     NoAuthorizers,
-    /// Too few authorizers signed it.
+    /// Too few authorizers signed the record.
     #[error("insufficient_signatures")]
     InsufficientSignatures,
-    /// The sole authorizer signed it, but it would take effect within [`SOLE_AUTHORIZER_DELAY_S`].
+    /// The sole authorizer signed the record, but it would take effect within [`SOLE_AUTHORIZER_DELAY_S`].
     #[error("sole_authorizer_too_soon")]
     SoleAuthorizerTooSoon {
         /// The seconds by which `not_before_s` is too early.
@@ -104,26 +104,50 @@ pub fn authorize(
         authorizers.is_sorted_by(|a, b| a < b),
         "authorizers do not ascend"
     );
+
     let needed = match authorizers.len() {
         0 => return Err(Refused::NoAuthorizers),
         1 => 1,
         _ => 2,
     };
-    let mut judged = vec![false; authorizers.len()];
-    let valid = sigs.iter().filter(|(key, sig)| {
-        authorizers.binary_search(key).is_ok_and(|place| {
-            !std::mem::replace(&mut judged[place], true) && verify(key, signing_input, sig)
-        })
-    });
-    if valid.take(needed).count() < needed {
+    if !has_enough_signatures(signing_input, sigs, authorizers, needed) {
         return Err(Refused::InsufficientSignatures);
     }
+
     let due_s = now_s.saturating_add(SOLE_AUTHORIZER_DELAY_S);
     if needed == 1 && not_before_s < due_s {
         let retry_after_s = (due_s - not_before_s).try_into().unwrap_or(u32::MAX);
         return Err(Refused::SoleAuthorizerTooSoon { retry_after_s });
     }
     Ok(())
+}
+
+/// Whether `needed` distinct authorizers, at least one, have signed. Only the first signature of each key counts.
+fn has_enough_signatures(
+    signing_input: &[u8],
+    sigs: &[(PublicKey, Signature)],
+    authorizers: &[PublicKey],
+    needed: usize,
+) -> bool {
+    let mut judged = vec![false; authorizers.len()];
+    let mut valid = 0;
+    for (key, sig) in sigs {
+        let Ok(place) = authorizers.binary_search(key) else {
+            continue;
+        };
+        if judged[place] {
+            continue;
+        }
+        judged[place] = true;
+
+        if verify(key, signing_input, sig) {
+            valid += 1;
+            if valid == needed {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 /// Implements decoding, encoding and signing for a record whose last field is a list of signatures.
@@ -282,6 +306,7 @@ impl Destruction {
     }
 }
 
+/// Reads a record's list of authorizers, which must not be empty.
 fn authorizer_list(r: &mut Reader<'_>) -> Result<Vec<PublicKey>, cbor::Error> {
     let keys: Vec<PublicKey> = list(r)?;
     if keys.is_empty() {
@@ -297,5 +322,6 @@ pub(crate) fn read_version(r: &mut Reader<'_>) -> Result<Option<u64>, cbor::Erro
 
 /// Writes the format that [`read_version`] reads.
 pub(crate) fn write_version(w: &mut Writer<&mut Vec<u8>>, version: Option<u64>) {
-    write_nullable(w, version.map(u64::to_be_bytes).as_ref().map(<[u8; 8]>::as_slice));
+    let bytes = version.map(u64::to_be_bytes);
+    write_nullable(w, bytes.as_ref().map(<[u8; 8]>::as_slice));
 }
