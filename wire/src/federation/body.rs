@@ -27,6 +27,7 @@ impl Form {
         }
     }
 
+    /// What this form requires, as the rest of a sentence about the member.
     fn rule(self) -> String {
         match self {
             Self::Text => "must be a string".into(),
@@ -39,6 +40,7 @@ impl Form {
     }
 }
 
+/// The members of a body of this event type, or `None` for a type without a schema.
 fn schema(event_type: &str) -> Option<&'static [(&'static str, Form)]> {
     use Form::{Content, OneOf, OptionalContent, Text, Texts};
     Some(match event_type {
@@ -76,7 +78,8 @@ fn schema(event_type: &str) -> Option<&'static [(&'static str, Form)]> {
 
 /// Whether `body` matches the schema of `event_type`, or `None` for a type without one. Extra keys are allowed.
 pub fn matches(event_type: &str, body: &Value) -> Option<bool> {
-    schema(event_type).map(|_| check(event_type, body).is_ok())
+    schema(event_type)?;
+    Some(check(event_type, body).is_ok())
 }
 
 /// Checks that `body` is an object and, if `event_type` has a schema, that it matches.
@@ -87,11 +90,15 @@ pub fn check(event_type: &str, body: &Value) -> Result<(), Fault> {
     if body.as_object().is_none() {
         return Err(Fault::new(Code::BadBody, "", "must be an object"));
     }
-    let mut members = schema(event_type).unwrap_or_default().iter();
-    match members.find(|(key, form)| !form.admits(body.get(key).unwrap_or(&Value::Null))) {
-        Some((key, form)) => Err(Fault::new(Code::BadBody, key, form.rule())),
-        None => Ok(()),
+
+    for (key, form) in schema(event_type).unwrap_or_default() {
+        // A missing member counts as null, which only an optional form admits.
+        let member = body.get(key).unwrap_or(&Value::Null);
+        if !form.admits(member) {
+            return Err(Fault::new(Code::BadBody, key, form.rule()));
+        }
     }
+    Ok(())
 }
 
 /// The body of a `message_sent` or `broadcast_sent` of normal priority.

@@ -9,7 +9,7 @@ pub enum Code {
     RateLimited,
     /// The envelope text exceeds the size limit.
     TooLarge,
-    /// Not an object, or a duplicate key, lone surrogate, unsupported number or excessive nesting.
+    /// The text is not a JSON object, or has a duplicate key, a lone surrogate, an unsupported number or excessive nesting.
     BadJson,
     /// `protocol_version` is neither `1` nor `1.N`.
     UnsupportedVersion,
@@ -103,7 +103,7 @@ impl Code {
 
 /// WebSocket close codes. QUIC uses the same numbers as application error codes.
 pub mod close {
-    /// After the edge's `bye`.
+    /// The edge has ended the session with `bye`.
     pub const NORMAL: u16 = 1000;
     /// The sender is shutting down.
     pub const SHUTDOWN: u16 = 1001;
@@ -121,6 +121,6 @@ pub mod close {
     pub const SUPERSEDED: u16 = 4409;
     /// A frame exceeded the size limit.
     pub const TOO_LARGE: u16 = 4413;
-    /// Too many invalid envelopes.
+    /// The peer has sent too many invalid envelopes.
     pub const FLOODING: u16 = 4429;
 }

@@ -6,6 +6,7 @@ use super::{Code, Fault, Identity, PublicKey, Uuid};
 use base64::Engine;
 use std::borrow::Cow;
 
+/// The keys that every envelope has. The only other key is the optional `causal_refs`.
 const REQUIRED: [&str; 10] = [
     "created_at",
     "event_body",
@@ -21,14 +22,16 @@ const REQUIRED: [&str; 10] = [
 const CAUSAL_REFS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 128;
 const TYPE_BYTES_MAX: usize = 64;
-/// A string body must start with this. It is reserved for end-to-end encryption.
+/// The length of a 64-byte signature in padded base64.
+const SIGNATURE_BASE64_CHARS: usize = 88;
+/// The prefix that a body must have if it is a string. Such bodies are reserved for end-to-end encryption.
 const OPAQUE_PREFIX: &str = "e2e:";
 
 /// A well-formed envelope. Parsing does not check the signature; [`Envelope::verify`] does.
 pub struct Envelope<'a> {
     /// Identifies the event, together with the origin.
     pub event_id: Uuid,
-    /// The edge that signed it.
+    /// The edge that signed the envelope.
     pub origin_edge: Cow<'a, str>,
     /// The receiving edge, or [`super::CONTROL_PLANE`].
     pub target_edge: Cow<'a, str>,
@@ -36,13 +39,14 @@ pub struct Envelope<'a> {
     pub sender_agent: Cow<'a, str>,
     /// An agent of the target, or `*` for all of them.
     pub recipient_agent: Cow<'a, str>,
-    /// Unknown types are valid.
+    /// The event's type. Unknown types are valid.
     pub event_type: Cow<'a, str>,
-    /// The origin's clock. Informational only.
+    /// When the envelope was created, by the origin's clock. It is only informational.
     pub created_at: Cow<'a, str>,
     /// The decoded signature.
     pub signature: [u8; 64],
     value: Value<'a>,
+    /// The length of the parsed text, which sizes the buffers for the signed bytes.
     text_bytes: usize,
 }
 
@@ -62,40 +66,14 @@ impl<'a> Envelope<'a> {
     /// # Errors
     /// The same code, with the field and the form it must have.
     pub fn parse_explained(text: &'a str) -> Result<Self, Fault> {
-        Self::validate(json::parse(text).ok_or_else(|| Fault::of_json(text))?, text.len())
+        let value = json::parse(text).ok_or_else(|| Fault::of_json(text))?;
+        Self::validate(value, text.len())
     }
 
+    /// Checks a parsed envelope in the protocol's order: its version and keys, the types and sizes of its fields, and
+    /// then their formats.
     fn validate(value: Value<'a>, text_bytes: usize) -> Result<Self, Fault> {
-        let members = value
-            .as_object()
-            .ok_or_else(|| Fault::new(Code::BadJson, "", "must be a JSON object"))?;
-        if value
-            .string("protocol_version")
-            .is_some_and(|version| !is_supported(&version))
-        {
-            return Err(Fault::new(
-                Code::UnsupportedVersion,
-                "protocol_version",
-                r#"must be "1" or "1.N""#,
-            ));
-        }
-        let mut keys = members.iter().map(|(key, _)| &**key);
-        if let Some(key) = keys.find(|key| !REQUIRED.contains(key) && *key != "causal_refs") {
-            let rule = format!(
-                "is not a field; an envelope has {} and optionally causal_refs",
-                REQUIRED.join(", ")
-            );
-            return Err(Fault::new(Code::UnknownField, key, rule));
-        }
-        let refs = value.get("causal_refs");
-        if members.len() < REQUIRED.len() + usize::from(refs.is_some()) {
-            let key = REQUIRED.into_iter().find(|key| value.get(key).is_none());
-            return Err(Fault::new(
-                Code::MissingField,
-                key.unwrap_or_default(),
-                "is required",
-            ));
-        }
+        check_version_and_keys(&value)?;
 
         let bad = |key, rule: &'static str| Fault::new(Code::BadField, key, rule);
         let bad_refs = || {
@@ -117,14 +95,20 @@ impl<'a> Envelope<'a> {
                     )
                 })
         };
+
+        // The types and sizes of the fields.
         let origin_edge = sized("origin_edge", NAME_BYTES_MAX)?;
         let target_edge = sized("target_edge", NAME_BYTES_MAX)?;
         let sender_agent = sized("sender_agent", NAME_BYTES_MAX)?;
         let recipient_agent = sized("recipient_agent", NAME_BYTES_MAX)?;
         let event_type = sized("event_type", TYPE_BYTES_MAX)?;
-        let (created_at, signature) = (string("created_at")?, string("signature")?);
+        let created_at = string("created_at")?;
+        let signature = string("signature")?;
         string("protocol_version")?;
-        let refs = refs.map_or(Some(&[][..]), Value::as_array).ok_or_else(bad_refs)?;
+        let refs: &[Value] = match value.get("causal_refs") {
+            Some(refs) => refs.as_array().ok_or_else(bad_refs)?,
+            None => &[],
+        };
         match value.get("event_body") {
             Some(Value::Object(_)) => {}
             Some(Value::String(body)) if body.starts_with(OPAQUE_PREFIX) => {}
@@ -136,6 +120,7 @@ impl<'a> Envelope<'a> {
             }
         }
 
+        // The formats of the ids, the time and the signature.
         let event_id = Uuid::parse(&string("event_id")?).ok_or_else(|| {
             Fault::new(
                 Code::BadEventId,
@@ -160,6 +145,7 @@ impl<'a> Envelope<'a> {
                 "must be 128 hex digits or 88 characters of base64",
             )
         })?;
+
         Ok(Self {
             event_id,
             origin_edge,
@@ -174,7 +160,7 @@ impl<'a> Envelope<'a> {
         })
     }
 
-    /// An object, or a string that starts with `e2e:`.
+    /// The event's body: an object, or a string that starts with `e2e:`.
     pub fn body(&self) -> &Value<'a> {
         self.value.get("event_body").expect("checked by parse")
     }
@@ -194,12 +180,53 @@ impl<'a> Envelope<'a> {
     /// # Errors
     /// [`Code::BadSignature`].
     pub fn verify(&self, key: &PublicKey) -> Result<(), Code> {
-        key.verifies(&self.signed_bytes(), &self.signature)
-            .then_some(())
-            .ok_or(Code::BadSignature)
+        if key.verifies(&self.signed_bytes(), &self.signature) {
+            Ok(())
+        } else {
+            Err(Code::BadSignature)
+        }
     }
 }
 
+/// Checks that `value` is an object of a supported version, with no unknown key and with every required one.
+fn check_version_and_keys(value: &Value) -> Result<(), Fault> {
+    let Some(members) = value.as_object() else {
+        return Err(Fault::new(Code::BadJson, "", "must be a JSON object"));
+    };
+
+    if let Some(version) = value.string("protocol_version")
+        && !is_supported(&version)
+    {
+        return Err(Fault::new(
+            Code::UnsupportedVersion,
+            "protocol_version",
+            r#"must be "1" or "1.N""#,
+        ));
+    }
+
+    let mut keys = members.iter().map(|(key, _)| &**key);
+    if let Some(key) = keys.find(|key| !REQUIRED.contains(key) && *key != "causal_refs") {
+        let rule = format!(
+            "is not a field; an envelope has {} and optionally causal_refs",
+            REQUIRED.join(", ")
+        );
+        return Err(Fault::new(Code::UnknownField, key, rule));
+    }
+
+    // The keys are distinct and all known by now, so their number shows whether one is missing.
+    let optional_keys = if value.get("causal_refs").is_some() { 1 } else { 0 };
+    if members.len() < REQUIRED.len() + optional_keys {
+        let missing = REQUIRED.into_iter().find(|key| value.get(key).is_none());
+        return Err(Fault::new(
+            Code::MissingField,
+            missing.unwrap_or_default(),
+            "is required",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether `version` is `1`, or `1.N` without leading zeros.
 fn is_supported(version: &str) -> bool {
     match version.as_bytes() {
         b"1" | b"1.0" => true,
@@ -208,14 +235,13 @@ fn is_supported(version: &str) -> bool {
     }
 }
 
+/// Reads a signature in padded base64 or in hex.
 fn decode_signature(text: &str) -> Option<[u8; 64]> {
-    match text.len() {
-        88 => base64::engine::general_purpose::STANDARD
-            .decode(text)
-            .ok()?
-            .try_into()
-            .ok(),
-        _ => unhex(text.as_bytes()),
+    if text.len() == SIGNATURE_BASE64_CHARS {
+        let bytes = base64::engine::general_purpose::STANDARD.decode(text).ok()?;
+        bytes.try_into().ok()
+    } else {
+        unhex(text.as_bytes())
     }
 }
 
@@ -227,6 +253,7 @@ fn signed_bytes(envelope: &Value, capacity: usize) -> Vec<u8> {
         .unwrap_or(&Value::Null)
         .write(&mut body);
     let body = Value::from(body);
+
     let members = envelope
         .as_object()
         .unwrap_or_default()

@@ -3,7 +3,7 @@
 use super::{Code, json};
 use std::borrow::Cow;
 
-/// A longer field name is cut, since it comes from the input.
+/// The most characters of a field's name that a fault keeps. The name comes from the input, so it may have any length.
 const FIELD_CHARS_MAX: usize = 64;
 
 /// Which field was refused, and the form it must have. It never quotes a value.
@@ -20,7 +20,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// A fault of this field.
+    /// Creates a fault that says which `rule` the `field` breaks.
     #[cold]
     pub fn new(code: Code, field: &str, rule: impl Into<Cow<'static, str>>) -> Self {
         Self {
@@ -32,8 +32,10 @@ impl Fault {
 
     /// Why `text` is not an object by the rules of [`json::parse`].
     pub fn of_json(text: &str) -> Self {
-        let (path, rule) = json::first_fault(text).unwrap_or((String::new(), "must be a JSON object"));
-        Self::new(Code::BadJson, &path, rule)
+        match json::first_fault(text) {
+            Some(broken) => Self::new(Code::BadJson, &broken.path, broken.rule),
+            None => Self::new(Code::BadJson, "", "must be a JSON object"),
+        }
     }
 
     /// The same fault, for a value that is the member `parent` of an object.

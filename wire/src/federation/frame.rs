@@ -6,18 +6,19 @@ use super::{Code, Uuid};
 use std::borrow::Cow;
 use std::fmt;
 
+/// The most characters in the `id` of a `submit` frame.
 const ID_CHARS_MAX: usize = 64;
 
 /// The limits that a hub announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The size of an envelope's text as received.
+    /// The largest size of an envelope's text as received.
     pub max_envelope_bytes: u64,
-    /// The size of a frame.
+    /// The largest size of a frame.
     pub max_frame_bytes: u64,
-    /// Unanswered submits per connection.
+    /// The most unanswered submits per connection.
     pub submit_window: u64,
-    /// Unacknowledged deliveries per connection.
+    /// The most unacknowledged deliveries per connection.
     pub deliver_window: u64,
 }
 
@@ -35,7 +36,7 @@ impl Default for Limits {
 /// How far an edge has processed its outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// Sequence numbers are comparable only within one epoch.
+    /// The outbox's epoch. Sequence numbers are comparable only within one epoch.
     pub epoch: String,
     /// The last entry processed, or 0.
     pub seq: u64,
@@ -50,10 +51,10 @@ impl<'a> From<&'a Cursor> for Value<'a> {
 /// Why a frame could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// It is not a strict JSON object.
+    /// The frame is not a strict JSON object.
     #[error("the frame is not a JSON object")]
     Syntax,
-    /// A field that its type requires is missing or invalid.
+    /// A field that the frame's type requires is missing or invalid.
     #[error("the frame has a missing or invalid field")]
     Field,
 }
@@ -121,11 +122,11 @@ pub enum Frame<'a> {
     Ping { n: Value<'a> },
     /// Echoes a ping.
     Pong { n: Value<'a> },
-    /// A fatal error precedes a close.
+    /// Reports an error. If it is fatal, the connection is closed next.
     Error { code: Cow<'a, str>, fatal: bool },
-    /// Precedes a clean close.
+    /// Announces that the sender will close the connection cleanly.
     Bye { reason: Cow<'a, str> },
-    /// Any other type.
+    /// A frame of a type that this version does not know.
     Unknown,
 }
 
@@ -133,6 +134,7 @@ fn text(text: &str) -> Value<'_> {
     text.into()
 }
 
+/// Reads a member that holds exactly `N` bytes in hex.
 fn binary<const N: usize>(frame: &Value, key: &str) -> Option<[u8; N]> {
     unhex(frame.string(key)?.as_bytes())
 }
@@ -151,18 +153,18 @@ impl<'a> Frame<'a> {
     /// # Errors
     /// See [`FrameError`].
     pub fn parse(bytes: &'a [u8]) -> Result<Self, FrameError> {
-        let value = str::from_utf8(bytes)
-            .ok()
-            .and_then(|text| json::parse_except(text, "envelope"));
-        let value = value
-            .filter(|value| value.as_object().is_some())
-            .ok_or(FrameError::Syntax)?;
+        let text = str::from_utf8(bytes).map_err(|_| FrameError::Syntax)?;
+        let Some(value @ Value::Object(_)) = json::parse_except(text, "envelope") else {
+            return Err(FrameError::Syntax);
+        };
         Self::from_object(&value).ok_or(FrameError::Field)
     }
 
+    /// Reads the frame that the object `f` holds. Returns `None` if a required field is missing or invalid.
     fn from_object(f: &Value<'a>) -> Option<Self> {
         let flag = |key| f.get(key) == Some(&Value::Bool(true));
         let n = || f.get("n").cloned().unwrap_or(Value::Null);
+
         Some(match &*f.string("type").unwrap_or_default() {
             "hub_hello" | "edge_hello" if f.unsigned("v") != Some(1) => return None,
             "hub_hello" => {
@@ -250,6 +252,7 @@ impl<'a> Frame<'a> {
 
     /// Appends the frame's JSON text.
     pub fn write(&self, out: &mut String) {
+        // Writes one frame: its type, its required fields, and those optional fields that have a value.
         let mut put = |kind: &str, required: &[(&str, Value)], optional: &[(&str, Option<Value>)]| {
             let kind = [("type", text(kind))];
             let required = kind.iter().chain(required).map(|(key, value)| (*key, value));
@@ -259,6 +262,7 @@ impl<'a> Frame<'a> {
             json::write_object(required.chain(optional), out);
         };
         let number = |n: &u64| Value::from(*n);
+
         match self {
             Self::HubHello {
                 hub_edge,

@@ -25,6 +25,7 @@ pub fn is_name(text: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
 }
 
+/// Validates the id of an edge or a hub in a key file or a trust file.
 pub(super) fn edge_id(text: &str) -> Result<String, FileError> {
     if !is_name(text) || text == CONTROL_PLANE {
         return Err("edge_id must be 1 to 64 characters of A-Z a-z 0-9 _ . - and not `hub`".into());
@@ -32,6 +33,7 @@ pub(super) fn edge_id(text: &str) -> Result<String, FileError> {
     Ok(text.into())
 }
 
+/// Parses the JSON of a key file or a trust file, and checks its version.
 pub(super) fn parse_file(text: &str) -> Result<Value<'_>, FileError> {
     let file = json::parse(text).ok_or_else(|| FileError(Fault::of_json(text).to_string()))?;
     if file.unsigned("version") != Some(1) {
@@ -49,7 +51,12 @@ impl PublicKey {
     pub fn parse(text: &str) -> Option<Self> {
         let bytes = unhex(text.as_bytes())?;
         let key = VerifyingKey::from_bytes(&bytes).ok()?;
-        (!key.is_weak() && key.to_edwards().compress().0 == bytes).then_some(Self(key))
+        if key.is_weak() {
+            return None;
+        }
+
+        let is_canonical = key.to_edwards().compress().0 == bytes;
+        is_canonical.then_some(Self(key))
     }
 
     /// Strict verification: an unreduced `S` and a non-canonical or small-order `R` are refused.
@@ -79,8 +86,10 @@ const SMALL_ORDER: [[u128; 2]; 5] = [
     ],
 ];
 
+/// Whether an encoded point is one of the eight of small order.
 fn has_small_order(point: &[u8; 32]) -> bool {
     let [low, high] = [0, 1].map(|half| u128::from_le_bytes(point.as_chunks().0[half]));
+    // The top bit is the sign of x, and no part of y.
     SMALL_ORDER.contains(&[low, high & (u128::MAX >> 1)])
 }
 
@@ -119,6 +128,7 @@ impl Identity {
         if field("alg") != "ed25519" {
             return Err("alg must be ed25519".into());
         }
+
         let seed = unhex(field("seed").as_bytes()).ok_or("seed must be 64 hex digits")?;
         let identity = Self::new(&field("edge_id"), &seed)?;
         if PublicKey::parse(&field("public_key")) != Some(identity.public_key()) {
@@ -139,7 +149,7 @@ impl Identity {
         format!("{file}\n")
     }
 
-    /// The id that peers know it by.
+    /// The id by which peers know this edge or hub.
     pub fn edge_id(&self) -> &str {
         &self.edge_id
     }
@@ -171,9 +181,9 @@ pub struct Handshake<'a> {
     pub hub_edge: &'a str,
     /// The edge's id.
     pub edge_id: &'a str,
-    /// From `hub_hello`.
+    /// The nonce that the hub sent in `hub_hello`.
     pub hub_nonce: [u8; 32],
-    /// From `edge_hello`.
+    /// The nonce that the edge sent in `edge_hello`.
     pub edge_nonce: [u8; 32],
 }
 

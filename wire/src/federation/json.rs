@@ -10,6 +10,7 @@ use std::fmt::{self, Write};
 
 /// The nesting limit. The outermost container is level 1.
 pub const DEPTH_MAX: usize = 32;
+/// The largest magnitude of an integer, which has 53 bits.
 const INTEGER_MAX: u64 = (1 << 53) - 1;
 
 /// A JSON value. `Display` writes its canonical form.
@@ -154,7 +155,8 @@ impl<'a, T: Into<Value<'a>>> FromIterator<T> for Value<'a> {
     }
 }
 
-/// UTF-16 order differs from byte order when a character above U+FFFF meets one in U+E000..=U+FFFF.
+/// The canonical order of keys, which compares UTF-16 code units. It differs from byte order when a character above
+/// U+FFFF meets one in U+E000..=U+FFFF.
 fn key_order(a: &str, b: &str) -> Ordering {
     a.encode_utf16().cmp(b.encode_utf16())
 }
@@ -173,13 +175,14 @@ pub(super) fn write_object<'v>(members: impl Iterator<Item = (&'v str, &'v Value
     out.push('}');
 }
 
+/// Appends a string in quotes, with only the escapes that the canonical form requires.
 fn write_string(mut text: &str, out: &mut String) {
     out.push('"');
     loop {
         let (plain, rest) = text.split_at(plain_len(text.as_bytes()));
         out.push_str(plain);
         match rest.as_bytes().first() {
-            None => return out.push('"'),
+            None => break,
             Some(b'"') => out.push_str("\\\""),
             Some(b'\\') => out.push_str("\\\\"),
             Some(0x08) => out.push_str("\\b"),
@@ -191,25 +194,28 @@ fn write_string(mut text: &str, out: &mut String) {
         }
         text = &rest[1..];
     }
+    out.push('"');
 }
 
 /// The number of bytes before the first quote, backslash or control character. Tests eight bytes at a time.
 fn plain_len(bytes: &[u8]) -> usize {
+    // Multiplying a byte by this repeats it in all eight bytes of a word.
     const ONES: u64 = u64::MAX / 255;
+    // Sets the top bit of each byte that is below `limit`. A borrow may also mark later bytes, but never an earlier one.
     let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & (ONES * 0x80);
+    let equal_to = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+
     let (words, tail) = bytes.as_chunks();
     for (i, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
-        let hits = below(word, 0x20) | below(word ^ (ONES * 0x22), 1) | below(word ^ (ONES * 0x5c), 1);
+        let hits = below(word, 0x20) | equal_to(word, b'"') | equal_to(word, b'\\');
         if hits != 0 {
             return i * 8 + hits.trailing_zeros() as usize / 8;
         }
     }
-    words.len() * 8
-        + tail
-            .iter()
-            .take_while(|b| !matches!(b, ..0x20 | b'"' | b'\\'))
-            .count()
+
+    let plain_tail = tail.iter().take_while(|b| !matches!(b, ..0x20 | b'"' | b'\\'));
+    words.len() * 8 + plain_tail.count()
 }
 
 /// Parses one value. `None` if the text is not JSON or breaks one of the strict rules.
@@ -234,8 +240,8 @@ pub fn peek<'a>(text: &'a str, key: &str) -> Option<Cow<'a, str>> {
     let mut scanner = Scanner::new(text);
     scanner.token(b'{')?;
     loop {
-        if scanner.key(false)? == key {
-            return scanner.string(true);
+        if scanner.key(Rules::Syntax)? == key {
+            return scanner.string(Rules::Strict);
         }
         scanner.skip()?;
         scanner.token(b',')?;
@@ -245,23 +251,58 @@ pub fn peek<'a>(text: &'a str, key: &str) -> Option<Cow<'a, str>> {
 /// The members of an object in their order, each value as its text. Values are only checked for syntax, and a key may repeat.
 pub fn members(text: &str) -> Option<Vec<(Cow<'_, str>, &str)>> {
     let mut scanner = Scanner::new(text);
-    scanner.lookahead().filter(|byte| *byte == b'{')?;
-    let members = scanner.list(b'}', |s| Some((s.key(true)?, s.skip()?)))?;
+    if scanner.lookahead()? != b'{' {
+        return None;
+    }
+
+    let members = scanner.list(b'}', |s| Some((s.key(Rules::Strict)?, s.skip()?)))?;
     scanner.lookahead().is_none().then_some(members)
 }
 
-/// The path of the first value that [`parse`] refuses, and the rule it breaks.
-pub(super) fn first_fault(text: &str) -> Option<(String, &'static str)> {
-    let (mut scanner, mut fault) = (Scanner::new(text), (String::new(), "must be valid JSON"));
-    if text.starts_with('\u{feff}') {
-        return Some((fault.0, "must not start with a byte order mark"));
-    }
-    (scanner.locate(0, &mut fault).is_none() || scanner.lookahead().is_some()).then_some(fault)
+/// A value that [`parse`] refuses, and the rule that it breaks.
+pub(super) struct BrokenRule {
+    /// The value's path, such as `event_body.tags[2]`. It is empty for the text as a whole.
+    pub(super) path: String,
+    /// The rest of a sentence about the value, such as "must appear only once".
+    pub(super) rule: &'static str,
 }
 
+/// Finds the first value that [`parse`] refuses. Returns `None` if the text is valid.
+pub(super) fn first_fault(text: &str) -> Option<BrokenRule> {
+    let mut fault = BrokenRule {
+        path: String::new(),
+        rule: "must be valid JSON",
+    };
+    if text.starts_with('\u{feff}') {
+        fault.rule = "must not start with a byte order mark";
+        return Some(fault);
+    }
+
+    let mut scanner = Scanner::new(text);
+    let is_valid = scanner.locate(0, &mut fault).is_some() && scanner.lookahead().is_none();
+    if is_valid { None } else { Some(fault) }
+}
+
+/// The rules that a string or a number has to obey.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rules {
+    /// JSON's syntax, and the strict rules of this module.
+    Strict,
+    /// Only JSON's syntax. Escapes and numbers are not decoded.
+    Syntax,
+}
+
+/// The bracket that closes the array or object which `open` begins.
+fn closing_bracket(open: u8) -> u8 {
+    if open == b'[' { b']' } else { b'}' }
+}
+
+/// A cursor over JSON text. A method that reads something returns `None` if the text has anything else at the cursor.
 struct Scanner<'a> {
     text: &'a str,
+    /// The offset of the next byte to read.
     at: usize,
+    /// The key of the top-level member that is kept as a [`Value::Raw`].
     raw_key: Option<&'static str>,
 }
 
@@ -275,41 +316,59 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads as [`Self::value`] does, but keeps only the current path and, on failure, the broken rule.
-    fn locate(&mut self, depth: usize, fault: &mut (String, &'static str)) -> Option<()> {
-        let (parent, start) = (fault.0.len(), self.lookahead()?);
-        if !matches!(start, b'[' | b'{') {
-            let at = self.at;
-            if self.scalar(true).is_some() {
-                return Some(());
-            }
-            self.at = at;
-            fault.1 = match self.scalar(false)? {
-                Value::String(_) => "must not contain half of a surrogate pair",
-                _ => "must be an integer of at most 53 bits, without a fraction or an exponent",
-            };
-            return None;
+    fn locate(&mut self, depth: usize, fault: &mut BrokenRule) -> Option<()> {
+        let open = self.lookahead()?;
+        if !matches!(open, b'[' | b'{') {
+            return self.locate_in_scalar(fault);
         }
         if depth == DEPTH_MAX {
-            fault.1 = "must not be nested more than 32 levels deep";
+            fault.rule = "must not be nested more than 32 levels deep";
             return None;
         }
-        let (mut keys, mut indices) = (BTreeSet::new(), 0usize..);
-        let items = self.list(if start == b'[' { b']' } else { b'}' }, |s| {
-            if start == b'[' {
-                _ = write!(fault.0, "[{}]", indices.next()?);
+
+        let parent_path_len = fault.path.len();
+        let mut keys = BTreeSet::new();
+        let mut indices = 0usize..;
+        self.list(closing_bracket(open), |s| {
+            if open == b'[' {
+                _ = write!(fault.path, "[{}]", indices.next()?);
             } else {
-                let key = s.key(true)?;
-                fault.0.extend([if depth == 0 { "" } else { "." }, &*key]);
+                let key = s.key(Rules::Strict)?;
+                if depth > 0 {
+                    fault.path.push('.');
+                }
+                fault.path.push_str(&key);
                 if !keys.insert(key) {
-                    fault.1 = "must appear only once";
+                    fault.rule = "must appear only once";
                     return None;
                 }
             }
-            s.locate(depth + 1, fault).map(|()| fault.0.truncate(parent))
-        });
-        items.map(drop)
+
+            // After a failure the path stays as it is, so that it names the refused value.
+            s.locate(depth + 1, fault)?;
+            fault.path.truncate(parent_path_len);
+            Some(())
+        })?;
+        Some(())
     }
 
+    /// The part of [`Self::locate`] for a value that is neither an array nor an object.
+    fn locate_in_scalar(&mut self, fault: &mut BrokenRule) -> Option<()> {
+        let start = self.at;
+        if self.scalar(Rules::Strict).is_some() {
+            return Some(());
+        }
+
+        // If the syntax alone admits the value, it has broken the strict rule for its type.
+        self.at = start;
+        fault.rule = match self.scalar(Rules::Syntax)? {
+            Value::String(_) => "must not contain half of a surrogate pair",
+            _ => "must be an integer of at most 53 bits, without a fraction or an exponent",
+        };
+        None
+    }
+
+    /// Reads one value, which only whitespace may follow.
     fn document(mut self) -> Option<Value<'a>> {
         let value = self.value(0)?;
         self.lookahead().is_none().then_some(value)
@@ -329,39 +388,47 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Skips whitespace, and consumes `byte` if it comes next.
     fn token(&mut self, byte: u8) -> Option<()> {
-        (self.lookahead()? == byte).then(|| self.at += 1)
+        if self.lookahead()? != byte {
+            return None;
+        }
+        self.at += 1;
+        Some(())
     }
 
+    /// Consumes `word` if it stands directly at the cursor, and returns whether it did.
     fn eat(&mut self, word: &str) -> bool {
-        self.rest()
-            .starts_with(word.as_bytes())
-            .then(|| self.at += word.len())
-            .is_some()
+        let is_next = self.rest().starts_with(word.as_bytes());
+        if is_next {
+            self.at += word.len();
+        }
+        is_next
     }
 
+    /// Reads a value by the strict rules. `depth` is the number of arrays and objects around it.
     fn value(&mut self, depth: usize) -> Option<Value<'a>> {
         match self.lookahead()? {
             b'[' | b'{' if depth == DEPTH_MAX => None,
             b'[' => self.list(b']', |s| s.value(depth + 1)).map(Value::Array),
             b'{' => {
                 let mut members = self.list(b'}', |s| {
-                    let key = s.key(true)?;
-                    let raw = depth == 0 && s.raw_key == Some(&*key);
-                    Some((
-                        key,
-                        if raw {
-                            Value::Raw(s.skip()?)
-                        } else {
-                            s.value(depth + 1)?
-                        },
-                    ))
+                    let key = s.key(Rules::Strict)?;
+                    let stays_raw = depth == 0 && s.raw_key == Some(&*key);
+                    let value = if stays_raw {
+                        Value::Raw(s.skip()?)
+                    } else {
+                        s.value(depth + 1)?
+                    };
+                    Some((key, value))
                 })?;
+
+                // In canonical order, duplicate keys are neighbours.
                 members.sort_unstable_by(|a, b| key_order(&a.0, &b.0));
                 let distinct = members.windows(2).all(|pair| pair[0].0 != pair[1].0);
                 distinct.then_some(Value::Object(members))
             }
-            _ => self.scalar(true),
+            _ => self.scalar(Rules::Strict),
         }
     }
 
@@ -382,22 +449,31 @@ impl<'a> Scanner<'a> {
     fn skip(&mut self) -> Option<&'a str> {
         self.lookahead()?;
         let start = self.at;
+
+        // The closing brackets of the arrays and objects that are still open, innermost last.
         let mut closers = Vec::new();
         loop {
             if closers.last() == Some(&b'}') {
-                self.key(false)?;
+                self.key(Rules::Syntax)?;
             }
+
             if let open @ (b'[' | b'{') = self.lookahead()? {
                 self.at += 1;
-                let close = if open == b'[' { b']' } else { b'}' };
+                let close = closing_bracket(open);
                 if self.token(close).is_none() {
                     closers.push(close);
                     continue;
                 }
             } else {
-                self.scalar(false)?;
+                self.scalar(Rules::Syntax)?;
             }
-            while closers.pop_if(|close| self.token(*close).is_some()).is_some() {}
+
+            // A value has ended, and with it perhaps some of the containers around it.
+            while let Some(&close) = closers.last()
+                && self.token(close).is_some()
+            {
+                closers.pop();
+            }
             if closers.is_empty() {
                 return Some(&self.text[start..self.at]);
             }
@@ -405,18 +481,21 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn key(&mut self, strict: bool) -> Option<Cow<'a, str>> {
-        let key = self.string(strict)?;
-        self.token(b':').map(|()| key)
+    /// Reads the key of a member, and the colon after it.
+    fn key(&mut self, rules: Rules) -> Option<Cow<'a, str>> {
+        let key = self.string(rules)?;
+        self.token(b':')?;
+        Some(key)
     }
 
-    fn scalar(&mut self, strict: bool) -> Option<Value<'a>> {
+    /// Reads a value that is neither an array nor an object.
+    fn scalar(&mut self, rules: Rules) -> Option<Value<'a>> {
         match self.lookahead()? {
-            b'"' => self.string(strict).map(Value::String),
+            b'"' => self.string(rules).map(Value::String),
             b'n' => self.eat("null").then_some(Value::Null),
             b't' => self.eat("true").then_some(Value::Bool(true)),
             b'f' => self.eat("false").then_some(Value::Bool(false)),
-            _ if strict => {
+            _ if rules == Rules::Strict => {
                 let n: i64 = self.number().filter(|text| *text != "-0")?.parse().ok()?;
                 (n.unsigned_abs() <= INTEGER_MAX).then_some(Value::Integer(n))
             }
@@ -424,6 +503,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Reads any number of JSON's grammar, and returns its text.
     fn number(&mut self) -> Option<&'a str> {
         let start = self.at;
         self.eat("-");
@@ -440,14 +520,22 @@ impl<'a> Scanner<'a> {
         Some(&self.text[start..self.at])
     }
 
+    /// Consumes one or more decimal digits.
     fn digits(&mut self) -> Option<()> {
         let count = self.rest().iter().take_while(|b| b.is_ascii_digit()).count();
-        (count > 0).then(|| self.at += count)
+        if count == 0 {
+            return None;
+        }
+        self.at += count;
+        Some(())
     }
 
-    /// Unless `strict`, escapes are only checked for syntax and stay in the result.
-    fn string(&mut self, strict: bool) -> Option<Cow<'a, str>> {
+    /// Reads a string. With [`Rules::Syntax`], escapes are only checked for syntax and stay in the result.
+    fn string(&mut self, rules: Rules) -> Option<Cow<'a, str>> {
         self.token(b'"')?;
+
+        // `unescaped` holds the text before `start`. It stays empty until an escape is decoded, so that a string
+        // without one is borrowed.
         let mut start = self.at;
         let mut unescaped = String::new();
         loop {
@@ -460,8 +548,10 @@ impl<'a> Scanner<'a> {
                     (unescaped + plain).into()
                 });
             }
+
             let unit = self.escape()?;
-            if strict {
+            if rules == Rules::Strict {
+                // A high surrogate needs a low one as the next escape. The decoder refuses a lone half.
                 let low = if (0xd800..0xdc00).contains(&unit) {
                     self.escape()?
                 } else {

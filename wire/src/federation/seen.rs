@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-/// Keys forgotten per call, so that a clock jump causes no long pause.
+/// The most keys that one call of [`SeenSet::expire`] forgets, so that a clock jump causes no long pause.
 const EXPIRED_MAX: usize = 65_536;
 
 /// Keys with the time they were first seen, by the receiver's clock. A duplicate does not renew its key.
@@ -26,7 +26,7 @@ impl SeenSet {
 
     /// Undoes the latest [`SeenSet::insert`], if that was of `key`.
     pub fn undo(&mut self, key: &[u8; 16]) {
-        if self.order.pop_back_if(|last| last.0 == *key).is_some() {
+        if self.order.pop_back_if(|(last, _)| *last == *key).is_some() {
             self.first_ms.remove(key);
         }
     }
@@ -34,9 +34,11 @@ impl SeenSet {
     /// Frees a bounded number of keys that were inserted at or before `since_ms`.
     pub fn expire(&mut self, since_ms: u64) {
         for _ in 0..EXPIRED_MAX {
-            let Some((key, at_ms)) = self.order.pop_front_if(|first| first.1 <= since_ms) else {
+            let Some((key, at_ms)) = self.order.pop_front_if(|(_, at_ms)| *at_ms <= since_ms) else {
                 return;
             };
+
+            // A key that has expired and was inserted again has a later time, and stays.
             if self.first_ms.get(&key) == Some(&at_ms) {
                 self.first_ms.remove(&key);
             }

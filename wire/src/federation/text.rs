@@ -6,7 +6,8 @@ use std::ops::Range;
 const DIGITS: &[u8; 16] = b"0123456789abcdef";
 /// The value of each hex digit, and 0xff for any other byte. A table, because branches mispredict on random digits.
 const VALUES: [u8; 256] = {
-    let (mut table, mut i) = ([0xff; 256], 0);
+    let mut table = [0xff; 256];
+    let mut i = 0;
     while i < 16 {
         table[DIGITS[i] as usize] = i as u8;
         table[DIGITS[i].to_ascii_uppercase() as usize] = i as u8;
@@ -23,7 +24,9 @@ pub fn hex(bytes: &[u8]) -> String {
 
 /// Exactly `N` bytes from hex of either case.
 pub fn unhex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
-    let (mut out, mut union) = ([0; N], 0);
+    let mut out = [0; N];
+    // The bitwise OR of all values. A byte that is no hex digit raises it above 15, so one check at the end is enough.
+    let mut union = 0;
     for (byte, pair) in out.iter_mut().zip(text.as_chunks::<2>().0) {
         let [high, low] = pair.map(|digit| VALUES[usize::from(digit)]);
         union |= high | low;
@@ -37,10 +40,12 @@ pub fn unhex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
 pub struct Uuid(pub [u8; 16]);
 
 impl Uuid {
+    /// The offsets of the hyphens in the text form.
     const HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
     /// A new id from Unix milliseconds and random bytes.
     pub fn new(unix_ms: u64, mut random: [u8; 16]) -> Self {
+        // The layout is 48 bits of time, the version in the top of byte 6, and the variant in the top of byte 8.
         random[..6].copy_from_slice(&unix_ms.to_be_bytes()[2..]);
         random[6] = 0x70 | random[6] & 0x0f;
         random[8] = 0x80 | random[8] & 0x3f;
@@ -52,14 +57,19 @@ impl Uuid {
         let text: &[u8; 36] = text.as_bytes().try_into().ok()?;
         let digits: [u8; 32] = std::array::from_fn(|i| text[Self::column(i)]);
         let id: [u8; 16] = unhex(&digits)?;
-        let spelled =
+
+        let is_canonical =
             Self::HYPHENS.iter().all(|&at| text[at] == b'-') && !digits.iter().any(u8::is_ascii_uppercase);
-        (spelled && id[6] >> 4 == 7 && id[8] >> 6 == 2).then_some(Self(id))
+        let version = id[6] >> 4;
+        let variant = id[8] >> 6;
+        (is_canonical && version == 7 && variant == 0b10).then_some(Self(id))
     }
 
     /// Where a digit stands in the hyphenated form.
     fn column(digit: usize) -> usize {
-        digit + (digit / 4).clamp(1, 5) - 1
+        // The groups have 8, 4, 4, 4 and 12 digits.
+        let hyphens_before = (digit / 4).clamp(1, 5) - 1;
+        digit + hyphens_before
     }
 }
 
@@ -80,6 +90,9 @@ impl fmt::Debug for Uuid {
     }
 }
 
+/// The number of days from 0000-03-01 to 1970-01-01.
+const DAYS_BEFORE_1970: i64 = 719_468;
+
 /// Days from 1970-01-01 to the first of a month. Month 13 is January of the next year.
 fn month_start(year: i64, month: i64) -> i64 {
     // In a year that starts in March, the leap day comes last.
@@ -89,21 +102,28 @@ fn month_start(year: i64, month: i64) -> i64 {
         (year, month - 3)
     };
     let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
-    year * 365 + leap_days + (153 * month + 2) / 5 - 719_468
+    // From March on, the lengths of the months repeat every five months, which have 153 days.
+    let days_before_month = (153 * month + 2) / 5;
+    year * 365 + leap_days + days_before_month - DAYS_BEFORE_1970
 }
 
 /// Unix milliseconds of `YYYY-MM-DDTHH:MM:SS[.fraction]Z`, with up to nine fraction digits and no leap second.
 pub fn parse_time(text: &str) -> Option<i64> {
     const PATTERN: &[u8] = b"0000-00-00T00:00:00.000000000";
     let text = text.strip_suffix('Z')?.as_bytes();
+
+    // A `0` in the pattern stands for any digit. The text ends after the seconds, or has a point and 1 to 9 digits.
     let fits = |(byte, pattern): (&u8, &u8)| byte == pattern || *pattern == b'0' && byte.is_ascii_digit();
     if !matches!(text.len(), 19 | 21..=29) || !text.iter().zip(PATTERN).all(fits) {
         return None;
     }
+
+    // Digits beyond the end of the text count as zeros, which pads a short or absent fraction.
     let number =
         |at: Range<usize>| at.fold(0, |n, i| n * 10 + text.get(i).map_or(0, |d| i64::from(d - b'0')));
     let [year, month, day, hour, minute, second, ms] =
         [0..4, 5..7, 8..10, 11..13, 14..16, 17..19, 20..23].map(number);
+
     let days = month_start(year, month) + day - 1;
     let real_date = (1..=12).contains(&month) && day >= 1 && days < month_start(year, month + 1);
     (real_date && hour < 24 && minute < 60 && second < 60)
@@ -123,6 +143,7 @@ pub fn normalize_time(text: &str) -> Option<String> {
     let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
     let local = format!("{date}T{clock}Z");
     let local_ms = parse_time(&local)?;
+
     let (sign, hours, minutes) = match *zone.as_bytes() {
         [b'Z' | b'z'] => return Some(local),
         [sign @ (b'+' | b'-'), h, hh] => (sign, [h, hh], *b"00"),
@@ -131,24 +152,34 @@ pub fn normalize_time(text: &str) -> Option<String> {
         }
         _ => return None,
     };
-    let (hours, minutes) = (str::from_utf8(&hours).ok()?, str::from_utf8(&minutes).ok()?);
+    let hours = str::from_utf8(&hours).ok()?;
+    let minutes = str::from_utf8(&minutes).ok()?;
+    // Read as a time of day on the first day of Unix time, the offset is both validated and converted.
     let offset_ms = parse_time(&format!("1970-01-01T{hours}:{minutes}:00Z"))?;
     if offset_ms == 0 {
         return Some(local);
     }
+
     let utc_ms = if sign == b'+' {
         local_ms - offset_ms
     } else {
         local_ms + offset_ms
     };
-    // An offset changes only what stands before the seconds.
-    let utc = format!("{:.16}{}", format_time(utc_ms.try_into().ok()?), &local[16..]);
-    parse_time(&utc).map(|_| utc)
+
+    // An offset changes only what stands before the seconds, so the seconds and their fraction are copied.
+    let seconds_at = "YYYY-MM-DDTHH:MM".len();
+    let shifted = format_time(utc_ms.try_into().ok()?);
+    let utc = format!("{shifted:.seconds_at$}{}", &local[seconds_at..]);
+
+    // The shift may have led to a year of five digits, which the format does not allow.
+    parse_time(&utc)?;
+    Some(utc)
 }
 
 /// `YYYY-MM-DDTHH:MM:SS.mmmZ`.
 pub fn format_time(unix_ms: u64) -> String {
     let days = (unix_ms / 86_400_000) as i64;
+    // No year has more than 366 days, so this estimate is never too late.
     let mut year = 1970 + days / 366;
     while month_start(year + 1, 1) <= days {
         year += 1;
@@ -157,11 +188,11 @@ pub fn format_time(unix_ms: u64) -> String {
         .rfind(|&month| month_start(year, month) <= days)
         .unwrap_or(1);
     let day = days - month_start(year, month) + 1;
-    let (s, ms) = (unix_ms / 1000, unix_ms % 1000);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{ms:03}Z",
-        s / 3600 % 24,
-        s / 60 % 60,
-        s % 60
-    )
+
+    let unix_s = unix_ms / 1000;
+    let hour = unix_s / 3600 % 24;
+    let minute = unix_s / 60 % 60;
+    let second = unix_s % 60;
+    let ms = unix_ms % 1000;
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }

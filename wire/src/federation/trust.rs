@@ -7,6 +7,7 @@ use super::{Code, FileError, Identity, PublicKey};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+/// The keys that a peer's record may have.
 const PEER_KEYS: [&str; 7] = [
     "edge_id",
     "public_key",
@@ -21,15 +22,15 @@ const PEER_KEYS: [&str; 7] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Peer {
-    /// Its key.
+    /// The peer's public key.
     pub key: PublicKey,
     /// The key's validity period, in Unix milliseconds.
     pub valid_ms: RangeInclusive<i64>,
-    /// A revoked peer is treated as an unknown one.
+    /// Whether the peer is revoked. A revoked peer is treated as an unknown one.
     pub revoked: bool,
-    /// Whether it may originate envelopes.
+    /// Whether the peer may originate envelopes.
     pub send: bool,
-    /// Whether it may be a target.
+    /// Whether the peer may be the target of envelopes.
     pub receive: bool,
 }
 
@@ -52,19 +53,21 @@ impl Peer {
         self.valid_ms.contains(&(unix_ms as i64))
     }
 
+    /// Reads a record, which may also have `extra_keys`. Returns the peer's id and the peer.
     fn parse(record: &Value, extra_keys: &[&str]) -> Result<(String, Self), FileError> {
         only_keys(record, &[&PEER_KEYS, extra_keys].concat())?;
-        let time = |key, default| {
-            let time = record.get(key).map_or(Some(default), |value| {
-                parse_time(&normalize_time(value.as_str()?)?)
-            });
-            time.ok_or_else(|| FileError(format!("{key} {TIME_RULE}")))
+
+        let unix_ms = |value: &Value| parse_time(&normalize_time(value.as_str()?)?);
+        let time = |key, default: i64| match record.get(key) {
+            None => Ok(default),
+            Some(value) => unix_ms(value).ok_or_else(|| FileError(format!("{key} {TIME_RULE}"))),
         };
         let flag = |key| match record.get(key) {
             None => Ok(true),
             Some(Value::Bool(value)) => Ok(*value),
             Some(_) => Err(FileError(format!("{key} must be true or false"))),
         };
+
         let key = PublicKey::parse(&record.string("public_key").unwrap_or_default());
         let peer = Self {
             key: key
@@ -78,10 +81,12 @@ impl Peer {
             send: flag("send")?,
             receive: flag("receive")?,
         };
-        Ok((edge_id(&record.string("edge_id").unwrap_or_default())?, peer))
+        let id = edge_id(&record.string("edge_id").unwrap_or_default())?;
+        Ok((id, peer))
     }
 }
 
+/// Checks that `object` is an object, and has no other keys than the `known` ones.
 fn only_keys(object: &Value, known: &[&str]) -> Result<(), FileError> {
     let members = object.as_object().ok_or("expected an object")?;
     match members.iter().find(|(key, _)| !known.contains(&&**key)) {
@@ -94,11 +99,12 @@ fn only_keys(object: &Value, known: &[&str]) -> Result<(), FileError> {
     }
 }
 
-/// A trust set.
+/// The peers that a hub or an edge trusts, as its trust file lists them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trust {
     /// The peers by id. On an edge, its hub is one of them.
     pub peers: BTreeMap<String, Peer>,
+    /// The id and the URL of the hub, on an edge.
     hub: Option<(String, String)>,
 }
 
@@ -129,18 +135,26 @@ impl Trust {
     pub fn parse(text: &str) -> Result<Self, FileError> {
         let file = parse_file(text)?;
         only_keys(&file, &["version", "hub", "edges"])?;
-        let edges = file.get("edges").map_or(Some(&[][..]), Value::as_array);
+        let edges: &[Value] = match file.get("edges") {
+            Some(edges) => edges.as_array().ok_or("edges must be an array")?,
+            None => &[],
+        };
+
         let mut trust = Self::default();
-        for (i, record) in edges.ok_or("edges must be an array")?.iter().enumerate() {
+        for (i, record) in edges.iter().enumerate() {
             let (id, peer) = Peer::parse(record, &[]).map_err(|e| FileError(format!("edges[{i}]: {e}")))?;
             if trust.peers.insert(id, peer).is_some() {
                 return Err(FileError(format!("edges[{i}]: duplicate edge_id")));
             }
         }
+
         if let Some(record) = file.get("hub") {
             let (id, peer) = Peer::parse(record, &["url"]).map_err(|e| FileError(format!("hub: {e}")))?;
             let url = record.string("url").ok_or("hub: url is required, as a string")?;
-            if *trust.peers.entry(id.clone()).or_insert(peer.clone()) != peer {
+
+            // The hub is a peer too. `edges` may list it as well, if the two records agree.
+            let listed = trust.peers.entry(id.clone()).or_insert(peer.clone());
+            if *listed != peer {
                 return Err("hub: edges has a different record with the same edge_id".into());
             }
             trust.hub = Some((id, url.into()));
@@ -167,9 +181,11 @@ impl Trust {
             .active(origin)
             .filter(|peer| peer.send)
             .ok_or(Code::UntrustedOrigin)?;
-        peer.is_current(unix_ms)
-            .then_some(&peer.key)
-            .ok_or(Code::ExpiredKey)
+        if peer.is_current(unix_ms) {
+            Ok(&peer.key)
+        } else {
+            Err(Code::ExpiredKey)
+        }
     }
 
     /// Whether an active peer with a current key signed this handshake transcript.
