@@ -54,9 +54,9 @@ pub enum Role {
     Client(Device),
     /// A device that redeems a pairing token.
     Pairing {
-        /// Its push address.
+        /// Where the device receives push notifications.
         device: Device,
-        /// Its X25519 public key, which the relay passes to the agent.
+        /// The device's X25519 public key, which the relay passes to the agent.
         x25519: [u8; 32],
         /// The token of the pairing window.
         token: [u8; 32],
@@ -79,7 +79,7 @@ pub fn challenge_bytes(nonce: &[u8; 32]) -> Vec<u8> {
     [b"skald-relay-auth-v1\0".as_slice(), nonce].concat()
 }
 
-/// Strict Ed25519: small-order keys and non-canonical signatures fail.
+/// Verifies an Ed25519 signature strictly: small-order keys and non-canonical signatures fail.
 pub(super) fn is_signed(key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
     let signature = ed25519_dalek::Signature::from_bytes(&signature.0);
     VerifyingKey::from_bytes(&key.0).is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
@@ -98,14 +98,18 @@ impl Login {
         else {
             return Err(Code::BadRequest);
         };
-        let key = PublicKey(fixed(match &role {
+
+        let key_field = match &role {
             auth::Role::Agent(agent) => &agent.agent_ed25519_pub,
             auth::Role::Client(client) => &client.client_ed25519_pub,
             auth::Role::Pairing(pairing) => &pairing.client_ed25519_pub,
-        })?);
-        if !is_signed(&key, &challenge_bytes(nonce), &Signature(fixed(&signature)?)) {
+        };
+        let key = PublicKey(fixed(key_field)?);
+        let signature = Signature(fixed(&signature)?);
+        if !is_signed(&key, &challenge_bytes(nonce), &signature) {
             return Err(Code::InvalidSignature);
         }
+
         let (namespace, role) = match role {
             auth::Role::Agent(_) => (NamespaceId::of(&key), Role::Agent),
             auth::Role::Client(client) => (
@@ -126,7 +130,9 @@ impl Login {
 
     /// The `Auth` frame, given a signature over [`challenge_bytes`].
     pub fn frame(self, signature: Signature) -> Frame {
-        let (namespace_id, key) = (self.namespace.0.to_vec(), self.key.0.to_vec());
+        let namespace_id = self.namespace.0.to_vec();
+        let key = self.key.0.to_vec();
+
         let role = match self.role {
             Role::Agent => auth::Role::Agent(proto::AuthAgent {
                 agent_ed25519_pub: key,
@@ -150,6 +156,7 @@ impl Login {
                 platform: device.platform.into(),
             }),
         };
+
         Frame::Auth(proto::Auth {
             role: Some(role),
             signature: signature.0.to_vec(),

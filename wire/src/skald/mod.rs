@@ -92,12 +92,14 @@ impl Code {
         }
     }
 
-    /// The frame that reports it: `Error` after the login, `AuthError` before.
+    /// The frame that reports this code: `Error` after the login, `AuthError` before.
     pub fn frame(self, logged_in: bool) -> Frame {
-        let (code, message) = (self.as_str().to_owned(), self.to_string());
-        match logged_in {
-            true => Frame::Error(proto::Error { code, message }),
-            false => Frame::AuthError(proto::AuthError { code, message }),
+        let code = self.as_str().to_owned();
+        let message = self.to_string();
+        if logged_in {
+            Frame::Error(proto::Error { code, message })
+        } else {
+            Frame::AuthError(proto::AuthError { code, message })
         }
     }
 }

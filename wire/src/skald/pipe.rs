@@ -38,7 +38,7 @@ pub struct Hello {
     pub key: PublicKey,
     /// The [`dest`] of the other end.
     pub dest: [u8; 32],
-    /// The namespace of both.
+    /// The namespace that both ends belong to.
     pub namespace: NamespaceId,
 }
 
@@ -71,20 +71,18 @@ impl Hello {
             dest: dest.try_into().ok()?,
             namespace: NamespaceId(namespace.try_into().ok()?),
         };
-        is_signed(
-            &hello.key,
-            &hello.challenge_bytes(nonce),
-            &Signature::from_slice(&signature)?,
-        )
-        .then_some(hello)
+
+        let signature = Signature::from_slice(&signature)?;
+        is_signed(&hello.key, &hello.challenge_bytes(nonce), &signature).then_some(hello)
     }
 
-    /// Whether the two are in one namespace and name each other.
+    /// Whether this end and `other` are in one namespace and name each other.
     pub fn matches(&self, other: &Self) -> bool {
         self.namespace == other.namespace && self.dest == dest(&other.key) && other.dest == dest(&self.key)
     }
 }
 
+/// Encodes a map of `keys` and their `values`, each value as an array of integers.
 fn write_map<const N: usize>(keys: [&str; N], values: [&[u8]; N]) -> Vec<u8> {
     let mut out = encode::ByteBuf::new();
     let Ok(_) = encode::write_map_len(&mut out, N as u32);
@@ -115,8 +113,11 @@ fn read_map<const N: usize>(mut input: &[u8], keys: [&str; N]) -> Option<[Vec<u8
 /// Skips one value of any type, without recursion. rmp's own `MessageLen` panics on extension types.
 fn skip_value(input: &mut &[u8]) -> Option<()> {
     use Marker::*;
+
+    // The number of values that are still to be skipped, including those inside arrays and maps.
     let mut pending = 1u64;
     while pending > 0 {
+        // A fixed-size value counts its marker among its bytes. For the others, reading the length consumes it.
         let (bytes, children) = match Marker::from_u8(*input.first()?) {
             FixPos(_) | FixNeg(_) | Null | True | False => (1, 0),
             U8 | I8 => (2, 0),
@@ -135,11 +136,13 @@ fn skip_value(input: &mut &[u8]) -> Option<()> {
     Some(())
 }
 
+/// Reads a byte string, in the `bin` format or as an array of integers.
 fn read_bytes(input: &mut &[u8]) -> Option<Vec<u8>> {
     if let Marker::Bin8 | Marker::Bin16 | Marker::Bin32 = Marker::from_u8(*input.first()?) {
         let len = decode::read_bin_len(input).ok()?;
         return input.split_off(..len as usize).map(<[u8]>::to_vec);
     }
+
     (0..decode::read_array_len(input).ok()?)
         .map(|_| decode::read_int(input).ok())
         .collect()

@@ -14,13 +14,13 @@ const LIVE: [u8; 2] = [0x20, 1];
 /// A `Message` whose fields have valid lengths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sealed<'a> {
-    /// Opaque to the relay; may be empty.
+    /// The encrypted content, which is opaque to the relay and may be empty.
     pub ciphertext: &'a [u8],
-    /// Opaque to the relay.
+    /// The nonce of the encryption, which is opaque to the relay.
     pub nonce: [u8; 12],
     /// The recipient on the way to the relay, the sender on the way from it.
     pub peer: PublicKey,
-    /// Deliver immediately or not at all.
+    /// Whether the message is to be delivered immediately or not at all.
     pub live: bool,
 }
 
@@ -32,12 +32,15 @@ impl<'a> Sealed<'a> {
         let (body, []) = delimited(frame.strip_prefix(&[MESSAGE])?)? else {
             return None;
         };
+
+        // Protobuf omits a field with its default value, so the ciphertext and the `live` flag may be absent.
         let (ciphertext, rest) = match body {
             [CIPHERTEXT, field @ ..] => delimited(field)?,
             _ => (&[][..], body),
         };
         let (nonce, rest) = rest.strip_prefix(&NONCE)?.split_first_chunk()?;
         let (peer, rest) = rest.strip_prefix(&PEER)?.split_first_chunk()?;
+
         let live = rest == LIVE;
         (live || rest.is_empty()).then_some(Self {
             ciphertext,
@@ -56,6 +59,7 @@ impl<'a> Sealed<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(MESSAGE);
         encode_varint(self.body_len() as u64, out);
+
         if !self.ciphertext.is_empty() {
             out.push(CIPHERTEXT);
             encode_varint(self.ciphertext.len() as u64, out);
@@ -78,7 +82,8 @@ impl<'a> Sealed<'a> {
     }
 
     fn body_len(&self) -> usize {
-        field_len(self.ciphertext.len()) + field_len(12) + field_len(32) + usize::from(self.live) * LIVE.len()
+        let live_len = if self.live { LIVE.len() } else { 0 };
+        field_len(self.ciphertext.len()) + field_len(self.nonce.len()) + field_len(PublicKey::LEN) + live_len
     }
 }
 
@@ -101,7 +106,7 @@ fn delimited(mut bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     bytes.split_at_checked(len.try_into().ok()?)
 }
 
-/// Tag, length and value of a bytes field; an empty field is omitted.
+/// The encoded size of a bytes field, with its tag and its length. An empty field is omitted.
 fn field_len(bytes: usize) -> usize {
     match bytes {
         0 => 0,
