@@ -97,7 +97,8 @@ const CIRCLES: &[(&str, &str)] = &[
     ("transport/src/shard", "the steps of the loop share its types"),
     (
         "wire/src/trueseal",
-        "the handshake and its resolver of primitives name each other",
+        "`resolver` adapts the key pair of `noise` for that module's handshake, and `variant` refuses a prefix with the \
+         error of `accept`; both types are public at those paths",
     ),
 ];
 

@@ -9,7 +9,7 @@ pub use super::compat::Accepted;
 /// What all connections of one listener share.
 #[derive(Clone, Debug)]
 pub struct Responder {
-    /// Which sessions it serves.
+    /// The kind of session that the listener serves.
     pub port: Port,
     /// The relay's static key.
     pub keypair: Keypair,
@@ -22,7 +22,7 @@ pub struct Responder {
 pub struct Established {
     /// The session's ciphers.
     pub channel: Channel,
-    /// What the device's prefix selected.
+    /// The variant that the device's prefix selected.
     pub variant: Variant,
     /// The key the device proved, on the receive port.
     pub device: Option<Key>,
@@ -31,15 +31,15 @@ pub struct Established {
 /// Why a connection did not become a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
-    /// Reply with [`super::assigned::UNSUPPORTED`], then close.
+    /// The first bytes are no supported prefix. The relay replies with [`super::assigned::UNSUPPORTED`], then closes.
     #[error("unsupported transport version")]
     Unsupported,
-    /// Close without a reply.
+    /// The Noise handshake failed. The relay closes without a reply.
     #[error(transparent)]
     Handshake(#[from] NoiseError),
 }
 
-/// The progress of one connection.
+/// The progress of one connection, from its first byte to the end of its handshake.
 #[derive(Debug, Default)]
 pub struct Acceptor(pub(super) Option<(Variant, Handshake)>);
 
@@ -55,6 +55,7 @@ impl Acceptor {
         input: &mut BytesMut,
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, Rejected> {
+        // The handshake starts once the whole prefix is there, since the prefix is its prologue.
         let (variant, handshake) = match &mut self.0 {
             Some(started) => started,
             state => {
@@ -67,6 +68,7 @@ impl Acceptor {
                 state.insert((variant, Handshake::new(role, variant, out)?))
             }
         };
+
         while let Some(size) = whole_record(input) {
             if let Some(channel) = handshake.advance(&input.split_to(size), out)? {
                 return Ok(Some(Established {

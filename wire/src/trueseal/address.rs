@@ -15,9 +15,9 @@ pub struct RelayAddress {
     pub key: Key,
     /// A name, an IPv4 address, or an IPv6 address in brackets.
     pub host: String,
-    /// 7700 unless stated.
+    /// The TCP port of receive sessions, which is 7700 unless stated.
     pub receive_port: u16,
-    /// 7701 unless stated.
+    /// The TCP port of push sessions, which is 7701 unless stated.
     pub push_port: u16,
 }
 
@@ -42,15 +42,18 @@ impl RelayAddress {
                 .ok()
                 .filter(|port| *port != 0 && !text.starts_with('+'))
         };
+
         let (key, rest) = text.strip_prefix("trueseal://")?.split_once('@')?;
         let (rest, push_port) = match rest.split_once("?push=") {
             Some((rest, number)) => (rest, port(number)?),
             None => (rest, PUSH_PORT),
         };
         let (host, receive_port) = match rest.rsplit_once(':') {
+            // A colon inside the brackets of an IPv6 address does not begin a port.
             Some((host, number)) if !rest.ends_with(']') => (host, port(number)?),
             _ => (rest, RECEIVE_PORT),
         };
+
         let is_host = match host.strip_prefix('[') {
             Some(inner) => inner.strip_suffix(']')?.parse::<Ipv6Addr>().is_ok(),
             None => {

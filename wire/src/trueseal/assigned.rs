@@ -6,9 +6,10 @@ pub use super::compat::{PREFIX, WRITE_STALL};
 
 /// The reply to first bytes that are no supported prefix.
 pub const UNSUPPORTED: &[u8] = b"unsupported 1..1\n";
-/// How much of such a reply a client reads.
+/// The most bytes of an [`UNSUPPORTED`] reply that a client reads.
 pub const UNSUPPORTED_BYTES_MAX: usize = 64;
-/// Input discarded after that reply. Closing with unread input sends a reset, which can destroy the reply.
+/// How many bytes of input the relay discards after an [`UNSUPPORTED`] reply. Closing with unread input sends a reset,
+/// which can destroy the reply.
 pub const LINGER_BYTES: usize = 4096;
 
 /// The lowest and highest version named in a relay's [`UNSUPPORTED`] reply.
@@ -17,7 +18,7 @@ pub fn parse_unsupported(reply: &[u8]) -> Option<(u16, u16)> {
     let (min, max) = range.strip_suffix('\n').unwrap_or(range).split_once("..")?;
     let number = |text: &str| {
         let is_number = text.len() <= 5 && text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse().ok().filter(|_| is_number)
+        if is_number { text.parse::<u16>().ok() } else { None }
     };
     Some((number(min)?, number(max)?))
 }

@@ -2,6 +2,7 @@
 
 use super::Key;
 
+// Protobuf's wire types. A tag has the wire type in its low three bits, and the field number above them.
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
 const LENGTH_DELIMITED: u64 = 2;
@@ -16,12 +17,7 @@ pub fn encode(recipient: Key, payload: &[u8]) -> Vec<u8> {
     let mut envelope = Vec::with_capacity(payload.len() + 40);
     for (tag, bytes) in [(RECIPIENT_TAG, &recipient.0[..]), (PAYLOAD_TAG, payload)] {
         envelope.push(tag as u8);
-        let mut length = bytes.len();
-        while length >= 0x80 {
-            envelope.push(length as u8 | 0x80);
-            length >>= 7;
-        }
-        envelope.push(length as u8);
+        put_varint(bytes.len(), &mut envelope);
         envelope.extend_from_slice(bytes);
     }
     envelope.extend_from_slice(&[VERSION_TAG as u8, 1]);
@@ -39,24 +35,43 @@ pub fn payload(envelope: &[u8]) -> Option<&[u8]> {
     field(envelope, PAYLOAD_TAG)
 }
 
+/// The value of the field with the tag `wanted`. Returns `None` if it is absent or repeated, or the envelope is
+/// malformed.
 fn field(mut envelope: &[u8], wanted: u64) -> Option<&[u8]> {
     let mut found = None;
     while !envelope.is_empty() {
         // Protobuf has no field 0, and a device would reject the whole envelope.
         let tag = varint(&mut envelope).filter(|tag| tag >> 3 != 0)?;
         let length = match tag & 7 {
-            VARINT => varint(&mut envelope).map(|_| 0)?,
+            VARINT => {
+                // Reading a varint consumes it, so nothing is left to skip.
+                varint(&mut envelope)?;
+                0
+            }
             FIXED_64 => 8,
             LENGTH_DELIMITED => usize::try_from(varint(&mut envelope)?).ok()?,
             FIXED_32 => 4,
             _ => return None,
         };
         let value = envelope.split_off(..length)?;
-        if tag == wanted && found.replace(value).is_some() {
-            return None;
+
+        if tag == wanted {
+            if found.is_some() {
+                return None;
+            }
+            found = Some(value);
         }
     }
     found
+}
+
+/// Appends a varint in its shortest form.
+fn put_varint(mut value: usize, out: &mut Vec<u8>) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
 }
 
 /// Consumes a varint of at most 64 bits, which need not have its shortest form.
@@ -66,6 +81,7 @@ fn varint(input: &mut &[u8]) -> Option<u64> {
         let byte = *input.split_off_first()?;
         value |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
+            // The tenth byte has room for only one more bit.
             return (shift < 63 || byte <= 1).then_some(value);
         }
     }

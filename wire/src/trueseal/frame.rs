@@ -2,11 +2,12 @@
 
 use super::{BlobId, Key, Port, Reason, Variant};
 
-/// Type and length.
+/// The size of a frame's header, which holds its type and its length.
 pub const HEADER_BYTES: usize = 5;
 /// Where the envelope starts in a Push frame.
 pub const ENVELOPE_OFFSET: usize = HEADER_BYTES + 32;
 
+// The frame types.
 const PUSH: u8 = 1;
 const DELIVER: u8 = 2;
 const HEARTBEAT: u8 = 3;
@@ -53,10 +54,10 @@ impl<'a> Request<'a> {
             }
             (Port::Receive, Some((HEARTBEAT, Some(_)))) => Ok(Self::Heartbeat),
             (Port::Receive, Some((DELIVER_ACK, Some(body)))) => {
-                let (id, _) = body
-                    .split_first_chunk()
-                    .filter(|(_, rest)| rest.is_empty() || variant.allows_trailing_bytes())
-                    .ok_or(Reason::GENERIC)?;
+                let (id, rest) = body.split_first_chunk().ok_or(Reason::GENERIC)?;
+                if !rest.is_empty() && !variant.allows_trailing_bytes() {
+                    return Err(Reason::GENERIC);
+                }
                 Ok(Self::DeliverAck(BlobId(u64::from_be_bytes(*id))))
             }
             _ => Err(Reason::GENERIC),
@@ -76,7 +77,8 @@ impl<'a> Request<'a> {
 impl<'a> Response<'a> {
     /// Decodes a frame; `None` if no relay may send it.
     pub fn decode(frame: &'a [u8]) -> Option<Self> {
-        let (kind, body) = split(frame, false)?;
+        let allow_trailing = false;
+        let (kind, body) = split(frame, allow_trailing)?;
         match (kind, body?) {
             (DELIVER, body) => {
                 let (id, envelope) = body.split_first_chunk()?;
@@ -109,16 +111,15 @@ impl<'a> Response<'a> {
     }
 }
 
-/// The type and, if the stated length is right, the body. `None` without a whole header.
+/// Splits a frame into its type and, if the stated length is right, its body. Returns `None` without a whole header.
 fn split(frame: &[u8], allow_trailing: bool) -> Option<(u8, Option<&[u8]>)> {
     let (&[kind, length @ ..], rest) = frame.split_first_chunk::<HEADER_BYTES>()?;
     let body = rest.get(..u32::from_be_bytes(length) as usize);
-    Some((
-        kind,
-        body.filter(|body| body.len() == rest.len() || allow_trailing),
-    ))
+    let body = body.filter(|body| body.len() == rest.len() || allow_trailing);
+    Some((kind, body))
 }
 
+/// Appends a frame whose body is `field` followed by `envelope`.
 #[inline]
 fn join(kind: u8, field: &[u8], envelope: &[u8], out: &mut Vec<u8>) {
     out.push(kind);

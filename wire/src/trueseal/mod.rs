@@ -74,7 +74,8 @@ impl FromStr for Key {
         let digits: &[u8; 64] = text.as_bytes().try_into().map_err(|_| InvalidKey)?;
         let mut key = [0; 32];
         for (at, digit) in digits.iter().enumerate() {
-            key[at / 2] = key[at / 2] << 4 | char::from(*digit).to_digit(16).ok_or(InvalidKey)? as u8;
+            let nibble = char::from(*digit).to_digit(16).ok_or(InvalidKey)? as u8;
+            key[at / 2] = key[at / 2] << 4 | nibble;
         }
         Ok(Self(key))
     }

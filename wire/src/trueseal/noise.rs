@@ -10,9 +10,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The length in front of a Noise message.
+/// The size of the length field in front of a Noise message.
 pub const LENGTH_BYTES: usize = 2;
-/// The authentication tag behind an encrypted one.
+/// The size of the authentication tag at the end of an encrypted Noise message.
 pub const TAG_BYTES: usize = 16;
 /// The most plaintext in one record.
 pub const PLAINTEXT_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
@@ -47,13 +47,9 @@ impl Keypair {
     /// The key pair of a private key.
     pub fn from_secret(secret: [u8; 32]) -> Self {
         let private = PrivateKey::from_private_key(&X25519, &secret).expect("any 32 bytes are a key");
+        let computed = private.compute_public_key().expect("any key has a public half");
         let mut public = Key([0; 32]);
-        public.0.copy_from_slice(
-            private
-                .compute_public_key()
-                .expect("any key has a public half")
-                .as_ref(),
-        );
+        public.0.copy_from_slice(computed.as_ref());
         Self {
             secret,
             public,
@@ -71,7 +67,7 @@ impl Keypair {
         Key(self.secret).to_string()
     }
 
-    /// `None` for a low-order point, whose shared secret anybody knows.
+    /// Computes the secret shared with `public`. Returns `None` for a low-order point, whose shared secret anybody knows.
     pub(super) fn agree(&self, public: &[u8]) -> Option<[u8; 32]> {
         let public = UnparsedPublicKey::new(&X25519, public);
         agreement::agree(&self.private, public, (), |shared| {
@@ -145,23 +141,31 @@ impl Handshake {
         self.0
             .read_message(message, &mut vec![0; message.len()])
             .map_err(|_| NoiseError)?;
+
+        // The handshake ends either with the message that was just read, or with our reply to it.
         if !self.0.is_handshake_finished() {
             self.write(out)?;
         }
-        Ok(self.0.is_handshake_finished().then(|| {
-            let (first, second) = self.0.dangerously_get_raw_split();
-            let keys = if self.0.is_initiator() {
-                [first, second]
-            } else {
-                [second, first]
-            };
-            let [sending, receiving] = keys.map(|key| Direction {
-                key,
-                counter: 0,
-                context: None,
-            });
-            Channel { sending, receiving }
-        }))
+        if !self.0.is_handshake_finished() {
+            return Ok(None);
+        }
+        Ok(Some(self.channel()))
+    }
+
+    /// Takes the transport keys out of a finished handshake.
+    fn channel(&mut self) -> Channel {
+        let (initiator_key, responder_key) = self.0.dangerously_get_raw_split();
+        let keys = if self.0.is_initiator() {
+            [initiator_key, responder_key]
+        } else {
+            [responder_key, initiator_key]
+        };
+        let [sending, receiving] = keys.map(|key| Direction {
+            key,
+            counter: 0,
+            context: None,
+        });
+        Channel { sending, receiving }
     }
 
     /// The peer's static key, once known. A pusher has none.
@@ -174,6 +178,7 @@ impl Handshake {
         self.0.get_handshake_hash()
     }
 
+    /// Appends our next handshake message as a record.
     fn write(&mut self, out: &mut Vec<u8>) -> Result<(), NoiseError> {
         let mut message = [0; 128];
         let length = self.0.write_message(&[], &mut message).map_err(|_| NoiseError)?;
@@ -183,6 +188,7 @@ impl Handshake {
     }
 }
 
+/// Sets up snow's handshake for this role, with the variant's prefix as the prologue.
 fn build(
     role: Role<'_>,
     variant: Variant,
@@ -197,11 +203,13 @@ fn build(
         Port::Push => "Noise_NK_25519_ChaChaPoly_BLAKE2s",
         Port::Receive => "Noise_XX_25519_ChaChaPoly_BLAKE2s",
     };
+
     let resolver = Box::new(Resolver(own.cloned()));
     let mut builder = snow::Builder::with_resolver(pattern.parse()?, resolver).prologue(variant.prefix())?;
     if let Some(ephemeral) = ephemeral {
         builder = builder.fixed_ephemeral_key_for_testing_only(ephemeral);
     }
+
     match role {
         Role::Pusher(relay) => builder.remote_public_key(&relay.0)?.build_initiator(),
         Role::Receiver(own) => builder.local_private_key(&own.secret)?.build_initiator(),
@@ -215,19 +223,21 @@ pub struct Channel {
     receiving: Direction,
 }
 
+/// The cipher state for one direction of a session.
 struct Direction {
     key: [u8; 32],
+    /// The number of the next record, which is its nonce.
     counter: u64,
+    /// The cipher, which is built from `key` on demand and freed by [`Channel::shrink`].
     context: Option<LessSafeKey>,
 }
 
 impl Direction {
+    /// Returns the cipher and the counter for the next record, and advances the counter.
     fn next(&mut self) -> (&LessSafeKey, u64) {
+        let counter = self.counter;
         self.counter += 1;
-        (
-            self.context.get_or_insert_with(|| aead(&self.key)),
-            self.counter - 1,
-        )
+        (self.context.get_or_insert_with(|| aead(&self.key)), counter)
     }
 }
 
@@ -235,14 +245,17 @@ impl Channel {
     /// Appends one record, whose plaintext `write` appends.
     ///
     /// # Panics
-    /// If that is more than [`PLAINTEXT_BYTES_MAX`].
+    /// If the plaintext is longer than [`PLAINTEXT_BYTES_MAX`].
     pub fn seal(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        // The length is known only after `write`, so its place is reserved first.
         let start = out.len();
         out.extend_from_slice(&[0; LENGTH_BYTES]);
         write(out);
+
         let (length, text) = out[start..].split_at_mut(LENGTH_BYTES);
         let message_bytes = u16::try_from(text.len() + TAG_BYTES).expect("the frame fits a record");
         length.copy_from_slice(&message_bytes.to_be_bytes());
+
         let (cipher, counter) = self.sending.next();
         let tag = cipher.seal_in_place_separate_tag(nonce(counter), Aad::empty(), text);
         out.extend_from_slice(tag.expect("a Noise message is short enough").as_ref());
@@ -262,6 +275,7 @@ impl Channel {
 
     /// Frees the cipher contexts, over 1 KiB, until the next record needs them.
     pub fn shrink(&mut self) {
-        (self.sending.context, self.receiving.context) = (None, None);
+        self.sending.context = None;
+        self.receiving.context = None;
     }
 }

@@ -28,6 +28,7 @@ impl CryptoResolver for Resolver {
     }
 }
 
+/// snow's Diffie-Hellman function, with the key pair that has been set or generated.
 struct X25519(Option<Keypair>);
 
 impl Dh for X25519 {
@@ -44,6 +45,7 @@ impl Dh for X25519 {
     }
 
     fn set(&mut self, secret: &[u8]) {
+        // The resolver has already supplied the static key, whose public half need not be derived again.
         if self.privkey() != secret {
             self.0 = secret.try_into().ok().map(Keypair::from_secret);
         }
@@ -71,6 +73,7 @@ impl Dh for X25519 {
     }
 }
 
+/// snow's cipher for handshake messages, with its current key.
 struct ChaChaPoly([u8; 32]);
 
 impl Cipher for ChaChaPoly {
@@ -102,6 +105,7 @@ pub(super) fn aead(key: &[u8; 32]) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).expect("the key has 32 bytes"))
 }
 
+/// Noise's nonce for ChaChaPoly: four zero bytes, and the counter in little-endian order.
 pub(super) fn nonce(counter: u64) -> Nonce {
     let mut nonce = [0; 12];
     nonce[4..].copy_from_slice(&counter.to_le_bytes());

@@ -18,11 +18,11 @@ pub enum Variant {
 /// How a refused frame is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// With this frame.
+    /// The relay replies with this frame.
     Reply(Response<'static>),
-    /// Not at all.
+    /// The relay does not reply.
     Ignore,
-    /// By closing the session.
+    /// The relay closes the session.
     Close,
 }
 
@@ -32,10 +32,11 @@ impl Variant {
     /// # Errors
     /// As soon as the input can no longer become a supported prefix.
     pub fn detect(input: &[u8], allow_unversioned: bool) -> Result<Option<Self>, Rejected> {
-        // The length of a first Noise record is below 256.
+        // A first Noise record is shorter than 256 bytes, so its big-endian length begins with a zero.
         if allow_unversioned && input.first() == Some(&0) {
             return Ok(Some(Self::Unversioned));
         }
+
         for variant in [Self::Tsp, Self::Tseal] {
             if input.starts_with(variant.prefix()) {
                 return Ok(Some(variant));
@@ -100,21 +101,23 @@ impl Variant {
     }
 }
 
-/// Unversioned devices only echo heartbeats, so the relay starts them and must not echo the echoes.
+/// The relay's heartbeat state for one receive session. Unversioned devices only echo heartbeats, so the relay starts
+/// them and must not echo the echoes.
 #[derive(Clone, Copy, Debug)]
 pub struct Heartbeats {
     due_ms: u64,
     interval_ms: u64,
+    /// The number of heartbeats that the relay has started and the device has not echoed yet.
     unanswered: u32,
 }
 
 impl Heartbeats {
-    /// When the relay starts the next one; `u64::MAX` for never.
+    /// When the relay starts the next heartbeat; `u64::MAX` for never.
     pub fn due_ms(&self) -> u64 {
         self.due_ms
     }
 
-    /// Whether the relay must send one now.
+    /// Returns whether the relay must send a heartbeat now, and if so counts it as sent.
     pub fn start(&mut self, now_ms: u64) -> bool {
         let is_due = self.due_ms <= now_ms;
         if is_due {
@@ -124,7 +127,7 @@ impl Heartbeats {
         is_due
     }
 
-    /// Counts one from the device; whether the relay must echo it.
+    /// Counts a heartbeat from the device, and returns whether the relay must echo it.
     pub fn received(&mut self) -> bool {
         let is_new = self.unanswered == 0;
         self.unanswered = self.unanswered.saturating_sub(1);
