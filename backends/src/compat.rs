@@ -1,4 +1,4 @@
-//! Gives the stores the earlier pair of traits, which the contract's rules take.
+//! Gives the stores the earlier pair of traits, which old callers use and the contract's `Subject` still requires.
 
 use crate::scylla::Scylla;
 use drover_storage::Store;

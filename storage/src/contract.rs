@@ -1,6 +1,6 @@
-//! What every implementation of [`LogStore`] and [`ControlStore`] must do, as tests. Each rule is a public function that
-//! takes a [`Subject`], and the `contract!` macro makes a test of each. This file has the shared helpers and the rules
-//! about reopening, concurrency and shutdown; `store` has the rules of [`crate::Store`], for `store_contract!`.
+//! What every implementation of [`Store`] must do, as tests. Each rule is a public function that takes a [`Subject`], and
+//! the macros `contract!` and `store_contract!` make a test of each. This file has the shared helpers and the rules about
+//! reopening, concurrency and shutdown. A store that has only the earlier pair of traits can pass `contract!` too.
 //!
 //! ```ignore
 //! struct Mine(/* where the store lives */);
@@ -8,29 +8,32 @@
 //! drover_storage::contract!(Mine::new);
 //! ```
 
+mod compat;
 mod control;
 mod log;
 mod snapshot;
 mod store;
 
+pub use self::compat::{record, stream};
 pub use self::control::*;
 pub use self::log::*;
 pub use self::snapshot::*;
 pub use self::store::*;
 
-use crate::control::{Check, ControlBatch, ControlStore, DirectoryKey, DirectoryKind, Outcome, Write};
-use crate::log::{Append, AppendBatch, Delete, IndexEntry, LogStore, Record, StreamId, StreamKind};
-use crate::{Done, RealmId, StoreError};
+use self::compat::{open, opened};
+use crate::control::{Check, ControlBatch, DirectoryKey, DirectoryKind, Outcome, Write};
+use crate::log::{IndexEntry, Record};
+use crate::stream::{Append, Delete, Kind, Part, Stream};
+use crate::{Done, Generation, Partition, RealmId, Store, StoreError};
 use bytes::Bytes;
-use drover_wire::id::GroupId;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 /// Where a store under test lives.
 pub trait Subject {
-    /// The implementation.
-    type Store: LogStore + ControlStore + 'static;
+    /// The implementation under test. A [`Store`] gets these two earlier traits by implementing `compat::AsStore`.
+    type Store: crate::log::LogStore + crate::control::ControlStore + 'static;
 
     /// Opens the store: empty at first, later with everything that was acknowledged. The previous handle has been
     /// dropped.
@@ -100,7 +103,8 @@ pub fn rules<S: Subject>() -> Vec<fn(&S)> {
 /// # Errors
 /// The store's error.
 ///
-/// # Panics If the callback is not called within a minute.
+/// # Panics
+/// If the callback is not called within a minute.
 pub fn wait<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreError> {
     let (sender, receiver) = mpsc::sync_channel(1);
     call(Box::new(move |result| {
@@ -111,16 +115,12 @@ pub fn wait<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreErr
         .expect("the store answers")
 }
 
-/// A stream for tests.
-pub fn stream(kind: StreamKind, group: u8) -> StreamId {
-    StreamId {
-        kind,
-        group: GroupId([group; 32]),
-    }
+fn handshakes(group: u8) -> Stream {
+    stream_of(Kind::HANDSHAKES, group)
 }
 
-fn envelopes(group: u8) -> StreamId {
-    stream(StreamKind::Envelopes, group)
+fn envelopes(group: u8) -> Stream {
+    stream_of(Kind::ENVELOPES, group)
 }
 
 /// A realm for tests.
@@ -133,38 +133,35 @@ pub fn budget_bytes(length: usize) -> u32 {
     length.saturating_sub(7) as u32
 }
 
-/// A record whose address and bytes follow from its stream and number.
-pub fn record(stream: StreamId, seq: u64, length: usize) -> Append {
-    let new = sample(stream.into(), seq, length);
-    Append {
-        stream,
-        seq,
-        id: new.id,
-        bytes: new.bytes,
-        budget_bytes: new.budget_bytes,
+/// The main partition of the realm with this name.
+fn main_of(name: &str) -> Partition {
+    Partition::main(realm(name))
+}
+
+/// A part that only changes streams. Its realm has an empty name, and no rule looks at that realm's usage.
+fn records_part(appends: Vec<Append>, deletes: Vec<Delete>) -> Part {
+    part("", appends, deletes)
+}
+
+/// A part that only sets a realm's usage.
+fn usage_part(realm: RealmId, bytes: u64) -> Part {
+    Part {
+        usage: Some(bytes),
+        ..Part::new(realm, Generation::FIRST)
     }
 }
 
-fn append(store: &impl LogStore, appends: Vec<Append>) {
-    wait(|done| {
-        store.append(
-            AppendBatch {
-                appends,
-                ..AppendBatch::default()
-            },
-            done,
-        )
-    })
-    .expect("appends");
+/// Appends one batch, of which every part must succeed.
+fn append_batch(store: &dyn Store, parts: Vec<Part>) {
+    let count = parts.len();
+    assert_eq!(outcomes(store, parts), vec![Ok(()); count]);
 }
 
-fn read(
-    store: &impl LogStore,
-    stream: StreamId,
-    from: u64,
-    records_max: usize,
-    bytes_max: usize,
-) -> Vec<Record> {
+fn append(store: &dyn Store, appends: Vec<Append>) {
+    append_batch(store, vec![records_part(appends, vec![])]);
+}
+
+fn read(store: &dyn Store, stream: Stream, from: u64, records_max: usize, bytes_max: usize) -> Vec<Record> {
     wait(|done| store.read(stream, from, records_max, bytes_max, done)).expect("reads")
 }
 
@@ -187,17 +184,17 @@ fn equals(key: &str, value: &str) -> Check {
     Check::Equals(key.into(), Bytes::copy_from_slice(value.as_bytes()))
 }
 
-fn commit(store: &impl ControlStore, name: &str, checks: Vec<Check>, writes: Vec<Write>) -> Outcome {
+fn commit(store: &dyn Store, name: &str, checks: Vec<Check>, writes: Vec<Write>) -> Outcome {
     let batch = ControlBatch {
         checks,
         writes,
         directory: Vec::new(),
     };
-    wait(|done| store.commit(realm(name), batch, done)).expect("commits")
+    wait(|done| store.commit(main_of(name), Generation::FIRST, batch, done)).expect("commits")
 }
 
-fn load(store: &impl ControlStore, name: &str) -> Vec<(String, String)> {
-    let records = wait(|done| store.load(realm(name), done)).expect("loads");
+fn load(store: &dyn Store, name: &str) -> Vec<(String, String)> {
+    let records = wait(|done| store.load(main_of(name), done)).expect("loads");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
     records
         .iter()
@@ -219,12 +216,12 @@ fn token(name: &str) -> DirectoryKey {
     }
 }
 
-fn claim(store: &impl ControlStore, name: &str, keys: &[&str]) -> Vec<RealmId> {
+fn claim(store: &dyn Store, name: &str, keys: &[&str]) -> Vec<RealmId> {
     let keys = keys.iter().map(|k| token(k)).collect();
-    wait(|done| store.claim(realm(name), keys, done)).expect("claims")
+    wait(|done| store.claim(main_of(name), keys, done)).expect("claims")
 }
 
-fn tokens(store: &impl ControlStore) -> Vec<(String, RealmId, String)> {
+fn tokens(store: &dyn Store) -> Vec<(String, RealmId, String)> {
     let entries = store.directory(DirectoryKind::Token).expect("lists");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
     entries
@@ -235,44 +232,47 @@ fn tokens(store: &impl ControlStore) -> Vec<(String, RealmId, String)> {
 
 /// An empty batch succeeds.
 pub fn an_empty_batch_is_answered(subject: &impl Subject) {
-    let store = subject.open();
-    append(&store, Vec::new());
-    assert_eq!(commit(&store, "ws:a", vec![], vec![]), Outcome::Applied);
-    assert_eq!(claim(&store, "ws:a", &[]), []);
+    let handle = open(subject);
+    let store = handle.store();
+    append(store, Vec::new());
+    assert_eq!(commit(store, "ws:a", vec![], vec![]), Outcome::Applied);
+    assert_eq!(claim(store, "ws:a", &[]), []);
 }
 
 /// Reopening preserves all data, and the store accepts further writes.
 pub fn a_reopened_store_has_everything_acknowledged(subject: &impl Subject) {
     for round in 0..4_u64 {
-        let store = subject.open();
-        let records = read(&store, envelopes(1), 0, usize::MAX, usize::MAX);
+        let handle = open(subject);
+        let store = handle.store();
+        let records = read(store, envelopes(1), 0, usize::MAX, usize::MAX);
         let expected: Vec<_> = (0..round * 10)
             .map(|seq| Record {
                 seq,
-                bytes: record(envelopes(1), seq, 500 * seq as usize).bytes,
+                bytes: sample(envelopes(1), seq, 500 * seq as usize).bytes,
             })
             .collect();
         assert_eq!(records, expected);
         assert_eq!(wait(|done| store.usage(realm("ws:a"), done)), Ok(round));
         let written: Vec<_> = (0..round).map(|n| (n.to_string(), "v".to_string())).collect();
-        assert_eq!(load(&store, "ws:a"), written);
-        assert_eq!(tokens(&store).len() as u64, round);
+        assert_eq!(load(store, "ws:a"), written);
+        assert_eq!(tokens(store).len() as u64, round);
 
         let appends = (0..10)
             .map(|n| round * 10 + n)
-            .map(|n| record(envelopes(1), n, 500 * n as usize));
-        let batch = AppendBatch {
-            appends: appends.collect(),
-            usage: vec![(realm("ws:a"), round + 1)],
-            ..AppendBatch::default()
-        };
-        wait(|done| store.append(batch, done)).expect("appends");
+            .map(|n| sample(envelopes(1), n, 500 * n as usize));
+        append_batch(
+            store,
+            vec![
+                records_part(appends.collect(), vec![]),
+                usage_part(realm("ws:a"), round + 1),
+            ],
+        );
         let key = round.to_string();
         assert_eq!(
-            commit(&store, "ws:a", vec![absent(&key)], vec![put(&key, "v")]),
+            commit(store, "ws:a", vec![absent(&key)], vec![put(&key, "v")]),
             Outcome::Applied
         );
-        claim(&store, "ws:a", &[&key]);
+        claim(store, "ws:a", &[&key]);
     }
 }
 
@@ -281,26 +281,21 @@ pub fn many_threads_append_without_loss(subject: &impl Subject) {
     const THREADS: u8 = 8;
     const BATCHES: u64 = 100;
     {
-        let store = subject.open();
+        let handle = open(subject);
+        let store = handle.store();
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
-                let store = &store;
                 scope.spawn(move || {
                     let (sender, receiver) = mpsc::channel();
                     for batch in 0..BATCHES {
                         let sender = sender.clone();
                         let appends = (0..10)
-                            .map(|n| record(envelopes(thread), batch * 10 + n, 64))
+                            .map(|n| sample(envelopes(thread), batch * 10 + n, 64))
                             .collect();
                         let done: Done<()> = Box::new(move |r| sender.send(r).expect("heard"));
-                        store.append(
-                            AppendBatch {
-                                appends,
-                                ..AppendBatch::default()
-                            },
-                            done,
-                        );
+                        append_part(store, records_part(appends, vec![]), done);
                     }
+
                     for _ in 0..BATCHES {
                         receiver
                             .recv_timeout(Duration::from_secs(60))
@@ -311,16 +306,19 @@ pub fn many_threads_append_without_loss(subject: &impl Subject) {
             }
         });
     }
-    let store = subject.open();
+
+    let handle = open(subject);
+    let store = handle.store();
     for thread in 0..THREADS {
-        let records = read(&store, envelopes(thread), 0, usize::MAX, usize::MAX);
+        let records = read(store, envelopes(thread), 0, usize::MAX, usize::MAX);
         assert_eq!(seqs(&records), (0..BATCHES * 10).collect::<Vec<_>>());
     }
 }
 
 /// One caller's requests complete in order, within the log and within the control store.
 pub fn answers_of_one_caller_come_in_order(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     type Order = Arc<Mutex<Vec<u64>>>;
     fn note<T>(order: &Order, n: u64) -> Done<T> {
         let order = order.clone();
@@ -329,26 +327,26 @@ pub fn answers_of_one_caller_come_in_order(subject: &impl Subject) {
             order.lock().expect("not poisoned").push(n);
         })
     }
-    let (log, control) = (Order::default(), Order::default());
+
+    let log = Order::default();
+    let control = Order::default();
     for n in 0..300 {
-        let batch = AppendBatch {
-            appends: vec![record(envelopes(1), n, 10)],
-            ..AppendBatch::default()
-        };
-        store.append(batch, note(&log, n));
-        match n % 2 {
-            0 => {
-                let batch = ControlBatch {
-                    writes: vec![put("k", &n.to_string())],
-                    ..ControlBatch::default()
-                };
-                store.commit(realm("ws:a"), batch, note(&control, n));
-            }
-            _ => store.claim(realm("ws:a"), vec![token(&n.to_string())], note(&control, n)),
+        let appends = vec![sample(envelopes(1), n, 10)];
+        append_part(store, records_part(appends, vec![]), note(&log, n));
+        if n % 2 == 0 {
+            let batch = ControlBatch {
+                writes: vec![put("k", &n.to_string())],
+                ..ControlBatch::default()
+            };
+            store.commit(main_of("ws:a"), Generation::FIRST, batch, note(&control, n));
+        } else {
+            store.claim(main_of("ws:a"), vec![token(&n.to_string())], note(&control, n));
         }
     }
-    append(&store, vec![]);
-    commit(&store, "ws:a", vec![], vec![]);
+
+    // These two block until they are answered, and so until all requests before them are.
+    append(store, vec![]);
+    commit(store, "ws:a", vec![], vec![]);
     for order in [log, control] {
         assert_eq!(*order.lock().expect("not poisoned"), (0..300).collect::<Vec<_>>());
     }
@@ -357,25 +355,23 @@ pub fn answers_of_one_caller_come_in_order(subject: &impl Subject) {
 /// Dropping the last handle first answers every submitted request, and those that succeeded are durable.
 pub fn dropping_the_store_answers_everything(subject: &impl Subject) {
     let answers: Arc<Mutex<HashMap<u64, Result<(), StoreError>>>> = Arc::default();
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     for n in 0..500 {
         let answers = answers.clone();
-        let appends = vec![record(envelopes(1), n, 1000)];
+        let appends = vec![sample(envelopes(1), n, 1000)];
         let done: Done<()> = Box::new(move |r| {
             answers.lock().expect("not poisoned").insert(n, r);
         });
-        store.append(
-            AppendBatch {
-                appends,
-                ..AppendBatch::default()
-            },
-            done,
-        );
+        append_part(store, records_part(appends, vec![]), done);
     }
-    drop(store);
+
+    drop(handle);
     let answers = std::mem::take(&mut *answers.lock().expect("not poisoned"));
     assert_eq!(answers.len(), 500);
-    let store = subject.open();
+
+    let handle = open(subject);
+    let store = handle.store();
     let mut expected: Vec<_> = answers
         .iter()
         .filter(|(_, r)| r.is_ok())
@@ -383,7 +379,7 @@ pub fn dropping_the_store_answers_everything(subject: &impl Subject) {
         .collect();
     expected.sort();
     assert_eq!(
-        seqs(&read(&store, envelopes(1), 0, usize::MAX, usize::MAX)),
+        seqs(&read(store, envelopes(1), 0, usize::MAX, usize::MAX)),
         expected
     );
 }

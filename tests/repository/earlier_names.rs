@@ -11,8 +11,8 @@ const EXEMPT: [&str; 3] = [
     "engine/src/core/effects.rs",
     // `Event::Stored`.
     "engine/src/core/event.rs",
-    // `Subject` and the rules that take it. They are also the tests of the earlier store traits.
-    "storage/src/contract",
+    // `Subject::Store`.
+    "storage/src/contract.rs",
 ];
 
 /// A source file, named relative to the repository.

@@ -1,10 +1,11 @@
-//! What every log must do: streams, their indexes, deletions, usage.
+//! The rules for streams: their records and indexes, deletions, and usage.
 
 use super::*;
 
 /// Appended records of any size are read back in ascending order.
 pub fn records_come_back_as_appended_and_in_order(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let lengths = [0, 1, 300, 4_095, 4_096, 8_191, 8_192, 70_000, 1 << 20];
     let appends: Vec<_> = lengths
         .iter()
@@ -12,12 +13,12 @@ pub fn records_come_back_as_appended_and_in_order(subject: &impl Subject) {
         .collect();
     let appends: Vec<_> = appends
         .into_iter()
-        .map(|(&length, seq)| record(envelopes(1), seq, length))
+        .map(|(&length, seq)| sample(envelopes(1), seq, length))
         .collect();
     for half in appends.chunks(5) {
-        append(&store, half.to_vec());
+        append(store, half.to_vec());
     }
-    let records = read(&store, envelopes(1), 0, usize::MAX, usize::MAX);
+    let records = read(store, envelopes(1), 0, usize::MAX, usize::MAX);
     let expected: Vec<_> = appends
         .into_iter()
         .map(|a| Record {
@@ -30,70 +31,78 @@ pub fn records_come_back_as_appended_and_in_order(subject: &impl Subject) {
 
 /// Kind and group keep streams apart.
 pub fn streams_do_not_mix(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let streams = [
         envelopes(0),
         envelopes(1),
         envelopes(0xff),
-        stream(StreamKind::Handshakes, 0),
-        stream(StreamKind::Handshakes, 1),
-        stream(StreamKind::Handshakes, 0xff),
+        handshakes(0),
+        handshakes(1),
+        handshakes(0xff),
     ];
     append(
-        &store,
+        store,
         streams
             .iter()
-            .flat_map(|&s| (0..3).map(move |seq| record(s, seq, 10)))
+            .flat_map(|&s| (0..3).map(move |seq| sample(s, seq, 10)))
             .collect(),
     );
     for stream in streams {
-        let records = read(&store, stream, 0, usize::MAX, usize::MAX);
+        let records = read(store, stream, 0, usize::MAX, usize::MAX);
         let expected: Vec<_> = (0..3)
             .map(|seq| Record {
                 seq,
-                bytes: record(stream, seq, 10).bytes,
+                bytes: sample(stream, seq, 10).bytes,
             })
             .collect();
         assert_eq!(records, expected);
-        assert_eq!(wait(|done| store.index(stream, done)).expect("reads").len(), 3);
+        assert_eq!(
+            wait(|done| store.index(stream, 0, usize::MAX, done))
+                .expect("reads")
+                .len(),
+            3
+        );
     }
-    assert_eq!(read(&store, envelopes(2), 0, usize::MAX, usize::MAX), []);
+    assert_eq!(read(store, envelopes(2), 0, usize::MAX, usize::MAX), []);
 }
 
 /// A reader never sees a part of a batch.
 pub fn a_batch_is_seen_whole_or_not_at_all(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for batch in 0..50_u64 {
                 append(
-                    &store,
+                    store,
                     (0..20)
-                        .map(|n| record(envelopes(1), batch * 20 + n, 100))
+                        .map(|n| sample(envelopes(1), batch * 20 + n, 100))
                         .collect(),
                 );
             }
         });
         while !writer.is_finished() {
-            let records = read(&store, envelopes(1), 0, usize::MAX, usize::MAX);
+            let records = read(store, envelopes(1), 0, usize::MAX, usize::MAX);
             assert_eq!(records.len() % 20, 0, "a part of a batch");
         }
     });
-    assert_eq!(read(&store, envelopes(1), 0, usize::MAX, usize::MAX).len(), 1000);
+    assert_eq!(read(store, envelopes(1), 0, usize::MAX, usize::MAX).len(), 1000);
 }
 
 /// A read respects its first number, its record limit and its byte limit.
 pub fn read_keeps_its_bounds(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let stream = envelopes(1);
     append(
-        &store,
+        store,
         [10, 20, 30, 40]
             .iter()
-            .map(|&seq| record(stream, seq, 100))
+            .map(|&seq| sample(stream, seq, 100))
             .collect(),
     );
-    let seqs_of = |from, records, bytes| seqs(&read(&store, stream, from, records, bytes));
+    let seqs_of = |from, records, bytes| seqs(&read(store, stream, from, records, bytes));
     assert_eq!(seqs_of(0, 10, usize::MAX), [10, 20, 30, 40]);
     assert_eq!(seqs_of(20, 10, usize::MAX), [20, 30, 40]);
     assert_eq!(seqs_of(21, 10, usize::MAX), [30, 40]);
@@ -112,20 +121,21 @@ pub fn read_keeps_its_bounds(subject: &impl Subject) {
 
 /// Records come in the order asked, without missing ones, up to the byte limit.
 pub fn read_seqs_answers_in_the_order_asked(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let stream = envelopes(1);
     append(
-        &store,
+        store,
         [10, 20, 30, 40]
             .iter()
-            .map(|&seq| record(stream, seq, 100))
+            .map(|&seq| sample(stream, seq, 100))
             .collect(),
     );
-    append(&store, vec![record(envelopes(2), 50, 100)]);
+    append(store, vec![sample(envelopes(2), 50, 100)]);
     let seqs_of = |asked: &[u64], bytes| {
         let records = wait(|done| store.read_seqs(stream, asked.to_vec(), bytes, done)).expect("reads");
         for found in &records {
-            assert_eq!(found.bytes, record(stream, found.seq, 100).bytes);
+            assert_eq!(found.bytes, sample(stream, found.seq, 100).bytes);
         }
         seqs(&records)
     };
@@ -140,14 +150,16 @@ pub fn read_seqs_answers_in_the_order_asked(subject: &impl Subject) {
 
 /// `read_seqs` agrees with `read` for any selection of numbers, close together or far apart.
 pub fn read_seqs_agrees_with_read(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let stream = envelopes(1);
-    // Gaps of all sizes.
+    // The stream has gaps of all sizes.
     let present: Vec<u64> = (1..400_u64).filter(|n| n % 7 != 0 && (n / 50) % 3 != 1).collect();
     append(
-        &store,
-        present.iter().map(|&seq| record(stream, seq, 20)).collect(),
+        store,
+        present.iter().map(|&seq| sample(stream, seq, 20)).collect(),
     );
+
     for step in 1..40 {
         for asked in [
             (0..450).step_by(step).collect::<Vec<u64>>(),
@@ -168,13 +180,14 @@ pub fn read_seqs_agrees_with_read(subject: &impl Subject) {
 
 /// The index describes records of every size.
 pub fn index_lists_number_address_and_length(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let appends: Vec<_> = [(3, 0), (4, 300), (9, 9_000), (10, 1 << 20)]
         .iter()
-        .map(|&(seq, length)| record(envelopes(1), seq, length))
+        .map(|&(seq, length)| sample(envelopes(1), seq, length))
         .collect();
-    append(&store, appends.clone());
-    let index = wait(|done| store.index(envelopes(1), done)).expect("reads");
+    append(store, appends.clone());
+    let index = wait(|done| store.index(envelopes(1), 0, usize::MAX, done)).expect("reads");
     assert_eq!(index.len(), appends.len());
     for (entry, append) in index.iter().zip(&appends) {
         let length = append.bytes.len();
@@ -185,60 +198,61 @@ pub fn index_lists_number_address_and_length(subject: &impl Subject) {
 
 /// The store keeps the last usage given, and does not sum them.
 pub fn usage_is_the_last_value_given(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let usage = |name: &str| wait(|done| store.usage(realm(name), done)).expect("reads");
     assert_eq!(usage("ws:a"), 0);
     for (a, b) in [(10, 5), (20, 6)] {
-        let usage = vec![(realm("ws:a"), a), (realm("ws:ab"), b)];
-        let batch = AppendBatch {
-            appends: vec![record(envelopes(1), a, 10)],
-            usage,
-            ..AppendBatch::default()
-        };
-        wait(|done| store.append(batch, done)).expect("appends");
+        let parts = vec![
+            records_part(vec![sample(envelopes(1), a, 10)], vec![]),
+            usage_part(realm("ws:a"), a),
+            usage_part(realm("ws:ab"), b),
+        ];
+        append_batch(store, parts);
     }
     assert_eq!((usage("ws:a"), usage("ws:ab"), usage("ws:b")), (20, 6, 0));
 }
 
-fn index(store: &impl LogStore, stream: StreamId) -> Vec<IndexEntry> {
-    wait(|done| store.index(stream, done)).expect("reads")
+fn index(store: &dyn Store, stream: Stream) -> Vec<IndexEntry> {
+    wait(|done| store.index(stream, 0, usize::MAX, done)).expect("reads")
 }
 
-fn delete(store: &impl LogStore, stream: StreamId, entries: Vec<IndexEntry>) {
-    let batch = AppendBatch {
-        deletes: vec![Delete { stream, entries }],
-        ..AppendBatch::default()
-    };
-    wait(|done| store.append(batch, done)).expect("deletes");
+fn delete(store: &dyn Store, stream: Stream, entries: Vec<IndexEntry>) {
+    let deletes = vec![Delete::Entries(stream, entries)];
+    append_batch(store, vec![records_part(vec![], deletes)]);
 }
 
 /// Deleted records of any size are permanently gone from every kind of read. Their neighbours, other streams and later
 /// records stay. Deleting a missing record is no error.
 pub fn deleted_records_are_gone_and_nothing_else(subject: &impl Subject) {
-    let (mine, other) = (envelopes(1), stream(StreamKind::Handshakes, 1));
+    let mine = envelopes(1);
+    let other = handshakes(1);
     let lengths = [1, 300, 9_000, 1 << 20];
     let kept = [2, 5, 6, 9, 12];
     {
-        let store = subject.open();
+        let handle = open(subject);
+        let store = handle.store();
         for stream in [mine, other] {
-            let appends = (1..=12).map(|seq| record(stream, seq, lengths[seq as usize % 4]));
-            append(&store, appends.collect());
+            let appends = (1..=12).map(|seq| sample(stream, seq, lengths[seq as usize % 4]));
+            append(store, appends.collect());
         }
-        let gone: Vec<_> = index(&store, mine)
+        let gone: Vec<_> = index(store, mine)
             .into_iter()
             .filter(|e| !kept.contains(&e.seq))
             .collect();
-        delete(&store, mine, gone.clone());
-        delete(&store, mine, gone);
-        delete(&store, envelopes(2), index(&store, other));
-        append(&store, vec![record(mine, 13, 50)]);
+        delete(store, mine, gone.clone());
+        delete(store, mine, gone);
+        delete(store, envelopes(2), index(store, other));
+        append(store, vec![sample(mine, 13, 50)]);
     }
-    let store = subject.open();
+
+    let handle = open(subject);
+    let store = handle.store();
     let expected = [&kept[..], &[13]].concat();
-    let of_index = |stream| index(&store, stream).iter().map(|e| e.seq).collect::<Vec<_>>();
+    let of_index = |stream| index(store, stream).iter().map(|e| e.seq).collect::<Vec<_>>();
     assert_eq!(of_index(mine), expected);
-    assert_eq!(seqs(&read(&store, mine, 0, usize::MAX, usize::MAX)), expected);
-    assert_eq!(seqs(&read(&store, mine, 3, 2, usize::MAX)), [5, 6]);
+    assert_eq!(seqs(&read(store, mine, 0, usize::MAX, usize::MAX)), expected);
+    assert_eq!(seqs(&read(store, mine, 3, 2, usize::MAX)), [5, 6]);
     let asked = wait(|done| store.read_seqs(mine, (1..=13).rev().collect(), usize::MAX, done));
     let backwards: Vec<_> = expected.iter().rev().copied().collect();
     assert_eq!(seqs(&asked.expect("reads")), backwards);
@@ -247,30 +261,24 @@ pub fn deleted_records_are_gone_and_nothing_else(subject: &impl Subject) {
 
 /// A deletion becomes visible atomically, together with the appends in its batch.
 pub fn a_deletion_is_seen_whole_or_not_at_all(subject: &impl Subject) {
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let mine = envelopes(1);
-    let twenty = |batch: u64| (0..20).map(move |n| record(mine, batch * 20 + n, 100));
-    append(&store, twenty(0).collect());
+    let twenty = |batch: u64| (0..20).map(move |n| sample(mine, batch * 20 + n, 100));
+    append(store, twenty(0).collect());
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for batch in 1..50 {
-                let batch = AppendBatch {
-                    appends: twenty(batch).collect(),
-                    deletes: vec![Delete {
-                        stream: mine,
-                        entries: index(&store, mine),
-                    }],
-                    usage: Vec::new(),
-                };
-                wait(|done| store.append(batch, done)).expect("appends");
+                let deletes = vec![Delete::Entries(mine, index(store, mine))];
+                append_batch(store, vec![records_part(twenty(batch).collect(), deletes)]);
             }
         });
         while !writer.is_finished() {
-            let found = seqs(&read(&store, mine, 0, usize::MAX, usize::MAX));
+            let found = seqs(&read(store, mine, 0, usize::MAX, usize::MAX));
             assert_eq!((found.len(), found[0] % 20), (20, 0), "{found:?}");
         }
     });
-    assert_eq!(index(&store, mine)[0].seq, 49 * 20);
+    assert_eq!(index(store, mine)[0].seq, 49 * 20);
 }
 
 /// A deletion and the resulting usage are applied together, wherever a series of deletions is interrupted.
@@ -278,34 +286,37 @@ pub fn a_deletion_shares_its_batch_with_the_usage(subject: &impl Subject) {
     let mine = envelopes(1);
     let mut left: u64 = (0..40).map(|seq| u64::from(budget_bytes(10 * seq))).sum();
     {
-        let store = subject.open();
-        let appends = (0..40).map(|seq| record(mine, seq, 10 * seq as usize));
-        let batch = AppendBatch {
-            appends: appends.collect(),
-            usage: vec![(realm("ws:a"), left)],
-            ..AppendBatch::default()
-        };
-        wait(|done| store.append(batch, done)).expect("appends");
+        let handle = open(subject);
+        let store = handle.store();
+        let appends = (0..40).map(|seq| sample(mine, seq, 10 * seq as usize));
+        append_batch(
+            store,
+            vec![
+                records_part(appends.collect(), vec![]),
+                usage_part(realm("ws:a"), left),
+            ],
+        );
     }
+
     for part in 0..4 {
-        let store = subject.open();
-        let found = index(&store, mine);
+        let handle = open(subject);
+        let store = handle.store();
+        let found = index(store, mine);
         assert_eq!(found.len(), 40 - part * 10);
         assert_eq!(found.iter().map(|e| u64::from(e.budget_bytes)).sum::<u64>(), left);
         assert_eq!(wait(|done| store.usage(realm("ws:a"), done)), Ok(left));
+
         let entries = found[..10].to_vec();
         left -= entries.iter().map(|e| u64::from(e.budget_bytes)).sum::<u64>();
-        let batch = AppendBatch {
-            deletes: vec![Delete {
-                stream: mine,
-                entries,
-            }],
-            usage: vec![(realm("ws:a"), left)],
-            ..AppendBatch::default()
-        };
-        wait(|done| store.append(batch, done)).expect("deletes");
+        let deletes = vec![Delete::Entries(mine, entries)];
+        append_batch(
+            store,
+            vec![records_part(vec![], deletes), usage_part(realm("ws:a"), left)],
+        );
     }
-    let store = subject.open();
-    assert_eq!(index(&store, mine), []);
+
+    let handle = open(subject);
+    let store = handle.store();
+    assert_eq!(index(store, mine), []);
     assert_eq!(wait(|done| store.usage(realm("ws:a"), done)), Ok(0));
 }

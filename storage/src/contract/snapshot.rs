@@ -14,35 +14,32 @@ fn is_deleted(seq: u64, last: u64) -> bool {
     seq + 2 <= last && (seq + 2).is_multiple_of(4)
 }
 
-fn handshakes(writer: u8) -> StreamId {
-    stream(StreamKind::Handshakes, writer)
-}
-
 fn realm_of(writer: u8) -> RealmId {
     realm(&format!("ws:{writer}"))
 }
 
 /// One round of a writer: a log append, then a control commit, each awaited.
-fn write_round(store: &(impl LogStore + ControlStore), writer: u8, seq: u64) {
-    let appends = [(envelopes(writer), 700), (handshakes(writer), 60)];
-    let mut batch = AppendBatch {
-        appends: appends.map(|(stream, length)| record(stream, seq, length)).into(),
-        usage: vec![(realm_of(writer), seq)],
-        ..AppendBatch::default()
-    };
+fn write_round(store: &dyn Store, writer: u8, seq: u64) {
+    let appends = vec![
+        sample(envelopes(writer), seq, 700),
+        sample(handshakes(writer), seq, 60),
+    ];
+    let mut deletes = Vec::new();
     if is_deleted(seq.saturating_sub(2), seq) {
-        let old = record(envelopes(writer), seq - 2, 700);
-        batch.deletes.push(Delete {
-            stream: old.stream,
-            entries: vec![IndexEntry {
-                seq: old.seq,
-                id: old.id,
-                bytes: old.bytes.len() as u32,
-                budget_bytes: old.budget_bytes,
-            }],
-        });
+        let old = sample(envelopes(writer), seq - 2, 700);
+        let entry = IndexEntry {
+            seq: old.seq,
+            id: old.id,
+            bytes: old.bytes.len() as u32,
+            budget_bytes: old.budget_bytes,
+        };
+        deletes.push(Delete::Entries(old.stream, vec![entry]));
     }
-    wait(|done| store.append(batch, done)).expect("appends");
+    append_batch(
+        store,
+        vec![records_part(appends, deletes), usage_part(realm_of(writer), seq)],
+    );
+
     let batch = ControlBatch {
         writes: vec![Write {
             key: b"round".to_vec(),
@@ -50,11 +47,12 @@ fn write_round(store: &(impl LogStore + ControlStore), writer: u8, seq: u64) {
         }],
         ..ControlBatch::default()
     };
-    wait(|done| store.commit(realm_of(writer), batch, done)).expect("commits");
+    let partition = Partition::main(realm_of(writer));
+    wait(|done| store.commit(partition, Generation::FIRST, batch, done)).expect("commits");
 }
 
 /// Checks that a copy holds a complete prefix of this writer's rounds: at least `before` of them, and at most `after`.
-fn check(copy: &Embedded, writer: u8, before: u64, after: u64) {
+fn check(copy: &dyn Store, writer: u8, before: u64, after: u64) {
     let all = |stream| seqs(&read(copy, stream, 0, usize::MAX, usize::MAX));
     let last = all(handshakes(writer)).len() as u64;
     assert!(
@@ -65,15 +63,19 @@ fn check(copy: &Embedded, writer: u8, before: u64, after: u64) {
         last <= after,
         "writer {writer}: {after} was not begun before the snapshot was there, {last} is in it"
     );
+
     assert!(all(handshakes(writer)).into_iter().eq(1..=last));
     let kept = (1..=last).filter(|seq| !is_deleted(*seq, last));
     assert_eq!(all(envelopes(writer)), kept.collect::<Vec<_>>());
     for found in read(copy, envelopes(writer), 0, usize::MAX, usize::MAX) {
-        assert_eq!(found.bytes, record(envelopes(writer), found.seq, 700).bytes);
+        assert_eq!(found.bytes, sample(envelopes(writer), found.seq, 700).bytes);
     }
     let usage = wait(|done| copy.usage(realm_of(writer), done)).expect("reads");
     assert_eq!(usage, last, "writer {writer}");
-    let round = wait(|done| copy.get(realm_of(writer), b"round".to_vec(), done)).expect("reads");
+
+    // A round commits after its append, so the control record may be one round behind.
+    let partition = Partition::main(realm_of(writer));
+    let round = wait(|done| copy.get(partition, b"round".to_vec(), done)).expect("reads");
     let round = round.map_or(0, |round| {
         u64::from_be_bytes(round[..].try_into().expect("a number"))
     });
@@ -94,14 +96,17 @@ pub fn a_snapshot_is_one_moment<S: Subject>(subject: &S) {
             self.0.store(true, Ordering::Release);
         }
     }
+
     let copies = tempfile::tempdir().expect("temporary folder");
-    let store = subject.open();
+    let handle = open(subject);
+    let store = handle.store();
     let ended = AtomicBool::new(false);
     let acknowledged: Vec<AtomicU64> = (0..WRITERS).map(|_| AtomicU64::new(0)).collect();
     std::thread::scope(|scope| {
         let _end = End(&ended);
         for writer in 0..WRITERS {
-            let (store, ended, acknowledged) = (&store, &ended, &acknowledged);
+            let ended = &ended;
+            let acknowledged = &acknowledged;
             scope.spawn(move || {
                 for seq in 1.. {
                     if ended.load(Ordering::Acquire) {
@@ -112,6 +117,7 @@ pub fn a_snapshot_is_one_moment<S: Subject>(subject: &S) {
                 }
             });
         }
+
         let now = || -> Vec<u64> { acknowledged.iter().map(|n| n.load(Ordering::Acquire)).collect() };
         let go_on = |rounds| {
             let upto: Vec<u64> = now().iter().map(|seq| seq + rounds).collect();
@@ -124,12 +130,14 @@ pub fn a_snapshot_is_one_moment<S: Subject>(subject: &S) {
                 std::thread::yield_now();
             }
         };
+
         for n in 0..SNAPSHOTS {
             go_on(ROUNDS);
             let before = now();
             let snapshot = store.snapshot().expect("is open");
             // Each writer may have had one more round in flight.
             let after: Vec<u64> = now().iter().map(|seq| seq + 1).collect();
+
             go_on(ROUNDS);
             let to = copies.path().join(n.to_string());
             let findings = snapshot.copy(&to).expect("copies");
@@ -139,6 +147,7 @@ pub fn a_snapshot_is_one_moment<S: Subject>(subject: &S) {
                 snapshot.copy(&to).is_err(),
                 "an existing store is never overwritten"
             );
+
             go_on(1);
             let copy = Embedded::open(&to).expect("opens");
             // The original keeps running, and clients have seen the numbers that it assigns.

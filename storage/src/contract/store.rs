@@ -1,6 +1,6 @@
 //! Rules for heads, range deletions, pages, partitions and listings.
 
-use super::{Subject, budget_bytes, put, realm, token, wait};
+use super::{Subject, budget_bytes, opened, put, realm, token, wait};
 use crate::control::{ControlBatch, DirectoryKey, DirectoryKind, Names, Outcome, Write};
 use crate::stream::{Append, Delete, Kind, Listed, Part, Stream};
 use crate::{Done, Generation, Partition, Store, StoreError};
@@ -66,10 +66,6 @@ pub fn outcomes(store: &dyn Store, parts: Vec<Part>) -> Vec<Result<(), StoreErro
     wait(|done| store.append(parts, Box::new(|all| done(Ok(all))))).expect("answers")
 }
 
-fn opened(subject: &impl Subject, run: impl FnOnce(&dyn Store)) {
-    run(crate::log::LogStore::backing_store(&subject.open()).expect("implements Store"));
-}
-
 fn write(store: &dyn Store, partition: &Partition, writes: Vec<Write>) {
     let batch = ControlBatch {
         writes,
@@ -104,14 +100,17 @@ pub fn a_head_outlives_its_records(subject: &impl Subject) {
     opened(subject, check);
 }
 
-/// Random appends, gaps, trims and holes, across reopenings.
+/// Reads and index pages agree with a model after random appends, gaps, trims and holes, also across reopenings.
 pub fn pages_agree_with_a_model(subject: &impl Subject) {
     let mut state = 7_u64;
     let mut below = move |n: u64| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (state >> 33) % n
     };
-    let (stream, mut model, mut head) = (queue(1), BTreeMap::new(), 0);
+
+    let stream = queue(1);
+    let mut model = BTreeMap::new();
+    let mut head = 0;
     for _ in 0..3 {
         opened(subject, |store| {
             for _ in 0..40 {
@@ -122,6 +121,7 @@ pub fn pages_agree_with_a_model(subject: &impl Subject) {
                     model.insert(head, record.clone());
                     part.appends.push(record);
                 }
+
                 let at = head.saturating_sub(below(200));
                 let gone = if below(9) == 0 {
                     0..=at
@@ -132,7 +132,8 @@ pub fn pages_agree_with_a_model(subject: &impl Subject) {
                 part.deletes.push(Delete::Range(stream, gone));
                 assert_eq!(outcomes(store, vec![part]), [Ok(())]);
 
-                let (from, max) = (head.saturating_sub(below(400)), below(150) as usize);
+                let from = head.saturating_sub(below(400));
+                let max = below(150) as usize;
                 let expected = || model.range(from..).take(max).map(|(_, record)| record);
                 let index = wait(|done| store.index(stream, from, max, done)).expect("reads");
                 assert!(
@@ -149,6 +150,7 @@ pub fn pages_agree_with_a_model(subject: &impl Subject) {
     }
 }
 
+/// Collects all pages of a listing whose pages have at most `max` items.
 fn list<T: Send + 'static>(max: usize, page: impl Fn(Option<&T>, Done<Vec<T>>)) -> Vec<T> {
     let mut all = Vec::new();
     loop {
@@ -190,6 +192,7 @@ pub fn listings_are_complete_in_any_page_size(subject: &impl Subject) {
                 ..put("k", "")
             }],
         );
+
         for max in [1, 3, 50] {
             let streams = |kind| {
                 list::<Listed>(max, |last, done| {
@@ -283,7 +286,9 @@ pub fn names_follow_claims_and_commits(subject: &impl Subject) {
             let found = entries
                 .iter()
                 .map(|it| (it.key.name[0], &*it.realm.0, &it.value[..]));
-            let expected = expected.iter().map(|it| (it.0, it.1, it.2.as_bytes()));
+            let expected = expected
+                .iter()
+                .map(|&(name, owner, value)| (name, owner, value.as_bytes()));
             assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
         }
     };
@@ -294,6 +299,7 @@ pub fn names_follow_claims_and_commits(subject: &impl Subject) {
         ] {
             wait(|done| store.claim(Partition::main(realm(owner)), keys, done)).expect("claims");
         }
+
         for (owner, changes, outcome) in [
             (
                 "a",
@@ -339,7 +345,10 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
         streams.sort();
         streams
     };
-    let (kept, journal) = (stream(Kind::INBOX, 0), stream(Kind::JOURNAL, 0));
+
+    // Two streams must stay: an inbox that still has a record, and an empty stream of a kind that is not transient.
+    let kept = stream(Kind::INBOX, 0);
+    let journal = stream(Kind::JOURNAL, 0);
     let floors = Kind::TRANSIENT.iter().filter_map(|kind| kind.floor());
     let left: Vec<_> = [kept, journal].into_iter().chain(floors).collect();
     opened(subject, |store| {
@@ -347,6 +356,7 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
         let deletes = vec![Delete::Range(kept, 2..=2), Delete::Range(journal, 0..=7)];
         assert_eq!(outcomes(store, vec![part("a", appends, deletes)]), [Ok(())]);
     });
+
     let mut used = BTreeMap::new();
     for count in [3, 30] {
         let streams = || (1..=count).flat_map(|n| Kind::TRANSIENT.map(|kind| stream(kind, n)));
@@ -365,6 +375,7 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
             assert_eq!(listed(store), left);
         });
     }
+
     opened(subject, |store| {
         assert_eq!(listed(store), left);
         used.insert(kept, 2);
@@ -376,6 +387,7 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
             wait(|done| store.index(kept, 0, 9, done)).expect("reads").len(),
             1
         );
+
         // A caller that still knows a removed stream's head continues from there, below the floor.
         let next = sample(queue(1), used[&queue(1)] + 1, 9);
         assert_eq!(
