@@ -28,8 +28,18 @@ use drover_wire::cbor::{Reader, Writer};
 use drover_wire::id::Hash;
 use std::io;
 
-/// No chunk is larger.
+/// The largest size of a chunk.
 pub const CHUNK_BYTES_MAX: u64 = 32 << 20;
+
+/// The number that begins each type of [`Item`] in a chunk.
+mod tag {
+    pub(super) const FIRST_SEQ: u64 = 0;
+    pub(super) const CONTROL: u64 = 1;
+    pub(super) const NAME: u64 = 2;
+    pub(super) const RECORD: u64 = 3;
+    pub(super) const HEAD: u64 = 4;
+    pub(super) const USAGE: u64 = 5;
+}
 
 /// One item of a chunk.
 #[derive(Clone, Copy)]
@@ -41,9 +51,9 @@ pub enum Item<'a> {
     Control {
         /// The [`crate::Partition::name`].
         partition: &'a str,
-        /// Its key.
+        /// The record's key.
         key: &'a [u8],
-        /// Its value.
+        /// The record's value.
         value: &'a [u8],
     },
     /// An entry of the directory.
@@ -54,7 +64,7 @@ pub enum Item<'a> {
         name: &'a [u8],
         /// The [`crate::Partition::name`] of its owner.
         owner: &'a str,
-        /// Its value.
+        /// The entry's value.
         value: &'a [u8],
     },
     /// A record of a stream, with the fields of [`crate::stream::Append`].
@@ -73,21 +83,22 @@ pub enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Appends it to a chunk.
+    /// Appends the item to a chunk.
     pub fn write(self, out: &mut Vec<u8>) {
+        // Every item is encoded as its numbers, the tag first, followed by its byte strings.
         let (numbers, strings): (&[u64], &[&[u8]]) = match &self {
-            Self::FirstSeq(seq) => (&[0, *seq], &[]),
+            Self::FirstSeq(seq) => (&[tag::FIRST_SEQ, *seq], &[]),
             Self::Control {
                 partition,
                 key,
                 value,
-            } => (&[1], &[partition.as_bytes(), key, value]),
+            } => (&[tag::CONTROL], &[partition.as_bytes(), key, value]),
             Self::Name {
                 kind,
                 name,
                 owner,
                 value,
-            } => (&[2, *kind as u64], &[name, owner.as_bytes(), value]),
+            } => (&[tag::NAME, *kind as u64], &[name, owner.as_bytes(), value]),
             Self::Record {
                 stream,
                 seq,
@@ -95,12 +106,13 @@ impl<'a> Item<'a> {
                 budget_bytes,
                 bytes,
             } => (
-                &[3, *seq, (*budget_bytes).into(), stream.kind.0.into()],
+                &[tag::RECORD, *seq, (*budget_bytes).into(), stream.kind.0.into()],
                 &[&stream.key, &id.0, bytes],
             ),
-            Self::Head(stream, seq) => (&[4, *seq, stream.kind.0.into()], &[&stream.key]),
-            Self::Usage(realm, bytes) => (&[5, *bytes], &[realm.as_bytes()]),
+            Self::Head(stream, seq) => (&[tag::HEAD, *seq, stream.kind.0.into()], &[&stream.key]),
+            Self::Usage(realm, bytes) => (&[tag::USAGE, *bytes], &[realm.as_bytes()]),
         };
+
         let mut writer = Writer::new(out);
         for number in numbers {
             writer.uint(*number);
@@ -145,18 +157,21 @@ impl<'a> Item<'a> {
                 key: *r.fixed().ok()?,
             })
         };
-        let tag = r.uint().ok()?;
-        if tag == 1 {
+
+        let item_tag = r.uint().ok()?;
+        if item_tag == tag::CONTROL {
             return Some(Self::Control {
                 partition: text(r)?,
                 key: r.bytes().ok()?,
                 value: r.bytes().ok()?,
             });
         }
+
+        // Every other item has a number after its tag.
         let number = r.uint().ok()?;
-        Some(match tag {
-            0 => Self::FirstSeq(number),
-            2 => Self::Name {
+        Some(match item_tag {
+            tag::FIRST_SEQ => Self::FirstSeq(number),
+            tag::NAME => Self::Name {
                 kind: DirectoryKind::ALL
                     .into_iter()
                     .find(|kind| *kind as u64 == number)?,
@@ -164,15 +179,15 @@ impl<'a> Item<'a> {
                 owner: text(r)?,
                 value: r.bytes().ok()?,
             },
-            3 => Self::Record {
+            tag::RECORD => Self::Record {
                 seq: number,
                 budget_bytes: r.u32().ok()?,
                 stream: stream(r)?,
                 id: Hash(*r.fixed().ok()?),
                 bytes: r.bytes().ok()?,
             },
-            4 => Self::Head(stream(r)?, number),
-            5 => Self::Usage(text(r)?, number),
+            tag::HEAD => Self::Head(stream(r)?, number),
+            tag::USAGE => Self::Usage(text(r)?, number),
             _ => return None,
         })
     }

@@ -12,11 +12,14 @@ pub(super) fn wait_all<I, T: Send + 'static>(
 ) -> io::Result<Vec<T>> {
     let answers = Arc::new(Mutex::new(Vec::new()));
     let lock = || answers.lock().unwrap_or_else(PoisonError::into_inner);
-    // Nothing is sent on it. It closes with the last callback, so this thread wakes up once.
+
+    // Nothing is sent on this channel. It closes with the last callback, so this thread wakes up only once.
     let (open, closed) = mpsc::channel::<()>();
     for (at, item) in items.into_iter().enumerate() {
+        // This answer stands if the store drops the callback.
         lock().push(Err(StoreError::Unknown));
-        let (answers, open) = (answers.clone(), open.clone());
+        let answers = answers.clone();
+        let open = open.clone();
         let done = move |answer| {
             answers.lock().unwrap_or_else(PoisonError::into_inner)[at] = answer;
             drop(open);
@@ -25,6 +28,7 @@ pub(super) fn wait_all<I, T: Send + 'static>(
     }
     drop(open);
     let _ = closed.recv();
+
     let all: Result<Vec<T>, StoreError> = lock().drain(..).collect();
     all.map_err(|error| io::Error::other(error.explain(store)))
 }

@@ -33,11 +33,13 @@ pub fn contents(store: &dyn Store) -> io::Result<Contents> {
         *counter += 1;
         Ok(())
     };
+
     for partition in realms.values().flatten() {
         scan(store, partition, &[], None, |_, _| {
             count(&mut contents.control_records)
         })?;
     }
+
     let index = |stream: Stream| {
         move |after: Option<&crate::log::IndexEntry>, done| {
             store.index(stream, after.map_or(0, |last| last.seq + 1), PAGE_ITEMS, done)

@@ -4,8 +4,10 @@
 //! A live store is read without a snapshot. Instead, a realm's control records are read into a scratch file until two
 //! consecutive readings agree. The dump fails if a realm keeps changing for [`ATTEMPTS_MAX`] readings.
 
+mod live;
+
 use super::batch::wait_all;
-use super::increment::{FIRST_INDEX_PAGE, Kept, Tracker};
+use super::increment::{ArchivedPrefix, FIRST_INDEX_PAGE, Tracker};
 use super::{Item, State, floors, wait_io};
 use crate::control::{DirectoryEntry, DirectoryKind};
 use crate::log::{IndexEntry, Record};
@@ -14,7 +16,7 @@ use crate::{Done, Partition, RealmId, Store};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io;
 
 pub(super) const PAGE_ITEMS: usize = 1024;
 const PAGE_BYTES: usize = 1 << 20;
@@ -24,7 +26,7 @@ const CHUNK_BYTES: usize = 2 << 20;
 const ATTEMPTS_MAX: usize = 1000;
 /// The first page of a range of control records. It is small because it may reach beyond the range.
 const FIRST_PAGE_BYTES: usize = 2 << 10;
-/// Streams that are asked for at once.
+/// How many streams are requested from the store at once.
 const STREAMS_AHEAD: usize = 128;
 /// A stream of fewer records and bytes than this is *short*, and is read together with its neighbours.
 const SHORT_RECORDS: usize = 64;
@@ -35,9 +37,9 @@ pub type Independent = fn(&Partition) -> &'static [&'static [u8]];
 
 /// Whether a store changes while it is read.
 pub enum Source {
-    /// Nobody writes to it.
+    /// Nobody writes to the store.
     Frozen,
-    /// A relay may be serving from it. The file is scratch space.
+    /// A relay may be serving from the store. The file is scratch space.
     Live(File),
 }
 
@@ -45,11 +47,11 @@ pub enum Source {
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Selection {
-    /// Its partitions, which may be empty.
+    /// The realm's partitions, which may be empty.
     pub partitions: Vec<Partition>,
-    /// Its streams, which need not exist.
+    /// The realm's streams, which need not exist.
     pub streams: Vec<Stream>,
-    /// Its directory entries.
+    /// The realm's directory entries.
     pub names: Vec<DirectoryEntry>,
 }
 
@@ -58,7 +60,7 @@ pub struct Selection {
 pub enum Scope<'a> {
     /// The whole store.
     All,
-    /// One realm, and how to find what it has now. Nothing is listed.
+    /// One realm, and a function that finds what belongs to it now. The store's listings are not used.
     Realm(&'a RealmId, &'a dyn Fn() -> io::Result<Selection>),
 }
 
@@ -67,7 +69,7 @@ struct Chunks<'a, 't> {
     chunk: Vec<u8>,
     sink: &'a mut dyn FnMut(&[u8]) -> io::Result<()>,
     tracker: Option<Tracker<'t>>,
-    /// What an increment has taken of the chunks so far.
+    /// For an increment: the items that the previous archives lack, and that have not gone to the sink yet.
     changed: Vec<u8>,
 }
 
@@ -86,7 +88,7 @@ impl<'a, 't> Chunks<'a, 't> {
         self.flush(CHUNK_BYTES)
     }
 
-    /// Returns what the record counts in its realm's usage.
+    /// Adds a stream's record. Returns the bytes that it counts in its realm's usage.
     fn record(&mut self, stream: Stream, entry: &IndexEntry, record: &Record) -> io::Result<u64> {
         self.push(Item::Record {
             stream,
@@ -98,18 +100,22 @@ impl<'a, 't> Chunks<'a, 't> {
         Ok(entry.budget_bytes.into())
     }
 
+    /// Ends the open chunk if it has at least `bytes_min`. Of an increment's chunk, only what has changed reaches the sink.
     fn flush(&mut self, bytes_min: usize) -> io::Result<()> {
-        if self.chunk.len() >= bytes_min {
-            if let Some(tracker) = &mut self.tracker {
-                tracker.note(&self.chunk, &mut self.changed)?;
-            }
-            if !self.tracker.as_ref().is_some_and(Tracker::is_increment) {
-                (self.sink)(&self.chunk)?;
-            } else if self.changed.len() >= CHUNK_BYTES {
-                (self.sink)(&std::mem::take(&mut self.changed))?;
-            }
-            self.chunk.clear();
+        if self.chunk.len() < bytes_min {
+            return Ok(());
         }
+
+        if let Some(tracker) = &mut self.tracker {
+            tracker.note(&self.chunk, &mut self.changed)?;
+        }
+        let is_increment = self.tracker.as_ref().is_some_and(Tracker::is_increment);
+        if !is_increment {
+            (self.sink)(&self.chunk)?;
+        } else if self.changed.len() >= CHUNK_BYTES {
+            (self.sink)(&std::mem::take(&mut self.changed))?;
+        }
+        self.chunk.clear();
         Ok(())
     }
 }
@@ -164,13 +170,18 @@ pub fn dump_since(
 ) -> io::Result<Vec<u8>> {
     let mut out = Chunks::new(sink, Some(Tracker::new(previous, independent)));
     write(store, source, independent, scope, &mut out)?;
-    let state = out.tracker.take().map(|tracker| tracker.finish(&mut out.changed));
+
+    let state = match out.tracker.take() {
+        Some(tracker) => tracker.finish(&mut out.changed),
+        None => Vec::new(),
+    };
     if !out.changed.is_empty() {
         (out.sink)(&out.changed)?;
     }
-    Ok(state.unwrap_or_default())
+    Ok(state)
 }
 
+/// Writes everything within `scope`: first the control records, then the streams, names and usage.
 fn write(
     store: &dyn Store,
     source: Source,
@@ -180,6 +191,8 @@ fn write(
 ) -> io::Result<()> {
     let is_live = matches!(source, Source::Live(_));
     out.push(Item::FirstSeq(store.first_seq()))?;
+
+    // A live store is listed more than once. The selection of the last listing names the realm's streams and names.
     let selection = RefCell::new(Selection::default());
     let list = || match scope {
         Scope::All => realms(store),
@@ -190,35 +203,44 @@ fn write(
         }
     };
     let mut realms = list()?;
+
     if let Source::Live(scratch) = source {
-        consistent_control(store, &list, &mut realms, independent, scratch, out)?;
+        live::write_consistent_control(store, &list, &mut realms, independent, scratch, out)?;
     }
     for partition in realms.values().flatten() {
+        // Of a live store, only the independent records are left. Of a frozen one, the empty prefix selects all.
         let prefixes = if is_live {
             independent(partition)
         } else {
             &[&[][..]]
         };
         for prefix in prefixes {
-            control(store, partition, prefix, prefix_end(prefix).as_deref(), out)?;
+            write_control(store, partition, prefix, prefix_end(prefix).as_deref(), out)?;
         }
     }
+
     match scope {
-        Scope::All => all_but_control(store, is_live.then_some(&realms), out)?,
-        Scope::Realm(realm, _) => selected(store, realm, selection.take(), out)?,
+        Scope::All => write_all_but_control(store, is_live.then_some(&realms), out)?,
+        Scope::Realm(realm, _) => write_selection(store, realm, selection.take(), out)?,
     }
     out.flush(1)
 }
 
 /// Writes all streams, names and usages. `live` has the realms that were read from a live store.
-fn all_but_control(store: &dyn Store, live: Option<&Realms>, out: &mut Chunks<'_, '_>) -> io::Result<()> {
+fn write_all_but_control(
+    store: &dyn Store,
+    live: Option<&Realms>,
+    out: &mut Chunks<'_, '_>,
+) -> io::Result<()> {
     let mut budgets: HashMap<[u8; 32], u64> = HashMap::new();
-    let (mut floors, mut after) = (BTreeMap::new(), None);
+    let mut floors = BTreeMap::new();
+    let mut after = None;
     loop {
         let mut page = wait_io(store, |done| store.streams(None, after, PAGE_ITEMS, done))?;
+        // Only a full page can have a successor.
         after = page.get(PAGE_ITEMS - 1).map(|last| last.stream);
         page.retain(|listed| !floors::absorb(&mut floors, listed));
-        streams(store, &page, out, |stream, bytes| {
+        write_streams(store, &page, out, |stream, bytes| {
             if live.is_some() && bytes > 0 {
                 *budgets.entry(stream.key).or_default() += bytes;
             }
@@ -230,23 +252,28 @@ fn all_but_control(store: &dyn Store, live: Option<&Realms>, out: &mut Chunks<'_
     for item in floors::items(store, floors)? {
         out.push(item)?;
     }
+
     // A live store's usage has moved on, so it is counted from the records that were read.
     let mut counted: HashMap<RealmId, u64> = HashMap::new();
     for kind in DirectoryKind::ALL {
         for entry in wait_io(store, |done| done(store.directory(kind)))? {
-            if live
-                .is_some_and(|realms| !realms.contains_key(&Partition::from_name(entry.realm.clone()).realm))
-            {
-                continue;
+            if let Some(realms) = live {
+                // A name is left out if the archive has no control records of its realm.
+                let owner = Partition::from_name(entry.realm.clone());
+                if !realms.contains_key(&owner.realm) {
+                    continue;
+                }
             }
-            out.push(name(&entry))?;
+
+            out.push(name_item(&entry))?;
             if kind == DirectoryKind::Group && live.is_some() {
                 *counted.entry(entry.realm).or_default() += budgets.get(&entry.key.name[..]).unwrap_or(&0);
             }
         }
     }
+
     let usages = |after: Option<&(RealmId, u64)>, done| {
-        store.usages(after.map(|last| last.0.clone()), PAGE_ITEMS, done)
+        store.usages(after.map(|(realm, _)| realm.clone()), PAGE_ITEMS, done)
     };
     each(store, usages, |(realm, bytes)| {
         out.push(Item::Usage(&realm.0, *counted.get(realm).unwrap_or(bytes)))
@@ -254,30 +281,33 @@ fn all_but_control(store: &dyn Store, live: Option<&Realms>, out: &mut Chunks<'_
 }
 
 /// Writes the streams, names and usage of one realm.
-fn selected(
+fn write_selection(
     store: &dyn Store,
     realm: &RealmId,
     mut selection: Selection,
     out: &mut Chunks<'_, '_>,
 ) -> io::Result<()> {
-    let (mut listed, mut usage) = (Vec::new(), 0);
+    let mut listed = Vec::new();
     for stream in selection.streams {
-        let head = wait_io(store, |done| store.head(stream, done))?;
-        listed.extend(head.map(|head| Listed {
-            stream,
-            head,
-            is_empty: false,
-        }));
+        if let Some(head) = wait_io(store, |done| store.head(stream, done))? {
+            listed.push(Listed {
+                stream,
+                head,
+                is_empty: false,
+            });
+        }
     }
-    streams(store, &listed, out, |_, bytes| usage += bytes)?;
+    let mut usage = 0;
+    write_streams(store, &listed, out, |_, bytes| usage += bytes)?;
+
     selection.names.sort_by(|a, b| a.key.cmp(&b.key));
     for entry in &selection.names {
-        out.push(name(entry))?;
+        out.push(name_item(entry))?;
     }
     out.push(Item::Usage(&realm.0, usage))
 }
 
-fn name(entry: &DirectoryEntry) -> Item<'_> {
+fn name_item(entry: &DirectoryEntry) -> Item<'_> {
     Item::Name {
         kind: entry.key.kind,
         name: &entry.key.name,
@@ -287,39 +317,51 @@ fn name(entry: &DirectoryEntry) -> Item<'_> {
 }
 
 /// Writes streams, and tells `counted` what each one's records count in their realm's usage.
-fn streams(
+fn write_streams(
     store: &dyn Store,
     listed: &[Listed],
     out: &mut Chunks<'_, '_>,
     mut counted: impl FnMut(Stream, u64),
 ) -> io::Result<()> {
     for some in listed.chunks(STREAMS_AHEAD) {
+        // Read the start of each stream's index. A stream that earlier archives hold gets a larger page, to compare it.
         let before = |listed: &Listed| out.tracker.as_ref()?.before(listed.stream);
         let known: Vec<_> = some.iter().map(before).collect();
         let indexes = wait_all(store, some.iter().zip(&known), |(listed, before), done| {
-            let max = before.map_or(SHORT_RECORDS, |_| FIRST_INDEX_PAGE);
+            let max = if before.is_some() {
+                FIRST_INDEX_PAGE
+            } else {
+                SHORT_RECORDS
+            };
             store.index(listed.stream, 0, max, done);
         })?;
+
+        // Read the short streams whole, unless earlier archives hold them. Every other stream gets an empty page.
         let pages = wait_all(store, 0..some.len(), |at, done| {
             let index = &indexes[at];
             let bytes: usize = index.iter().map(|entry| entry.bytes as usize).sum();
-            match known[at].is_none() && (1..SHORT_RECORDS).contains(&index.len()) && bytes < SHORT_BYTES {
-                true => store.read(some[at].stream, 0, index.len(), SHORT_BYTES, done),
-                false => done(Ok(Vec::new())),
+            let is_short = (1..SHORT_RECORDS).contains(&index.len()) && bytes < SHORT_BYTES;
+            if known[at].is_none() && is_short {
+                store.read(some[at].stream, 0, index.len(), SHORT_BYTES, done);
+            } else {
+                done(Ok(Vec::new()));
             }
         })?;
+
         for (((listed, before), index), page) in some.iter().zip(known).zip(indexes).zip(pages) {
-            let mut kept = Kept::default();
+            let mut archived = ArchivedPrefix::default();
             if let Some((before, tracker)) = before.zip(out.tracker.as_mut()) {
-                kept = tracker.resume(store, listed.stream, before, index)?;
+                archived = tracker.resume(store, listed.stream, before, index)?;
             } else if index.iter().map(|it| it.seq).eq(page.iter().map(|it| it.seq)) {
-                // Otherwise it is not short, or has changed between the two reads.
+                // The page differs from the index if the stream is not short, or has changed between the two reads.
                 for (entry, record) in index.iter().zip(&page) {
-                    kept.budget_bytes += out.record(listed.stream, entry, record)?;
-                    kept.last = Some(entry.seq);
+                    archived.budget_bytes += out.record(listed.stream, entry, record)?;
+                    archived.last = Some(entry.seq);
                 }
             }
-            counted(listed.stream, records(store, listed, &kept, out)?);
+
+            let budget_bytes = write_rest_of_stream(store, listed, &archived, out)?;
+            counted(listed.stream, budget_bytes);
         }
     }
     Ok(())
@@ -364,7 +406,7 @@ fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
-/// Visits the records from `from` to before `end`.
+/// Visits a partition's control records with keys from `from` up to, but not including, `end`.
 pub(super) fn scan(
     store: &dyn Store,
     partition: &Partition,
@@ -372,7 +414,12 @@ pub(super) fn scan(
     end: Option<&[u8]>,
     mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut from, mut bytes_max) = (from.to_vec(), end.map_or(PAGE_BYTES, |_| FIRST_PAGE_BYTES));
+    let mut from = from.to_vec();
+    let mut bytes_max = if end.is_some() {
+        FIRST_PAGE_BYTES
+    } else {
+        PAGE_BYTES
+    };
     loop {
         let page = wait_io(store, |done| store.scan(partition.clone(), from, bytes_max, done))?;
         let mut bytes = 0;
@@ -383,14 +430,22 @@ pub(super) fn scan(
             bytes += key.len() + value.len();
             visit(key, value)?;
         }
-        let Some((last, _)) = page.last().filter(|_| bytes >= bytes_max) else {
+
+        let Some((last_key, _)) = page.last() else {
             return Ok(());
         };
-        (from, bytes_max) = ([&last[..], &[0]].concat(), (8 * bytes_max).min(PAGE_BYTES));
+        if bytes < bytes_max {
+            return Ok(());
+        }
+
+        // Appending a zero byte gives the lowest key above the last one.
+        from = [&last_key[..], &[0]].concat();
+        bytes_max = (8 * bytes_max).min(PAGE_BYTES);
     }
 }
 
-fn control(
+/// Writes a partition's control records with keys from `from` up to, but not including, `end`.
+fn write_control(
     store: &dyn Store,
     partition: &Partition,
     from: &[u8],
@@ -407,105 +462,21 @@ fn control(
     })
 }
 
-/// Writes each realm's control records, but for the independent ones, as they were at one moment.
-///
-/// They wait in `scratch` until another listing shows that the realm has not gained a partition. One that has is read again.
-fn consistent_control(
-    store: &dyn Store,
-    list: &dyn Fn() -> io::Result<Realms>,
-    realms: &mut Realms,
-    independent: Independent,
-    mut scratch: File,
-    out: &mut Chunks<'_, '_>,
-) -> io::Result<()> {
-    let mut unread: Vec<_> = realms.keys().cloned().collect();
-    for _ in 0..ATTEMPTS_MAX {
-        scratch.rewind()?;
-        let mut readings = Vec::new();
-        for realm in unread.drain(..) {
-            let start = scratch.stream_position()?;
-            let chunks = read_until_stable(store, &realms[&realm], independent, &mut scratch)?;
-            readings.push((start, chunks.ok_or_else(|| kept_changing(&realm))?, realm));
-        }
-        let mut listed = list()?;
-        for (start, chunks, realm) in readings {
-            let (known, now) = (
-                realms.entry(realm.clone()).or_default(),
-                listed.remove(&realm).unwrap_or_default(),
-            );
-            if !now.is_subset(known) {
-                known.extend(now);
-                unread.push(realm);
-                continue;
-            }
-            scratch.seek(SeekFrom::Start(start))?;
-            for (bytes, _) in chunks {
-                (&scratch).take(bytes).read_to_end(&mut out.chunk)?;
-                out.flush(CHUNK_BYTES)?;
-            }
-        }
-        if unread.is_empty() {
-            break;
-        }
-    }
-    unread.first().map_or(Ok(()), |realm| Err(kept_changing(realm)))
-}
-
-fn kept_changing(realm: &RealmId) -> io::Error {
-    io::Error::other(format!(
-        "{} changed during each of {ATTEMPTS_MAX} readings",
-        realm.0
-    ))
-}
-
-/// Reads partitions into `scratch` until two consecutive readings are equal. They then show the moment between the two.
-/// Returns the length and hash of each chunk.
-fn read_until_stable(
-    store: &dyn Store,
-    partitions: &BTreeSet<Partition>,
-    independent: Independent,
-    scratch: &mut File,
-) -> io::Result<Option<Vec<(u64, blake3::Hash)>>> {
-    let (start, mut previous) = (scratch.stream_position()?, None);
-    for _ in 0..ATTEMPTS_MAX {
-        let mut reading = Vec::new();
-        scratch.seek(SeekFrom::Start(start))?;
-        let mut sink = |chunk: &[u8]| {
-            reading.push((chunk.len() as u64, blake3::hash(chunk)));
-            scratch.write_all(chunk)
-        };
-        let mut spool = Chunks::new(&mut sink, None);
-        for partition in partitions {
-            let skipped = independent(partition);
-            let starts = [Some(Vec::new())]
-                .into_iter()
-                .chain(skipped.iter().map(|prefix| prefix_end(prefix)));
-            let ends = skipped.iter().map(|prefix| Some(*prefix)).chain([None]);
-            for (from, end) in starts.flatten().zip(ends) {
-                control(store, partition, &from, end, &mut spool)?;
-            }
-        }
-        spool.flush(1)?;
-        if previous.as_ref() == Some(&reading) {
-            return Ok(previous);
-        }
-        previous = Some(reading);
-    }
-    Ok(None)
-}
-
-/// Writes a stream, but for what is `kept` or written already, and returns what its records count in their realm's usage.
-fn records(
+/// Writes the records of a stream that follow `archived`, and its head if no record has that number. Returns the bytes that
+/// the whole stream counts in its realm's usage.
+fn write_rest_of_stream(
     store: &dyn Store,
     &Listed { stream, head, .. }: &Listed,
-    kept: &Kept,
+    archived: &ArchivedPrefix,
     out: &mut Chunks<'_, '_>,
 ) -> io::Result<u64> {
-    let (mut written, mut budget) = (kept.last, kept.budget_bytes);
-    // The head may have moved since the listing, but the listing followed the control records.
+    let mut written = archived.last;
+    let mut budget = archived.budget_bytes;
+    // The head may have moved since the listing. The listed head is enough, because it was read after the control records.
     if written >= Some(head) {
         return Ok(budget);
     }
+
     let mut from = written.map_or(0, |last| last + 1);
     loop {
         let page = wait_io(store, |done| {
@@ -513,23 +484,25 @@ fn records(
         })?;
         let Some(last) = page.last() else { break };
         let index = wait_io(store, |done| store.index(stream, from, page.len(), done))?;
-        let mut is_end = last.seq >= head
-            && page.len() < PAGE_ITEMS
-            && page.iter().map(|record| record.bytes.len()).sum::<usize>() < PAGE_BYTES;
+
+        let page_bytes: usize = page.iter().map(|record| record.bytes.len()).sum();
+        let mut is_end = last.seq >= head && page.len() < PAGE_ITEMS && page_bytes < PAGE_BYTES;
         for record in &page {
             let Ok(at) = index.binary_search_by_key(&record.seq, |entry| entry.seq) else {
-                // Deleted just now, perhaps in favour of a newer record.
+                // The record was deleted just now, perhaps in favour of a newer one, so read on.
                 is_end = false;
                 continue;
             };
             budget += out.record(stream, &index[at], record)?;
             written = Some(record.seq);
         }
+
         match last.seq.checked_add(1) {
             Some(next) if !is_end => from = next,
             _ => break,
         }
     }
+
     if written < Some(head) {
         out.push(Item::Head(stream, head))?;
     }

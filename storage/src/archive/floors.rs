@@ -11,12 +11,14 @@ use std::io;
 /// Whether a stream is left out of the archive. An empty queue or inbox is, and its head raises its kind's entry in
 /// `floors`. The store's own floor streams are too, since [`items`] writes them.
 pub(super) fn absorb(floors: &mut BTreeMap<Stream, u64>, listed: &Listed) -> bool {
-    let Some(floor) = listed.stream.kind.floor().filter(|_| listed.is_empty) else {
-        return listed.stream.kind == Kind::FLOOR;
-    };
-    let highest = floors.entry(floor).or_default();
-    *highest = listed.head.max(*highest);
-    true
+    if listed.is_empty
+        && let Some(floor) = listed.stream.kind.floor()
+    {
+        let highest = floors.entry(floor).or_default();
+        *highest = listed.head.max(*highest);
+        return true;
+    }
+    listed.stream.kind == Kind::FLOOR
 }
 
 /// The floors to write. Call it after listing the streams, since a live store may raise its own floors meanwhile.
@@ -42,7 +44,9 @@ mod tests {
     #[test]
     fn emptied_queues_add_nothing_to_an_archive_and_keep_their_numbers() {
         let sizes = [(25, false), (250, false), (250, true)].map(|(count, is_erased)| {
-            let (store, copy, mut bytes) = (Memory::default(), Memory::default(), 0);
+            let store = Memory::default();
+            let copy = Memory::default();
+            let mut bytes = 0;
             for n in 1..=count {
                 let appends = vec![sample(queue(n), n.into(), 9)];
                 let emptied = part("a", appends, vec![Delete::Range(queue(n), 0..=n.into())]);

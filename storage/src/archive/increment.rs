@@ -3,7 +3,7 @@
 //! The [`Tracker`] compares contents and needs nothing from the store's history, so it works on any store, also across a
 //! restore. Nothing records a deletion. Instead, [`Merge`] takes from a chain only what its last state lists.
 
-use super::state::{Cutter, Held, State};
+use super::state::{Cutter, State, StreamState};
 use super::{Independent, Item, each_item, wait_io};
 use crate::Store;
 use crate::log::IndexEntry;
@@ -20,17 +20,22 @@ const INDEX_PAGE: usize = 16_384;
 pub struct Tracker<'a> {
     previous: &'a State,
     cutter: Cutter,
-    /// The streams that continue, until their new records arrive.
-    kept: HashMap<Stream, Held>,
-    current: Option<(Stream, Held)>,
+    /// The streams that continue from earlier archives. A stream moves to `current` when its first new record arrives.
+    kept: HashMap<Stream, StreamState>,
+    /// The stream whose records are arriving.
+    current: Option<(Stream, StreamState)>,
+    /// The hashes of the pieces so far, encoded for the next state.
     pieces: Vec<u8>,
+    /// The finished streams, encoded for the next state.
     streams: Vec<u8>,
 }
 
-/// The part of a stream that earlier archives hold.
+/// The first records of a stream, which this archive or earlier ones already hold.
 #[derive(Default)]
-pub(super) struct Kept {
+pub(super) struct ArchivedPrefix {
+    /// The number of the last archived record.
     pub(super) last: Option<u64>,
+    /// The bytes that the archived records count in their realm's usage.
     pub(super) budget_bytes: u64,
 }
 
@@ -51,7 +56,8 @@ impl<'a> Tracker<'a> {
         self.previous.archives > 0
     }
 
-    pub(super) fn before(&self, stream: Stream) -> Option<&'a Held> {
+    /// What the stream held at the time of the previous archive.
+    pub(super) fn before(&self, stream: Stream) -> Option<&'a StreamState> {
         let previous = self.is_increment().then_some(self.previous)?;
         previous.streams.get(&previous.key.stream(stream))
     }
@@ -62,19 +68,25 @@ impl<'a> Tracker<'a> {
         &mut self,
         store: &dyn Store,
         stream: Stream,
-        before: &Held,
+        before: &StreamState,
         mut page: Vec<IndexEntry>,
-    ) -> io::Result<Kept> {
-        let (mut held, mut budget_bytes, mut max) = (Held::default(), 0, FIRST_INDEX_PAGE);
-        held.since = before.since;
+    ) -> io::Result<ArchivedPrefix> {
+        let mut held = StreamState {
+            since: before.since,
+            ..StreamState::default()
+        };
+        let mut budget_bytes = 0;
+        let mut max = FIRST_INDEX_PAGE;
         loop {
             for entry in page.iter().take_while(|entry| Some(entry.seq) <= before.last()) {
                 if !before.contains(entry.seq) {
-                    return Ok(Kept::default());
+                    return Ok(ArchivedPrefix::default());
                 }
                 held.push(stream.kind, entry.seq, &entry.id);
                 budget_bytes += u64::from(entry.budget_bytes);
             }
+
+            // Another page is needed only if this one is full and ends before the newest archived record.
             let Some(last) = page.get(max - 1).filter(|last| Some(last.seq) < before.last()) else {
                 break;
             };
@@ -82,12 +94,13 @@ impl<'a> Tracker<'a> {
             max = INDEX_PAGE;
             page = wait_io(store, |done| store.index(stream, from, max, done))?;
         }
+
         let last = held.last();
-        if (last, held.check) != (before.last(), before.check) {
-            return Ok(Kept::default());
+        if last != before.last() || held.check != before.check {
+            return Ok(ArchivedPrefix::default());
         }
         self.kept.insert(stream, held);
-        Ok(Kept { last, budget_bytes })
+        Ok(ArchivedPrefix { last, budget_bytes })
     }
 
     /// Notes a chunk's items. For an increment, appends those that belong in it to `out`.
@@ -96,11 +109,14 @@ impl<'a> Tracker<'a> {
     /// If the chunk is malformed.
     pub fn note(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         each_item(chunk, |item| {
-            let (previous, pieces) = (self.previous, &mut self.pieces);
+            let previous = self.previous;
+            let pieces = &mut self.pieces;
             self.cutter.push(item, &mut |hash, piece| {
                 note_piece(previous, pieces, hash, piece, out)
             });
+
             match item {
+                // Control records and names reach `out` only as whole pieces.
                 Item::Control { .. } | Item::Name { .. } => return Ok(()),
                 Item::Record { stream, seq, id, .. } => self.held(stream).push(stream.kind, seq, &id),
                 _ => {}
@@ -112,26 +128,31 @@ impl<'a> Tracker<'a> {
         })
     }
 
-    fn held(&mut self, stream: Stream) -> &mut Held {
+    /// Makes `stream` the current one and returns its state. The stream that was current before is finished.
+    fn held(&mut self, stream: Stream) -> &mut StreamState {
         if let Some((ended, held)) = self.current.take_if(|(current, _)| *current != stream) {
             held.write(self.previous.key.stream(ended), &mut self.streams);
         }
-        let new = || Held {
+
+        let new = || StreamState {
             since: self.previous.archives,
-            ..Held::default()
+            ..StreamState::default()
         };
         let start = || (stream, self.kept.remove(&stream).unwrap_or_else(new));
-        &mut self.current.get_or_insert_with(start).1
+        let (_, held) = self.current.get_or_insert_with(start);
+        held
     }
 
     /// Appends an increment's last items to `out`. Returns the encoding of the next state, without objects.
     pub fn finish(mut self, out: &mut Vec<u8>) -> Vec<u8> {
-        let (previous, pieces) = (self.previous, &mut self.pieces);
+        let previous = self.previous;
+        let pieces = &mut self.pieces;
         self.cutter
             .cut(&mut |hash, piece| note_piece(previous, pieces, hash, piece, out));
         for (stream, held) in self.kept.into_iter().chain(self.current) {
             held.write(previous.key.stream(stream), &mut self.streams);
         }
+
         let mut state = Vec::new();
         let mut writer = Writer::new(&mut state);
         writer.bytes(previous.key.0).uint(previous.archives + 1);
@@ -140,23 +161,26 @@ impl<'a> Tracker<'a> {
     }
 }
 
+/// Adds a piece's hash to `pieces`. For an increment, also appends the piece to `out` if the previous state lacks it.
 fn note_piece(previous: &State, pieces: &mut Vec<u8>, hash: u64, piece: &[u8], out: &mut Vec<u8>) {
     pieces.extend(hash.to_le_bytes());
     if previous.archives > 0 && !previous.pieces.contains(&hash) {
         out.extend_from_slice(piece);
-        // Keeps it apart from the next piece, which need not have been its neighbour.
+        // This item separates the piece from the next one in `out`, which need not have been its neighbour in the store.
         Item::FirstSeq(0).write(out);
     }
 }
 
 /// Turns the archives of a chain, in order, into what a full archive of the last one's moment holds.
 pub struct Merge {
-    /// Pieces and objects leave it as they are found.
+    /// The state after the chain's last archive. Pieces and objects are removed from it as they are found.
     last: State,
     cutter: Cutter,
+    /// The position in the chain of the archive that is being read.
     position: u32,
-    /// The stream of the last record, and its hash.
+    /// The stream of the last record, and the hash of that stream's name.
     current: Option<(Stream, u64)>,
+    /// The number of wanted records that were found so far.
     records: u128,
 }
 
@@ -184,9 +208,12 @@ impl Merge {
                     out.extend_from_slice(piece);
                 }
             });
+
             let is_wanted = match item {
+                // Control records and names were taken above, as whole pieces. `FirstSeq(0)` only separates pieces.
                 Item::Control { .. } | Item::Name { .. } | Item::FirstSeq(0) => false,
                 Item::Record { stream, seq, .. } => self.has_record(stream, seq),
+                // The first number, the heads and the usage come from the last archive alone.
                 _ => self.position + 1 == self.last.archives,
             };
             if is_wanted {
@@ -197,6 +224,7 @@ impl Merge {
         Ok(out)
     }
 
+    /// Whether the last state lists this record, and the current archive's copy of it is valid. If so, it is counted.
     fn has_record(&mut self, stream: Stream, seq: u64) -> bool {
         self.current.take_if(|(current, _)| *current != stream);
         let (_, name) = self
@@ -204,11 +232,13 @@ impl Merge {
             .get_or_insert_with(|| (stream, self.last.key.stream(stream)));
         let held = self.last.streams.get(name);
         let is_wanted = held.is_some_and(|held| held.since <= self.position && held.contains(seq));
-        self.records += u128::from(is_wanted);
+        if is_wanted {
+            self.records += 1;
+        }
         is_wanted
     }
 
-    /// Whether an object is wanted. It is only the first time.
+    /// Whether the last state lists this object. Returns `true` only the first time that the object is offered.
     pub fn object(&mut self, name: &str, bytes: u64) -> bool {
         let hash = self.last.object(name, bytes);
         self.last.objects.remove(&hash)
@@ -229,8 +259,9 @@ impl Merge {
     /// Whether the archives held everything that the state lists.
     pub fn is_complete(&self) -> bool {
         let runs = self.last.streams.values().flat_map(|held| &held.runs);
-        let records: u128 = runs.map(|(first, last)| u128::from(last - first) + 1).sum();
-        (self.position, self.records) == (self.last.archives, records)
+        let records: u128 = runs.map(|run| u128::from(run.last - run.first) + 1).sum();
+        self.position == self.last.archives
+            && self.records == records
             && self.last.pieces.is_empty()
             && self.last.objects.is_empty()
     }

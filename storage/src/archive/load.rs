@@ -35,6 +35,37 @@ pub fn check(chunk: &[u8]) -> bool {
     each_item(chunk, |_| Ok(())).is_ok()
 }
 
+/// Sorts a chunk's control records and names into commits that keep to [`COMMIT_ITEMS`] and [`COMMIT_BYTES`].
+#[derive(Default)]
+struct Commits<'a> {
+    /// The batches that are full, each with the name of its partition.
+    full: Vec<(&'a str, ControlBatch)>,
+    /// For each partition, the batch that is being filled and the bytes of its values.
+    open: BTreeMap<&'a str, (ControlBatch, usize)>,
+}
+
+impl<'a> Commits<'a> {
+    /// The batch to which the caller must add one item with a value of this size.
+    fn batch_for(&mut self, partition: &'a str, value_bytes: usize) -> &mut ControlBatch {
+        let (batch, bytes) = self.open.entry(partition).or_default();
+        let items = batch.writes.len() + batch.directory.len();
+        if items == COMMIT_ITEMS || (items > 0 && *bytes + value_bytes > COMMIT_BYTES) {
+            *bytes = 0;
+            self.full.push((partition, std::mem::take(batch)));
+        }
+
+        *bytes += value_bytes;
+        batch
+    }
+
+    /// All batches, the full ones first.
+    fn finish(mut self) -> Vec<(&'a str, ControlBatch)> {
+        let rest = self.open.into_iter().map(|(name, (batch, _))| (name, batch));
+        self.full.extend(rest);
+        self.full
+    }
+}
+
 /// Loads the chunks of a [`dump`](super::dump()), in order.
 pub struct Loader<'a> {
     store: &'a dyn Store,
@@ -59,8 +90,9 @@ impl<'a> Loader<'a> {
     pub fn load(&mut self, chunk: &Bytes) -> io::Result<()> {
         let part = |realm: &str| Part::new(RealmId(realm.into()), Generation::FIRST);
         let mut parts = vec![part("import")];
-        let mut batches: BTreeMap<&str, (ControlBatch, usize)> = BTreeMap::new();
-        let mut commits = Vec::new();
+        let mut commits = Commits::default();
+        // Values are copied, because a store may keep a value, and a slice would keep the whole chunk in memory.
+        let copied = |value: &[u8]| Some(Bytes::copy_from_slice(value));
         each_item(chunk, |item| {
             match item {
                 Item::FirstSeq(seq) => self.first_seq = seq,
@@ -73,34 +105,32 @@ impl<'a> Loader<'a> {
                     partition,
                     key,
                     value,
-                }
-                | Item::Name {
-                    owner: partition,
-                    name: key,
-                    value,
-                    ..
                 } => {
-                    let (batch, bytes) = batches.entry(partition).or_default();
-                    let items = batch.writes.len() + batch.directory.len();
-                    if items == COMMIT_ITEMS || (items > 0 && *bytes + value.len() > COMMIT_BYTES) {
-                        *bytes = 0;
-                        commits.push((partition, std::mem::take(batch)));
-                    }
-                    *bytes += value.len();
-                    // A copy, because a store may keep the value, and with a slice the whole chunk.
-                    let (key, value) = (key.to_vec(), Some(Bytes::copy_from_slice(value)));
-                    match item {
-                        Item::Name { kind, .. } => {
-                            batch.directory.push((DirectoryKey { kind, name: key }, value))
-                        }
-                        _ => batch.writes.push(Write { key, value }),
-                    }
+                    let write = Write {
+                        key: key.to_vec(),
+                        value: copied(value),
+                    };
+                    commits.batch_for(partition, value.len()).writes.push(write);
+                }
+                Item::Name {
+                    kind,
+                    name,
+                    owner,
+                    value,
+                } => {
+                    let key = DirectoryKey {
+                        kind,
+                        name: name.to_vec(),
+                    };
+                    let batch = commits.batch_for(owner, value.len());
+                    batch.directory.push((key, copied(value)));
                 }
             }
             Ok(())
         })?;
-        commits.extend(batches.into_iter().map(|(name, (batch, _))| (name, batch)));
-        self.commit(commits)?;
+
+        self.commit(commits.finish())?;
+
         parts.retain(|part| !part.is_empty());
         if parts.is_empty() {
             return Ok(());

@@ -19,10 +19,11 @@ pub struct State {
     /// The number of archives in the chain.
     pub(super) archives: u32,
     pub(super) pieces: HashSet<u64>,
-    pub(super) streams: HashMap<u64, Held>,
+    pub(super) streams: HashMap<u64, StreamState>,
     pub(super) objects: HashSet<u64>,
 }
 
+/// The secret key of a chain's 64-bit hashes.
 #[derive(Clone, Copy)]
 pub(super) struct Key(pub(super) [u8; 32]);
 
@@ -59,17 +60,24 @@ impl State {
             (hashes, []) => Some(hashes.iter().copied().map(u64::from_le_bytes).collect()),
             _ => None,
         };
+
         let mut reader = Reader::new(bytes);
         let mut state = Self::empty(*reader.fixed().ok()?);
         state.archives = reader.u32().ok().filter(|count| *count < u32::MAX)?;
         state.pieces = hashes(reader.bytes().ok()?)?;
+
         let mut streams = Reader::new(reader.bytes().ok()?);
         while !streams.rest().is_empty() {
             let name = streams.uint().ok()?;
-            if state.streams.insert(name, Held::read(&mut streams)?).is_some() {
+            if state
+                .streams
+                .insert(name, StreamState::read(&mut streams)?)
+                .is_some()
+            {
                 return None;
             }
         }
+
         state.objects = hashes(reader.rest())?;
         Some(state)
     }
@@ -97,69 +105,108 @@ impl State {
     }
 }
 
-/// The records of one stream.
+/// Which records one stream held.
 #[derive(Clone, Default)]
-pub(super) struct Held {
+pub(super) struct StreamState {
     /// The position in the chain of the archive that last held the whole stream.
     pub(super) since: u32,
-    /// Of the newest record's id; for handshakes, whose numbers a restore can reuse, of all ids.
+    /// A checksum of the newest record's id. For handshakes, whose numbers a restore can reuse, it covers all ids.
     pub(super) check: u32,
-    /// The first and last number of each run, ascending.
-    pub(super) runs: Vec<(u64, u64)>,
+    /// The numbers of the records, ascending.
+    pub(super) runs: Vec<Run>,
 }
 
-impl Held {
+/// Consecutive record numbers, including both ends.
+#[derive(Clone, Copy)]
+pub(super) struct Run {
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
+impl StreamState {
     pub(super) fn push(&mut self, kind: Kind, seq: u64, id: &Hash) {
         let earlier = if kind == Kind::HANDSHAKES { self.check } else { 0 };
         self.check = xxhash_rust::xxh3::xxh3_64_with_seed(&id.0, earlier.into()) as u32;
+
         match self.runs.last_mut() {
-            Some((_, last)) if last.checked_add(1) == Some(seq) => *last = seq,
-            _ => self.runs.push((seq, seq)),
+            Some(run) if run.last.checked_add(1) == Some(seq) => run.last = seq,
+            _ => self.runs.push(Run {
+                first: seq,
+                last: seq,
+            }),
         }
     }
 
     pub(super) fn last(&self) -> Option<u64> {
-        self.runs.last().map(|run| run.1)
+        self.runs.last().map(|run| run.last)
     }
 
     pub(super) fn contains(&self, seq: u64) -> bool {
-        let run = self.runs.get(self.runs.partition_point(|run| run.1 < seq));
-        run.is_some_and(|run| run.0 <= seq)
+        let run = self.runs.get(self.runs.partition_point(|run| run.last < seq));
+        run.is_some_and(|run| run.first <= seq)
     }
 
     pub(super) fn write(&self, name: u64, out: &mut Vec<u8>) {
         let mut writer = Writer::new(out);
         writer.uint(name).uint(self.since).uint(self.check);
         writer.uint(self.runs.len() as u64);
+
+        // Each number is written as its distance from the one before.
         let mut end = 0;
-        for &(first, last) in &self.runs {
+        for &Run { first, last } in &self.runs {
             writer.uint(first.wrapping_sub(end)).uint(last - first);
             end = last;
         }
     }
 
     fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let (since, check) = (reader.u32().ok()?, reader.u32().ok()?);
-        let (mut runs, mut end) = (Vec::new(), 0_u64);
+        let since = reader.u32().ok()?;
+        let check = reader.u32().ok()?;
+
+        let mut runs = Vec::new();
+        let mut end = 0_u64;
         for _ in 0..reader.uint().ok()? {
             let first = end.checked_add(reader.uint().ok()?)?;
             end = first.checked_add(reader.uint().ok()?)?;
-            runs.push((first, end));
+            runs.push(Run { first, last: end });
         }
         Some(Self { since, check, runs })
     }
 }
 
-/// Cuts a sequence of items into pieces. A piece stays within one partition, and within one of the ranges that a live
-/// store gives in another order.
+/// A stretch of items that no piece may leave.
+#[derive(Clone, Copy, PartialEq)]
+enum Section {
+    /// A range of a partition's keys, as [`range_of`] numbers them.
+    Keys(usize),
+    /// The directory's names of one kind.
+    Names(u8),
+}
+
+/// Numbers the ranges into which ascending `prefixes` divide all keys: 0 is below the first prefix, 1 is within it, 2 is
+/// between it and the second, and so on.
+fn range_of(key: &[u8], prefixes: &[&[u8]]) -> usize {
+    let mut range = 0;
+    for &prefix in prefixes {
+        if key.starts_with(prefix) {
+            range += 1;
+        } else if key > prefix {
+            range += 2;
+        }
+    }
+    range
+}
+
+/// Cuts a sequence of items into pieces. A piece stays within one partition. It also never crosses the edge of an
+/// independent prefix, because the dump of a live store writes those records in another order.
 pub(super) struct Cutter {
     key: Key,
     independent: Independent,
     piece: Vec<u8>,
     partition: String,
     prefixes: &'static [&'static [u8]],
-    /// The open piece's range of keys, or its kind of names.
-    range: Result<usize, u8>,
+    /// The section that the open piece lies in.
+    section: Section,
 }
 
 impl Cutter {
@@ -170,38 +217,43 @@ impl Cutter {
             piece: Vec::new(),
             partition: String::new(),
             prefixes: &[],
-            range: Ok(0),
+            section: Section::Keys(0),
         }
     }
 
     /// Passes the hash and the bytes of each piece that ends to `ended`. Any other kind of item ends the open piece.
     pub(super) fn push(&mut self, item: Item<'_>, ended: &mut impl FnMut(u64, &[u8])) {
-        let (key, range) = match item {
+        let (key, section) = match item {
             Item::Control { partition, key, .. } => {
                 if partition != self.partition {
                     self.cut(ended);
                     self.prefixes = (self.independent)(&Partition::from_name(RealmId(partition.into())));
                     partition.clone_into(&mut self.partition);
                 }
-                let place = |prefix: &&[u8]| match key.starts_with(prefix) {
-                    true => 1,
-                    false => 2 * usize::from(key > *prefix),
-                };
-                (key, Ok(self.prefixes.iter().map(place).sum()))
+                (key, Section::Keys(range_of(key, self.prefixes)))
             }
-            Item::Name { kind, name, .. } => (name, Err(kind as u8)),
-            _ => return self.cut(ended),
+            Item::Name { kind, name, .. } => (name, Section::Names(kind as u8)),
+            _ => {
+                self.cut(ended);
+                return;
+            }
         };
-        if std::mem::replace(&mut self.range, range) != range {
+        if section != self.section {
+            self.section = section;
             self.cut(ended);
         }
+
         let before = self.piece.len();
         item.write(&mut self.piece);
-        if self.key.hash(&[key]) % PIECE_BYTES < (self.piece.len() - before) as u64 {
+        let item_bytes = (self.piece.len() - before) as u64;
+
+        // An item ends its piece with a chance in proportion to its size, so pieces have about `PIECE_BYTES` on average.
+        if self.key.hash(&[key]) % PIECE_BYTES < item_bytes {
             self.cut(ended);
         }
     }
 
+    /// Ends the open piece, if there is one, and passes its hash and bytes to `ended`.
     pub(super) fn cut(&mut self, ended: &mut impl FnMut(u64, &[u8])) {
         if !self.piece.is_empty() {
             ended(self.key.hash(&[&self.piece]), &self.piece);

@@ -1,0 +1,124 @@
+//! Reads the control records of a live store so that each realm's are from one moment, without a snapshot.
+
+use super::{ATTEMPTS_MAX, CHUNK_BYTES, Chunks, Independent, Realms, prefix_end, write_control};
+use crate::{Partition, RealmId, Store};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+
+/// What is remembered of a chunk in the scratch file, to compare two readings and to copy the chunk later.
+#[derive(PartialEq)]
+struct ChunkDigest {
+    bytes: u64,
+    hash: blake3::Hash,
+}
+
+/// A realm's control records in the scratch file.
+struct Reading {
+    realm: RealmId,
+    /// The offset of the first chunk.
+    start: u64,
+    chunks: Vec<ChunkDigest>,
+}
+
+/// Writes each realm's control records, except the independent ones, as they were at one moment.
+///
+/// The records wait in `scratch` until another listing shows that their realm has not gained a partition. A realm that has
+/// gained one is read again.
+pub(super) fn write_consistent_control(
+    store: &dyn Store,
+    list: &dyn Fn() -> io::Result<Realms>,
+    realms: &mut Realms,
+    independent: Independent,
+    mut scratch: File,
+    out: &mut Chunks<'_, '_>,
+) -> io::Result<()> {
+    let mut unread: Vec<_> = realms.keys().cloned().collect();
+    for _ in 0..ATTEMPTS_MAX {
+        scratch.rewind()?;
+        let mut readings = Vec::new();
+        for realm in unread.drain(..) {
+            let start = scratch.stream_position()?;
+            let Some(chunks) = read_until_stable(store, &realms[&realm], independent, &mut scratch)? else {
+                return Err(kept_changing(&realm));
+            };
+            readings.push(Reading { realm, start, chunks });
+        }
+
+        let mut listed = list()?;
+        for Reading { realm, start, chunks } in readings {
+            let known_partitions = realms.entry(realm.clone()).or_default();
+            let current_partitions = listed.remove(&realm).unwrap_or_default();
+            if !current_partitions.is_subset(known_partitions) {
+                known_partitions.extend(current_partitions);
+                unread.push(realm);
+                continue;
+            }
+
+            scratch.seek(SeekFrom::Start(start))?;
+            for chunk in chunks {
+                (&scratch).take(chunk.bytes).read_to_end(&mut out.chunk)?;
+                out.flush(CHUNK_BYTES)?;
+            }
+        }
+
+        if unread.is_empty() {
+            break;
+        }
+    }
+
+    match unread.first() {
+        Some(realm) => Err(kept_changing(realm)),
+        None => Ok(()),
+    }
+}
+
+fn kept_changing(realm: &RealmId) -> io::Error {
+    io::Error::other(format!(
+        "{} changed during each of {ATTEMPTS_MAX} readings",
+        realm.0
+    ))
+}
+
+/// Reads partitions into `scratch` until two consecutive readings are equal. They then show the moment between the two.
+/// Returns the chunks of the last reading, or `None` if no two readings were equal.
+fn read_until_stable(
+    store: &dyn Store,
+    partitions: &BTreeSet<Partition>,
+    independent: Independent,
+    scratch: &mut File,
+) -> io::Result<Option<Vec<ChunkDigest>>> {
+    let start = scratch.stream_position()?;
+    let mut previous = None;
+    for _ in 0..ATTEMPTS_MAX {
+        let mut reading = Vec::new();
+        scratch.seek(SeekFrom::Start(start))?;
+        let mut sink = |chunk: &[u8]| {
+            reading.push(ChunkDigest {
+                bytes: chunk.len() as u64,
+                hash: blake3::hash(chunk),
+            });
+            scratch.write_all(chunk)
+        };
+        let mut spool = Chunks::new(&mut sink, None);
+
+        for partition in partitions {
+            // Only the ranges of keys before, between and after the independent prefixes are read.
+            let skipped = independent(partition);
+            let starts = [Some(Vec::new())]
+                .into_iter()
+                .chain(skipped.iter().map(|prefix| prefix_end(prefix)));
+            let ends = skipped.iter().map(|prefix| Some(*prefix)).chain([None]);
+            for (from, end) in starts.flatten().zip(ends) {
+                write_control(store, partition, &from, end, &mut spool)?;
+            }
+        }
+        spool.flush(1)?;
+
+        if previous.as_ref() == Some(&reading) {
+            return Ok(previous);
+        }
+        previous = Some(reading);
+    }
+    Ok(None)
+}
