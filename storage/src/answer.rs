@@ -8,15 +8,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
-/// An older failure is not taken for the cause of a new one.
+/// How long a recorded failure counts as the cause of new errors.
 const RECENT: Duration = Duration::from_secs(30);
 
 impl StoreError {
     /// The error and, unless it is [`Self::Damaged`], the store's [`Store::cause`]. For an operator.
     pub fn explain(self, store: &dyn Store) -> String {
-        match store.cause().filter(|_| self != Self::Damaged) {
-            Some(cause) => format!("{self}: {cause}"),
-            None => self.to_string(),
+        match store.cause() {
+            Some(cause) if self != Self::Damaged => format!("{self}: {cause}"),
+            _ => self.to_string(),
         }
     }
 }
@@ -36,7 +36,7 @@ impl LastFailure {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), cause.to_string()));
     }
 
-    /// The text, if it is from the last 30 seconds.
+    /// The text of the last failure, if that was within the last 30 seconds.
     pub fn recent(&self) -> Option<String> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         last.filter(|(at, _)| at.elapsed() < RECENT)

@@ -27,10 +27,10 @@ pub fn url_lifetime_s(url: &str) -> u64 {
 /// A stored object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// Its name.
+    /// The object's name.
     pub name: ObjectName,
-    /// Its length.
+    /// The object's length.
     pub bytes: u64,
-    /// When it was written, in Unix milliseconds; `None` if the store does not report it.
+    /// When the object was written, in Unix milliseconds; `None` if the store does not report it.
     pub modified_ms: Option<u64>,
 }

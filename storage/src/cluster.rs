@@ -18,7 +18,7 @@ pub const HUB_REALM: &str = "federation:hub";
 pub struct Slot(u16);
 
 impl Slot {
-    /// Its owner runs the hub, and the work that only one node may do.
+    /// The first slot. Its owner runs the hub, and the work that only one node may do.
     pub const FIRST: Self = Self(0);
 
     /// The slot with this index, if it is below [`SLOTS`].
@@ -69,7 +69,9 @@ impl SlotSet {
 
 impl Extend<Slot> for SlotSet {
     fn extend<I: IntoIterator<Item = Slot>>(&mut self, slots: I) {
-        slots.into_iter().for_each(|slot| self.insert(slot));
+        for slot in slots {
+            self.insert(slot);
+        }
     }
 }
 
@@ -86,18 +88,18 @@ impl fmt::Display for NodeId {
 /// A node in the [`Map`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member's id.
     pub id: NodeId,
-    /// What other nodes dial. `None` for a relay without a secret, which admits no other.
+    /// The address that other nodes dial. `None` for a relay without a secret, which admits no other node.
     pub address: Option<SocketAddr>,
-    /// From 0 to 100. Slots are shared in proportion to the weights; with 0 it only forwards.
+    /// The member's weight, from 0 to 100. Slots are shared in proportion to the weights; a member with 0 only forwards.
     pub weight: u8,
 }
 
 /// Who holds a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tenure {
-    /// `None` while the slot is free.
+    /// The slot's owner, or `None` while the slot is free.
     pub node: Option<NodeId>,
     /// The map's version when the slot last changed hands.
     pub generation: Generation,
@@ -106,11 +108,11 @@ pub struct Tenure {
 /// The members, and the owner of each slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Map {
-    /// Rises with every change.
+    /// The map's version, which rises with every change.
     pub version: u64,
-    /// At most [`MEMBERS_MAX`].
+    /// The cluster's members, at most [`MEMBERS_MAX`].
     pub members: Vec<Member>,
-    /// By [`Slot::index`].
+    /// Who holds each slot, in the order of [`Slot::index`].
     pub slots: Box<[Tenure; SLOTS]>,
 }
 
@@ -130,12 +132,12 @@ pub enum Owner {
 pub struct View {
     /// This node.
     pub me: NodeId,
-    /// The newest map that it has read.
+    /// The newest map that this node has read.
     pub map: Arc<Map>,
     /// Slots that the map gives to this node, but that it has stopped serving.
     pub stopped: SlotSet,
-    /// Whether it takes clients. If not, it closes those it has: it has drained, was fenced, or has lapsed for too
-    /// long.
+    /// Whether this node takes clients. It does not if it has drained, was fenced, or has lapsed for too long, and then it
+    /// also closes the connections that it has.
     pub has_clients: bool,
 }
 
@@ -154,7 +156,8 @@ impl View {
 /// The load on a node's shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// The slots that have a connection, from a client of this node or forwarded by another.
+    /// The slots that have a connection, from a client of this node or forwarded by another. A slot with a hand-over of
+    /// usage under way is busy too.
     pub busy: SlotSet,
     /// The clients that this node has accepted.
     pub connections: u64,
@@ -169,7 +172,7 @@ pub trait Host: Send + Sync {
     /// The node may serve until `CLOCK_BOOTTIME` reaches this many milliseconds. After that it has *lapsed*.
     fn renew(&self, until_boot_ms: u64);
 
-    /// Calls `done` once every shard has answered, and so never while one hangs.
+    /// Asks every shard for its load. Calls `done` once all have answered, and so never while one hangs.
     fn survey(&self, done: Box<dyn FnOnce(Survey) + Send>);
 
     /// As [`Host::survey`], for the slots that have a call.
@@ -187,8 +190,8 @@ pub trait Membership: Send + Sync {
     /// Reads the map and the node's own row soon: a peer may know a newer map.
     fn refresh(&self);
 
-    /// A peer's map is no older than this node's and lacks `me`, so that membership was fenced. A node that cannot reach the
-    /// database learns it only this way.
+    /// Reports that the membership `me` was fenced: a peer's map lacks it and is no older than this node's. A node that
+    /// cannot reach the database learns of its fence only this way.
     fn removed(&self, me: NodeId);
 }
 

@@ -66,6 +66,7 @@ pub fn old_batch(parts: Vec<Part>) -> Option<AppendBatch> {
                 budget_bytes: new.budget_bytes,
             });
         }
+
         for delete in part.deletes {
             let Delete::Entries(stream, entries) = delete else {
                 return None;
@@ -73,7 +74,10 @@ pub fn old_batch(parts: Vec<Part>) -> Option<AppendBatch> {
             let stream = old_stream(stream)?;
             batch.deletes.push(log::Delete { stream, entries });
         }
-        batch.usage.extend(part.usage.map(|bytes| (part.realm, bytes)));
+
+        if let Some(bytes) = part.usage {
+            batch.usage.push((part.realm, bytes));
+        }
     }
     Some(batch)
 }
@@ -106,7 +110,7 @@ pub fn one_outcome(outcomes: &[Result<(), StoreError>]) -> Result<(), StoreError
 
 /// Gives a type both earlier traits.
 pub trait AsStore: Send + Sync {
-    /// The store that serves them.
+    /// The store that serves the requests of both earlier traits.
     fn as_store(&self) -> &dyn Store;
 }
 
@@ -197,8 +201,10 @@ where
 {
     fn append(&self, parts: Vec<Part>, done: Appended) {
         if let Some(store) = self.0.backing_store() {
-            return store.append(parts, done);
+            store.append(parts, done);
+            return;
         }
+
         let count = parts.len();
         match old_batch(parts) {
             Some(batch) => self
@@ -272,8 +278,10 @@ where
 
     fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>) {
         if let Some(store) = self.1.backing_store() {
-            return store.scan(partition, from, bytes_max, done);
+            store.scan(partition, from, bytes_max, done);
+            return;
         }
+
         let page = move |all: Records| {
             let rest = all.into_iter().filter(|(key, _)| *key >= from);
             take_bytes(rest, bytes_max, |(key, value)| key.len() + value.len())

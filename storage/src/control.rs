@@ -17,12 +17,12 @@ pub enum Check {
     Equals(Vec<u8>, Bytes),
 }
 
-/// One change. `None` deletes the record.
+/// A change to one control record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// The record's key within its partition.
     pub key: Vec<u8>,
-    /// Its new bytes.
+    /// The record's new value. `None` deletes the record.
     pub value: Option<Bytes>,
 }
 
@@ -90,7 +90,7 @@ pub struct DirectoryEntry {
     pub key: DirectoryKey,
     /// The owner, as a [`crate::Partition::name`].
     pub realm: RealmId,
-    /// Its value, often empty.
+    /// The entry's value, which is often empty.
     pub value: Bytes,
 }
 
@@ -104,7 +104,7 @@ pub enum Names {
 }
 
 impl Names {
-    /// The kind of its entries.
+    /// The kind of the entries in this part of the directory.
     pub fn kind(&self) -> DirectoryKind {
         match self {
             Self::Realms => DirectoryKind::Realm,
@@ -112,9 +112,15 @@ impl Names {
         }
     }
 
-    /// Whether the entry belongs to it.
+    /// Whether the entry belongs to this part of the directory.
     pub fn contains(&self, entry: &DirectoryEntry) -> bool {
-        entry.key.kind == self.kind() && !matches!(self, Self::GroupsOf(realm) if *realm != entry.realm)
+        if entry.key.kind != self.kind() {
+            return false;
+        }
+        match self {
+            Self::Realms => true,
+            Self::GroupsOf(realm) => *realm == entry.realm,
+        }
     }
 }
 

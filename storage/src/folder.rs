@@ -21,6 +21,7 @@ pub struct Anchor {
     shown: PathBuf,
     /// The folder, or its watched file. Kept open, so that nothing else can get its inode.
     file: File,
+    /// The device and inode of `file`.
     identity: (u64, u64),
     is_away: AtomicBool,
 }
@@ -47,16 +48,16 @@ impl Anchor {
         })
     }
 
-    /// Costs one `stat`. Logs each change.
+    /// Whether the path still names what was opened. It costs one `stat`, and logs each change of the answer.
     pub fn is_in_place(&self) -> bool {
         let is_away = !fs::metadata(&self.path).is_ok_and(|now| (now.dev(), now.ino()) == self.identity);
+        let was_away = self.is_away.swap(is_away, Ordering::Relaxed);
+
         let folder = self.shown.display();
-        match (self.is_away.swap(is_away, Ordering::Relaxed), is_away) {
-            (false, true) => {
-                tracing::error!(%folder, "the store's folder was moved or replaced: writes are refused until it is back. If its files were overwritten, restart")
-            }
-            (true, false) => tracing::info!(%folder, "the store's folder is back"),
-            _ => {}
+        if is_away && !was_away {
+            tracing::error!(%folder, "the store's folder was moved or replaced: writes are refused until it is back. If its files were overwritten, restart");
+        } else if was_away && !is_away {
+            tracing::info!(%folder, "the store's folder is back");
         }
         !is_away
     }
@@ -70,7 +71,7 @@ impl Anchor {
 /// The space on a file system.
 #[derive(Clone, Copy, Debug)]
 pub struct Space {
-    /// Its size.
+    /// The size of the file system.
     pub total_bytes: u64,
     /// What an unprivileged process may still write.
     pub free_bytes: u64,

@@ -14,7 +14,7 @@ pub(crate) static LAST_FAILURE: LastFailure = LastFailure::new();
 
 /// Whether a commit failed fatally, and whether one is stuck.
 pub(crate) struct Health {
-    /// Writes are refused until a restart.
+    /// Set by a fatal failure, after which writes are refused until a restart.
     failed: AtomicBool,
     opened: Instant,
     /// Start of the commit in progress, in milliseconds since `opened`, plus one. 0 if there is none.
@@ -30,6 +30,7 @@ impl Health {
         }
     }
 
+    /// Milliseconds since `opened`, plus one, so that 0 can mean "no commit" in `began_ms`.
     fn now_ms(&self) -> u64 {
         self.opened.elapsed().as_millis() as u64 + 1
     }

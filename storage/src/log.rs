@@ -35,7 +35,8 @@ pub trait Snapshot: Send {
     /// verifies every byte. It blocks the calling thread, so never call it on a shard's. Users of the log are not
     /// blocked.
     ///
-    /// # Errors As [`crate::embedded::Embedded::open`] on an empty folder; any read or write error;
+    /// # Errors
+    /// As [`crate::embedded::Embedded::open`] on an empty folder; any read or write error;
     /// [`std::io::ErrorKind::StorageFull`] if less than [`crate::embedded::Embedded::RESERVE_BYTES`] would stay free.
     /// An embedded store removes its partial copy.
     fn copy(&self, to: &Path) -> Result<Findings, OpenError>;

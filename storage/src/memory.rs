@@ -21,7 +21,7 @@ type Work = Box<dyn FnOnce(Option<&mut Image>, Option<StoreError>) -> Reply + Se
 
 /// A request that has not run yet.
 pub struct Job {
-    /// Whether it changes the image. One caller's writes must run in order.
+    /// Whether the request changes the image. One caller's writes must run in order.
     pub is_write: bool,
     work: Work,
 }
@@ -68,7 +68,7 @@ impl Memory {
         Self(Arc::new(Mutex::new(image)))
     }
 
-    /// A copy of its content.
+    /// A copy of the store's content.
     pub fn state(&self) -> Image {
         self.with_image(|image| image.clone())
     }
@@ -76,8 +76,10 @@ impl Memory {
 
 impl Scheduler for Memory {
     fn schedule(&self, job: Job) {
-        let (reply, violations) =
-            self.with_image(|image| (job.run(Some(image), None), image.take_violations()));
+        let (reply, violations) = self.with_image(|image| {
+            let reply = job.run(Some(image), None);
+            (reply, image.take_violations())
+        });
         assert!(
             violations.is_empty(),
             "the caller broke the store contract: {violations:?}"
@@ -95,7 +97,9 @@ impl<S: Scheduler> Store for S {
         let count = parts.len();
         let done = Box::new(move |result| done(vec![result; count]));
         self.schedule(Job::write(done, |image| {
-            parts.into_iter().for_each(|part| image.append(part))
+            for part in parts {
+                image.append(part);
+            }
         }));
     }
 

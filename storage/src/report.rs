@@ -42,9 +42,9 @@ pub struct Damage {
 pub struct Findings {
     /// Segments of the log that were read.
     pub segments: u64,
-    /// Records in them.
+    /// The number of records in the segments that were read.
     pub records: u64,
-    /// Bytes in them.
+    /// The number of bytes in the segments that were read.
     pub bytes: u64,
     /// Damage that prevents the store from opening, or makes some of it unreadable.
     pub damage: Vec<Damage>,

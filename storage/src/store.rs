@@ -13,16 +13,16 @@ use std::time::Duration;
 
 /// How often a store runs [`Store::erase`] by itself, unless it is told otherwise. A pass can rewrite the whole store.
 pub const ERASE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// How long after its opening it does so at the latest. The embedded store also retries this soon after a pass that
-/// failed, unless damage was the cause.
+/// The longest time between a store's opening and its first run of [`Store::erase`]. The embedded store also waits this
+/// long before it retries a pass that failed, unless damage was the cause.
 pub const ERASE_RETRY: Duration = Duration::from_secs(600);
 
 /// A set of ordered control records, and the unit of an atomic commit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition {
-    /// The realm it belongs to.
+    /// The realm that the partition belongs to.
     pub realm: RealmId,
-    /// Which of the realm's partitions; empty for the main one.
+    /// The partition's name within its realm; empty for the main partition.
     pub part: Cow<'static, str>,
 }
 
@@ -32,13 +32,13 @@ impl Partition {
         Self::new(realm, "")
     }
 
-    /// Another partition of a realm.
+    /// The partition that has the name `part` within a realm.
     pub fn new(realm: RealmId, part: impl Into<Cow<'static, str>>) -> Self {
         let part = part.into();
         Self { realm, part }
     }
 
-    /// The name it is stored under and owns directory entries by: `realm` or `realm/part`.
+    /// The name under which the partition is stored and owns directory entries: `realm` or `realm/part`.
     pub fn name(&self) -> RealmId {
         match &*self.part {
             "" => self.realm.clone(),
@@ -58,12 +58,12 @@ impl Partition {
 /// Whether a store is working. The reasons are for operators and contain no path and no content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It accepts commits.
+    /// The store accepts commits.
     Ready,
     /// Something is wrong, such as a full disk or a damaged record, but commits work or can work again without a
     /// restart.
     Degraded(&'static str),
-    /// It accepts nothing until it is reopened.
+    /// The store accepts nothing until it is reopened.
     Failed(&'static str),
 }
 
@@ -87,8 +87,9 @@ pub type Records = Vec<(Vec<u8>, Bytes)>;
 /// [`Self::names`].
 ///
 /// A read sees every write that was answered before it was issued, and may see writes that are not answered yet.
-/// Listings come in a stable order of the store's
-/// choice: pass the last item as `after` to continue; a page with fewer than `max` items is the last.
+///
+/// Listings come in a stable order of the store's choice. Pass the last item as `after` to continue; a page with fewer than
+/// `max` items is the last.
 pub trait Store: Send + Sync {
     /// Makes the parts durable. A realm's parts are applied and answered in the order they were handed over.
     ///
@@ -159,7 +160,7 @@ pub trait Store: Send + Sync {
         self.scan(partition, Vec::new(), usize::MAX, done);
     }
 
-    /// One record.
+    /// The value of one control record, or `None` if there is no such record.
     fn get(&self, partition: Partition, key: Vec<u8>, done: Done<Option<Bytes>>);
 
     /// Commits atomically and durably if every check holds. A realm's commits and claims are applied and answered in
@@ -188,7 +189,7 @@ pub trait Store: Send + Sync {
     /// If the directory cannot be read.
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError>;
 
-    /// Whether it is working, and if not, why.
+    /// Whether the store is working, and if not, why.
     fn health(&self) -> Health;
 
     /// Why requests have just failed, for an operator; it holds no content. [`StoreError`] says only what became of a
@@ -223,7 +224,7 @@ pub trait Store: Send + Sync {
         (0, 0)
     }
 
-    /// The whole store at this moment. Quick: nothing is copied yet.
+    /// Takes a snapshot of the whole store at this moment. That is quick, because nothing is copied yet.
     ///
     /// # Errors
     /// [`StoreError::NotCommitted`] if the store cannot take one.
@@ -238,7 +239,8 @@ pub(crate) fn take_bytes<T>(
     bytes_max: usize,
     size: impl Fn(&T) -> usize,
 ) -> Vec<T> {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut bytes = 0;
     for item in items {
         bytes += size(&item);
         taken.push(item);

@@ -42,9 +42,9 @@ impl Kind {
 /// The name of a stream, unique in the whole store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stream {
-    /// What it holds.
+    /// What the stream holds.
     pub kind: Kind,
-    /// Which stream of that kind.
+    /// The key that tells the stream from others of its kind.
     pub key: [u8; 32],
 }
 
@@ -53,7 +53,7 @@ pub struct Stream {
 pub struct Append {
     /// The stream.
     pub stream: Stream,
-    /// Its number: above the stream's [head](crate::Store::head). Gaps are allowed.
+    /// The record's number, which must be above the stream's [head](crate::Store::head). Gaps are allowed.
     pub seq: u64,
     /// 32 opaque bytes that the index returns, such as a content address or an expiry time.
     pub id: Hash,
@@ -74,14 +74,14 @@ pub enum Delete {
 }
 
 impl Delete {
-    /// The stream it deletes from.
+    /// The stream that the records are deleted from.
     pub fn stream(&self) -> Stream {
         match self {
             Self::Entries(stream, _) | Self::Range(stream, _) => *stream,
         }
     }
 
-    /// The numbers it deletes, as non-empty ranges.
+    /// The numbers of the records to delete, as non-empty ranges.
     pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
         let (entries, range) = match self {
             Self::Entries(_, entries) => (&entries[..], None),
@@ -119,7 +119,7 @@ impl Part {
         }
     }
 
-    /// Whether it changes nothing.
+    /// Whether the part changes nothing.
     pub fn is_empty(&self) -> bool {
         self.appends.is_empty() && self.deletes.is_empty() && self.usage.is_none()
     }
@@ -128,10 +128,10 @@ impl Part {
 /// A stream in a [listing](crate::Store::streams).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name.
+    /// The stream's name.
     pub stream: Stream,
-    /// The highest number it has used. It need not include the [floor](Kind::floor) of its kind.
+    /// The highest number that the stream has used. It need not include the [floor](Kind::floor) of its kind.
     pub head: u64,
-    /// Whether all its records were deleted.
+    /// Whether all records of the stream were deleted.
     pub is_empty: bool,
 }

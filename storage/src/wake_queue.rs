@@ -140,15 +140,18 @@ impl<T, W: Wake> WakeQueue<T, W> {
     /// flag before they sleep.
     pub fn wake_all(&self) {
         fence(Ordering::SeqCst);
-        self.sleepers.iter().for_each(|sleeper| {
+        for sleeper in &self.sleepers {
             sleeper.end_sleep();
-        });
+        }
     }
 
     fn wake_one(&self) {
         fence(Ordering::SeqCst);
-        // `any` stops at the first that slept.
-        self.sleepers.iter().any(Sleeper::end_sleep);
+        for sleeper in &self.sleepers {
+            if sleeper.end_sleep() {
+                break;
+            }
+        }
     }
 }
 
@@ -175,6 +178,7 @@ impl<T> WakeQueue<T, Parked> {
     /// Whoever makes `closed` true must then call [`Self::wake_all`].
     pub fn pop_wait(&self, consumer: usize, closed: impl Fn() -> bool) -> Option<T> {
         loop {
+            // Read before the pop, so that an item that was pushed just before the close is not left behind.
             let closed_before = closed();
             if let Some(item) = self.pop() {
                 return Some(item);
@@ -182,8 +186,9 @@ impl<T> WakeQueue<T, Parked> {
             if closed_before {
                 return None;
             }
+
             if self.sleep_begin(consumer) {
-                // Between C1 and C4: a `closed` that became true before C1 would otherwise be slept through.
+                // Check again now that the sleep is announced: a close before the announcement has woken nobody.
                 if !closed() {
                     thread::park();
                 }

@@ -2,7 +2,7 @@
 
 use super::{Access, Object, ObjectName, UploadId};
 
-/// A request.
+/// A request to an object store.
 #[derive(Clone, Debug)]
 pub enum Job {
     /// Gets the length of each object; `None` for one that is known to be absent.

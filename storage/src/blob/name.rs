@@ -18,7 +18,7 @@ fn is_component(text: &str) -> bool {
 pub struct ObjectName(Box<str>);
 
 impl ObjectName {
-    /// `None` unless `text` is a legal name.
+    /// Parses an object's name. Returns `None` unless `text` is a legal one.
     pub fn parse(text: &str) -> Option<Self> {
         let is_legal = text.split('/').count() == 3 && text.split('/').all(is_component);
         is_legal.then(|| Self(text.into()))
@@ -36,9 +36,10 @@ impl ObjectName {
     /// The component that all objects of a realm share: its name, or `ws-` and the BLAKE3 hash of a name that is too long
     /// for a file name or would be read as a path.
     pub fn realm_prefix(realm: &RealmId) -> String {
-        match is_component(&realm.0) {
-            true => realm.0.to_string(),
-            false => format!("{HASHED}{}", blake3::hash(realm.0.as_bytes())),
+        if is_component(&realm.0) {
+            realm.0.to_string()
+        } else {
+            format!("{HASHED}{}", blake3::hash(realm.0.as_bytes()))
         }
     }
 
@@ -84,7 +85,7 @@ impl UploadId {
         ObjectName(format!("{}/part-{number}", self.prefix()).into())
     }
 
-    /// The components that its parts share.
+    /// The components that the names of the upload's parts share.
     pub fn prefix(self) -> String {
         format!("{MULTIPART}/{:032x}", u128::from_be_bytes(self.0))
     }

@@ -21,9 +21,9 @@ pub enum StreamKind {
 /// Identifies a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
-    /// What it holds.
+    /// What the stream holds.
     pub kind: StreamKind,
-    /// The group it belongs to.
+    /// The group that the stream belongs to.
     pub group: GroupId,
 }
 
@@ -32,9 +32,9 @@ pub struct StreamId {
 pub struct Append {
     /// The stream to append to.
     pub stream: StreamId,
-    /// Its number; higher than every earlier one of the stream.
+    /// The record's number, which is higher than every earlier one of the stream.
     pub seq: u64,
-    /// Its content address, unique in the stream.
+    /// The record's content address, unique in the stream.
     pub id: Hash,
     /// The payload. For an envelope, its encoding with seq and receipt time filled in.
     pub bytes: Bytes,

@@ -50,7 +50,7 @@ pub struct Introduced {
 pub struct Formats(pub &'static [Introduced]);
 
 impl Formats {
-    /// Those of this release.
+    /// The kinds of control record that this release knows to be new.
     pub const RELEASE: Self = Self(&[
         // A tenant's state and limits, and the marks of one that was added or replaced.
         Introduced::new(3, workspaces::PREFIX, b"terms"),

@@ -6,6 +6,9 @@ use drover_wire::cbor::Reader;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek as _, Write};
 
+/// The size of the length that precedes each chunk.
+const LENGTH_BYTES: usize = 4;
+
 /// Appends a chunk.
 pub fn write(out: &mut impl Write, chunk: &[u8]) -> io::Result<()> {
     out.write_all(&(chunk.len() as u32).to_le_bytes())?;
@@ -14,10 +17,13 @@ pub fn write(out: &mut impl Write, chunk: &[u8]) -> io::Result<()> {
 
 /// One frame with these items.
 pub fn of<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Vec<u8> {
-    let mut frame = vec![0; 4];
-    items.into_iter().for_each(|item| item.write(&mut frame));
-    let length = frame.len() as u32 - 4;
-    frame[..4].copy_from_slice(&length.to_le_bytes());
+    let mut frame = vec![0; LENGTH_BYTES];
+    for item in items {
+        item.write(&mut frame);
+    }
+
+    let length = (frame.len() - LENGTH_BYTES) as u32;
+    frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     frame
 }
 
@@ -45,13 +51,15 @@ impl Frames {
                 Box::new(input)
             }
         };
+
         while !input.fill_buf()?.is_empty() {
-            let mut length = [0; 4];
+            let mut length = [0; LENGTH_BYTES];
             input.read_exact(&mut length)?;
             let length = u32::from_le_bytes(length);
             if u64::from(length) > CHUNK_BYTES_MAX {
                 return Err(invalid("a chunk is too large").into());
             }
+
             let mut chunk = vec![0; length as usize];
             input.read_exact(&mut chunk)?;
             visit(chunk.into())?;
@@ -67,10 +75,8 @@ impl Frames {
         self.each(|chunk| {
             let mut reader = Reader::new(&chunk);
             while !reader.rest().is_empty() {
-                visit(
-                    Item::read(&mut reader).ok_or_else(|| invalid("an item is malformed"))?,
-                    &chunk,
-                )?;
+                let item = Item::read(&mut reader).ok_or_else(|| invalid("an item is malformed"))?;
+                visit(item, &chunk)?;
             }
             Ok(())
         })

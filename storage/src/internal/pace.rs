@@ -34,7 +34,7 @@ impl Pace {
         }
     }
 
-    /// Whether it pauses at all.
+    /// Whether this pace has any pauses.
     pub fn pauses(self) -> bool {
         self.factor > 0
     }
@@ -51,7 +51,9 @@ impl Pace {
     /// Runs a step, and pauses unless it has failed.
     pub fn step<T, E>(self, step: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         let began = Instant::now();
-        step().inspect(|_| self.pause_after(began.elapsed()))
+        let output = step()?;
+        self.pause_after(began.elapsed());
+        Ok(output)
     }
 }
 

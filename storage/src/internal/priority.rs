@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 static IS_FORBIDDEN: AtomicBool = AtomicBool::new(false);
 
-/// False after [`forbid_priorities`].
+/// Whether a thread may change its priority. False after [`forbid_priorities`].
 pub fn may_set_priority() -> bool {
     !IS_FORBIDDEN.load(Ordering::Relaxed)
 }

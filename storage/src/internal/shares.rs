@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// How much of a pool may be held before requests wait. The last request that is let in may exceed either bound.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// By all tenants together.
+    /// How much all tenants may hold together.
     pub total: usize,
-    /// By one tenant. What it leaves of `total` lets a neighbour start without waiting for a slow request.
+    /// How much one tenant may hold. The rest of `total` lets a neighbour start without waiting for a slow request.
     pub tenant: usize,
 }
 

@@ -7,7 +7,7 @@ pub(crate) const PREFIX: &str = "ws:";
 
 /// The partition of a workspace's totals. No workspace's name has a control character, so it is never another's main one.
 pub const TOTALS_PART: &str = "\ttotals";
-/// The key of the only record there.
+/// The key of the only record in the partition [`TOTALS_PART`].
 pub const TOTALS_KEY: &[u8] = b"totals";
 
 /// The id of the workspace with this name.

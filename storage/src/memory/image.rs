@@ -19,7 +19,7 @@ use std::path::Path;
 /// One record of a stream.
 #[derive(Clone, Debug)]
 pub struct StoredRecord {
-    /// Its content address.
+    /// The record's content address.
     pub id: Hash,
     /// The payload.
     pub bytes: Bytes,
@@ -62,7 +62,12 @@ impl Image {
     ) -> impl Iterator<Item = (u64, Hash)> {
         let records = self.streams.get(&stream.into());
         let from = above.saturating_add(1);
-        let records = records.filter(|_| from < upto).map(|r| r.range(from..upto));
+        // `range` panics if its start is above its end.
+        let records = if from < upto {
+            records.map(|records| records.range(from..upto))
+        } else {
+            None
+        };
         records
             .into_iter()
             .flatten()
@@ -154,61 +159,75 @@ impl Image {
     }
 
     pub(super) fn append(&mut self, part: Part) {
-        for Append {
+        for append in part.appends {
+            self.append_record(append);
+        }
+        for delete in &part.deletes {
+            self.delete_records(delete);
+        }
+        if let Some(bytes) = part.usage {
+            self.usage.insert(part.realm, bytes);
+        }
+    }
+
+    /// Stores a record, and notes a violation if its number does not rise or the stream already holds its content.
+    fn append_record(&mut self, append: Append) {
+        let Append {
             stream,
             seq,
             id,
             bytes,
             budget_bytes,
-        } in part.appends
+        } = append;
+
+        if let Some(head) = self.own_head(stream).filter(|head| *head >= seq) {
+            self.violations
+                .push(format!("{stream:?}: number {seq} appended after {head}"));
+        }
+        if matches!(stream.kind, Kind::ENVELOPES | Kind::HANDSHAKES)
+            && let Some(first) = self.addresses.insert((stream, id), seq)
+            && self.record(stream, first).is_some()
         {
-            if let Some(head) = self.own_head(stream).filter(|head| *head >= seq) {
-                self.violations
-                    .push(format!("{stream:?}: number {seq} appended after {head}"));
-            }
-            if matches!(stream.kind, Kind::ENVELOPES | Kind::HANDSHAKES)
-                && let Some(first) = self.addresses.insert((stream, id), seq)
-                && self.record(stream, first).is_some()
-            {
-                self.violations
-                    .push(format!("{stream:?}: {id:?} appended as {first} and as {seq}"));
-            }
-            self.streams.entry(stream).or_default().insert(
-                seq,
-                StoredRecord {
-                    id,
-                    bytes,
-                    budget_bytes,
-                },
-            );
+            self.violations
+                .push(format!("{stream:?}: {id:?} appended as {first} and as {seq}"));
         }
-        for delete in part.deletes {
-            let records = self.streams.entry(delete.stream()).or_default();
-            for range in delete.ranges() {
-                let highest = self.deleted_max.entry(delete.stream()).or_default();
-                *highest = (*highest).max(*range.end());
-                while let Some((&seq, _)) = records.range(range.clone()).next() {
-                    records.remove(&seq);
-                }
+
+        let record = StoredRecord {
+            id,
+            bytes,
+            budget_bytes,
+        };
+        self.streams.entry(stream).or_default().insert(seq, record);
+    }
+
+    fn delete_records(&mut self, delete: &Delete) {
+        let records = self.streams.entry(delete.stream()).or_default();
+        for range in delete.ranges() {
+            // A deleted number counts as used, even if no record had it.
+            let highest = self.deleted_max.entry(delete.stream()).or_default();
+            *highest = (*highest).max(*range.end());
+
+            while let Some((&seq, _)) = records.range(range.clone()).next() {
+                records.remove(&seq);
             }
         }
-        self.usage.extend(part.usage.map(|bytes| (part.realm, bytes)));
     }
 
     pub(super) fn commit(&mut self, realm: &RealmId, batch: ControlBatch) -> Outcome {
         let empty = BTreeMap::new();
         let records = self.control.get(realm).unwrap_or(&empty);
-        let holds = batch.checks.iter().all(|check| match check {
+        let checks_hold = batch.checks.iter().all(|check| match check {
             Check::Absent(key) => !records.contains_key(key),
             Check::Equals(key, value) => records.get(key) == Some(value),
         });
-        let ours = batch
+        let may_change_names = batch
             .directory
             .iter()
             .all(|(key, _)| self.directory.get(key).is_none_or(|(owner, _)| owner == realm));
-        if !holds || !ours {
+        if !checks_hold || !may_change_names {
             return Outcome::Refused;
         }
+
         let records = self.control.entry(realm.clone()).or_default();
         for write in batch.writes {
             match write.value {
@@ -226,12 +245,12 @@ impl Image {
     }
 
     pub(super) fn claim(&mut self, realm: &RealmId, keys: Vec<DirectoryKey>) -> Vec<RealmId> {
-        keys.into_iter()
-            .map(|key| {
-                let entry = self.directory.entry(key);
-                entry.or_insert((realm.clone(), Bytes::new())).0.clone()
-            })
-            .collect()
+        let mut owners = Vec::with_capacity(keys.len());
+        for key in keys {
+            let (owner, _) = self.directory.entry(key).or_insert((realm.clone(), Bytes::new()));
+            owners.push(owner.clone());
+        }
+        owners
     }
 
     fn records_from(&self, stream: Stream, from: u64) -> impl Iterator<Item = (u64, &StoredRecord)> {
@@ -296,8 +315,10 @@ impl Image {
         let rest = self
             .control
             .range((from, Unbounded))
-            .take_while(|it| it.0.0.starts_with(prefix));
-        let names = rest.filter(|it| !it.1.is_empty()).map(|it| it.0);
+            .take_while(|(name, _)| name.0.starts_with(prefix));
+        let names = rest
+            .filter(|(_, records)| !records.is_empty())
+            .map(|(name, _)| name);
         names.take(max).cloned().map(Partition::from_name).collect()
     }
 
@@ -333,12 +354,14 @@ impl Snapshot for Image {
                     budget_bytes: record.budget_bytes,
                 }));
         }
+        // Deleting a number raises the stream's head to it, so the copy keeps each head.
         log.deletes.extend(
             self.deleted_max
                 .iter()
                 .map(|(&stream, &seq)| Delete::Range(stream, seq..=seq)),
         );
         log.usage.extend(self.usage.clone());
+
         let records = self
             .control
             .iter()
