@@ -28,9 +28,9 @@ use tokio::runtime::{Builder, Runtime};
 const CONCURRENCY: usize = 16;
 /// The smallest part of a write, which is held in memory. S3 requires at least 5 MiB.
 const WRITE_BYTES: u64 = 8 << 20;
-/// S3's limit.
+/// The most parts that S3 allows in one upload.
 const PARTS_MAX: u64 = 10_000;
-/// What [`BlobStore::write`] allows for anything but a media object.
+/// The largest size that [`BlobStore::write`] allows for anything but a media object.
 const UNKNOWN_BYTES_MAX: u64 = 512 << 30;
 
 /// Receives a message for the operator, which names no object and no credential.
@@ -39,19 +39,21 @@ type Reporter = Box<dyn Fn(&str) + Send + Sync>;
 /// See [`BlobStore::internal_keep_priority`].
 static KEEPS_PRIORITY: AtomicBool = AtomicBool::new(false);
 
-/// Drives `object_store`. Starts at first use.
+/// The runtime that drives `object_store`. It starts at first use.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
     builder
         .worker_threads(1)
         .thread_name("drover-objects")
         .enable_all();
+
     // The collector deletes on many threads at once, which must not preempt the shards.
     #[cfg(target_os = "linux")]
     if drover_storage::internal::priority::may_set_priority() && !KEEPS_PRIORITY.load(Relaxed) {
         builder
             .on_thread_start(|| _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10));
     }
+
     builder
         .build()
         .expect("the system provides a thread for the object store")
@@ -110,10 +112,11 @@ impl BlobStore {
     /// Signs a bucket's URLs for `endpoint`, where clients reach it. The relay's own requests are not affected.
     ///
     /// # Errors
-    /// If it is not a URL.
+    /// If `endpoint` is not a URL.
     pub fn with_public_endpoint(self, endpoint: &str) -> io::Result<Self> {
-        self.as_bucket()
-            .map_or(Ok(()), |bucket| bucket.set_public_endpoint(endpoint))?;
+        if let Some(bucket) = self.as_bucket() {
+            bucket.set_public_endpoint(endpoint)?;
+        }
         Ok(self)
     }
 
@@ -191,6 +194,7 @@ impl BlobStore {
         if let Some(bucket) = self.as_bucket() {
             return RUNTIME.block_on(async { Found::moved(&bucket.find_all(names.to_vec()).await?).await });
         }
+
         let head = async |name: &ObjectName| {
             let key = location(name.as_str())?;
             let meta = tokio::time::timeout(METADATA_TIMEOUT, self.objects.head(&key)).await?;
@@ -198,6 +202,8 @@ impl BlobStore {
         };
         let lengths: Vec<_> =
             RUNTIME.block_on(stream::iter(names).map(head).buffered(CONCURRENCY).try_collect())?;
+
+        // If the directory itself is gone, every object looks absent.
         if lengths.contains(&None) {
             self.probe()?;
         }
@@ -240,19 +246,30 @@ impl BlobStore {
     /// If the store is unavailable.
     pub fn delete(&self, names: &[ObjectName]) -> io::Result<Vec<bool>> {
         self.probe()?;
+
         let remove = async |name: &ObjectName| match self.as_bucket() {
             Some(bucket) => bucket.delete(name).await,
             None => found(self.objects.delete(&location(name.as_str())?).await).map(drop),
         };
         let failures = Cell::new(0);
         let delete = async |name: &ObjectName| {
-            let gone = failures.get() < CONCURRENCY
-                && remove(name).await.inspect_err(|error| self.report(error)).is_ok();
-            failures.set(failures.get() + usize::from(!gone));
-            gone
+            if failures.get() >= CONCURRENCY {
+                return false;
+            }
+            let removed = remove(name).await;
+            if let Err(error) = &removed {
+                self.report(error);
+                failures.set(failures.get() + 1);
+            }
+            removed.is_ok()
         };
+
         // Parallel deletions in one directory only contend for its lock.
-        let concurrency = self.as_directory().map_or(CONCURRENCY, |_| 1);
+        let concurrency = if self.as_directory().is_some() {
+            1
+        } else {
+            CONCURRENCY
+        };
         Ok(RUNTIME.block_on(stream::iter(names).map(delete).buffered(concurrency).collect()))
     }
 
@@ -276,14 +293,13 @@ impl BlobStore {
         if let Some(directory) = self.as_directory() {
             return directory.delete_parts(upload);
         }
+
         let parts = self.list(&upload.prefix())?.map(|part| Ok(part?.name));
-        match self
-            .delete(&parts.collect::<io::Result<Vec<_>>>()?)?
-            .contains(&false)
-        {
-            true => Err(io::Error::other("a part could not be deleted")),
-            false => Ok(()),
+        let are_gone = self.delete(&parts.collect::<io::Result<Vec<_>>>()?)?;
+        if are_gone.contains(&false) {
+            return Err(io::Error::other("a part could not be deleted"));
         }
+        Ok(())
     }
 
     /// The length and content stored under `key`; `None` if there is none.
@@ -294,13 +310,16 @@ impl BlobStore {
         let got = match &self.backend {
             Backend::S3(bucket) => RUNTIME.block_on(bucket.read(key))?,
             Backend::Directory(directory) => {
-                match found(RUNTIME.block_on(self.objects.get(&location(key)?)))? {
-                    None => directory.probe().map(|()| None)?,
-                    got => got,
+                let got = found(RUNTIME.block_on(self.objects.get(&location(key)?)))?;
+                // If the directory itself is gone, every object looks absent.
+                if got.is_none() {
+                    directory.probe()?;
                 }
+                got
             }
         };
         let Some(got) = got else { return Ok(None) };
+
         let content: Box<dyn Read> = match got.payload {
             object_store::GetResultPayload::File(file, _) => Box::new(file),
             object_store::GetResultPayload::Stream(stream) => Box::new(Body::new(stream)),
@@ -314,7 +333,9 @@ impl BlobStore {
     /// If reading or the store fails.
     pub fn write(&self, key: &str, content: &mut dyn Read) -> io::Result<()> {
         let is_object = ObjectName::parse(key).is_some_and(|name| name.split().is_some());
-        self.write_sized(key, content, if is_object { 0 } else { UNKNOWN_BYTES_MAX })
+        // The size only decides how large the parts are, and the smallest are enough for any media object.
+        let bytes = if is_object { 0 } else { UNKNOWN_BYTES_MAX };
+        self.write_sized(key, content, bytes)
     }
 
     /// As [`BlobStore::write`], for content of at most `bytes`. That allows smaller parts, and so less memory.
@@ -322,7 +343,9 @@ impl BlobStore {
     /// # Errors
     /// If reading or the store fails.
     pub fn write_sized(&self, key: &str, content: &mut dyn Read, bytes: u64) -> io::Result<()> {
-        self.as_directory().map_or(Ok(()), Directory::check_durable)?;
+        if let Some(directory) = self.as_directory() {
+            directory.check_durable()?;
+        }
         write(&*self.objects, &location(key)?, content, bytes)
     }
 
@@ -347,6 +370,8 @@ fn write(objects: &dyn ObjectStore, key: &Location, content: &mut dyn Read, byte
             .read_to_end(&mut chunk)
             .map(|_| chunk)
     };
+
+    // Content that is smaller than a part takes a single request.
     let mut chunk = next()?;
     if (chunk.len() as u64) < part_bytes {
         return RUNTIME
@@ -354,6 +379,7 @@ fn write(objects: &dyn ObjectStore, key: &Location, content: &mut dyn Read, byte
             .map(drop)
             .map_err(to_io_error);
     }
+
     let mut upload = RUNTIME
         .block_on(objects.put_multipart(key))
         .map_err(to_io_error)?;
@@ -366,28 +392,39 @@ fn write(objects: &dyn ObjectStore, key: &Location, content: &mut dyn Read, byte
         }
         RUNTIME.block_on(upload.complete()).map(drop).map_err(to_io_error)
     })();
-    written.inspect_err(|_| drop(RUNTIME.block_on(upload.abort())))
+    if written.is_err() {
+        let _ = RUNTIME.block_on(upload.abort());
+    }
+    written
 }
 
-/// A response body as a blocking reader: the current chunk and the rest.
-struct Body(Bytes, BoxStream<'static, object_store::Result<Bytes>>);
+/// A response body as a blocking reader.
+struct Body {
+    /// The unread bytes of the current chunk.
+    current: Bytes,
+    rest: BoxStream<'static, object_store::Result<Bytes>>,
+}
 
 impl Body {
     fn new(chunks: BoxStream<'static, object_store::Result<Bytes>>) -> Self {
-        Self(Bytes::new(), chunks)
+        Self {
+            current: Bytes::new(),
+            rest: chunks,
+        }
     }
 }
 
 impl Read for Body {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.0.is_empty() {
-            let Some(chunk) = RUNTIME.block_on(self.1.next()) else {
-                self.1 = stream::empty().boxed();
+        while self.current.is_empty() {
+            let Some(chunk) = RUNTIME.block_on(self.rest.next()) else {
+                // A reader may be called again at its end, but a stream that has ended must not be polled again.
+                self.rest = stream::empty().boxed();
                 return Ok(0);
             };
-            self.0 = chunk.map_err(to_io_error)?;
+            self.current = chunk.map_err(to_io_error)?;
         }
-        (&mut self.0).reader().read(buffer)
+        (&mut self.current).reader().read(buffer)
     }
 }
 
@@ -395,6 +432,7 @@ fn location(key: &str) -> io::Result<Location> {
     Location::parse(key).map_err(io::Error::other)
 }
 
+/// Turns the error "not found" into `None`.
 fn found<T>(result: object_store::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -30,12 +30,20 @@ const WRITEBACK_BYTES: u64 = 1 << 20;
 const PIECE_BYTES_MIN: u64 = 128 << 10;
 /// Where even the fastest sync is slow, pieces grow by this much per microsecond of it, to keep the throughput.
 const PIECE_BYTES_PER_US: u64 = 256;
-/// Uploads leave a twentieth of the volume free, within these bounds. The embedded store may be on it too, and refuses messages
-/// below 256 MiB.
-const RESERVE_BYTES: [u64; 2] = [272 << 20, 512 << 20];
+/// The least space that uploads leave free. The embedded store may be on the same volume, and refuses messages below 256 MiB.
+const RESERVE_BYTES_MIN: u64 = 272 << 20;
+/// The most space that uploads leave free.
+const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 /// An upload's state. Whoever ends the upload takes it.
 type Shared = Arc<Mutex<Option<Staged>>>;
+
+/// An entry of the list of uploads, through which another request can end the upload.
+#[derive(Clone)]
+struct ActiveUpload {
+    name: ObjectName,
+    state: Shared,
+}
 
 /// The directory behind a [`super::BlobStore`].
 pub struct Directory {
@@ -45,7 +53,7 @@ pub struct Directory {
     signer: UrlSigner,
     /// Why nothing can be stored durably on this file system.
     unsupported: Option<String>,
-    active: Mutex<Vec<(ObjectName, Shared)>>,
+    active: Mutex<Vec<ActiveUpload>>,
     /// The sum of all [`Room`]s.
     promised_bytes: AtomicU64,
     /// Uploads that give way take turns at the disk. Otherwise they fill its queue, and the log's syncs wait behind them.
@@ -55,13 +63,18 @@ pub struct Directory {
     publishing: Mutex<()>,
 }
 
+/// The files and the progress of an open upload.
 struct Staged {
+    /// The path of `file`, relative to the root.
     key: String,
     file: File,
     /// For a part: the file that takes the bytes, and the part's offset in it.
     data: Option<(File, u64)>,
+    /// The declared length of the object or part.
     total: u64,
+    /// The bytes received so far, including those before a resumption.
     written: u64,
+    /// The bytes that are synced, or whose writeback has been started.
     flushed: u64,
 }
 
@@ -93,7 +106,7 @@ impl Directory {
         })
     }
 
-    /// The signer of its URLs.
+    /// The signer of the URLs of this directory's objects.
     pub fn signer(&self) -> &UrlSigner {
         &self.signer
     }
@@ -103,9 +116,10 @@ impl Directory {
     /// # Errors
     /// If the file system cannot sync a directory.
     pub fn check_durable(&self) -> io::Result<()> {
-        self.unsupported
-            .as_deref()
-            .map_or(Ok(()), |why| Err(io::Error::new(ErrorKind::Unsupported, why)))
+        match self.unsupported.as_deref() {
+            Some(why) => Err(io::Error::new(ErrorKind::Unsupported, why)),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn probe(&self) -> io::Result<()> {
@@ -145,14 +159,16 @@ impl Directory {
     /// If the directory is unavailable.
     pub fn received(&self, name: &ObjectName, total: u64) -> io::Result<u64> {
         self.probe()?;
+
         let open: Vec<_> = lock(&self.active)
             .iter()
-            .filter(|open| open.0 == *name)
+            .filter(|open| open.name == *name)
             .cloned()
             .collect();
-        for (name, state) in open {
-            self.suspend(&name, &state);
+        for upload in open {
+            self.suspend(&upload.name, &upload.state);
         }
+
         match self.length(name.as_str())? {
             Some(bytes) if bytes == total => Ok(total),
             _ => Ok(self.length(&suspended_key(name, total))?.unwrap_or(0)),
@@ -165,8 +181,10 @@ impl Directory {
     /// If the directory is unavailable or nearly full.
     pub fn upload(&self, name: &ObjectName, from: u64, total: u64) -> io::Result<Option<Upload<'_>>> {
         let (key, _room) = self.staging_key(total.saturating_sub(from))?;
-        let (path, suspended) = (self.root.join(&key), suspended_key(name, total));
-        // Held so that assembly never publishes a file that is open for writing.
+        let path = self.root.join(&key);
+        let suspended = suspended_key(name, total);
+
+        // This lock is held to the end, so that assembly never publishes a file that is open for writing.
         let mut active = lock(&self.active);
         if from > 0 {
             if self.length(&suspended)?.unwrap_or(0) < from {
@@ -174,12 +192,15 @@ impl Directory {
             }
             fs::rename(self.root.join(suspended), &path)?;
         }
+
+        // A part's bytes go into the `.data` of its upload. They overwrite an earlier copy, whose own file must go.
         let mut data = None;
         if let Some((upload, number)) = name.as_part() {
             fs::create_dir_all(self.root.join(upload.prefix()))?;
             data = Some((open_for_part(&self.root.join(data_key(upload)))?, offset(number)));
             existing(fs::remove_file(self.root.join(name.as_str())))?;
         }
+
         let staged = Staged {
             key,
             file: create(&path)?,
@@ -189,7 +210,10 @@ impl Directory {
             flushed: from,
         };
         let state = Arc::new(Mutex::new(Some(staged)));
-        active.push((name.clone(), state.clone()));
+        active.push(ActiveUpload {
+            name: name.clone(),
+            state: state.clone(),
+        });
         Ok(Some(Upload {
             directory: self,
             name: name.clone(),
@@ -202,13 +226,18 @@ impl Directory {
     fn staging_key(&self, bytes: u64) -> io::Result<(String, Room<'_>)> {
         self.probe()?;
         self.check_durable()?;
+
         let others_bytes = self.promised_bytes.fetch_add(bytes, Relaxed);
-        let room = Room(&self.promised_bytes, bytes);
+        let room = Room {
+            promised_bytes: &self.promised_bytes,
+            bytes,
+        };
         if let Some(space) = Space::of(&self.root)
             && space.free_bytes < bytes + others_bytes + reserve_bytes(space.total_bytes)
         {
             return Err(ErrorKind::StorageFull.into());
         }
+
         fs::create_dir_all(self.root.join(INCOMING))?;
         let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         Ok((format!("{INCOMING}/.{random:016x}"), room))
@@ -221,6 +250,7 @@ impl Directory {
         if dirty < piece.clamp(PIECE_BYTES_MIN, WRITEBACK_BYTES) {
             return Ok(false);
         }
+
         let began = Instant::now();
         file.sync_data()?;
         *fastest = Some(began.elapsed().min(fastest.unwrap_or(Duration::MAX)));
@@ -230,8 +260,10 @@ impl Directory {
     /// Renames a synced file and syncs the directories. An object that exists stays, because an upload URL is still
     /// valid after its use; the file is deleted then.
     fn publish(&self, key: &str, name: &ObjectName) -> io::Result<()> {
-        let (staged, path) = (self.root.join(key), self.root.join(name.as_str()));
-        // Not the root, which may be a missing mount.
+        let staged = self.root.join(key);
+        let path = self.root.join(name.as_str());
+
+        // Create the object's two parent directories, but never the root, which may be a missing mount.
         let directories: Vec<_> = path.ancestors().skip(1).take(2).collect();
         for directory in directories.iter().rev() {
             match fs::create_dir(directory) {
@@ -239,6 +271,7 @@ impl Directory {
                 _ => {}
             }
         }
+
         let publishing = lock(&self.publishing);
         if name.as_part().is_some() {
             fs::rename(&staged, &path)?;
@@ -249,7 +282,8 @@ impl Directory {
         if staged != path {
             existing(fs::remove_file(staged))?;
         }
-        // Another upload may have made these entries and not synced them yet.
+
+        // Both parents and the root are always synced: another upload may have made their entries and not synced them yet.
         path.ancestors().skip(1).take(3).try_for_each(folder::sync)
     }
 
@@ -258,7 +292,9 @@ impl Directory {
         let mut state = lock(state);
         let Some(staged) = state.take() else { return };
         let path = self.root.join(&staged.key);
-        let kept = (1..staged.total).contains(&staged.written)
+
+        let is_partial = (1..staged.total).contains(&staged.written);
+        let kept = is_partial
             && staged.sync().is_ok()
             && fs::rename(&path, self.root.join(suspended_key(name, staged.total))).is_ok();
         if !kept {
@@ -274,10 +310,10 @@ impl Directory {
     }
 
     /// Ends the open part uploads of `upload`. No upload starts while the guard lives.
-    fn close_parts(&self, upload: UploadId) -> MutexGuard<'_, Vec<(ObjectName, Shared)>> {
+    fn close_parts(&self, upload: UploadId) -> MutexGuard<'_, Vec<ActiveUpload>> {
         let active = lock(&self.active);
-        for (_, state) in active.iter().filter(|open| is_part_of(&open.0, upload)) {
-            self.discard(state);
+        for open in active.iter().filter(|open| is_part_of(&open.name, upload)) {
+            self.discard(&open.state);
         }
         active
     }
@@ -286,10 +322,11 @@ impl Directory {
     pub(super) fn is_receiving(&self, upload: UploadId) -> bool {
         let active = lock(&self.active);
         let is_locked = |data: File| matches!(data.try_lock(), Err(TryLockError::WouldBlock));
-        active.iter().any(|open| is_part_of(&open.0, upload)) || self.open_data(upload).is_ok_and(is_locked)
+        let is_open_here = active.iter().any(|open| is_part_of(&open.name, upload));
+        is_open_here || self.open_data(upload).is_ok_and(is_locked)
     }
 
-    /// Also for writing, without which NFS grants no exclusive lock.
+    /// Opens an upload's `.data`. It is opened for writing too, since NFS grants no exclusive lock otherwise.
     fn open_data(&self, upload: UploadId) -> io::Result<File> {
         File::options()
             .read(true)
@@ -297,21 +334,25 @@ impl Directory {
             .open(self.root.join(data_key(upload)))
     }
 
+    /// Joins parts, given in order as (number, length), into `target`: by a rename if possible, and otherwise by a copy.
     pub(super) fn assemble(
         &self,
         upload: UploadId,
         parts: &[(u32, u64)],
         target: &ObjectName,
     ) -> io::Result<()> {
-        let total = parts.iter().map(|part| part.1).sum();
+        let total = parts.iter().map(|&(_, bytes)| bytes).sum();
         if self.length(target.as_str())?.is_some() {
             // An earlier attempt may have got as far as the rename.
             return self.publish(target.as_str(), target);
         }
+
         let closed = self.close_parts(upload);
         let mut data = self.open_data(upload)?;
         let is_alone = data.try_lock().is_ok();
-        let (mut end, mut is_contiguous) = (0, true);
+
+        let mut end = 0;
+        let mut is_contiguous = true;
         for &(number, bytes) in parts {
             if self.length(upload.part(number).as_str())? != Some(bytes) {
                 return Err(ErrorKind::NotFound.into());
@@ -319,10 +360,13 @@ impl Directory {
             is_contiguous &= offset(number) == end;
             end += bytes;
         }
+
+        // `.data` can become the object if no other process writes to it, and it holds exactly the parts, without gaps.
         if is_alone && is_contiguous && data.metadata()?.len() == total {
             return self.publish(&data_key(upload), target);
         }
         drop(closed);
+
         let (key, _room) = self.staging_key(total)?;
         let joined = File::create(self.root.join(&key)).and_then(|mut file| {
             for &(number, bytes) in parts {
@@ -334,7 +378,10 @@ impl Directory {
             file.sync_all()?;
             self.publish(&key, target)
         });
-        joined.inspect_err(|_| drop(fs::remove_file(self.root.join(&key))))
+        if joined.is_err() {
+            let _ = fs::remove_file(self.root.join(&key));
+        }
+        joined
     }
 
     pub(super) fn delete_parts(&self, upload: UploadId) -> io::Result<()> {
@@ -345,10 +392,11 @@ impl Directory {
 
     /// Deletes staged files that nobody resumed.
     pub(super) fn expire_staged(&self) -> io::Result<()> {
-        for entry in existing(fs::read_dir(self.root.join(INCOMING)))?
-            .into_iter()
-            .flatten()
-        {
+        let Some(entries) = existing(fs::read_dir(self.root.join(INCOMING)))? else {
+            return Ok(());
+        };
+
+        for entry in entries {
             let entry = entry?;
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 continue;
@@ -381,24 +429,28 @@ impl Upload<'_> {
         if staged.written + bytes.len() as u64 > staged.total {
             return Err(ErrorKind::InvalidInput.into());
         }
+
         let (file, base) = staged
             .data
             .as_ref()
             .map_or((&staged.file, 0), |(file, base)| (file, *base));
         file.write_all_at(bytes, base + staged.written)?;
         staged.written += bytes.len() as u64;
+
         let mut dirty = staged.written.saturating_sub(staged.flushed);
         if gives_way {
-            // A failed sync is reported only once, so these bytes must not be kept for resumption.
-            if self
-                .directory
-                .sync_if_due(file, dirty)
-                .inspect_err(|_| staged.written = 0)?
-            {
-                staged.flushed += dirty;
+            match self.directory.sync_if_due(file, dirty) {
+                Ok(true) => staged.flushed += dirty,
+                Ok(false) => {}
+                Err(error) => {
+                    // A failed sync is reported only once, so these bytes must not be kept for resumption.
+                    staged.written = 0;
+                    return Err(error);
+                }
             }
             return Ok(());
         }
+
         dirty -= dirty % WRITEBACK_BYTES;
         if dirty > 0 {
             // On dirty pages this advice starts writeback without waiting for it.
@@ -421,12 +473,14 @@ impl Upload<'_> {
     pub fn finish(self) -> io::Result<()> {
         let mut state = lock(&self.state);
         let staged = state.take().ok_or(ErrorKind::ResourceBusy)?;
-        let published = match staged.written == staged.total {
-            true => staged
+        let published = if staged.written == staged.total {
+            staged
                 .sync()
-                .and_then(|()| self.directory.publish(&staged.key, &self.name)),
-            false => Err(ErrorKind::InvalidInput.into()),
+                .and_then(|()| self.directory.publish(&staged.key, &self.name))
+        } else {
+            Err(ErrorKind::InvalidInput.into())
         };
+
         for key in [suspended_key(&self.name, staged.total), staged.key] {
             let _ = fs::remove_file(self.directory.root.join(key));
         }
@@ -442,23 +496,32 @@ impl Upload<'_> {
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
         self.directory.suspend(&self.name, &self.state);
-        lock(&self.directory.active).retain(|open| !Arc::ptr_eq(&open.1, &self.state));
+        lock(&self.directory.active).retain(|open| !Arc::ptr_eq(&open.state, &self.state));
     }
 }
 
 /// Space that is promised to one write until this is dropped.
-struct Room<'a>(&'a AtomicU64, u64);
+struct Room<'a> {
+    /// The directory's sum of all promises.
+    promised_bytes: &'a AtomicU64,
+    bytes: u64,
+}
 
 impl Drop for Room<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Relaxed);
+        self.promised_bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 
-/// A volume below the upper bound is taken to hold nothing but objects.
+/// The space that uploads leave free: a twentieth of the volume, within bounds.
 fn reserve_bytes(volume_bytes: u64) -> u64 {
-    let [least, most] = RESERVE_BYTES;
-    (volume_bytes / 20).clamp(if volume_bytes < most { 0 } else { least }, most)
+    // A volume this small is taken to hold nothing but objects, so it keeps no room for the embedded store.
+    let least = if volume_bytes < RESERVE_BYTES_MAX {
+        0
+    } else {
+        RESERVE_BYTES_MIN
+    };
+    (volume_bytes / 20).clamp(least, RESERVE_BYTES_MAX)
 }
 
 fn create(path: &Path) -> io::Result<File> {
@@ -475,11 +538,15 @@ fn open_for_part(path: &Path) -> io::Result<File> {
     let file = create(path)?;
     // On a file system without locks, assembly always copies.
     let is_assembling = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-    let (opened, named) = (file.metadata()?, existing(fs::metadata(path))?);
-    match !is_assembling && opened.nlink() <= 1 && named.is_some_and(|named| named.ino() == opened.ino()) {
-        true => Ok(file),
-        false => Err(ErrorKind::ResourceBusy.into()),
+
+    // Another process may have linked or renamed the file to the object's name before the lock was taken.
+    let opened = file.metadata()?;
+    let named = existing(fs::metadata(path))?;
+    let is_unpublished = opened.nlink() <= 1 && named.is_some_and(|named| named.ino() == opened.ino());
+    if is_assembling || !is_unpublished {
+        return Err(ErrorKind::ResourceBusy.into());
     }
+    Ok(file)
 }
 
 /// Gives `from` the name `to`, unless another process has just taken that. `from` may be left.
@@ -492,8 +559,9 @@ fn move_unless_taken(from: &Path, to: &Path) -> io::Result<()> {
             )
         })
     };
+
     let mut moved = renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from);
-    // NFS lacks that flag, and some file systems lack links too.
+    // NFS lacks `NOREPLACE`, so a hard link is tried next. Where links are lacking too, only a plain rename is left.
     if !is_possible(&moved) {
         moved = fs::hard_link(from, to);
     }
@@ -512,14 +580,16 @@ fn data_key(upload: UploadId) -> String {
     format!("{}/.data", upload.prefix())
 }
 
+/// Where the part with this number begins in its upload's `.data`.
 fn offset(part: u32) -> u64 {
     u64::from(part.saturating_sub(1)) * PART_BYTES
 }
 
 fn is_part_of(name: &ObjectName, upload: UploadId) -> bool {
-    name.as_part().is_some_and(|part| part.0 == upload)
+    name.as_part().is_some_and(|(id, _)| id == upload)
 }
 
+/// Turns the error "not found" into `None`.
 fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

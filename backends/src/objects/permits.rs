@@ -43,7 +43,7 @@ impl Permits {
 
     fn hand_out(self: &Arc<Self>) {
         while let Some((tenant, waiter)) = self.next_waiter() {
-            // The lock is not held here, because a permit whose waiter has just given up is dropped and takes it.
+            // The lock must not be held here: if the waiter has just given up, the permit is dropped, which takes the lock.
             let permits = self.clone();
             let _ = waiter.send(Permit { permits, tenant });
         }

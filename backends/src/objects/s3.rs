@@ -50,18 +50,20 @@ pub(super) struct Bucket {
     store: AmazonS3,
     /// `store` below the prefix.
     pub(super) objects: Arc<dyn ObjectStore>,
-    /// The bucket where the relay reaches it, and where clients do if that differs.
+    /// The bucket at the address where the relay reaches it.
     internal: rusty_s3::Bucket,
+    /// The bucket at the address where clients reach it, if that differs.
     public: OnceLock<rusty_s3::Bucket>,
     credentials: Arc<Credentials>,
     http: Http,
-    /// Empty, or ending in a slash.
+    /// The start of all keys of this store. It is empty, or ends in a slash.
     prefix: String,
+    /// The locks that [`Bucket::lock`] takes, one for each object in use.
     locks: Mutex<HashMap<ObjectName, Arc<tokio::sync::Mutex<()>>>>,
     moves: Moves,
     /// Whether the operator has been told that the bucket does not delete versions.
     has_kept_version: AtomicBool,
-    /// Set in a cluster; see [`super::BlobStore::shared`].
+    /// In a cluster, tells whether this node serves an object's workspace; see [`super::BlobStore::shared`].
     pub(super) is_own: OnceLock<NameFilter>,
 }
 
@@ -72,35 +74,40 @@ struct Entry {
     modified_ms: Option<u64>,
 }
 
-impl Bucket {
-    pub(super) fn new(
-        name: &str,
-        prefix: &str,
-        environment: impl IntoIterator<Item = (String, String)>,
-    ) -> io::Result<Self> {
-        // No limit on a whole request: an export streams objects of 2 GiB.
+/// What the `AWS_*` variables configure.
+struct Settings {
+    options: ClientOptions,
+    builder: AmazonS3Builder,
+    /// When the credentials in the environment expire.
+    credentials_end: Option<Timestamp>,
+}
+
+impl Settings {
+    fn read(environment: impl IntoIterator<Item = (String, String)>) -> Self {
+        // A whole request has no time limit, because an export streams objects of 2 GiB.
         let mut options = ClientOptions::new()
             .with_allow_http(true)
             .with_timeout_disabled()
             .with_read_timeout(Duration::from_secs(60));
         let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
         let mut credentials_end = None;
-        for (name, value) in environment
-            .into_iter()
-            .filter(|(name, _)| name.starts_with("AWS_"))
-        {
+
+        for (name, value) in environment {
+            if !name.starts_with("AWS_") {
+                continue;
+            }
             match name.to_ascii_lowercase().parse() {
                 Ok(Key::Client(key)) => options = options.with_config(key, value),
                 Ok(key) => builder = builder.with_config(key, value),
                 Err(_) if name == "AWS_CREDENTIAL_EXPIRATION" => credentials_end = value.parse().ok(),
                 Err(_) if name == "AWS_CA_BUNDLE" => {
-                    // Other programs read this variable too, and the system's roots may be enough.
                     match std::fs::read(value).and_then(|pem| Ok(Certificate::from_pem_bundle(&pem)?)) {
                         Ok(roots) => {
-                            options = roots
-                                .into_iter()
-                                .fold(options, ClientOptions::with_root_certificate)
+                            for root in roots {
+                                options = options.with_root_certificate(root);
+                            }
                         }
+                        // This is not fatal: other programs read the variable too, and the system's roots may be enough.
                         Err(error) => {
                             tracing::warn!(kind = %error.kind(), "AWS_CA_BUNDLE cannot be read and is ignored")
                         }
@@ -109,25 +116,49 @@ impl Bucket {
                 Err(_) => {}
             }
         }
+
+        Self {
+            options,
+            builder,
+            credentials_end,
+        }
+    }
+}
+
+impl Bucket {
+    pub(super) fn new(
+        name: &str,
+        prefix: &str,
+        environment: impl IntoIterator<Item = (String, String)>,
+    ) -> io::Result<Self> {
+        let Settings {
+            options,
+            builder,
+            credentials_end,
+        } = Settings::read(environment);
+
         let setting = |key| builder.get_config_value(&key);
         let region = setting(Key::Region).unwrap_or_else(|| "us-east-1".into());
         let endpoint = setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint));
         let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
         let internal = bucket_at(&endpoint, name, &region)?;
+
         let http = Http::new(ReqwestConnector::default().connect(&options)?);
         let builder = builder
             .with_bucket_name(name)
             .with_virtual_hosted_style_request(false)
             .with_client_options(options);
-        let few = RetryConfig {
+
+        let few_retries = RetryConfig {
             max_retries: 2,
             ..RetryConfig::default()
         };
         let credentials = Arc::new(Credentials::new(
-            builder.clone().with_retry(few),
+            builder.clone().with_retry(few_retries),
             credentials_end,
         )?);
-        // `Http` retries requests. This is for continuing a download that broke off, however long it has run.
+
+        // `Http` retries failed requests. These retries only continue a download that broke off, however long it has run.
         let resumption = RetryConfig {
             retry_timeout: Duration::MAX,
             ..RetryConfig::default()
@@ -137,6 +168,7 @@ impl Bucket {
             .with_credentials(credentials.clone())
             .with_http_connector(http.clone())
             .build()?;
+
         let prefix = location(prefix)?;
         Ok(Self {
             objects: Arc::new(PrefixStore::new(store.clone(), prefix.clone())),
@@ -154,14 +186,16 @@ impl Bucket {
     }
 
     pub(super) fn set_public_endpoint(&self, endpoint: &str) -> io::Result<()> {
-        // The service would take the second mention for the start of the key, and store uploads where nothing finds them.
+        // The bucket's name is appended to the endpoint. If that ends in the name already, the service takes the second one
+        // for the start of the key, and stores uploads where nothing finds them.
         let name = self.internal.name();
-        if endpoint.split('/').skip(3).filter(|part| !part.is_empty()).last() == Some(name) {
+        let path_components = endpoint.split('/').skip(3).filter(|part| !part.is_empty());
+        if path_components.last() == Some(name) {
             return Err(io::Error::other(format!("leave out the bucket's name (/{name})")));
         }
-        let _ = self
-            .public
-            .set(bucket_at(endpoint, self.internal.name(), self.internal.region())?);
+
+        let public = bucket_at(endpoint, name, self.internal.region())?;
+        let _ = self.public.set(public);
         Ok(())
     }
 
@@ -182,14 +216,17 @@ impl Bucket {
         format!("{}{relative}", self.prefix)
     }
 
+    /// Signs a URL through which a client downloads or uploads the object.
     pub(super) async fn url(&self, name: &ObjectName, access: Access, now_s: u64) -> io::Result<String> {
-        let key = self.key(&match access {
+        let relative_key = match access {
             Access::Get => {
                 self.download_key(name, now_s.saturating_add(URL_LIFETIME_S))
                     .await?
             }
             Access::Put(_) => incoming::upload_key(name),
-        });
+        };
+        let key = self.key(&relative_key);
+
         let (current, lifetime_s) = self
             .http
             .timed(async { Ok(self.credentials.for_url().await?) })
@@ -198,10 +235,13 @@ impl Bucket {
             Some(token) => rusty_s3::Credentials::new_with_token(&current.key_id, &current.secret_key, token),
             None => rusty_s3::Credentials::new(&current.key_id, &current.secret_key),
         };
+
         // The bucket counts the lifetime by its own clock.
         let ahead = SignedDuration::from_secs(self.http.skew_s().max(0));
         let now = Timestamp::now().checked_add(ahead).map_err(Error::other)?;
-        let (bucket, lifetime) = (self.public_bucket(), Duration::from_secs(lifetime_s));
+        let lifetime = Duration::from_secs(lifetime_s);
+
+        let bucket = self.public_bucket();
         let url = match access {
             Access::Get => bucket
                 .get_object(Some(&credentials), &key)
@@ -215,30 +255,38 @@ impl Bucket {
         Ok(url.into())
     }
 
-    /// Lists the prefix, which the relay must be allowed to do. `HeadBucket` needs the right to list the whole bucket, and
-    /// its refusal has no error code.
+    /// Checks that the bucket is there by listing the prefix, which the relay must be allowed to do. `HeadBucket` would need
+    /// the right to list the whole bucket, and its refusal has no error code.
     pub(super) async fn probe(&self) -> io::Result<()> {
         self.http.timed(self.page("", 1, None)).await.map(drop)
     }
 
     /// Every key that begins with `prefix`. Blocks for each page.
     fn entries(self: &Arc<Self>, prefix: String) -> impl Iterator<Item = io::Result<Entry>> + use<> {
-        let (bucket, mut next) = (self.clone(), Some(None::<String>));
+        let bucket = self.clone();
+        let mut token: Option<String> = None;
+        let mut has_ended = false;
         let pages = std::iter::from_fn(move || {
-            let token = next.take()?;
-            Some(
-                match RUNTIME.block_on(bucket.page(&prefix, list::PAGE_KEYS, token.as_deref())) {
-                    Ok((entries, token)) => {
-                        next = token.map(Some);
-                        entries.into_iter().map(Ok).collect()
-                    }
-                    Err(error) => vec![Err(error)],
-                },
-            )
+            if has_ended {
+                return None;
+            }
+
+            match RUNTIME.block_on(bucket.page(&prefix, list::PAGE_KEYS, token.take().as_deref())) {
+                Ok((entries, next_token)) => {
+                    has_ended = next_token.is_none();
+                    token = next_token;
+                    Some(Vec::from_iter(entries.into_iter().map(Ok)))
+                }
+                Err(error) => {
+                    has_ended = true;
+                    Some(vec![Err(error)])
+                }
+            }
         });
         pages.flatten()
     }
 
+    /// The length of the object under `key`; `None` if there is none.
     async fn head(&self, key: &str) -> io::Result<Option<u64>> {
         Ok(self.meta(key).await?.map(|meta| meta.size))
     }
@@ -256,14 +304,16 @@ impl Bucket {
             .absent_if_unlisted(key, found(self.objects.get(&location(key)?).await))
             .await?
         {
-            // Any server can answer 404.
+            // Any web server can answer 404, so a listing has to show that this one is a bucket.
             None => self.page(key, 1, None).await.map(|_| None),
             got => Ok(got),
         }
     }
 
-    /// S3 answers 403 for a missing object unless the key may list the whole bucket, and the refusal of a HEAD has no error
-    /// code. A listing decides both cases.
+    /// Checks a refused request with a listing, and returns `None` if the object is merely absent.
+    ///
+    /// S3 answers 403 for a missing object unless the credentials may list the whole bucket. Also, the refusal of a HEAD has
+    /// no error code, whereas that of the listing has one.
     async fn absent_if_unlisted<T>(&self, key: &str, result: io::Result<Option<T>>) -> io::Result<Option<T>> {
         let status = result
             .as_ref()
@@ -272,11 +322,10 @@ impl Bucket {
         if !matches!(status, Some(300..500)) {
             return result;
         }
+
         let (entries, _) = self.page(key, 1, None).await?;
-        match status == Some(403) && entries.iter().all(|entry| entry.key != key) {
-            true => Ok(None),
-            false => result,
-        }
+        let is_absent = status == Some(403) && entries.iter().all(|entry| entry.key != key);
+        if is_absent { Ok(None) } else { result }
     }
 
     async fn remove(&self, key: &str) -> io::Result<()> {

@@ -1,9 +1,10 @@
-//! Running [`Job`]s.
+//! Runs [`Job`]s on a limited number of workers, for callers that must not block.
 
 use super::permits::{Permit, Tenant};
 use super::s3::Bucket;
 use super::{Backend, BlobStore, Found, Job, METADATA_TIMEOUT, Object, ObjectName, Output, RUNTIME};
 use drover_storage::RealmId;
+use drover_storage::blob::UploadId;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ pub(super) const WORKERS_MAX: usize = 64;
 /// How long a prompt job waits for moves. Most are done by then, so downloads rarely need the upload.
 const MOVE_WAIT: Duration = Duration::from_millis(250);
 
-/// Is told the workspace of a job that has failed because no worker became free for it.
+/// A callback that receives the workspace of each job that has failed because no worker became free for it.
 pub(super) type NoWorker = Box<dyn Fn(Tenant) + Send + Sync>;
 
 impl BlobStore {
@@ -39,14 +40,15 @@ impl BlobStore {
     ) {
         let store = self.clone();
         RUNTIME.spawn(async move {
-            done(match (job, store.as_bucket()) {
+            let output = match (job, store.as_bucket()) {
                 // Waiting for a move must not take a worker from other jobs.
                 (Job::Lengths(names), Some(bucket)) => {
                     let lengths = async { Found::moved(&store.find(tenant, bucket, names).await?).await };
                     store.reported(lengths.await.map(Output::Lengths))
                 }
                 (job, _) => store.run_on_worker(tenant, job).await,
-            });
+            };
+            done(output);
         });
     }
 
@@ -61,17 +63,28 @@ impl BlobStore {
     ) {
         let (names, bucket) = match (job, self.as_bucket()) {
             (Job::Lengths(names), Some(bucket)) => (names, bucket.clone()),
-            (job, _) => return self.internal_submit_for(tenant, job, |output| done(output, false)),
+            (job, _) => {
+                self.internal_submit_for(tenant, job, |output| done(output, false));
+                return;
+            }
         };
+
         let store = self.clone();
         RUNTIME.spawn(async move {
             let all = match store.find(tenant, &bucket, names).await {
                 Ok(all) => all,
-                Err(error) => return done(store.reported(Err(error)), false),
+                Err(error) => {
+                    done(store.reported(Err(error)), false);
+                    return;
+                }
             };
+
             let _ = timeout(MOVE_WAIT, Found::moved(&all)).await;
             let (lengths, are_placed): (Vec<_>, Vec<_>) = all.iter().map(Found::current).unzip();
-            done(Output::Lengths(lengths), are_placed.contains(&false));
+            let has_unmoved_uploads = are_placed.contains(&false);
+            done(Output::Lengths(lengths), has_unmoved_uploads);
+
+            // The caller has its answer, but the operator must still learn of a move that fails.
             if let Err(error) = Found::moved(&all).await {
                 store.report(&error);
             }
@@ -89,6 +102,7 @@ impl BlobStore {
         waited?.map_err(io::Error::other)
     }
 
+    /// Looks for objects in a bucket and begins their moves. It holds a worker only for the look-up.
     async fn find(
         &self,
         tenant: Tenant,
@@ -111,25 +125,13 @@ impl BlobStore {
     /// Runs a job on this thread.
     pub fn run(&self, job: Job) -> Output {
         let done = |()| Output::Done;
-        let directory = self.as_directory();
         let output = match job {
             Job::Lengths(names) => self.lengths(&names).map(Output::Lengths),
             Job::Sign(name, access, now_s) => self.url(&name, access, now_s).map(Output::Url),
             Job::List(prefix, max) => self.first(&prefix, max).map(Output::Objects),
             Job::Assemble(upload, parts, target) => self.assemble(upload, &parts, &target).map(done),
             Job::Delete(names) => self.delete(&names).map(Output::Deleted),
-            Job::DeleteIdleParts(uploads) => {
-                let delete = |upload| match directory.is_some_and(|directory| directory.is_receiving(upload))
-                {
-                    true => Ok(false),
-                    false => self.delete_parts(upload).map(|()| true),
-                };
-                uploads
-                    .into_iter()
-                    .map(delete)
-                    .collect::<io::Result<_>>()
-                    .map(Output::Deleted)
-            }
+            Job::DeleteIdleParts(uploads) => self.delete_idle_parts(uploads).map(Output::Deleted),
             Job::DeleteParts(upload) => self.delete_parts(upload).map(done),
             Job::ExpireStaged => match &self.backend {
                 Backend::Directory(directory) => directory.expire_staged().map(done),
@@ -139,6 +141,21 @@ impl BlobStore {
         self.reported(output)
     }
 
+    /// Deletes the parts of each upload that is not receiving bytes. Returns for each upload whether its parts are gone.
+    fn delete_idle_parts(&self, uploads: Vec<UploadId>) -> io::Result<Vec<bool>> {
+        let directory = self.as_directory();
+        let mut are_gone = Vec::new();
+        for upload in uploads {
+            let is_idle = directory.is_none_or(|directory| !directory.is_receiving(upload));
+            if is_idle {
+                self.delete_parts(upload)?;
+            }
+            are_gone.push(is_idle);
+        }
+        Ok(are_gone)
+    }
+
+    /// Reports an error to the operator, and turns it into [`Output::Failed`].
     fn reported(&self, output: io::Result<Output>) -> Output {
         output.unwrap_or_else(|error| {
             self.report(&error);
@@ -146,6 +163,7 @@ impl BlobStore {
         })
     }
 
+    /// The `max` objects under `prefix` with the lowest names, ascending. The listing has no order, so all of it is read.
     fn first(&self, prefix: &str, max: usize) -> io::Result<Vec<Object>> {
         let mut first = std::collections::BTreeMap::new();
         for object in self.list(prefix)? {

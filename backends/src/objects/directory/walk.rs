@@ -9,9 +9,10 @@ use std::io;
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
-/// Components of an object's name.
+/// The number of components in an object's name.
 const DEPTH: usize = 3;
 
+/// An iterator over the objects below a prefix.
 pub(in crate::objects) struct Walk {
     root: PathBuf,
     /// The open directories with their keys, outermost first.
@@ -31,15 +32,20 @@ impl Walk {
 
     /// The object at `key`, if it is one. A directory that may hold objects is opened.
     fn visit(&mut self, key: String) -> io::Result<Option<Object>> {
-        let (path, depth) = (self.root.join(&key), key.split('/').count());
-        let Some(name) = ObjectName::parse(&format!("{key}{}", "/x".repeat(DEPTH.saturating_sub(depth))))
-        else {
+        let path = self.root.join(&key);
+        let depth = key.split('/').count();
+
+        // A shorter key is padded, to find out whether a legal name can begin with it.
+        let padding = "/x".repeat(DEPTH.saturating_sub(depth));
+        let Some(name) = ObjectName::parse(&format!("{key}{padding}")) else {
             return Ok(None);
         };
+
         let meta = fs::metadata(&path)?;
         if depth < DEPTH && meta.is_dir() {
             self.open.push((key, fs::read_dir(path)?));
         }
+
         let modified = meta
             .modified()
             .ok()
@@ -60,23 +66,28 @@ impl Iterator for Walk {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let (parent, entries) = self.open.last_mut()?;
-            let key = match entries
-                .next()
-                .map(|entry| entry.map(|entry| entry.file_name().into_string()))
-            {
-                Some(Ok(Ok(name))) if parent.is_empty() => name,
-                Some(Ok(Ok(name))) => format!("{parent}/{name}"),
-                Some(Ok(Err(_not_utf8))) => continue,
+            let entry = match entries.next() {
+                Some(Ok(entry)) => entry,
                 Some(Err(error)) if is_ours(parent) => return Some(Err(error)),
                 Some(Err(_)) | None => {
                     self.open.pop();
                     continue;
                 }
             };
+            let Ok(name) = entry.file_name().into_string() else {
+                continue;
+            };
+            let key = if parent.is_empty() {
+                name
+            } else {
+                format!("{parent}/{name}")
+            };
+
             let is_ours = is_ours(&key);
             match existing(self.visit(key)) {
                 Ok(Some(Some(object))) => return Some(Ok(object)),
                 Err(error) if is_ours => return Some(Err(error)),
+                // The entry is no object, has just been deleted, or is somebody else's and unreadable.
                 _ => {}
             }
         }
@@ -88,8 +99,8 @@ fn is_ours(key: &str) -> bool {
     let mut components = key.split('/');
     let first = components.next().unwrap_or_default();
     let is_hex = |text: &str| text.len() >= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    (matches!(first, "" | "_multipart")
+    let begins_like_ours = matches!(first, "" | "_multipart")
         || workspace_name(first).is_some()
-        || ObjectName::realm_hash(first).is_some())
-        && components.all(|component| is_hex(component) || component.starts_with("part-"))
+        || ObjectName::realm_hash(first).is_some();
+    begins_like_ours && components.all(|component| is_hex(component) || component.starts_with("part-"))
 }

@@ -26,7 +26,7 @@ impl BlobStore {
             None => Ok(None),
         };
 
-        // In order, one slow or repeated request would keep all later ones from starting.
+        // The reads finish in any order. Otherwise one slow or repeated request would keep all later ones from starting.
         let reads = stream::iter(names.iter().enumerate())
             .map(|(position, name)| read(name).map_ok(move |content| (position, content)))
             .buffer_unordered(TRANSFERS_AT_ONCE);
@@ -48,6 +48,7 @@ impl BlobStore {
             }
             written.map(drop).map_err(to_io_error)
         };
+
         let writes = stream::iter(objects)
             .map(write)
             .buffer_unordered(TRANSFERS_AT_ONCE);
@@ -62,8 +63,11 @@ impl BlobStore {
 
     /// A part of what a bucket has under `key`. Fails with [`ErrorKind::ResourceBusy`] if that is in cold storage.
     pub fn internal_read_range(&self, key: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
-        let (key, mut options) = (location(key)?, GetOptions::default());
-        options.range = Some(range.clone().into());
+        let key = location(key)?;
+        let options = GetOptions {
+            range: Some(range.clone().into()),
+            ..GetOptions::default()
+        };
         let got = match RUNTIME.block_on(self.objects.get_opts(&key, options)) {
             // The service, or a proxy, has ignored the range.
             Err(error @ object_store::Error::Generic { .. }) if Fault::within(&error).is_none() => {
@@ -72,11 +76,15 @@ impl BlobStore {
             got => got,
         };
         let got = got.map_err(to_io_error)?;
+
+        // If the whole object came back, skip what lies before the range.
         let before = range.start.saturating_sub(got.range.start);
         let mut body = Body::new(got.into_stream());
         io::copy(&mut (&mut body).take(before), &mut io::sink())?;
+
         let mut part = vec![0; (range.end - range.start) as usize];
-        body.read_exact(&mut part).map(|()| part)
+        body.read_exact(&mut part)?;
+        Ok(part)
     }
 
     /// As [`BlobStore::write_sized`], but fails with [`ErrorKind::AlreadyExists`] if the bucket has `key`. A service without
@@ -85,6 +93,7 @@ impl BlobStore {
         if self.internal_length_of(key)?.is_some() {
             return Err(ErrorKind::AlreadyExists.into());
         }
+
         let http = &self.as_bucket().ok_or(ErrorKind::Unsupported)?.http;
         http.set_only_creates(true);
         let written = self.write_sized(key, content, bytes);

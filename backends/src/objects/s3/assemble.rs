@@ -24,12 +24,18 @@ impl Bucket {
         if self.head(target.as_str()).await?.is_some() {
             return Ok(());
         }
+
         let keys: Vec<_> = parts
             .iter()
-            .map(|part| upload.part(part.0).as_str().to_owned())
+            .map(|&(number, _)| upload.part(number).as_str().to_owned())
             .collect();
-        if parts.iter().rev().skip(1).all(|part| part.1 >= PART_BYTES_MIN) {
-            // Services differ in what they refuse and how, so any failure but a lack of room leads to the other way.
+        let are_large_enough = parts
+            .iter()
+            .rev()
+            .skip(1)
+            .all(|&(_, bytes)| bytes >= PART_BYTES_MIN);
+        if are_large_enough {
+            // Services differ in what they refuse and how, so after any failure but a lack of room the relay joins the parts.
             match self.copy_parts(&keys, target.as_str()).await {
                 Ok(()) => return Ok(()),
                 Err(error) if Fault::of(&error).is_full => return Err(error),
@@ -42,11 +48,12 @@ impl Bucket {
                 }
             }
         }
-        self.stream(keys, parts.iter().map(|part| part.1).sum(), target.as_str())
-            .await
+
+        let total_bytes: u64 = parts.iter().map(|&(_, bytes)| bytes).sum();
+        self.stream(keys, total_bytes, target.as_str()).await
     }
 
-    /// `CopyObject`.
+    /// Copies an object inside the bucket, with `CopyObject`.
     pub(super) async fn copy(&self, source: &str, target: &str) -> io::Result<()> {
         self.objects
             .copy(&location(source)?, &location(target)?)
@@ -56,7 +63,9 @@ impl Bucket {
 
     /// Downloads `sources`, which have `bytes` together, and uploads them as `target`.
     pub(super) async fn stream(&self, sources: Vec<String>, bytes: u64, target: &str) -> io::Result<()> {
-        let (objects, reader, target) = (self.objects.clone(), self.objects.clone(), location(target)?);
+        let target = location(target)?;
+
+        let reader = self.objects.clone();
         let bodies =
             stream::iter(sources).then(move |key| {
                 let reader = reader.clone();
@@ -65,12 +74,16 @@ impl Bucket {
                 }
             });
         let mut content = Body::new(bodies.try_flatten().boxed());
+
+        let objects = self.objects.clone();
         tokio::task::spawn_blocking(move || write(&*objects, &target, &mut content, bytes)).await?
     }
 
+    /// Joins `sources` inside the bucket, as the parts of a multipart upload. That upload is aborted after a failure.
     async fn copy_parts(&self, sources: &[String], target: &str) -> io::Result<()> {
         let key = location(&self.key(target))?;
         let id = self.store.create_multipart(&key).await.map_err(to_io_error)?;
+
         let copies = sources
             .iter()
             .zip(1..)
@@ -84,20 +97,20 @@ impl Bucket {
                 .map_err(to_io_error)
         }
         .await;
+
         if completed.is_err() {
             let _ = self.store.abort_multipart(&key, &id).await;
         }
         completed
     }
 
-    /// `UploadPartCopy`.
+    /// Makes `source` a part of the multipart upload `id`, with `UploadPartCopy`.
     async fn copy_part(&self, source: &str, key: &Location, id: &str, number: u16) -> io::Result<PartId> {
-        let source = self.internal.object_url(&self.key(source));
-        let source = format!(
-            "{}/{}",
-            self.internal.name(),
-            &source.path()[self.internal.base_url().path().len()..]
-        );
+        // The header names the source as `BUCKET/KEY`, with the key escaped as in a URL.
+        let source_url = self.internal.object_url(&self.key(source));
+        let escaped_key = &source_url.path()[self.internal.base_url().path().len()..];
+        let source = format!("{}/{escaped_key}", self.internal.name());
+
         let mut url = self.internal.object_url(key.as_ref());
         url.query_pairs_mut()
             .append_pair("partNumber", &number.to_string())
@@ -107,6 +120,7 @@ impl Bucket {
             copy.headers_mut()
                 .insert(name, value.parse().map_err(io::Error::other)?);
         }
+
         let answer = self.send_signed(copy).await?;
         // A service that ignores the header stores an empty part, and answers without a body.
         let tag = element(&answer, "ETag").ok_or_else(|| Fault::new("the bucket did not copy a part"))?;

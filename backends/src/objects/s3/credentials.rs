@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::RwLock;
 
-/// A source may have nothing newer yet, and is asked again after this time.
+/// The least time between two attempts to renew credentials, since their source may have nothing newer yet.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The expiry of the credentials that were fetched last.
@@ -24,9 +24,14 @@ type Expiry = Arc<Mutex<Option<Timestamp>>>;
 
 pub(super) struct Credentials {
     builder: AmazonS3Builder,
-    /// The provider, and when it replaced another.
-    current: RwLock<(AwsCredentialProvider, Option<Instant>)>,
+    current: RwLock<CurrentProvider>,
     expiry: Expiry,
+}
+
+struct CurrentProvider {
+    provider: AwsCredentialProvider,
+    /// When the last attempt to replace the provider began.
+    renewed_at: Option<Instant>,
 }
 
 impl Credentials {
@@ -34,8 +39,12 @@ impl Credentials {
     pub(super) fn new(builder: AmazonS3Builder, expiry: Option<Timestamp>) -> object_store::Result<Self> {
         let expiry = Arc::new(Mutex::new(expiry));
         let builder = builder.with_http_connector(Connector(expiry.clone()));
+        let provider = builder.clone().build()?.credentials().clone();
         Ok(Self {
-            current: RwLock::new((builder.clone().build()?.credentials().clone(), None)),
+            current: RwLock::new(CurrentProvider {
+                provider,
+                renewed_at: None,
+            }),
             builder,
             expiry,
         })
@@ -43,33 +52,41 @@ impl Credentials {
 
     /// The current credentials, and the seconds for which a URL that they sign is valid.
     pub(super) async fn get(&self) -> Result<(Arc<AwsCredential>, u64), Fault> {
-        self.fetch(&self.current.read().await.0).await
+        self.fetch(&self.current.read().await.provider).await
     }
 
     /// As [`Credentials::get`], but first tries to renew credentials that would cut a URL short.
     pub(super) async fn for_url(&self) -> Result<(Arc<AwsCredential>, u64), Fault> {
-        let mut found = self.get().await?;
-        if found.1 < URL_LIFETIME_S {
-            let mut current = self.current.write().await;
-            if current
-                .1
-                .is_none_or(|renewed| renewed.elapsed() > RENEWAL_INTERVAL)
-            {
-                current.1 = Some(Instant::now());
-                if let Ok(new) = self.builder.clone().build()
-                    && self.fetch(new.credentials()).await.is_ok()
-                {
-                    current.0 = new.credentials().clone();
-                }
-            }
-            found = self.fetch(&current.0).await?;
+        let (mut credential, mut lifetime_s) = self.get().await?;
+        if lifetime_s < URL_LIFETIME_S {
+            (credential, lifetime_s) = self.renew().await?;
         }
-        match found.1 {
-            0 => Err(Fault::new(
+
+        if lifetime_s == 0 {
+            return Err(Fault::new(
                 "the bucket's temporary credentials have expired: renew them, and check this machine's clock",
-            )),
-            _ => Ok(found),
+            ));
         }
+        Ok((credential, lifetime_s))
+    }
+
+    /// Replaces the provider with a new one, which fetches fresh credentials, unless that was tried recently or fails. Then
+    /// answers as [`Credentials::get`].
+    async fn renew(&self) -> Result<(Arc<AwsCredential>, u64), Fault> {
+        let mut current = self.current.write().await;
+        let is_due = current
+            .renewed_at
+            .is_none_or(|at| at.elapsed() > RENEWAL_INTERVAL);
+        if is_due {
+            current.renewed_at = Some(Instant::now());
+            if let Ok(new) = self.builder.clone().build()
+                && self.fetch(new.credentials()).await.is_ok()
+            {
+                current.provider = new.credentials().clone();
+            }
+        }
+
+        self.fetch(&current.provider).await
     }
 
     async fn fetch(&self, provider: &AwsCredentialProvider) -> Result<(Arc<AwsCredential>, u64), Fault> {
@@ -79,14 +96,15 @@ impl Credentials {
                 root_cause(&error)
             ))
         })?;
+
         let expiry = *self.expiry.lock().unwrap_or_else(PoisonError::into_inner);
-        // One second less, because the URL is signed a moment later.
-        let left_s = expiry
-            .map(|expiry| u64::try_from(expiry.as_second() - Timestamp::now().as_second() - 1).unwrap_or(0));
-        Ok((
-            credential,
-            left_s.map_or(URL_LIFETIME_S, |left_s| left_s.min(URL_LIFETIME_S)),
-        ))
+        let Some(expiry) = expiry else {
+            return Ok((credential, URL_LIFETIME_S));
+        };
+
+        // One second is taken off, because the URL is signed a moment later.
+        let left_s = u64::try_from(expiry.as_second() - Timestamp::now().as_second() - 1).unwrap_or(0);
+        Ok((credential, left_s.min(URL_LIFETIME_S)))
     }
 }
 
@@ -101,41 +119,47 @@ impl CredentialProvider for Credentials {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let found = self.get().await.map_err(|fault| object_store::Error::Generic {
+        let (credential, _) = self.get().await.map_err(|fault| object_store::Error::Generic {
             store: "S3",
             source: Box::new(fault),
         })?;
-        Ok(found.0)
+        Ok(credential)
     }
 }
 
+/// Makes `object_store` fetch credentials through a [`Source`].
 #[derive(Debug)]
 struct Connector(Expiry);
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Source(
-            ReqwestConnector::default().connect(options)?,
-            self.0.clone(),
-        )))
+        Ok(HttpClient::new(Source {
+            client: ReqwestConnector::default().connect(options)?,
+            expiry: self.0.clone(),
+        }))
     }
 }
 
 /// A client of STS, which answers in XML, or of a container's or an instance's metadata service, which answer in JSON.
+/// It notes the expiry of the credentials in each answer.
 #[derive(Debug)]
-struct Source(HttpClient, Expiry);
+struct Source {
+    client: HttpClient,
+    expiry: Expiry,
+}
 
 #[async_trait::async_trait]
 impl HttpService for Source {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (head, body) = self.0.execute(request).await?.into_parts();
+        let (head, body) = self.client.execute(request).await?.into_parts();
         let text = read(body).await?;
+
         let in_json = || text.split_once("\"Expiration\"")?.1.split('"').nth(1);
         if let Some(expiry) = element(&text, "Expiration")
             .or_else(in_json)
             .and_then(|expiry| expiry.parse().ok())
         {
-            *self.1.lock().unwrap_or_else(PoisonError::into_inner) = Some(expiry);
+            *self.expiry.lock().unwrap_or_else(PoisonError::into_inner) = Some(expiry);
         }
         Ok(HttpResponse::from_parts(head, text.into()))
     }

@@ -5,7 +5,7 @@ use object_store::client::{HttpError, HttpErrorKind};
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
-/// S3 refuses a request whose time is further from its own.
+/// The largest difference between a request's time and its own clock that S3 accepts.
 const SKEW_MAX_S: i64 = 900;
 
 /// A failed request.
@@ -13,13 +13,13 @@ const SKEW_MAX_S: i64 = 900;
 #[error("{text}")]
 pub(in crate::objects) struct Fault {
     text: String,
-    /// `None` if there was no answer.
+    /// The answer's HTTP status, or `None` if there was no answer.
     pub(super) status: Option<u16>,
     /// Whether the same request may succeed later.
     pub(super) is_transient: bool,
     /// Whether the bucket has no room for the request.
     pub(super) is_full: bool,
-    /// The kind of its I/O error.
+    /// The kind of the I/O error that the fault converts to.
     kind: ErrorKind,
 }
 
@@ -44,15 +44,19 @@ impl Fault {
     pub(super) fn answered(status: u16, body: &str, region: Option<&str>, skew_s: i64) -> Self {
         let code = element(body, "Code").and_then(as_identifier);
         let region = region.or(element(body, "Region")).and_then(as_identifier);
+
         // Garage uses general codes and gives the cause in the message, which may name objects and is not shown.
         let message = element(body, "Message").unwrap_or_default().to_ascii_lowercase();
-        // Ceph and MinIO have codes for it; Garage and Backblaze say it in the message.
+
+        // Ceph and MinIO have error codes for a full bucket; Garage and Backblaze say so in the message.
         let is_full = status == 507
             || matches!(code, Some("QuotaExceeded" | "XMinioAdminBucketQuotaExceeded"))
             || status == 403
                 && (message.contains("quota is reached") || message.contains("storage cap exceeded"));
+        // An error has status 200 if a copy or a completion failed after its status was sent.
         let is_transient =
             !is_full && (matches!(status, 200 | 408 | 429 | 500 | 502..) || code == Some("RequestTimeout"));
+
         let advice = match code.unwrap_or_default() {
             _ if is_full => "it is full; raise its quota or make room".into(),
             _ if is_transient => "it is overloaded or failing; try again later".into(),
@@ -77,12 +81,14 @@ impl Fault {
             "" => "check that AWS_ENDPOINT_URL_S3 is the address of an S3 API".into(),
             _ => "look this code up in the provider's documentation".to_owned(),
         };
+
         let kind = match (status, code) {
             (_, Some("InvalidObjectState")) => ErrorKind::ResourceBusy,
             (412, _) | (409, Some("ConditionalRequestConflict")) => ErrorKind::AlreadyExists,
             (401 | 403, _) => ErrorKind::PermissionDenied,
             _ => ErrorKind::Other,
         };
+
         let code = code.map(|code| format!(" {code}")).unwrap_or_default();
         Self {
             text: format!("the bucket answered {status}{code}: {advice}"),
@@ -129,7 +135,7 @@ impl From<Fault> for io::Error {
     }
 }
 
-/// Of a kind that `object_store` does not retry.
+/// Wraps a fault in a kind of error that `object_store` does not retry.
 impl From<Fault> for HttpError {
     fn from(fault: Fault) -> Self {
         Self::new(HttpErrorKind::Unknown, fault)
@@ -145,9 +151,10 @@ pub(in crate::objects) fn to_io_error(error: object_store::Error) -> io::Error {
     }
 }
 
+/// The error and the chain of its causes, outermost first.
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
-        // Its `source` skips the error that it wraps.
+        // The `source` of an I/O error skips the error that it wraps.
         Some(wrapper) => wrapper.get_ref().map(|inner| inner as &(dyn Error + 'static)),
         None => error.source(),
     })
@@ -169,7 +176,9 @@ pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
 
 /// The text of the first XML element of this name.
 pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim())
+    let (_, after_tag) = xml.split_once(&format!("<{name}>"))?;
+    let (text, _) = after_tag.split_once('<')?;
+    Some(text.trim())
 }
 
 /// `text`, if it has the form of an error code or a region.

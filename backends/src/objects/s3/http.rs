@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-/// The relay's clients retry too, so it reports an outage quickly.
+/// How often a relay retries a request. Its clients retry too, so it reports an outage quickly.
 const RETRIES_SHORT: u32 = 2;
-/// With the pauses below, these outlast 50 s of throttling.
+/// How often a command retries a request. With the pauses between them, the retries outlast 50 s of throttling.
 const RETRIES_LONG: u32 = 15;
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Time limit of a request that moves no object bytes.
 pub(in crate::objects) const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Clones share their state.
+/// The client for requests to a bucket. Clones share their state.
 #[derive(Clone)]
 pub(super) struct Http(Arc<Shared>);
 
@@ -60,12 +60,11 @@ impl Http {
         self.0.only_creates.store(is_on, Relaxed);
     }
 
-    /// An endpoint that has never answered is more likely wrong than busy, so nobody waits for it.
+    /// The callback that announces each retry, if long retries apply at the moment.
     fn long_retries(&self) -> Option<&Reporter> {
-        self.0
-            .long_retries
-            .get()
-            .filter(|_| self.0.has_answered.load(Relaxed))
+        let notice = self.0.long_retries.get()?;
+        // An endpoint that has never answered is more likely wrong than busy, so nobody waits for it.
+        self.0.has_answered.load(Relaxed).then_some(notice)
     }
 
     /// How far the bucket's clock was ahead of ours in its latest answer.
@@ -86,7 +85,8 @@ impl Http {
         }
     }
 
-    /// The answer is a success, or says that an object does not exist.
+    /// Sends a request, and retries it after transient faults. A response is either a success, or says that an object does
+    /// not exist.
     pub(super) async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, Fault> {
         let mut retries = 0;
         loop {
@@ -94,9 +94,15 @@ impl Http {
                 Err(fault) if fault.is_transient => fault,
                 result => return result,
             };
-            if retries >= self.long_retries().map_or(RETRIES_SHORT, |_| RETRIES_LONG) {
+            let retries_max = if self.long_retries().is_some() {
+                RETRIES_LONG
+            } else {
+                RETRIES_SHORT
+            };
+            if retries >= retries_max {
                 return Err(fault);
             }
+
             let pause = PAUSE_MAX.min(PAUSE_FIRST * (1 << retries));
             retries += 1;
             if let Some(notice) = self.long_retries() {
@@ -109,12 +115,15 @@ impl Http {
         }
     }
 
+    /// Sends a request once, and turns an error answer into a fault.
     async fn attempt(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
         let is_listing = request.method() == "GET" && request.uri().query().is_some();
         let is_download = request.method() == "GET" && !is_listing;
+
         let response = self.0.client.execute(request).await;
         let response = response.map_err(|error| Fault::unanswered(&error))?;
         self.0.has_answered.store(true, Relaxed);
+
         let (head, body) = response.into_parts();
         let header = |name| head.headers.get(name)?.to_str().ok();
         if let Some(date) = header("date").and_then(|date| httpdate::parse_http_date(date).ok()) {
@@ -124,6 +133,8 @@ impl Http {
             };
             self.0.skew_s.store(skew_s, Relaxed);
         }
+
+        // An object's bytes are streamed. Every other answer is read whole, to look for an error in it.
         if is_download && head.status.is_success() {
             return Ok(HttpResponse::from_parts(head, body));
         }
@@ -134,21 +145,23 @@ impl Http {
             404 => is_listing || element(&text, "Code").is_some_and(|code| code != "NoSuchKey"),
             _ => true,
         };
-        match is_error {
-            true => Err(Fault::answered(
+        if is_error {
+            let region = header("x-amz-bucket-region");
+            return Err(Fault::answered(
                 head.status.as_u16(),
                 &text,
-                header("x-amz-bucket-region"),
+                region,
                 self.skew_s(),
-            )),
-            false => Ok(HttpResponse::from_parts(head, text.into())),
+            ));
         }
+        Ok(HttpResponse::from_parts(head, text.into()))
     }
 }
 
 /// A whole answer as text.
 pub(super) async fn read(body: HttpResponseBody) -> Result<String, Fault> {
-    let (mut chunks, mut all) = (body.bytes_stream(), Vec::new());
+    let mut chunks = body.bytes_stream();
+    let mut all = Vec::new();
     while let Some(chunk) = chunks.next().await {
         all.extend_from_slice(&chunk.map_err(|error| Fault::unanswered(&error))?);
         if all.len() > ANSWER_BYTES_MAX {
@@ -187,7 +200,9 @@ impl HttpService for Http {
             .uri()
             .query()
             .is_some_and(|query| query.contains("uploadId="));
-        let stores_object = request.method() == if is_multipart { "POST" } else { "PUT" };
+        // A multipart upload stores its object only with the POST that completes it.
+        let storing_method = if is_multipart { "POST" } else { "PUT" };
+        let stores_object = request.method() == storing_method;
         if stores_object && self.0.only_creates.load(Relaxed) {
             // The signature need not cover this header.
             let mut conditional = request.clone();

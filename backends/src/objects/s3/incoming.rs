@@ -26,6 +26,7 @@ impl Bucket {
     pub(super) async fn lock(&self, name: &ObjectName) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+            // Forget the locks that nobody holds or awaits.
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::<Mutex<()>>::clone(locks.entry(name.clone()).or_default())
         };
@@ -35,30 +36,39 @@ impl Bucket {
     /// Deletes an object with its upload, or a part.
     pub(in crate::objects) async fn delete(&self, name: &ObjectName) -> io::Result<()> {
         let _lock = self.lock(name).await;
-        let (key, upload) = (name.as_str(), upload_key(name));
+        let key = name.as_str();
+        let upload = upload_key(name);
         let is_part = name.as_part().is_some();
+
         if let Some(latest) = self.meta(&upload).await? {
-            match is_part || is_placed(self.head(key).await?) {
-                true => self.purge(&upload, latest).await?,
-                // This is the only copy, which versioning is meant to keep.
-                false => self.remove(&upload).await?,
+            if is_part || is_placed(self.head(key).await?) {
+                self.purge(&upload, latest).await?;
+            } else {
+                // The upload is the only copy, which versioning is meant to keep.
+                self.remove(&upload).await?;
             }
         }
-        match is_part {
-            true => Ok(()),
-            false => self.remove(key).await,
+
+        // A part is uploaded straight to its name, so it has no second key.
+        if !is_part {
+            self.remove(key).await?;
         }
+        Ok(())
     }
 
     /// The content under `key`, wherever it is. Moves nothing, because a relay may be running beside this process.
     pub(in crate::objects) async fn read(&self, key: &str) -> io::Result<Option<object_store::GetResult>> {
         let stored = self.get(key).await?;
         let bytes = stored.as_ref().map(|got| got.meta.size);
-        let (false, Some(name)) = (is_placed(bytes), ObjectName::parse(key)) else {
+        if is_placed(bytes) {
+            return Ok(stored);
+        }
+        let Some(name) = ObjectName::parse(key) else {
             return Ok(stored);
         };
+
         match self.get(&upload_key(&name)).await? {
-            // It may have been moved just now.
+            // The upload may have been moved to its name just now.
             None => self.get(key).await,
             uploaded => Ok(uploaded),
         }
@@ -68,7 +78,9 @@ impl Bucket {
     pub(super) fn incoming(self: &Arc<Self>, prefix: &str) -> io::Result<BTreeMap<ObjectName, Object>> {
         let mut all = BTreeMap::new();
         for entry in self.entries(format!("{INCOMING}{prefix}")) {
-            all.extend(object(entry?, INCOMING).map(|object| (object.name.clone(), object)));
+            if let Some(upload) = object(entry?, INCOMING) {
+                all.insert(upload.name.clone(), upload);
+            }
         }
         Ok(all)
     }
@@ -86,13 +98,21 @@ impl Bucket {
         let mut stored = self
             .entries(prefix)
             .filter_map(|entry| entry.map(|entry| object(entry, "")).transpose());
+
+        // First come the stored objects, and then the uploads that were not among them.
         Ok(std::iter::from_fn(move || match stored.next() {
-            Some(next) => Some(next.inspect(|object| drop(incoming.remove(&object.name)))),
+            Some(next) => {
+                if let Ok(object) = &next {
+                    incoming.remove(&object.name);
+                }
+                Some(next)
+            }
             None => incoming.pop_first().map(|(_, object)| Ok(object)),
         }))
     }
 }
 
+/// The object that a listed key stands for, if the key is `within` followed by an object's name.
 fn object(entry: Entry, within: &str) -> Option<Object> {
     Some(Object {
         name: ObjectName::parse(entry.key.strip_prefix(within)?)?,

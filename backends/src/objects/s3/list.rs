@@ -1,5 +1,5 @@
-//! `ListObjectsV2`. The listing of `object_store` ends at the first key that it cannot take for a path, such as `a//b`,
-//! and a shared bucket may have any key.
+//! Lists a bucket with our own `ListObjectsV2` requests. The listing of `object_store` ends at the first key that it cannot
+//! take for a path, such as `a//b`, and a shared bucket may have any key.
 
 use super::fault::Fault;
 use super::{Bucket, Entry};
@@ -12,7 +12,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-/// The most that S3 sends.
+/// The most keys that S3 sends in one page.
 pub(super) const PAGE_KEYS: u16 = 1000;
 
 #[derive(Deserialize)]
@@ -54,12 +54,17 @@ impl Bucket {
                 url += &format!("&{name}={}", escaped(value));
             }
         }
+
         let text = self.send_signed(super::request("GET", &url)?).await?;
-        // A web server's page must not pass for an empty bucket.
-        let page = quick_xml::de::from_str::<Page>(&text)
-            .ok()
-            .filter(|_| text.contains("<ListBucketResult"));
-        let page = page.ok_or_else(|| Fault::new("the bucket's answer is not a listing: check that AWS_ENDPOINT_URL_S3 is the address of an S3 API"))?;
+        let page = match quick_xml::de::from_str::<Page>(&text) {
+            // A web server's page must not pass for an empty bucket.
+            Ok(page) if text.contains("<ListBucketResult") => page,
+            _ => {
+                let why = "the bucket's answer is not a listing: check that AWS_ENDPOINT_URL_S3 is the address of an S3 API";
+                return Err(Fault::new(why).into());
+            }
+        };
+
         let entries = page.contents.into_iter().filter_map(|listed| {
             let modified = listed
                 .last_modified

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 /// The moves of one process.
 pub(super) struct Moves {
-    /// The uploads that it has begun to move, until they are deleted.
+    /// The uploads that this process has begun to move, until they are deleted.
     uploads: Mutex<HashMap<ObjectName, Upload>>,
     /// How many moves have put their object in its place.
     placed: AtomicU64,
@@ -49,7 +49,7 @@ impl Upload {
 /// What a lookup has found.
 pub(in crate::objects) struct Found {
     bytes: Option<u64>,
-    /// Set if it was an upload.
+    /// The progress of the move, if the lookup found an upload and not a stored object.
     progress: Option<watch::Receiver<Progress>>,
 }
 
@@ -86,6 +86,7 @@ impl Found {
     }
 }
 
+/// Waits for a move to end, and returns the length of the object in its place.
 async fn ended(mut progress: watch::Receiver<Progress>) -> io::Result<Option<u64>> {
     let last = progress.wait_for(|now| matches!(now, Progress::Ended(_))).await;
     match last.as_deref() {
@@ -107,7 +108,7 @@ impl Moves {
         self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// If the object may not be in its place yet, keeps its upload until that time and returns true.
+    /// If the object may not be in its place yet, keeps its upload until `until_s` and returns true.
     fn keep_until(&self, name: &ObjectName, until_s: u64) -> bool {
         let mut uploads = self.uploads();
         let Some(upload) = uploads.get_mut(name) else {
@@ -123,6 +124,7 @@ impl Moves {
         is_unmoved
     }
 
+    /// Whether a download URL that leads to the upload is still valid.
     fn is_needed(&self, name: &ObjectName) -> bool {
         let now_s = jiff::Timestamp::now().as_second().unsigned_abs();
         self.uploads()
@@ -139,6 +141,8 @@ impl Bucket {
     ) -> io::Result<Vec<Found>> {
         let finds = stream::iter(names).map(|name| self.clone().find(name));
         let all: Vec<Found> = finds.buffered(CONCURRENCY).try_collect().await?;
+
+        // If the bucket itself is gone, every object looks absent.
         if all.iter().any(|found| found.bytes.is_none()) {
             self.probe().await?;
         }
@@ -151,8 +155,9 @@ impl Bucket {
         if is_placed(stored) || name.as_part().is_some() {
             return Ok(Found::settled(stored));
         }
+
         Ok(match self.head(&upload_key(&name)).await? {
-            // This process, or the workspace's former node, may have moved it between the two requests.
+            // This process, or the workspace's former node, may have moved the upload between the two requests.
             None if self.moves.placed.load(SeqCst) != placed || self.is_own.get().is_some() => {
                 Found::settled(self.head(name.as_str()).await?)
             }
@@ -166,12 +171,13 @@ impl Bucket {
 
     /// The key that a download URL leads to, if the URL ends at `until_s`.
     pub(super) async fn download_key(&self, name: &ObjectName, until_s: u64) -> io::Result<String> {
-        // In this order: a move that ends after the HEAD leaves the upload.
+        // The upload is marked as needed before the HEAD, so that a move that ends after the HEAD does not delete it.
         let is_upload = self.moves.keep_until(name, until_s) && !is_placed(self.head(name.as_str()).await?);
-        Ok(match is_upload {
-            true => upload_key(name),
-            false => name.as_str().to_owned(),
-        })
+        if is_upload {
+            Ok(upload_key(name))
+        } else {
+            Ok(name.as_str().to_owned())
+        }
     }
 
     /// Begins a move, unless one is running.
@@ -181,12 +187,14 @@ impl Bucket {
         if let Some(running) = before.filter(|upload| upload.is_running()) {
             return running.progress.clone();
         }
+
         let (sender, progress) = watch::channel(Progress::Copying);
         let upload = Upload {
             progress: progress.clone(),
             needed_until_s: before.map_or(0, |upload| upload.needed_until_s),
         };
         uploads.insert(name.clone(), upload);
+
         let bucket = self.clone();
         RUNTIME.spawn(async move {
             let result = bucket.move_upload(&name, &sender).await;
@@ -208,29 +216,37 @@ impl Bucket {
         let tenant = name.split().map(|(prefix, ..)| RealmId(prefix.into()));
         let _permit = self.moves.permits.acquire(tenant).await;
         let _lock = self.lock(name).await;
-        let (key, source) = (name.as_str(), upload_key(name));
+
+        let key = name.as_str();
+        let source = upload_key(name);
         let (mut stored, upload) = try_join(self.head(key), self.meta(&source)).await?;
         let Some(upload) = upload else {
             return self.head(key).await;
         };
+
         if !is_placed(stored) {
-            let copied = self.copy(&source, key).await;
-            if copied.as_ref().is_err_and(|error| Fault::of(error).is_full) {
-                copied?;
+            if let Err(error) = self.copy(&source, key).await
+                && Fault::of(&error).is_full
+            {
+                return Err(error);
             }
-            // Also after an error, which may have come after the copy.
+            // Look for the object even after an error, which may have come after the copy was made.
             stored = self.head(key).await?;
         }
+
+        // If the service could not copy the upload, it passes through the relay.
         if !is_placed(stored) {
             self.stream(vec![source.clone()], upload.size, key).await?;
             stored = self.head(key).await?;
         }
+
         let bytes =
             stored.ok_or_else(|| Fault::new("the bucket does not show an object that it has stored"))?;
         self.moves.placed.fetch_add(1, SeqCst);
         progress.send_replace(Progress::Placed(bytes));
+
         if !self.moves.is_needed(name) {
-            // `clean_up_incoming` deletes what is left.
+            // If this fails, `clean_up_incoming` deletes the upload later.
             let _ = self.purge(&source, upload).await;
         }
         Ok(stored)
@@ -240,12 +256,15 @@ impl Bucket {
     pub(in crate::objects) fn clean_up_incoming(self: &Arc<Self>) -> io::Result<()> {
         let known = Vec::from_iter(self.moves.uploads().keys().cloned());
         let listed = self.incoming("")?;
+
+        // Forget the ended moves whose upload is gone.
         for name in known.iter().filter(|name| !listed.contains_key(name)) {
             let mut uploads = self.moves.uploads();
             if uploads.get(name).is_some_and(|upload| !upload.is_running()) {
                 uploads.remove(name);
             }
         }
+
         let names = listed
             .into_keys()
             .filter(|name| name.as_part().is_none() && self.is_own.get().is_none_or(|is_own| is_own(name)));

@@ -10,7 +10,7 @@ use object_store::ObjectMeta;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Versions of one key that one call deletes. Each use of an upload URL adds one.
+/// The most versions of one key that one call deletes. Each use of an upload URL adds a version.
 const VERSIONS_MAX: usize = 100;
 
 impl Bucket {
@@ -22,6 +22,7 @@ impl Bucket {
             let Some(version) = latest.version.filter(|version| version != "null") else {
                 return self.remove(key).await;
             };
+
             let mut url = self.internal.object_url(&self.key(key));
             url.query_pairs_mut().append_pair("versionId", &version);
             let refusal = match self.send_signed(request("DELETE", url.as_str())?).await {
@@ -32,13 +33,15 @@ impl Bucket {
                         is_transient: false,
                         ..
                     } => Some(fault),
-                    // A hidden key would never be tried again.
+                    // The failure may pass, so the key must not be hidden: a hidden key would never be tried again.
                     _ => return Err(error),
                 },
             };
+
             latest = match self.meta(key).await? {
                 None => return Ok(()),
                 Some(next) if next.version.as_ref() != Some(&version) => next,
+                // The same version is still there, so the bucket does not delete versions.
                 Some(_) => {
                     self.warn_of_versions(refusal.and_then(|fault| fault.status));
                     return self.remove(key).await;
