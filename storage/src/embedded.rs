@@ -22,6 +22,7 @@
 //! | `eraser` | erasing deleted data from both parts, periodically |
 //! | `verification` | checking a closed store without writing to it |
 //! | `repair` | building a new store from the intact parts of a damaged one |
+//! | `lost_commits` | rolling a repair's copy of the control store back to its last intact commit |
 //! | `replace` | replacing a stopped store with a new one |
 //! | `snapshot` | point-in-time copies of a store in use |
 //! | `memory_snapshot` | writing in-memory data as such a copy |
@@ -136,7 +137,8 @@ impl Embedded {
             format::finish(folder, &entered.format)?;
         }
         let store = Self::open_parts(folder, entered, reserve_bytes, segment_bytes)?;
-        // What a killed import left.
+
+        // Remove the unfinished store that a killed import may have left.
         let _ = format::remove_folder(&folder.join(replace::STAGED));
         Ok(store)
     }
@@ -148,18 +150,22 @@ impl Embedded {
         segment_bytes: u64,
     ) -> Result<Self, OpenError> {
         let store = entered.format.store;
-        let (control_folder, log_folder) = (folder.join(CONTROL), folder.join(LOG));
+        let control_folder = folder.join(CONTROL);
+        let log_folder = folder.join(LOG);
+
         // Half the reserve: a DROP is recorded here before it frees space in the log, so it must work on a full disk.
         let control = Arc::new(FjallControl::open(&control_folder, &store, reserve_bytes / 2)?);
         let marker = Arc::new(Marker::new(folder, entered.format));
         control.mark_with(marker.clone());
+
         let options = Options::new(segment_bytes, reserve_bytes);
         let disk = match Anchor::new(&log_folder) {
-            // Opening the log reports that as damage.
+            // Opening the log reports the missing folder as damage.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => System::Plain,
             anchor => System::Anchored(anchor.map_err(|error| format::io(&log_folder, error))?),
         };
         let log = SegmentLog::open(Arc::new(disk), &log_folder, store, control.clone(), options)?;
+
         let renames = Renames::load(&*control).map_err(|e| format::io(folder, std::io::Error::other(e)))?;
         let eraser = Eraser::start(log.eraser(), control.clone()).map_err(|e| format::io(folder, e))?;
         Ok(Self {
@@ -175,7 +181,7 @@ impl Embedded {
         })
     }
 
-    /// Sets how often it runs [`crate::Store::erase`] by itself. The default is [`crate::ERASE_INTERVAL`].
+    /// Sets how often the store runs [`crate::Store::erase`] by itself. The default is [`crate::ERASE_INTERVAL`].
     pub fn set_erase_interval(&self, interval: Duration) {
         self.inner.eraser.set_interval(interval);
     }
@@ -258,7 +264,8 @@ impl Embedded {
 
 /// Creates the empty control store and log of a new store.
 fn create_parts(folder: &Path, store: &[u8; 16]) -> Result<(), OpenError> {
-    let (control, log) = (folder.join(CONTROL), folder.join(LOG));
+    let control = folder.join(CONTROL);
+    let log = folder.join(LOG);
     for folder in [&control, &log] {
         fs::create_dir(folder).map_err(|e| format::io(folder, e))?;
     }
@@ -284,10 +291,13 @@ impl crate::Store for Embedded {
     }
 
     fn reset(&self, realm: &RealmId, stream: Stream, generation: Generation) -> Result<(), StoreError> {
-        let (log, old) = (&self.inner.log, self.inner.renames.other(stream));
+        let log = &self.inner.log;
+        let old = self.inner.renames.other(stream);
         let Some(head) = wait(|done| log.own_head(old, done))? else {
             return Ok(());
         };
+
+        // The log never reuses a number, so the old records are deleted and the stream continues under a new key.
         let mut part = Part::new(realm.clone(), generation);
         part.deletes.push(Delete::Range(old, 0..=head));
         wait(|done| log.append_parts(vec![part], done))?;
@@ -332,8 +342,9 @@ impl crate::Store for Embedded {
         let renames = self.inner.renames.clone();
         let after = after.map(|stream| renames.other(stream));
         let renamed = move |mut page: Vec<Listed>| {
-            page.iter_mut()
-                .for_each(|it| it.stream = renames.other(it.stream));
+            for listed in &mut page {
+                listed.stream = renames.other(listed.stream);
+            }
             page
         };
         self.inner
@@ -342,10 +353,8 @@ impl crate::Store for Embedded {
     }
 
     fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>) {
-        let (control, manifest) = (
-            self.inner.control.clone(),
-            RealmId(crate::segments::PARTITION.into()),
-        );
+        let control = self.inner.control.clone();
+        let manifest = RealmId(crate::segments::PARTITION.into());
         let scan = move |from: Vec<u8>, bytes_max| {
             control.with_tables(|db| {
                 db.ok_or(StoreError::NotCommitted)?
@@ -402,6 +411,7 @@ impl crate::Store for Embedded {
             entries.retain(|entry| names.contains(entry));
             entries
         };
+
         match candidates {
             Some(keys) => {
                 let found = move |entries: Vec<Option<_>>| filter(entries.into_iter().flatten().collect());
@@ -436,7 +446,9 @@ impl crate::Store for Embedded {
     }
 
     fn metrics(&self, out: &mut String) {
-        let (mut page, name) = (Page::default(), "drover_store_sync_seconds");
+        let mut page = Page::default();
+
+        let name = "drover_store_sync_seconds";
         page.family(
             name,
             "histogram",
@@ -444,11 +456,13 @@ impl crate::Store for Embedded {
         );
         let (buckets, sum) = self.inner.log.syncs().read();
         page.histogram(name, &[], &buckets, sum);
+
         page.counter(
             "drover_store_direct_bytes_total",
             "Bytes of the embedded store's log that were written with direct I/O, past the page cache.",
             self.inner.log.direct_bytes() as f64,
         );
+
         out.push_str(&page.0);
     }
 

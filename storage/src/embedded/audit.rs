@@ -66,12 +66,14 @@ pub(super) fn before_open(
     }
     refuse_unexpected_entries(&db.join("keyspaces"))?;
     contents::check(&db, keyspaces)?;
+
     let journals = journals(&db)?;
     let mut seqno = None;
     let last = journals.len().saturating_sub(1);
     for (n, (_, path)) in journals.iter().enumerate() {
         let bytes = read(path).map_err(|e| io(path, e))?;
         let scan = scan(&bytes, store, synced, &mut seqno);
+
         if let Some(at) = scan.broken_at {
             if n != last || !scan.is_torn(&bytes[at..], store, synced) {
                 let advice = if n == last { TRY_REPAIR } else { "" };
@@ -91,12 +93,14 @@ pub(super) fn before_open(
                 .and_then(|f| f.set_len(at as u64).and_then(|()| f.sync_all()))
                 .map_err(|e| io(path, e))?;
         }
+
+        // If the sync of an unacknowledged group failed, it may exist only in the page cache. So write it again.
         if let Some(at) = scan.unacknowledged_at {
             File::options()
                 .write(true)
                 .open(path)
                 .and_then(|f| {
-                    f.write_all_at(&bytes[at..scan.whole], at as u64)
+                    f.write_all_at(&bytes[at..scan.intact_end], at as u64)
                         .and_then(|()| f.sync_all())
                 })
                 .map_err(|e| io(path, e))?;
@@ -174,6 +178,7 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     while let Ok(data) = seek(&file, SeekFrom::Data(end)) {
         end = seek(&file, SeekFrom::Hole(data))?;
     }
+
     file.rewind()?;
     let mut bytes = Vec::with_capacity(end as usize);
     file.take(end).read_to_end(&mut bytes)?;
@@ -199,6 +204,7 @@ fn journals(db: &Path) -> Result<Vec<(u64, PathBuf)>, OpenError> {
             }
         }
     }
+
     if journals.is_empty() {
         // fjall would silently start a new one.
         return Err(damaged(db.to_owned(), "its journals (*.jnl) are missing"));
@@ -226,7 +232,7 @@ struct Scan {
     /// The offset of the first intact group that was not acknowledged.
     unacknowledged_at: Option<usize>,
     /// The offset at which intact batches end.
-    whole: usize,
+    intact_end: usize,
 }
 
 impl Scan {
@@ -249,27 +255,27 @@ fn scan(bytes: &[u8], store: &[u8; 16], synced: u64, seqno: &mut Option<u64>) ->
         last_group: None,
         broken_at: None,
         unacknowledged_at: None,
-        whole: 0,
+        intact_end: 0,
     };
+
     let mut at = 0;
     while at < bytes.len() {
         // No checksum covers sequence numbers, so one that does not rise counts as damage.
-        match Batch::parse(&bytes[at..], store).filter(|batch| seqno.is_none_or(|last| last < batch.seqno)) {
-            Some(batch) => {
-                if batch.group.is_some_and(|group| group > synced) {
-                    scan.unacknowledged_at.get_or_insert(at);
-                }
-                at += batch.bytes;
-                scan.whole = at;
-                *seqno = Some(batch.seqno);
-                scan.last_group = batch.group.or(scan.last_group);
-            }
-            None => {
-                let is_unused = bytes[at..].iter().all(|&b| b == 0);
-                scan.broken_at = (!is_unused).then_some(at);
-                break;
-            }
+        let batch =
+            Batch::parse(&bytes[at..], store).filter(|batch| seqno.is_none_or(|last| last < batch.seqno));
+        let Some(batch) = batch else {
+            let is_unused = bytes[at..].iter().all(|&b| b == 0);
+            scan.broken_at = (!is_unused).then_some(at);
+            break;
+        };
+
+        if batch.group.is_some_and(|group| group > synced) {
+            scan.unacknowledged_at.get_or_insert(at);
         }
+        at += batch.bytes;
+        scan.intact_end = at;
+        *seqno = Some(batch.seqno);
+        scan.last_group = batch.group.or(scan.last_group);
     }
     scan
 }
@@ -288,7 +294,7 @@ fn intact_groups(bytes: &[u8], store: &[u8; 16]) -> impl Iterator<Item = u64> {
 struct Batch {
     bytes: usize,
     seqno: u64,
-    /// Its number, if it is a commit group of this store.
+    /// The batch's group number, if it is a commit group of this store.
     group: Option<u64>,
 }
 
@@ -297,6 +303,7 @@ impl Batch {
     fn parse(bytes: &[u8], store: &[u8; 16]) -> Option<Self> {
         let mut rest = Cursor(bytes);
         let (count, seqno) = rest.start()?;
+
         let mut hasher = Xxh3::new();
         let mut group = None;
         for n in 0..count {
@@ -307,10 +314,19 @@ impl Batch {
                 group = item.mark(store);
             }
         }
-        (rest.byte()? == TAG_END).then_some(())?;
+
+        if rest.byte()? != TAG_END {
+            return None;
+        }
         let checksum = u64::from_le_bytes(rest.array()?);
-        (rest.take(TRAILER.len())? == TRAILER && checksum == hasher.digest()).then_some(())?;
-        group.is_none_or(|mark| mark.seqno_min <= seqno).then_some(())?;
+        if rest.take(TRAILER.len())? != TRAILER || checksum != hasher.digest() {
+            return None;
+        }
+        // The checksum does not cover the sequence number, so the group's mark has to vouch for it.
+        if group.is_some_and(|mark| seqno < mark.seqno_min) {
+            return None;
+        }
+
         Some(Self {
             bytes: bytes.len() - rest.0.len(),
             seqno,
@@ -334,9 +350,10 @@ struct Item<'a> {
 
 impl Item<'_> {
     fn mark(&self, store: &[u8; 16]) -> Option<GroupMark> {
-        (self.key == GROUP_KEY)
-            .then(|| GroupMark::decode(self.value, store))
-            .flatten()
+        if self.key != GROUP_KEY {
+            return None;
+        }
+        GroupMark::decode(self.value, store)
     }
 }
 
@@ -360,7 +377,9 @@ impl<'a> Cursor<'a> {
 
     /// Parses a batch's start marker: the number of items and fjall's sequence number.
     fn start(&mut self) -> Option<(u32, u64)> {
-        (self.byte()? == TAG_START).then_some(())?;
+        if self.byte()? != TAG_START {
+            return None;
+        }
         let count = u32::from_le_bytes(self.array()?);
         Some((count, u64::from_le_bytes(self.array()?)))
     }
@@ -369,15 +388,21 @@ impl<'a> Cursor<'a> {
         match self.byte()? {
             TAG_ITEM => {
                 let [value_type, compression] = self.array()?;
-                // A value, a tombstone or a weak tombstone; never compressed.
-                (value_type <= 2 && compression == 0).then_some(())?;
+                // The valid types are a value, a tombstone and a weak tombstone. This store never compresses its journal.
+                if value_type > 2 || compression != 0 {
+                    return None;
+                }
+
                 let _keyspace: [u8; 8] = self.array()?;
-                let key = u16::from_le_bytes(self.array()?).into();
-                let value = u32::from_le_bytes(self.array()?);
-                (value == u32::from_le_bytes(self.array()?)).then_some(())?;
+                let key_bytes = u16::from_le_bytes(self.array()?).into();
+                let value_bytes = u32::from_le_bytes(self.array()?);
+                let stored_bytes = u32::from_le_bytes(self.array()?);
+                if value_bytes != stored_bytes {
+                    return None;
+                }
                 Some(Item {
-                    key: self.take(key)?,
-                    value: self.take(value as usize)?,
+                    key: self.take(key_bytes)?,
+                    value: self.take(value_bytes as usize)?,
                 })
             }
             TAG_CLEAR => {

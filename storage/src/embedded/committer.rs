@@ -107,8 +107,8 @@ impl Decided {
 pub(super) enum State {
     /// Writes are accepted.
     Accepting,
-    /// A write failed. Holds the time of the next retry and the current backoff.
-    Down(Instant, Duration),
+    /// A write failed. Writes are refused until a retry succeeds.
+    Down { retry_at: Instant, backoff: Duration },
     /// Writes are refused until a restart; see [`super::Embedded::has_failed`].
     Failed,
 }
@@ -133,7 +133,7 @@ pub(super) struct Committer<'a> {
 
 /// The outcome of writing a group.
 pub(super) enum Written {
-    /// It is durable, or had nothing to write.
+    /// The group is durable, or had nothing to write.
     Durable,
     /// Nothing was written, and fjall accepts no more writes.
     Refused,
@@ -149,7 +149,7 @@ impl Committer<'_> {
     pub(super) fn run(mut self, requests: &WakeQueue<Request, Parked>, closed: impl Fn() -> bool) {
         requests.waker(0).register();
         loop {
-            if let State::Down(at, _) = self.state {
+            if let State::Down { retry_at, .. } = self.state {
                 let is_over = closed();
                 while let Some(request) = requests.pop() {
                     guarded("an answer to a commit", || request.refuse());
@@ -157,12 +157,14 @@ impl Committer<'_> {
                 if is_over {
                     break;
                 }
-                match Instant::now() < at || !self.health.folder.is_in_place() {
-                    true => thread::park_timeout(REFUSE_EVERY),
-                    false => self.recover(),
+                if Instant::now() < retry_at || !self.health.folder.is_in_place() {
+                    thread::park_timeout(REFUSE_EVERY);
+                } else {
+                    self.recover();
                 }
                 continue;
             }
+
             let Some(first) = requests.pop_wait(0, &closed) else {
                 break;
             };
@@ -174,6 +176,8 @@ impl Committer<'_> {
                 bytes += next.bytes();
                 taken.push(next);
             }
+
+            // A switch of the database is never part of a group, and runs after it.
             let switch = taken
                 .iter()
                 .position(|request| matches!(request, Request::Switch(..)));
@@ -195,11 +199,13 @@ impl Committer<'_> {
     fn commit(&mut self, requests: Vec<Request>, bytes: u64) {
         let is_usable = !matches!(self.state, State::Failed) && self.health.folder.is_in_place();
         let free_bytes = self.health.free_bytes();
+
         let mut group = Vec::with_capacity(requests.len());
         for request in requests {
             if is_usable && self.has_room(Urgency::of(&request), free_bytes.saturating_sub(bytes)) {
                 group.push(request);
             } else {
+                // Commit the earlier requests first, to keep the answers in order.
                 self.commit_group(std::mem::take(&mut group));
                 guarded("an answer to a commit", || request.refuse());
             }
@@ -207,6 +213,7 @@ impl Committer<'_> {
         self.commit_group(group);
     }
 
+    /// Writes the requests as one group, and answers each of them.
     fn commit_group(&mut self, requests: Vec<Request>) {
         if requests.is_empty() || !matches!(self.state, State::Accepting) || !self.has_format(&requests) {
             for request in requests {
@@ -214,14 +221,17 @@ impl Committer<'_> {
             }
             return;
         }
+
         if requests.iter().any(Request::deletes) {
             self.health.has_deleted.store(true, Ordering::Relaxed);
         }
+
         self.health.commits.begin();
         let mut decided = Vec::with_capacity(requests.len());
         let written = self.write(requests, &mut decided);
         let outcome = self.outcome(written);
         self.health.commits.end();
+
         for Decided { wrote, answer } in decided {
             let failed = outcome
                 .err()
@@ -230,32 +240,43 @@ impl Committer<'_> {
         }
     }
 
-    /// Raises the store's format to the one that the requests need.
+    /// Raises the store's format to the one that the requests need. Returns `false` if that fails.
     fn has_format(&self, requests: &[Request]) -> bool {
-        requests.iter().all(|request| match (request, self.marker.get()) {
-            (Request::Commit(partition, batch, _), Some(marker)) => marker
-                .require(Formats::RELEASE.needed(&partition.0, batch))
-                .is_ok(),
-            _ => true,
-        })
+        for request in requests {
+            if let Request::Commit(partition, batch, _) = request
+                && let Some(marker) = self.marker.get()
+            {
+                let needed = Formats::RELEASE.needed(&partition.0, batch);
+                if marker.require(needed).is_err() {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
+    /// Whether `free_bytes` is enough for a request of this urgency. Logs each change of the answer.
     fn has_room(&mut self, urgency: Urgency, free_bytes: u64) -> bool {
         let database_bytes = || self.database.with(|tables| tables.map_or(0, Tables::bytes));
         let reserve_bytes = urgency.reserve_bytes(self.health.reserve_bytes, database_bytes);
         let has_room = free_bytes >= reserve_bytes;
-        if std::mem::replace(&mut self.full[urgency as usize], !has_room) == has_room {
-            match (has_room, urgency) {
-                (true, _) => tracing::info!("there is free space again"),
-                (false, Urgency::Bulk) => tracing::warn!(
-                    reserve_bytes,
-                    "little free space: wraps, key packages and large invites are refused until there is more"
-                ),
-                (false, _) => tracing::error!(
-                    reserve_bytes,
-                    "too little free space: writes are refused until there is more"
-                ),
-            }
+
+        let had_room = !std::mem::replace(&mut self.full[urgency as usize], !has_room);
+        if has_room == had_room {
+            return has_room;
+        }
+        if has_room {
+            tracing::info!("there is free space again");
+        } else if urgency == Urgency::Bulk {
+            tracing::warn!(
+                reserve_bytes,
+                "little free space: wraps, key packages and large invites are refused until there is more"
+            );
+        } else {
+            tracing::error!(
+                reserve_bytes,
+                "too little free space: writes are refused until there is more"
+            );
         }
         has_room
     }
@@ -264,22 +285,31 @@ impl Committer<'_> {
     pub(super) fn write(&mut self, requests: Vec<Request>, decided: &mut Vec<Decided>) -> Written {
         // Group numbers are never reused: a failed group's remains in the journal must not pass for the next group.
         self.group += 1;
-        let (number, store, is_probe) = (self.group, self.store, requests.is_empty());
+        let number = self.group;
+        let store = self.store;
+        let is_probe = requests.is_empty();
+
+        // `Some(Ok(_))` tells whether the group had anything to write.
         let written = self.database.with(|tables| {
             let tables = tables?;
             let mut group = Group::new(tables, number, &store, requests.len());
-            decided.extend(requests.into_iter().map(|request| group.decide(request)));
-            // Held until the group is visible.
+            for request in requests {
+                decided.push(group.decide(request));
+            }
+
+            // This lock is held until the group is visible, so a rewrite finds it in its snapshot or in the changed keys.
             let mut changed = tables.changed();
             if let Some(changed) = &mut *changed {
                 changed.extend(group.overlay.keys().cloned());
             }
+
             let Some(batch) = group.finish(is_probe) else {
                 return Some(Ok(false));
             };
             let committed = catch_unwind(AssertUnwindSafe(|| batch.commit())).ok()?;
             Some(committed.map(|()| true))
         });
+
         match written {
             // Nothing was written. The number is not in the database, so it must not go into `SYNCED`.
             Some(Ok(false)) => Written::Durable,
@@ -296,7 +326,7 @@ impl Committer<'_> {
                 crate::health::LAST_FAILURE.note(error);
                 Written::Broken
             }
-            // A panic, which the panic hook has logged, or a closed database.
+            // Either fjall has panicked, which the panic hook has logged, or the database is closed.
             None => Written::Unknown,
         }
     }
@@ -337,11 +367,12 @@ impl<'a> Group<'a> {
                 let (wrote, result) = self.claim(&realm, &keys);
                 Decided::new(wrote, result, done)
             }
-            // Never part of a group.
+            // A switch is never part of a group.
             Request::Switch(_, done) => Decided::new(false, Err(StoreError::NotCommitted), done),
         }
     }
 
+    /// Adds a commit to the group, if its checks hold and no other realm owns its directory entries.
     fn control(&mut self, realm: &RealmId, batch: ControlBatch) -> Result<Outcome, StoreError> {
         for check in &batch.checks {
             let holds = match check {
@@ -354,6 +385,7 @@ impl<'a> Group<'a> {
                 return Ok(Outcome::Refused);
             }
         }
+
         // Validate the whole request before anything enters the overlay.
         let mut changes = Vec::with_capacity(batch.writes.len() + batch.directory.len());
         for (key, value) in batch.directory {
@@ -370,10 +402,12 @@ impl<'a> Group<'a> {
         if changes.iter().any(|(key, _)| key.len() > KEY_BYTES_MAX) {
             return Err(StoreError::NotCommitted);
         }
+
         self.overlay.extend(changes);
         Ok(Outcome::Applied)
     }
 
+    /// Claims the keys that have no owner yet. Returns whether it wrote any, and the owner of each key.
     fn claim(&mut self, realm: &RealmId, keys: &[DirectoryKey]) -> (bool, Result<Vec<RealmId>, StoreError>) {
         let mut owners = Vec::with_capacity(keys.len());
         let mut claimed = HashMap::new();
@@ -382,12 +416,14 @@ impl<'a> Group<'a> {
             if key.len() > KEY_BYTES_MAX || realm.0.len() > usize::from(u16::MAX) {
                 return (false, Err(StoreError::NotCommitted));
             }
-            let stored = match claimed.contains_key(&key) {
-                true => None,
-                false => match self.get(&key) {
+
+            let stored = if claimed.contains_key(&key) {
+                None
+            } else {
+                match self.get(&key) {
                     Ok(stored) => stored,
                     Err(error) => return (false, Err(error)),
-                },
+                }
             };
             match stored.as_ref().map(tables::directory_entry) {
                 Some(Ok((owner, _))) => owners.push(owner),
@@ -398,6 +434,7 @@ impl<'a> Group<'a> {
                 }
             }
         }
+
         let wrote = !claimed.is_empty();
         self.overlay.extend(claimed);
         (wrote, Ok(owners))

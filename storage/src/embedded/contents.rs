@@ -16,6 +16,7 @@ use super::audit::{damaged, unexpected_folder};
 use super::format::io;
 use std::fs::{self, File};
 use std::io::ErrorKind::NotFound;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_128;
@@ -24,6 +25,8 @@ use xxhash_rust::xxh3::xxh3_128;
 const CURRENT_BYTES: usize = 8 + 16 + 1;
 /// Length of a table's trailer: magic, version, checksum type, checksum, offset and length of the table of contents.
 const TRAILER_BYTES: usize = 4 + 1 + 1 + 16 + 8 + 8;
+/// The bytes of the trailer that hold the offset of the table of contents.
+const CONTENTS_OFFSET: Range<usize> = 22..30;
 /// The smallest entry in a table of contents: a section's offset and length, and the length of its name.
 const SECTION_BYTES_MIN: u64 = 8 + 8 + 2;
 
@@ -50,6 +53,7 @@ fn check_manifest(keyspace: &Path) -> Result<(), OpenError> {
     let Ok(bytes) = <[u8; CURRENT_BYTES]>::try_from(bytes) else {
         return Err(damaged(current, "this file is damaged"));
     };
+
     let manifest = keyspace.join(format!("v{}", number(&bytes[..8])));
     match fs::read(&manifest) {
         Ok(content) if xxh3_128(&content).to_le_bytes() == bytes[8..24] => Ok(()),
@@ -71,10 +75,10 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>, OpenError> {
     let mut files = Vec::new();
     for entry in entries {
         let entry = entry.map_err(|e| io(folder, e))?;
-        match entry.file_type().map_err(|e| io(folder, e))?.is_dir() {
-            true => return Err(unexpected_folder(entry.path())),
-            false => files.push(entry.path()),
+        if entry.file_type().map_err(|e| io(folder, e))?.is_dir() {
+            return Err(unexpected_folder(entry.path()));
         }
+        files.push(entry.path());
     }
     Ok(files)
 }
@@ -84,19 +88,23 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>, OpenError> {
 fn sections_fit(path: &Path) -> std::io::Result<bool> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();
-    let Some(at) = length.checked_sub(TRAILER_BYTES as u64) else {
+    let Some(trailer_at) = length.checked_sub(TRAILER_BYTES as u64) else {
         return Ok(true);
     };
+
     let mut trailer = [0; TRAILER_BYTES];
-    file.read_exact_at(&mut trailer, at)?;
-    let begins = number(&trailer[22..30]);
-    if !trailer.starts_with(b"SFA!") || begins.checked_add(8).is_none_or(|end| end > at) {
+    file.read_exact_at(&mut trailer, trailer_at)?;
+    let contents_at = number(&trailer[CONTENTS_OFFSET]);
+    if !trailer.starts_with(b"SFA!") || contents_at.checked_add(8).is_none_or(|end| end > trailer_at) {
         return Ok(true);
     }
+
+    // The table of contents begins with a magic number and its number of sections, in four bytes each.
     let mut head = [0; 8];
-    file.read_exact_at(&mut head, begins)?;
-    let room = at - begins - 8;
-    Ok(!head.starts_with(b"TOC!") || number(&head[4..]) * SECTION_BYTES_MIN <= room)
+    file.read_exact_at(&mut head, contents_at)?;
+    let sections = number(&head[4..]);
+    let room = trailer_at - contents_at - 8;
+    Ok(!head.starts_with(b"TOC!") || sections * SECTION_BYTES_MIN <= room)
 }
 
 /// Decodes a little-endian number of at most 8 bytes.

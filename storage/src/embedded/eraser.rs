@@ -15,17 +15,17 @@ use std::time::{Duration, Instant};
 
 /// How often the thread looks at the disk's free space.
 const WATCH: Duration = Duration::from_secs(3);
-/// After an attempt to free space it waits this many times as long as that took, because each reads the whole database.
+/// After an attempt to free space, the thread waits four times as long as that took: each reads the whole database.
 const PACE: Pace = Pace::pausing(4);
 
-/// Drop it after the log is closed, which ends a pass in progress.
+/// The handle of the erasing thread. Drop it after the log is closed, which ends a pass in progress.
 pub(super) struct Eraser {
     parts: Arc<Mutex<Parts>>,
     /// The channel carries new intervals. Dropping the sender ends the thread.
     thread: Option<(mpsc::Sender<Duration>, JoinHandle<()>)>,
 }
 
-/// Locked during a pass.
+/// The two parts of the store that are erased. They are locked during a pass.
 struct Parts {
     log: LogEraser,
     control: Arc<FjallControl>,
@@ -40,9 +40,11 @@ impl Eraser {
             control,
             rewritten_at: None,
         }));
-        let ((sender, intervals), shared) = (mpsc::channel(), parts.clone());
-        let thread = thread::Builder::new().name("drover-erase".into());
-        let thread = Some((sender, thread.spawn(move || run(&shared, &intervals))?));
+
+        let (sender, intervals) = mpsc::channel();
+        let shared = parts.clone();
+        let builder = thread::Builder::new().name("drover-erase".into());
+        let thread = Some((sender, builder.spawn(move || run(&shared, &intervals))?));
         Ok(Self { parts, thread })
     }
 
@@ -75,26 +77,32 @@ impl Drop for Eraser {
     }
 }
 
+/// The thread's main loop. It runs a pass at each interval, and watches the disk's free space in between.
 fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
     // A start counts like a failed pass: the store may have been closed for a long time, or be restarted often.
-    let (mut interval, mut since, mut is_overdue) = (ERASE_INTERVAL, Instant::now(), true);
-    let (mut watch, mut has_failed) = (WATCH, false);
+    let mut is_overdue = true;
+    let mut interval = ERASE_INTERVAL;
+    let mut last_pass = Instant::now();
+    let mut watch = WATCH;
+    let mut has_failed = false;
+
     loop {
         let pause = if is_overdue {
             interval.min(ERASE_RETRY)
         } else {
             interval
         };
-        match intervals.recv_timeout(pause.saturating_sub(since.elapsed()).min(watch)) {
+        let until_pass = pause.saturating_sub(last_pass.elapsed());
+        match intervals.recv_timeout(until_pass.min(watch)) {
             Ok(new) => interval = new,
             Err(RecvTimeoutError::Disconnected) => return,
-            Err(RecvTimeoutError::Timeout) if since.elapsed() < pause => {
+            Err(RecvTimeoutError::Timeout) if last_pass.elapsed() < pause => {
                 let began = Instant::now();
                 reclaim(parts, &mut has_failed);
                 watch = WATCH.max(PACE.pause(began.elapsed()));
             }
             Err(RecvTimeoutError::Timeout) => {
-                since = Instant::now();
+                last_pass = Instant::now();
                 // Damage is permanent, so an early retry would not help.
                 is_overdue = pass(parts).is_err_and(|error| error != StoreError::Damaged);
             }
@@ -102,25 +110,31 @@ fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
     }
 }
 
-/// Logs only the first failure in a row.
+/// Frees the space of deleted control records if the disk is short of it. Logs only the first failure in a row.
 fn reclaim(parts: &Mutex<Parts>, has_failed: &mut bool) {
     let reclaimed = parts
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .control
         .reclaim();
-    if let (false, Err(error)) = (std::mem::replace(has_failed, reclaimed.is_err()), reclaimed) {
+    let had_failed = std::mem::replace(has_failed, reclaimed.is_err());
+    if let Err(error) = reclaimed
+        && !had_failed
+    {
         tracing::warn!(%error, "the space of deleted control records cannot be freed yet");
     }
 }
 
+/// Erases deleted data from the log and from the control store.
 fn pass(parts: &Mutex<Parts>) -> Result<(), StoreError> {
     let parts = &mut *parts.lock().unwrap_or_else(PoisonError::into_inner);
-    // The log first, because its manifest is in the control store.
+
+    // The log is erased first, because its manifest is in the control store.
     let log = parts.log.erase();
     if parts.log.is_closed() {
         return Err(StoreError::NotCommitted);
     }
+
     let group = parts.control.rewrite(parts.rewritten_at).map_err(|error| {
         match error.kind() {
             io::ErrorKind::ResourceBusy => tracing::info!(reason = %error, "erasure is put off"),

@@ -43,7 +43,7 @@ struct Shared {
     jobs: WakeQueue<Job, Parked>,
     jobs_closed: AtomicBool,
     health: Health,
-    /// Unset while a store is only being checked or copied.
+    /// The store's format marker. It is unset while a store is only being checked or copied.
     marker: OnceLock<Arc<Marker>>,
 }
 
@@ -162,12 +162,13 @@ impl FjallControl {
             requests_closed: AtomicBool::new(false),
             jobs: WakeQueue::new(
                 readers::READS_MAX,
-                std::iter::repeat_n((), readers::READERS).map(|()| Parked::default()),
+                (0..readers::READERS).map(|_| Parked::default()),
             ),
             jobs_closed: AtomicBool::new(false),
             health: Health::new(folder_file, reserve_bytes),
             marker: OnceLock::new(),
         });
+
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             thread::Builder::new()
                 .name(name.into())
@@ -182,6 +183,7 @@ impl FjallControl {
             committer: None,
             readers: Vec::new(),
         };
+
         for reader in 0..readers::READERS {
             let shared = shared.clone();
             control.readers.push(spawn(
@@ -193,7 +195,9 @@ impl FjallControl {
                 }),
             )?);
         }
-        let (store, path) = (*store, folder.to_owned());
+
+        let store = *store;
+        let path = folder.to_owned();
         control.committer = Some(spawn(
             "drover-commit",
             Box::new(move || {
@@ -239,6 +243,7 @@ impl FjallControl {
         &self.shared.health
     }
 
+    /// Queues a request for the committer, or refuses it if the queue is full.
     pub(super) fn submit(&self, request: Request) {
         if let Err(request) = self.shared.requests.push(request) {
             crate::health::LAST_FAILURE.note("too many commits are waiting for the disk");
@@ -246,6 +251,7 @@ impl FjallControl {
         }
     }
 
+    /// Queues a read for the reader threads. If the queue is full, `done` is called at once with an error.
     pub(super) fn ask<T: 'static>(
         &self,
         read: impl FnOnce(&Tables) -> Result<T, StoreError> + Send + 'static,
@@ -279,6 +285,7 @@ pub(super) fn open_guarded(
     keyspaces: usize,
 ) -> Result<(Tables, u64), OpenError> {
     audit::before_open(folder, store, synced, keyspaces)?;
+
     let guard = Guard::new(folder)?;
     let opened = open_tables(folder).and_then(|tables| {
         let group = last_group(folder, &tables, store, synced)?;
@@ -304,6 +311,7 @@ pub(super) fn open_tables(folder: &Path) -> Result<Tables, OpenError> {
     }
 }
 
+/// Classifies an error of fjall as a held lock, an I/O error or damage.
 fn open_failed(folder: &Path, error: &fjall::Error) -> OpenError {
     use std::io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
     let file = folder.join(format::DB);
@@ -331,6 +339,7 @@ fn last_group(folder: &Path, tables: &Tables, store: &[u8; 16], synced: u64) -> 
         file: folder.join(format::DB),
         reason: format!("{what}. {RESTORE}"),
     };
+
     let value = catch_unwind(AssertUnwindSafe(|| tables.get(tables::GROUP_KEY)))
         .unwrap_or(Err(StoreError::Damaged))
         .map_err(|e| damaged(format!("the number of the last commit can't be read ({e})")))?
@@ -340,6 +349,7 @@ fn last_group(folder: &Path, tables: &Tables, store: &[u8; 16], synced: u64) -> 
     let group = GroupMark::decode(&value, store)
         .ok_or_else(|| damaged("this is the database of another store than FORMAT says".into()))?
         .group;
+
     if group < synced {
         return Err(damaged(format!(
             "commits are missing: {synced} were acknowledged, the last one found is {group}; a journal \
@@ -358,12 +368,18 @@ impl Drop for FjallControl {
                 tracing::error!("a thread of the store panicked");
             }
         };
+
         self.shared.requests_closed.store(true, Ordering::Release);
         self.shared.requests.wake_all();
-        self.committer.take().into_iter().for_each(join);
+        if let Some(committer) = self.committer.take() {
+            join(committer);
+        }
+
         self.shared.jobs_closed.store(true, Ordering::Release);
         self.shared.jobs.wake_all();
-        self.readers.drain(..).for_each(join);
+        for reader in self.readers.drain(..) {
+            join(reader);
+        }
     }
 }
 

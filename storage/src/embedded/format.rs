@@ -63,7 +63,7 @@ pub(super) struct Folder {
     pub(super) format: Format,
     /// Whether the store has yet to be created. If so, call [`finish`] after creating it.
     pub(super) is_new: bool,
-    /// Held until the store is closed.
+    /// The lock on the folder, which is held until the store is closed.
     pub(super) lock: Lock,
 }
 
@@ -100,6 +100,7 @@ pub(super) fn enter_existing(folder: &Path) -> Result<Folder, OpenError> {
         }
         return Err(unusable(folder, "there is no store in this folder"));
     }
+
     let lock = lock(folder)?;
     let format = read(&path)?;
     if format.version < VERSION {
@@ -118,6 +119,7 @@ pub(super) fn enter_existing(folder: &Path) -> Result<Folder, OpenError> {
     })
 }
 
+/// Takes the folder's exclusive lock, without waiting for it.
 pub(super) fn lock(folder: &Path) -> Result<Lock, OpenError> {
     let path = folder.join(LOCK);
     let mut options = File::options();
@@ -134,6 +136,7 @@ pub(super) fn lock(folder: &Path) -> Result<Lock, OpenError> {
         opened => opened,
     };
     let file = file.map_err(|e| io(&path, e))?;
+
     match file.try_lock() {
         Ok(()) => Ok(Lock(file)),
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked(folder.into())),
@@ -159,6 +162,7 @@ pub(super) fn enter_new(folder: &Path) -> Result<Folder, OpenError> {
             "this is inside the folder of a store; name one outside",
         ));
     }
+
     let is_taken = || {
         unusable(
             folder,
@@ -169,9 +173,10 @@ pub(super) fn enter_new(folder: &Path) -> Result<Folder, OpenError> {
         return Err(is_taken());
     }
     let entered = enter_for(folder, COPY)?;
-    match entered.is_new {
-        true => Ok(entered),
-        false => Err(is_taken()),
+    if entered.is_new {
+        Ok(entered)
+    } else {
+        Err(is_taken())
     }
 }
 
@@ -181,7 +186,7 @@ pub(super) fn enter(folder: &Path) -> Result<Folder, OpenError> {
     enter_for(folder, "")
 }
 
-/// `purpose` is the content for [`CREATING`].
+/// Implements [`enter`] and [`enter_new`]. If the store is new, `purpose` becomes the content of [`CREATING`].
 fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
     if !exists(folder)? {
         fs::create_dir_all(folder).map_err(|e| io(folder, e))?;
@@ -192,9 +197,11 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
     if !is_store(folder)? {
         refuse_unexpected_entries(folder)?;
     }
+
     let lock = lock(folder)?;
     // Fail early, with an explanation, on a file system that cannot sync folders.
     sync_folder(folder)?;
+
     // Check only under the lock, when no other process can be creating a store here.
     let format_path = folder.join(FORMAT);
     if exists(&format_path)? {
@@ -208,6 +215,22 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
             lock,
         });
     }
+
+    begin_creation(folder, purpose)?;
+    let mut store = [0; 16];
+    getrandom::fill(&mut store).map_err(|e| io(folder, std::io::Error::other(e)))?;
+    Ok(Folder {
+        format: Format {
+            version: Formats::RELEASE.newest(),
+            store,
+        },
+        is_new: true,
+        lock,
+    })
+}
+
+/// Removes what an interrupted creation has left in a locked folder without a [`FORMAT`], and durably writes [`CREATING`].
+fn begin_creation(folder: &Path, purpose: &str) -> Result<(), OpenError> {
     let creating = folder.join(CREATING);
     match fs::read(&creating) {
         Ok(begun) if begun == COPY.as_bytes() && purpose != COPY => {
@@ -226,20 +249,11 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
         Err(error) if error.kind() == ErrorKind::NotFound => refuse_unexpected_entries(folder)?,
         Err(error) => return Err(io(&creating, error)),
     }
+
     File::create(&creating)
         .and_then(|mut file| file.write_all(purpose.as_bytes()).and_then(|()| file.sync_all()))
         .map_err(|e| io(&creating, e))?;
-    sync_folder(folder)?;
-    let mut store = [0; 16];
-    getrandom::fill(&mut store).map_err(|e| io(folder, std::io::Error::other(e)))?;
-    Ok(Folder {
-        format: Format {
-            version: Formats::RELEASE.newest(),
-            store,
-        },
-        is_new: true,
-        lock,
-    })
+    sync_folder(folder)
 }
 
 /// Marks a new store as complete. Call it after its contents are synced.
@@ -255,6 +269,7 @@ pub(super) fn mark_unfinished(folder: &Path) -> Result<(), OpenError> {
         .and_then(|()| File::open(&creating)?.sync_all())
         .map_err(|e| io(&creating, e))?;
     sync_folder(folder)?;
+
     match fs::remove_file(folder.join(FORMAT)) {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(io(folder, e)),
         _ => sync_folder(folder),
@@ -297,15 +312,14 @@ pub(super) fn copy_folder(from: &Path, to: &Path) -> Result<(), OpenError> {
     for entry in fs::read_dir(from).map_err(|e| io(from, e))? {
         let from = entry.map_err(|e| io(from, e))?.path();
         let to = to.join(from.file_name().unwrap_or_default());
-        match from.is_dir() {
-            true => copy_folder(&from, &to)?,
-            // Without the permissions: the copy must be writable.
-            false => {
-                let mut file = File::open(&from).map_err(|e| io(&from, e))?;
-                File::create(&to)
-                    .and_then(|mut copy| std::io::copy(&mut file, &mut copy))
-                    .map_err(|e| io(&to, e))?;
-            }
+        if from.is_dir() {
+            copy_folder(&from, &to)?;
+        } else {
+            // The permissions are not copied, because the copy must be writable.
+            let mut file = File::open(&from).map_err(|e| io(&from, e))?;
+            File::create(&to)
+                .and_then(|mut copy| std::io::copy(&mut file, &mut copy))
+                .map_err(|e| io(&to, e))?;
         }
     }
     Ok(())
@@ -344,6 +358,7 @@ fn encode(format: &Format) -> String {
     format!("{lines}check {:?}\n", Hash::of(&[lines.as_bytes()]))
 }
 
+/// Replaces the [`FORMAT`] file, atomically and durably.
 pub(super) fn write(folder: &Path, format: &Format) -> Result<(), OpenError> {
     let path = folder.join(FORMAT);
     let new = folder.join("FORMAT.new");
@@ -354,14 +369,18 @@ pub(super) fn write(folder: &Path, format: &Format) -> Result<(), OpenError> {
     sync_folder(folder)
 }
 
+/// Reads a [`FORMAT`] file. Refuses one that is damaged or has a version that this release does not know.
 pub(super) fn read(path: &Path) -> Result<Format, OpenError> {
     const DAMAGED: &str = "this file is damaged. Restore the folder from a backup, or move it away to start empty; \
                            nothing in it was changed";
     let text = fs::read(path).map_err(|e| io(path, e))?;
     let text = std::str::from_utf8(&text).map_err(|_| unusable(path, DAMAGED))?;
+
     let parse = |text: &str| {
         let mut lines = text.lines();
-        (lines.next()? == FIRST_LINE).then_some(())?;
+        if lines.next()? != FIRST_LINE {
+            return None;
+        }
         let version: u32 = lines.next()?.strip_prefix("version ")?.parse().ok()?;
         let id = lines.next()?.strip_prefix("id ").unwrap_or_default();
         let id = u128::from_str_radix(id, 16).unwrap_or_default();
@@ -371,6 +390,7 @@ pub(super) fn read(path: &Path) -> Result<Format, OpenError> {
         })
     };
     let format = parse(text).ok_or_else(|| unusable(path, DAMAGED))?;
+
     // A later version may add lines, but keeps the first two.
     let newest = Formats::RELEASE.newest();
     if format.version > newest {
@@ -383,6 +403,8 @@ pub(super) fn read(path: &Path) -> Result<Format, OpenError> {
             ),
         ));
     }
+
+    // Encoding the format again also verifies the id and the checksum.
     if text != encode(&format) {
         return Err(unusable(path, DAMAGED));
     }

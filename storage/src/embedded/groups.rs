@@ -28,28 +28,32 @@ impl Groups {
         }
     }
 
-    /// Takes all groups of the directory, the first time that they are read.
+    /// Notes all groups of the directory, the first time that they are read.
     pub(super) fn fill(&self, all: &[DirectoryEntry]) {
         if !self.is_filled.load(Ordering::Acquire) {
-            all.iter().for_each(|entry| self.note(&entry.realm, [&entry.key]));
+            for entry in all {
+                self.note(&entry.realm, [&entry.key]);
+            }
             self.is_filled.store(true, Ordering::Release);
         }
     }
 
     /// The groups that a realm may own. `None` before [`Self::fill`].
     pub(super) fn candidates(&self, owner: &RealmId) -> Option<Vec<DirectoryKey>> {
-        self.is_filled.load(Ordering::Acquire).then(|| {
-            let mut by_owner = self.by_owner.lock().unwrap_or_else(PoisonError::into_inner);
-            let Some(names) = by_owner.get_mut(owner) else {
-                return Vec::new();
-            };
-            names.sort_unstable();
-            names.dedup();
-            let key = |name: &[u8]| DirectoryKey {
-                kind: DirectoryKind::Group,
-                name: name.into(),
-            };
-            names.iter().map(|name| key(name)).collect()
-        })
+        if !self.is_filled.load(Ordering::Acquire) {
+            return None;
+        }
+        let mut by_owner = self.by_owner.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(names) = by_owner.get_mut(owner) else {
+            return Some(Vec::new());
+        };
+
+        names.sort_unstable();
+        names.dedup();
+        let key = |name: &[u8]| DirectoryKey {
+            kind: DirectoryKind::Group,
+            name: name.into(),
+        };
+        Some(names.iter().map(|name| key(name)).collect())
     }
 }

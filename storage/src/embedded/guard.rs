@@ -18,8 +18,16 @@ use std::path::{Path, PathBuf};
 
 /// The folder of links while an open is in progress.
 const OPENING: &str = "opening";
-/// Its name once the open has ended, while it is being removed.
+/// The name of the folder of links once the open has ended, while it is being removed.
 const OPENED: &str = "opened";
+
+/// What a restoration does with files that have no link, because they were created after the links.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NewFiles {
+    Keep,
+    Remove,
+}
+
 /// Holds the links until the open has ended.
 pub(super) struct Guard {
     folder: PathBuf,
@@ -31,7 +39,8 @@ impl Guard {
         let guard = Self {
             folder: folder.to_owned(),
         };
-        guard.restore(false)?;
+        guard.restore(NewFiles::Keep)?;
+
         let db = folder.join(DB);
         match link_all(&db, &folder.join(OPENING)) {
             Ok(()) => Ok(guard),
@@ -52,13 +61,15 @@ impl Guard {
 
     /// Discards the links, once they are no longer needed.
     pub(super) fn end(&self) -> Result<(), OpenError> {
-        let (opening, opened) = (self.folder.join(OPENING), self.folder.join(OPENED));
+        let opening = self.folder.join(OPENING);
+        let opened = self.folder.join(OPENED);
         remove(&opened)?;
         match fs::rename(&opening, &opened) {
             Err(error) if error.kind() == NotFound => return Ok(()),
             Err(error) => return Err(io(&opening, error)),
             Ok(()) => {}
         }
+
         // The rename must be durable before any write, or a later start could restore the links and undo that write.
         sync_folder(&self.folder)?;
         remove(&opened)
@@ -66,13 +77,13 @@ impl Guard {
 
     /// Restores the database's files after a failed open.
     pub(super) fn roll_back(&self) -> Result<(), OpenError> {
-        self.restore(true)
+        self.restore(NewFiles::Remove)
     }
 
-    fn restore(&self, exactly: bool) -> Result<(), OpenError> {
+    fn restore(&self, new_files: NewFiles) -> Result<(), OpenError> {
         let opening = self.folder.join(OPENING);
         if opening.is_dir() {
-            restore(&opening, &self.folder.join(DB), exactly).map_err(|e| io(&opening, e))?;
+            restore(&opening, &self.folder.join(DB), new_files).map_err(|e| io(&opening, e))?;
         }
         self.end()
     }
@@ -106,10 +117,9 @@ fn link_all(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Links each file of `from` into `to`, unless it is already there. With `exactly`, also removes what exists only in
-/// `to`.
-fn restore(from: &Path, to: &Path, exactly: bool) -> std::io::Result<()> {
-    if exactly {
+/// Links each file of `from` into `to`, unless it is already there. `new_files` applies to what exists only in `to`.
+fn restore(from: &Path, to: &Path, new_files: NewFiles) -> std::io::Result<()> {
+    if new_files == NewFiles::Remove {
         for entry in entries(to)? {
             if from.join(entry.file_name()).exists() {
                 continue;
@@ -121,11 +131,12 @@ fn restore(from: &Path, to: &Path, exactly: bool) -> std::io::Result<()> {
             }
         }
     }
+
     for entry in entries(from)? {
         let to = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
             fs::create_dir_all(&to)?;
-            restore(&entry.path(), &to, exactly)?;
+            restore(&entry.path(), &to, new_files)?;
             continue;
         }
         match fs::metadata(&to) {

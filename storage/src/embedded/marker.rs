@@ -35,6 +35,7 @@ impl Marker {
         if version <= format.version {
             return Ok(());
         }
+
         let raised = Format { version, ..*format };
         if let Err(error) = self.write(&raised) {
             tracing::error!(%error, "the store's format could not be raised");
@@ -46,7 +47,7 @@ impl Marker {
         Ok(())
     }
 
-    /// An unfinished copy has no such file yet, and gets it from [`Self::finish`].
+    /// Writes the `FORMAT` file. An unfinished copy has none yet, and gets it from [`Self::finish`] instead.
     fn write(&self, raised: &Format) -> Result<(), OpenError> {
         if format::is_unfinished(&self.folder)? {
             return Ok(());

@@ -25,6 +25,7 @@ pub(crate) fn write(
     }
     let store = Embedded::open(to)?;
     wait(|done| store.inner.log.append(log, done)).map_err(failed)?;
+
     let commit = |name, writes, directory| {
         let batch = ControlBatch {
             checks: Vec::new(),
@@ -40,6 +41,7 @@ pub(crate) fn write(
     for entry in directory {
         commit(entry.realm, Vec::new(), vec![(entry.key, Some(entry.value))])?;
     }
+
     mark_copied(store.first_seq(), &*store.inner.control).map_err(failed)?;
     drop(store);
     Embedded::verify(to)

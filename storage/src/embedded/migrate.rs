@@ -129,7 +129,11 @@ impl Origin for Old<'_> {
 pub(super) fn to_2(folder: &Path, format: &Format) -> Result<(), OpenError> {
     let store = format.store;
     let old = Old::open(folder, &store)?;
-    let (control_folder, log_folder, mark) = (folder.join(CONTROL), folder.join(LOG), folder.join(MIGRATING));
+    let control_folder = folder.join(CONTROL);
+    let log_folder = folder.join(LOG);
+
+    // Without the marker, the new folders may be incomplete, so they are created again.
+    let mark = folder.join(MIGRATING);
     if !mark.try_exists().map_err(|e| io(&mark, e))? {
         for part in [&control_folder, &log_folder] {
             format::remove_folder(part)?;
@@ -140,6 +144,7 @@ pub(super) fn to_2(folder: &Path, format: &Format) -> Result<(), OpenError> {
             .map_err(|e| io(&mark, e))?;
         format::sync_folder(folder)?;
     }
+
     let total = old.log.disk_space();
     tracing::info!(
         mib = total >> 20,
@@ -167,25 +172,29 @@ fn copy_control(old: &Old<'_>, folder: &Path) -> Result<(), OpenError> {
     copy_records(&old.tables, &snapshot, &new, None).map_err(|error| damaged(old.folder, &error))
 }
 
-/// Copies the control records and the directory from a snapshot, except the records of the realm `but`.
+/// Copies the control records and the directory from a snapshot, except the records of the realm `except`.
 pub(super) fn copy_records(
     from: &Tables,
     snapshot: &fjall::Snapshot,
     to: &Tables,
-    but: Option<&RealmId>,
+    except: Option<&RealmId>,
 ) -> Result<(), fjall::Error> {
-    let but = but.map(tables::realm_prefix);
+    let skipped_prefix = except.map(tables::realm_prefix);
     let kept = [tables::RECORD, tables::DIRECTORY];
     let mut items = kept
         .iter()
         .flat_map(|kind| snapshot.prefix(&from.control, [*kind]));
+
     loop {
         let mut batch = to.db.batch().durability(Some(PersistMode::SyncAll));
         let mut is_end = true;
         for item in items.by_ref().take(BATCH_RECORDS) {
             is_end = false;
             let (key, value) = item.into_inner()?;
-            if but.as_ref().is_none_or(|but| !key.starts_with(but)) {
+            if skipped_prefix
+                .as_ref()
+                .is_none_or(|prefix| !key.starts_with(prefix))
+            {
                 batch.insert(&to.control, key, value);
             }
         }
@@ -199,7 +208,8 @@ pub(super) fn copy_records(
 /// Removes the old database and the marker, after the new version has been written.
 pub(super) fn clean(folder: &Path) -> Result<(), OpenError> {
     let mut is_changed = false;
-    let (db, synced) = (folder.join(format::DB), folder.join(super::synced::NAME));
+    let db = folder.join(format::DB);
+    let synced = folder.join(super::synced::NAME);
     if db.try_exists().map_err(|e| io(&db, e))? {
         format::remove_folder(&db)?;
         is_changed = true;
@@ -213,8 +223,9 @@ pub(super) fn clean(folder: &Path) -> Result<(), OpenError> {
             }
         }
     }
-    match is_changed {
-        true => format::sync_folder(folder),
-        false => Ok(()),
+
+    if is_changed {
+        format::sync_folder(folder)?;
     }
+    Ok(())
 }

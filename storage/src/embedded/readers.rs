@@ -64,7 +64,8 @@ impl Tables {
     pub(super) fn scan(&self, name: &RealmId, from: &[u8], bytes_max: usize) -> Result<Records, StoreError> {
         let prefix = tables::realm_prefix(name).len();
         let range = tables::record_key(name, from)..tables::realm_end(name);
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for item in self.db.snapshot().range(&self.control, range) {
             let (key, value) = item.into_inner().map_err(|e| read_failed(&e))?;
             bytes += key.len() - prefix + value.len();
@@ -76,7 +77,7 @@ impl Tables {
         Ok(records)
     }
 
-    /// [`crate::Store::partitions`]: one seek for each. The log's manifest is left out.
+    /// [`crate::Store::partitions`], with one seek for each partition. The log's own partitions are left out.
     pub(super) fn partitions(
         &self,
         prefix: &str,
@@ -86,6 +87,7 @@ impl Tables {
         let snapshot = self.db.snapshot();
         let mut from = after.map_or(vec![tables::RECORD], |after| tables::realm_end(&after.name()));
         let own = [crate::segments::PARTITION, crate::segments::renames::PARTITION];
+
         let mut found = Vec::new();
         while found.len() < max
             && let Some(item) = snapshot

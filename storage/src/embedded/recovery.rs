@@ -21,9 +21,10 @@ use crate::StoreError;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
-/// The initial and the maximum backoff between retries. A failed retry rereads the journals, and blocks readers
-/// meanwhile.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(4));
+/// The backoff before the first retry. A failed retry rereads the journals, and blocks readers meanwhile.
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+/// The backoff doubles after each failed retry, up to this limit.
+const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 impl Committer<'_> {
     /// Turns the outcome of a group into the result for its callers, and updates the committer's state.
@@ -51,32 +52,39 @@ impl Committer<'_> {
             // No caller is waiting for the result.
             let _ = self.reopen();
         }
-        let State::Down(_, pause) = self.state else {
+        let State::Down { backoff, .. } = self.state else {
             return;
         };
         if !self.database.with(|tables| tables.is_some()) || !self.health.has_room(Urgency::Relief, 0) {
-            return self.down(pause);
+            self.down(backoff);
+            return;
         }
+
         let written = self.write(Vec::new(), &mut Vec::new());
         if matches!(written, Written::Durable) {
             tracing::info!("writes work again");
             self.state = State::Accepting;
             self.health.set_down(false);
-        } else if self.outcome(written).is_err() && matches!(self.state, State::Down(..)) {
-            self.down((pause * 2).min(PAUSE.1));
+        } else if self.outcome(written).is_err() && matches!(self.state, State::Down { .. }) {
+            self.down((backoff * 2).min(BACKOFF_MAX));
         }
     }
 
     /// Refuses commits until the database is open and a write has worked.
     pub(super) fn retry_soon(&mut self) {
-        self.down(PAUSE.0);
+        self.down(BACKOFF_MIN);
     }
 
-    fn down(&mut self, pause: Duration) {
-        self.state = State::Down(Instant::now() + pause, pause);
+    /// Refuses commits, and schedules the next retry after `backoff`.
+    fn down(&mut self, backoff: Duration) {
+        self.state = State::Down {
+            retry_at: Instant::now() + backoff,
+            backoff,
+        };
         self.health.set_down(true);
     }
 
+    /// Refuses commits until a restart, and passes `outcome` on.
     fn fail(&mut self, outcome: Result<(), StoreError>) -> Result<(), StoreError> {
         self.state = State::Failed;
         self.health.commits.fail();
@@ -97,10 +105,11 @@ impl Committer<'_> {
         match open_checked(&self.folder, &self.store, self.synced.group()) {
             Ok((tables, group)) => {
                 *opened = Some(tables);
-                match group >= self.group {
+                if group >= self.group {
                     // Closing wrote the group after all, and opening synced it.
-                    true => self.synced.advance(group),
-                    false => Err(StoreError::NotCommitted),
+                    self.synced.advance(group)
+                } else {
+                    Err(StoreError::NotCommitted)
                 }
             }
             Err(OpenError::Unusable { file, reason }) => {

@@ -28,6 +28,7 @@ pub(super) fn repair(
     let old = format::enter_existing(from)?;
     let mut new = format::enter_new(to)?;
     new.format.version = old.format.version;
+
     let saved = save(from, &old.format.store, to, new, complete);
     if saved.is_err() {
         for part in [CONTROL, LOG, OLD_CONTROL] {
@@ -37,6 +38,7 @@ pub(super) fn repair(
     saved
 }
 
+/// Builds the new store in `to`. `store` is the old store's id.
 fn save(
     from: &Path,
     store: &[u8; 16],
@@ -49,7 +51,10 @@ fn save(
     format::copy_folder(&from.join(CONTROL), &old_control)?;
     let lost_commits = lost_commits::roll_back(&old_control, &from.join(CONTROL), store)?;
     let control = FjallControl::open(&old_control, store, committer::RESERVE_BYTES)?;
-    let (disk, log) = (Arc::new(System::Plain), from.join(LOG));
+
+    // Find the log's intact records.
+    let disk = Arc::new(System::Plain);
+    let log = from.join(LOG);
     let findings = verify(disk.clone(), &log, &control, store);
     format::check_room(to, findings.bytes + committer::RESERVE_BYTES)?;
     let unlisted = match lost_commits {
@@ -57,12 +62,15 @@ fn save(
         None => UnlistedRewrites::Skip,
     };
     let salvage = Salvage::find(disk.clone(), &log, &control, store, unlisted)?;
+
+    // Import the intact records into the new log.
     let format = new.format.clone();
     create_parts(to, &format.store)?;
-    let (control_folder, log_folder) = (to.join(CONTROL), to.join(LOG));
+    let control_folder = to.join(CONTROL);
+    let log_folder = to.join(LOG);
     {
         let new = FjallControl::open(&control_folder, &format.store, committer::RESERVE_BYTES)?;
-        let unsaid = |_| {};
+        let ignore_progress = |_| {};
         import(
             disk,
             &log_folder,
@@ -70,14 +78,16 @@ fn save(
             &new,
             SEGMENT_BYTES,
             &salvage,
-            unsaid,
+            ignore_progress,
         )?;
     }
+
+    // The old manifest is not copied, because the import has written the new log's.
     {
         let new = fjall_control::open_tables(&control_folder)?;
-        let own = RealmId(segments::PARTITION.into());
+        let manifest = RealmId(segments::PARTITION.into());
         let copied = control.with_tables(|tables| match tables {
-            Some(tables) => migrate::copy_records(tables, &tables.db.snapshot(), &new, Some(&own))
+            Some(tables) => migrate::copy_records(tables, &tables.db.snapshot(), &new, Some(&manifest))
                 .map_err(io::Error::other),
             None => Err(io::Error::other("the control store is closed")),
         });
@@ -85,12 +95,14 @@ fn save(
     }
     drop(control);
     format::remove_folder(&old_control)?;
+
     let store = Embedded::open_parts(to, new, committer::RESERVE_BYTES, SEGMENT_BYTES)?;
     // Opening cleared the mark of a copy. Set it again: the old store may run until the new one's first real start.
     let completed = complete(&store, lost_commits.is_some())
         .and_then(|()| mark_copied(store.first_seq(), &*store.inner.control));
     completed.map_err(|error| format::io(to, io::Error::other(error.explain(&store))))?;
     store.inner.marker.finish()?;
+
     Ok(Saved {
         records: salvage.records,
         damaged_commits: salvage.lost,

@@ -23,6 +23,7 @@ impl Embedded {
             format::refuse_unexpected_entries(folder)?;
         }
         let _lock = format::lock(folder)?;
+
         let staged = folder.join(STAGED);
         format::remove_folder(&staged)?;
         let built = Self::create_successor(folder, &staged).and_then(|store| {
@@ -33,8 +34,10 @@ impl Embedded {
             });
             filled.map_err(failed)
         });
+
         let swapped = built.and_then(|()| {
             let new = format::enter_existing(&staged)?;
+            // Until `finish`, the folder does not open, since it may hold parts of both stores.
             format::mark_unfinished(folder)?;
             for part in [CONTROL, LOG] {
                 format::remove_folder(&folder.join(part))?;
@@ -43,6 +46,8 @@ impl Embedded {
             format::sync_folder(folder)?;
             format::finish(folder, &new.format)
         });
+
+        // The staging folder is removed after a failure too.
         swapped.and(format::remove_folder(&staged))
     }
 

@@ -1,7 +1,8 @@
 //! Which control commits may use how much of the reserve of disk space (docs/operating/full-disk.md). Clients can fill the disk
 //! only so far that the operator can still suspend and delete a workspace.
 //!
-//! [`crate::Store`] gives a commit no priority, so it is told by its records, as [formats](crate::internal::formats) are.
+//! [`crate::Store`] gives a commit no priority, so its urgency is inferred from its records, as its
+//! [format](crate::internal::formats) is.
 
 use super::committer::Request;
 use crate::control::{DirectoryKind, Write};
@@ -12,7 +13,7 @@ const COMPACTION_BYTES_MAX: u64 = 512 << 20;
 
 /// The partitions of a workspace that no deletion and no removal of a device adds to.
 const BULK_PARTS: [&str; 3] = ["/wraps", "/packages", "/invites"];
-/// The starts of the names of the store's own partitions, and of those that take over a deleted workspace's group ids.
+/// The name prefixes of the store's own partitions, and of those that take over a deleted workspace's group ids.
 const OWN_PARTITIONS: [&str; 2] = ["drover:", "removed:"];
 /// The keys of a workspace's state and limits, and of the progress of its removal.
 const OPERATOR_KEYS: [&[u8]; 3] = [b"terms", b"quota", b"retiring"];
@@ -22,6 +23,7 @@ const OPERATOR_KEYS: [&[u8]; 3] = [b"terms", b"quota", b"retiring"];
 pub(super) enum Urgency {
     /// Large records that clients choose freely. They are refused before the log refuses anybody's messages.
     Bulk,
+    /// A request that is neither bulk nor relief.
     Ordinary,
     /// The operator's changes, and whatever leads to free space.
     Relief,
@@ -53,12 +55,15 @@ impl Urgency {
         }
     }
 
-    /// The space that must stay free. `ordinary_bytes` is that for [`Self::Ordinary`]: half of the log's reserve.
+    /// The space that a request of this urgency must leave free. `ordinary_bytes` is the amount for [`Self::Ordinary`],
+    /// which is half of the log's reserve.
     pub(super) fn reserve_bytes(self, ordinary_bytes: u64, database_bytes: impl FnOnce() -> u64) -> u64 {
         match self {
             Self::Bulk if ordinary_bytes == 0 => 0,
             Self::Bulk => {
-                (ordinary_bytes.saturating_mul(2)).saturating_add(database_bytes().min(COMPACTION_BYTES_MAX))
+                let log_reserve_bytes = ordinary_bytes.saturating_mul(2);
+                let compaction_bytes = database_bytes().min(COMPACTION_BYTES_MAX);
+                log_reserve_bytes.saturating_add(compaction_bytes)
             }
             Self::Ordinary => ordinary_bytes,
             Self::Relief => ordinary_bytes / 4,

@@ -29,9 +29,18 @@ const OLD: &str = "db.old";
 const DEAD_BYTES_MIN: u64 = 4 << 20;
 const DEAD_DIVISOR: u64 = 8;
 
+/// The disk space that a copy of the database needs.
+struct SpaceNeeded {
+    /// How far the copy may use the reserve.
+    urgency: Urgency,
+    /// The size of the records to be copied.
+    bytes: u64,
+}
+
 /// Completes a switch that has passed its commit point.
 pub(super) fn finish_switch(folder: &Path) -> Result<(), OpenError> {
-    let (db, new) = (folder.join(DB), folder.join(NEW));
+    let db = folder.join(DB);
+    let new = folder.join(NEW);
     if db.exists() || !folder.join(OLD).exists() || !new.exists() {
         return Ok(());
     }
@@ -44,7 +53,7 @@ pub(super) fn finish_switch(folder: &Path) -> Result<(), OpenError> {
 pub(super) fn remove_leftovers(folder: &Path) -> Result<(), OpenError> {
     if folder.join(OLD).exists() {
         format::remove_folder(&folder.join(OLD))?;
-        // Otherwise a crash could bring it back beside an unfinished copy.
+        // Without this sync, a crash could bring the old database back beside an unfinished copy.
         format::sync_folder(folder)?;
     }
     format::remove_folder(&folder.join(NEW))
@@ -54,11 +63,14 @@ impl FjallControl {
     /// Rewrites the database, unless its last commit group is still `rewritten_at`. Returns the last group whose
     /// deletions are now erased. Blocks, and must not run twice at once.
     pub(super) fn rewrite(&self, rewritten_at: Option<u64>) -> io::Result<u64> {
-        self.rewrite_within(rewritten_at, |tables| (Urgency::Ordinary, tables.bytes()))
+        self.rewrite_within(rewritten_at, |tables| SpaceNeeded {
+            urgency: Urgency::Ordinary,
+            bytes: tables.bytes(),
+        })
     }
 
     /// Frees the space of deleted records, if the disk is too full for some commits and that is worth a rewrite. Blocks, and
-    /// must not run beside one.
+    /// must not run at the same time as another rewrite.
     pub(super) fn reclaim(&self) -> io::Result<()> {
         let health = self.health();
         let bytes = self.with_tables(|tables| tables.map_or(0, Tables::bytes));
@@ -68,53 +80,79 @@ impl FjallControl {
         {
             return Ok(());
         }
+
         let reclaimed = self.with_tables(live_bytes).and_then(|live| {
             if bytes.saturating_sub(live) < DEAD_BYTES_MIN.max(live / DEAD_DIVISOR) {
                 return Ok(());
             }
-            self.rewrite_within(None, |_| (Urgency::Relief, live)).map(drop)
+            let needs = SpaceNeeded {
+                urgency: Urgency::Relief,
+                bytes: live,
+            };
+            self.rewrite_within(None, |_| needs).map(drop)
         });
-        reclaimed.inspect_err(|_| health.has_deleted.store(true, Ordering::Relaxed))
+        if reclaimed.is_err() {
+            // The space is still to be freed, so the next call must try again.
+            health.has_deleted.store(true, Ordering::Relaxed);
+        }
+        reclaimed
     }
 
-    /// `needs` says how far the copy may use the reserve, and how large it will be.
+    /// Implements [`Self::rewrite`], with the disk space that `needs` asks for.
     fn rewrite_within(
         &self,
         rewritten_at: Option<u64>,
-        needs: impl FnOnce(&Tables) -> (Urgency, u64),
+        needs: impl FnOnce(&Tables) -> SpaceNeeded,
     ) -> io::Result<u64> {
-        let (folder, health) = (self.folder.as_path(), self.health());
-        let closed = || io::Error::other("it is not open");
-        let rewritten = (|| {
-            let (group, copy) = self.with_tables(|tables| {
-                let tables = tables
-                    .filter(|_| health.folder.is_in_place())
-                    .ok_or_else(closed)?;
-                let group = last_group(tables, &self.store)?;
-                if Some(group) == rewritten_at {
-                    return io::Result::Ok((group, None));
-                }
-                // fjall panics on some kinds of damage.
-                let copy = catch_unwind(AssertUnwindSafe(|| copy(tables, folder, health, needs(tables))));
-                Ok((
-                    group,
-                    Some(copy.map_err(|_| io::Error::other(StoreError::Damaged))??),
-                ))
-            })?;
-            if let Some(copy) = copy {
-                wait(|done| self.submit(Request::Switch(Box::new(copy), Responder::new(done))))
-                    .map_err(io::Error::other)??;
-            }
-            Ok(group)
-        })();
+        let rewritten = self.copy_and_switch(rewritten_at, needs);
+
+        // Also after a failure, stop recording changed keys and remove the database that is not in use.
         let cleaned = self.with_tables(|tables| {
-            *tables
-                .filter(|_| health.folder.is_in_place())
-                .ok_or_else(closed)?
-                .changed() = None;
-            remove_leftovers(folder).map_err(io::Error::other)
+            let tables = self.open_in_place(tables)?;
+            *tables.changed() = None;
+            remove_leftovers(&self.folder).map_err(io::Error::other)
         });
-        rewritten.and_then(|group| cleaned.map(|()| group))
+
+        let group = rewritten?;
+        cleaned?;
+        Ok(group)
+    }
+
+    /// Copies the database and has the committer switch to the copy, unless the last commit group is still `rewritten_at`.
+    /// Returns the last group before the copy.
+    fn copy_and_switch(
+        &self,
+        rewritten_at: Option<u64>,
+        needs: impl FnOnce(&Tables) -> SpaceNeeded,
+    ) -> io::Result<u64> {
+        let (group, copy) = self.with_tables(|tables| {
+            let tables = self.open_in_place(tables)?;
+            let group = last_group(tables, &self.store)?;
+            if Some(group) == rewritten_at {
+                return io::Result::Ok((group, None));
+            }
+
+            // fjall panics on some kinds of damage.
+            let copied = catch_unwind(AssertUnwindSafe(|| {
+                copy(tables, &self.folder, self.health(), needs(tables))
+            }));
+            let copied = copied.map_err(|_| io::Error::other(StoreError::Damaged))?;
+            Ok((group, Some(copied?)))
+        })?;
+
+        if let Some(copy) = copy {
+            let switched = wait(|done| self.submit(Request::Switch(Box::new(copy), Responder::new(done))));
+            switched.map_err(io::Error::other)??;
+        }
+        Ok(group)
+    }
+
+    /// Returns the database, unless it is closed or its folder has been moved.
+    fn open_in_place<'a>(&self, tables: Option<&'a Tables>) -> io::Result<&'a Tables> {
+        match tables {
+            Some(tables) if self.health().folder.is_in_place() => Ok(tables),
+            _ => Err(io::Error::other("it is not open")),
+        }
     }
 }
 
@@ -152,18 +190,15 @@ fn live_bytes(tables: Option<&Tables>) -> io::Result<u64> {
     catch_unwind(AssertUnwindSafe(sum)).unwrap_or_else(|_| Err(io::Error::other(StoreError::Damaged)))
 }
 
-fn copy(
-    tables: &Tables,
-    folder: &Path,
-    health: &Health,
-    (urgency, bytes): (Urgency, u64),
-) -> io::Result<Tables> {
+/// Copies the live records into a new database beside the open one, and starts to record the keys that change meanwhile.
+fn copy(tables: &Tables, folder: &Path, health: &Health, needs: SpaceNeeded) -> io::Result<Tables> {
     refuse_during_snapshot(tables)?;
     remove_leftovers(folder).map_err(io::Error::other)?;
     // Each record goes to the copy's journal and to its tables.
-    if !health.has_room(urgency, 2 * bytes) {
+    if !health.has_room(needs.urgency, 2 * needs.bytes) {
         return Err(io::ErrorKind::StorageFull.into());
     }
+
     let snapshot = {
         // The committer holds this lock while it writes, so each group is in the snapshot or in the set.
         let mut changed = tables.changed();
@@ -175,6 +210,29 @@ fn copy(
     Ok(copy)
 }
 
+/// Writes the keys that have changed since the copy's snapshot to the copy, with the number of the last commit group.
+fn catch_up(tables: Option<&Tables>, copy: &Tables, store: &[u8; 16]) -> io::Result<()> {
+    let reopened = || io::Error::other("it was reopened meanwhile");
+    let tables = tables.ok_or_else(reopened)?;
+    let changed = tables.changed().take().ok_or_else(reopened)?;
+    refuse_during_snapshot(tables)?;
+
+    let mark = GroupMark {
+        group: last_group(tables, store)?,
+        store: *store,
+        seqno_min: copy.db.seqno(),
+    };
+    let mut batch = copy.db.batch().durability(Some(PersistMode::SyncAll));
+    batch.insert(&copy.control, GROUP_KEY, mark.encode());
+    for key in changed {
+        match tables.get(&key).map_err(io::Error::other)? {
+            Some(value) => batch.insert(&copy.control, key, value),
+            None => batch.remove(&copy.control, key),
+        }
+    }
+    batch.commit().map_err(io::Error::other)
+}
+
 impl Committer<'_> {
     /// Brings the copy up to date and puts it in place of the database. If that cannot be opened, commits are refused
     /// until it can, as after a failed write.
@@ -182,33 +240,22 @@ impl Committer<'_> {
         if !matches!(self.state, State::Accepting) || !self.health.folder.is_in_place() {
             return Err(io::Error::other("it is refusing writes"));
         }
-        self.database.with(|tables| {
-            let changed = tables.and_then(|tables| Some((tables, tables.changed().take()?)));
-            let (tables, changed) = changed.ok_or_else(|| io::Error::other("it was reopened meanwhile"))?;
-            refuse_during_snapshot(tables)?;
-            let mark = GroupMark {
-                group: last_group(tables, &self.store)?,
-                store: self.store,
-                seqno_min: copy.db.seqno(),
-            };
-            let mut batch = copy.db.batch().durability(Some(PersistMode::SyncAll));
-            batch.insert(&copy.control, GROUP_KEY, mark.encode());
-            for key in changed {
-                match tables.get(&key).map_err(io::Error::other)? {
-                    Some(value) => batch.insert(&copy.control, key, value),
-                    None => batch.remove(&copy.control, key),
-                }
-            }
-            batch.commit().map_err(io::Error::other)
-        })?;
+
+        self.database
+            .with(|tables| catch_up(tables, &copy, &self.store))?;
         drop(copy);
         format::sync_folder(&self.folder).map_err(io::Error::other)?;
+
         let database = self.database;
         let mut opened = database.0.write().unwrap_or_else(PoisonError::into_inner);
-        opened.as_ref().map_or(Ok(()), refuse_during_snapshot)?;
+        if let Some(tables) = opened.as_ref() {
+            refuse_during_snapshot(tables)?;
+        }
         drop(opened.take());
+
+        // This rename is the commit point. Opening the database then moves the copy into its place.
         let renamed = fs::rename(self.folder.join(DB), self.folder.join(OLD));
-        // No group waits for an answer.
+        // The result is the outcome of the last group, for which no caller is waiting.
         let _ = self.open_into(&mut opened);
         if opened.is_none() {
             if matches!(self.state, State::Accepting) {

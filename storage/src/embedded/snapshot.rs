@@ -51,6 +51,7 @@ impl Snapshot for StoreSnapshot {
 }
 
 impl StoreSnapshot {
+    /// Writes the copy, and removes its parts if that fails. Returns the copy's folder, which is still locked.
     fn write_or_remove(&self, to: &Path) -> Result<format::Folder, OpenError> {
         let new = format::enter_new(to)?;
         if let Err(error) = self.write(to) {
@@ -66,6 +67,7 @@ impl StoreSnapshot {
         let failed = |error: io::Error| format::io(to, error);
         format::check_room(to, self.log.bytes() + committer::RESERVE_BYTES)?;
         create_parts(to, self.log.store())?;
+
         self.store.control.with_tables(|tables| {
             // A failed write reopens the control store, which invalidates older snapshots.
             let tables = tables
@@ -78,10 +80,13 @@ impl StoreSnapshot {
             let copy = open_tables(&to.join(CONTROL))?;
             copy_records(tables, &self.control, &copy, None).map_err(|e| failed(io::Error::other(e)))
         })?;
+
+        // The log is copied second, because it adjusts its manifest in the copy's control store.
         {
             let control = FjallControl::open(&to.join(CONTROL), self.log.store(), committer::RESERVE_BYTES)?;
             self.log.copy(Arc::new(System::Plain), &to.join(LOG), &control)?;
         }
+
         let format = Format {
             version: self.store.marker.version(),
             store: *self.log.store(),

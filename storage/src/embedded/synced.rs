@@ -51,6 +51,7 @@ impl Synced {
                  check"
             ),
         };
+
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
                 return Err(unusable("this file is missing"));
@@ -62,6 +63,7 @@ impl Synced {
             tracing::warn!("SYNCED is empty: this start does not check for lost commits");
             return Ok((Self { file, group: 0 }, 0));
         }
+
         let mut bytes = [0; BYTES];
         if length != BYTES as u64 {
             return Err(unusable("this file is damaged"));

@@ -29,7 +29,7 @@ const CACHED_FILES: u64 = 128;
 /// Workspaces need no shares of it: their state is in the shards' memory, and a miss costs only one read of a file.
 const CACHE_BYTES: u64 = 32 << 20;
 
-/// fjall panics on longer keys.
+/// The length of the longest key. fjall panics on longer ones.
 pub(super) const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
 /// The key of the first item in every commit group.
@@ -64,6 +64,7 @@ impl Tables {
             .worker_threads(2)
             .max_cached_files(Some(cached_files as usize))
             .open()?;
+
         // fjall stores these options with the keyspace, so an existing store keeps those it was created with.
         let control = db.keyspace("control", || {
             KeyspaceCreateOptions::default()
@@ -79,7 +80,7 @@ impl Tables {
         })
     }
 
-    /// The bytes of its records, including deleted and overwritten ones that it still has.
+    /// The bytes of the database's records, including deleted and overwritten ones that it still has.
     pub(super) fn bytes(&self) -> u64 {
         self.control.disk_space() + self.db.write_buffer_size()
     }
@@ -173,8 +174,9 @@ pub(super) struct GroupMark {
 
 impl GroupMark {
     pub(super) fn encode(&self) -> Bytes {
-        let numbers = [self.group.to_be_bytes(), self.seqno_min.to_be_bytes()];
-        [&numbers[0], &self.store[..], &numbers[1]].concat().into()
+        let group = self.group.to_be_bytes();
+        let seqno_min = self.seqno_min.to_be_bytes();
+        [&group[..], &self.store[..], &seqno_min[..]].concat().into()
     }
 
     /// Decodes a mark. Returns `None` if it is malformed or belongs to another store.

@@ -12,12 +12,15 @@ use std::sync::Arc;
 /// [`super::Embedded::verify`].
 pub(super) fn read_only(folder: &Path) -> Result<Findings, OpenError> {
     let entered = format::enter_existing(folder)?;
+
     let name = format!("drover-verify-{:x}", getrandom::u64().unwrap_or_default());
     let create = |path: PathBuf| DirBuilder::new().mode(0o700).create(&path).map(|()| path);
     // In a container, the data volume may be the only writable place.
     let scratch = create(std::env::temp_dir().join(&name)).or_else(|_| create(folder.join("..").join(&name)));
     let scratch = scratch.map_err(|error| format::io(Path::new("a scratch folder in TMPDIR"), error))?;
-    let (original, copy) = (folder.join(CONTROL), scratch.join(CONTROL));
+
+    let original = folder.join(CONTROL);
+    let copy = scratch.join(CONTROL);
     let copied = if original.exists() {
         format::copy_folder(&original, &copy)
     } else {
@@ -25,6 +28,8 @@ pub(super) fn read_only(folder: &Path) -> Result<Findings, OpenError> {
     };
     let mut result = copied.and_then(|()| check(folder, &copy, &entered.format.store));
     let _ = fs::remove_dir_all(&scratch);
+
+    // An error names the store's own file, rather than its scratch copy.
     if let Err(OpenError::Unusable { file, .. }) = &mut result
         && let Ok(inside) = file.strip_prefix(&scratch)
     {
