@@ -19,9 +19,11 @@
 //! | `scan` | read-only inspection of a closed log, which detects lost commits |
 //! | `recover` | recovery at open |
 //! | `view` | the segments that readers see |
+//! | `requests` | queueing the store's requests for the writers and the readers |
 //! | `writers` | the writers' queues, and the choice of a writer for each batch |
 //! | `committer` | the writer threads: group commit |
 //! | `reader` | finding and reading records |
+//! | `cursor` | merging one stream's index entries, and fetching their records |
 //! | `ahead` | reading ahead of a replay |
 //! | `listing` | heads and listings of streams |
 //! | `maintenance` | the background thread: preallocation, sealing, scheduling of compactions |
@@ -38,6 +40,7 @@
 mod ahead;
 mod committer;
 mod compact;
+mod cursor;
 mod direct;
 pub(crate) mod disk;
 mod erase;
@@ -53,6 +56,7 @@ mod reader;
 mod recover;
 mod release;
 pub(crate) mod renames;
+mod requests;
 mod rewrite;
 pub(crate) mod salvage;
 mod scan;
@@ -76,20 +80,16 @@ pub(crate) use self::manifest_store::ManifestStore;
 use self::reader::Reader;
 use self::synced::Synced;
 use self::view::Files;
-use self::writers::{Assignments, Request, Writer};
+use self::writers::{Assignments, Writer};
+use crate::RealmId;
 use crate::answer::guarded;
 use crate::health::Health;
-use crate::log::{IndexEntry, Record};
 use crate::prometheus::Durations;
 use crate::report::OpenError;
-use crate::stream::{Append, Delete, Kind, Listed, Part, Stream};
+use crate::stream::{Append, Delete, Part};
 use crate::wake_queue::{Parked, WakeQueue};
-use crate::{Done, RealmId, StoreError};
-use ahead::Ahead;
 pub use manifest::beyond;
 use std::io;
-use std::ops::Bound::{Excluded, Unbounded};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -164,12 +164,15 @@ impl From<Vec<Part>> for Batch {
     fn from(parts: Vec<Part>) -> Self {
         let mut batch = Self::default();
         for part in parts {
-            match batch.appends.is_empty() {
-                true => batch.appends = part.appends,
-                false => batch.appends.extend(part.appends),
+            if batch.appends.is_empty() {
+                batch.appends = part.appends;
+            } else {
+                batch.appends.extend(part.appends);
             }
             batch.deletes.extend(part.deletes);
-            batch.usage.extend(part.usage.map(|bytes| (part.realm, bytes)));
+            if let Some(bytes) = part.usage {
+                batch.usage.push((part.realm, bytes));
+            }
         }
         batch
     }
@@ -204,8 +207,11 @@ struct Core {
     next_lsn: AtomicU64,
     /// See [`SegmentLog::first_seq`].
     first_seq: u64,
+    /// Tells the writer threads to end.
     closed: AtomicBool,
+    /// Tells the maintenance thread to end.
     tasks_closed: AtomicBool,
+    /// Tells the reader threads to end.
     jobs_closed: AtomicBool,
 }
 
@@ -246,6 +252,7 @@ impl Core {
         wanted: u64,
         purpose: Purpose,
     ) -> io::Result<u64> {
+        // From here on, the amounts count only the bytes to be added.
         let needed = needed.saturating_sub(reserved);
         let mut step = wanted.saturating_sub(reserved).max(needed);
         // If free space is unknown, attempt the write.
@@ -257,6 +264,7 @@ impl Core {
             }
             step = step.min((usable / PREALLOCATION_DIVISOR).max(needed));
         }
+
         match file.reserve(reserved + step) {
             Ok(()) => Ok(reserved + step),
             // A quota or file size limit may still allow the minimum.
@@ -294,6 +302,7 @@ impl Core {
             writer: writer as u32,
             salt: u64::from_le_bytes(salt),
         };
+
         let path = self.files.segment_path(number);
         let made = self.files.disk.create(&path).and_then(|file| {
             let reserved = self.preallocate(&*file, 0, needed, room, purpose)?;
@@ -302,10 +311,12 @@ impl Core {
             self.files.disk.sync_folder(&self.files.folder)?;
             Ok((file, reserved))
         });
-        let (file, reserved) = made.inspect_err(|_| {
+        if made.is_err() {
             // If this fails, the next start removes the partial file.
             let _ = self.files.disk.remove(&path);
-        })?;
+        }
+        let (file, reserved) = made?;
+
         Ok(Open {
             of: SegmentVersion {
                 store: self.store,
@@ -383,6 +394,7 @@ impl SegmentLog {
             tasks_closed: AtomicBool::new(false),
             jobs_closed: AtomicBool::new(false),
         });
+
         // Each writer resumes its last segment if it can. All other hot segments are sealed now.
         let mut open = recovered.open;
         let mut opened = Vec::with_capacity(options.writers);
@@ -395,6 +407,7 @@ impl SegmentLog {
                 core.maintenance.request(Task::Seal(hot.of.number));
             }
         }
+
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             thread::Builder::new()
                 .name(name.into())
@@ -408,16 +421,19 @@ impl SegmentLog {
             maintenance: None,
             readers: Vec::new(),
         };
+
         for reader in 0..READERS {
             let core = core.clone();
             log.readers
                 .push(spawn("drover-read", Box::new(move || read(&core, reader)))?);
         }
+
         let maintenance = core.clone();
         log.maintenance = Some(spawn(
             "drover-maintain",
             Box::new(move || maintenance::run(&maintenance)),
         )?);
+
         for (writer, open) in opened.into_iter().enumerate() {
             let committer = Committer {
                 core: core.clone(),
@@ -480,49 +496,9 @@ impl SegmentLog {
         self.core.health.has_failed()
     }
 
-    fn ask<T: 'static>(
-        &self,
-        read: impl Fn(&Reader) -> Result<T, StoreError> + Send + 'static,
-        done: Done<T>,
-    ) {
-        let job: Job = Box::new(move |reader| {
-            let result = match reader {
-                Some(reader) => {
-                    catch_unwind(AssertUnwindSafe(|| reader.ask(&read))).unwrap_or(Err(StoreError::Damaged))
-                }
-                None => Err(StoreError::NotCommitted),
-            };
-            done(result);
-        });
-        if let Err(job) = self.core.jobs.push(job) {
-            crate::health::LAST_FAILURE.note("too many reads are waiting for the disk");
-            job(None);
-        }
-    }
-
     /// Sets the rate of writes above which they bypass the page cache.
     pub(crate) fn set_direct_io_rate(&self, bytes_per_s: u64) {
         self.core.bypass.set_cached_rate(bytes_per_s);
-    }
-
-    /// Like [`Self::ask`]. Counts the bytes of the records as read, and reads ahead once they are delivered.
-    fn ask_records(
-        &self,
-        read: impl Fn(&Reader) -> Result<(Vec<Record>, Option<Ahead>), StoreError> + Send + 'static,
-        done: Done<Vec<Record>>,
-    ) {
-        let bypass = self.core.bypass.clone();
-        let deliver = move |result: Result<(Vec<Record>, Option<Ahead>), _>| match result {
-            Ok((records, ahead)) => {
-                bypass.was_read(records.iter().map(|record| record.bytes.len()).sum());
-                done(Ok(records));
-                if let Some(ahead) = ahead {
-                    ahead.request();
-                }
-            }
-            Err(error) => done(Err(error)),
-        };
-        self.ask(read, Box::new(deliver));
     }
 }
 
@@ -534,15 +510,20 @@ fn reopen(core: &Core, number: u64) -> Option<Open> {
     if hot.of.length * 4 > room * 3 {
         return None;
     }
-    let length = hot.file.length();
-    let reserved =
-        length.inspect_err(|error| tracing::warn!(%error, "a segment can't be reopened for appending"));
+
+    let reserved = match hot.file.length() {
+        Ok(length) => length,
+        Err(error) => {
+            tracing::warn!(%error, "a segment can't be reopened for appending");
+            return None;
+        }
+    };
     Some(Open {
         of: hot.of,
         file: hot.file.clone(),
         direct: None,
         room,
-        reserved: reserved.ok()?,
+        reserved,
         entries: hot.held.entries,
         is_torn: false,
     })
@@ -568,110 +549,26 @@ impl Drop for SegmentLog {
             }
         };
         let core = &self.core;
+
         core.closed.store(true, Ordering::Release);
-        core.writers.iter().for_each(|writer| writer.requests.wake_all());
-        self.committers.drain(..).for_each(join);
+        for writer in &core.writers {
+            writer.requests.wake_all();
+        }
+        for committer in self.committers.drain(..) {
+            join(committer);
+        }
+
+        // Maintenance ends after the writers, which may wait for it to seal segments.
         core.tasks_closed.store(true, Ordering::Release);
         core.maintenance.tasks.wake_all();
-        self.maintenance.take().into_iter().for_each(join);
+        if let Some(maintenance) = self.maintenance.take() {
+            join(maintenance);
+        }
+
         core.jobs_closed.store(true, Ordering::Release);
         core.jobs.wake_all();
-        self.readers.drain(..).for_each(join);
-    }
-}
-
-/// These methods follow the contracts of [`crate::Store`].
-impl SegmentLog {
-    pub(crate) fn append_parts(&self, parts: Vec<Part>, done: Done<()>) {
-        let realms = parts.iter().map(|part| part.realm.clone()).collect();
-        self.core.append(Request::new(parts.into(), realms, done));
-    }
-
-    /// Appends a batch that belongs to no realm. With several writers it may overtake an unanswered one.
-    pub(crate) fn append(&self, batch: Batch, done: Done<()>) {
-        self.core.append(Request::new(batch, Vec::new(), done));
-    }
-
-    pub(crate) fn head(&self, stream: Stream, done: Done<Option<u64>>) {
-        self.ask(move |reader| reader.head(stream), done);
-    }
-
-    /// The head without the floor of the stream's kind.
-    pub(crate) fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
-        self.ask(move |reader| reader.own_head(stream), done);
-    }
-
-    pub(crate) fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>) {
-        self.ask(move |reader| reader.index(stream, from, max), done);
-    }
-
-    pub(crate) fn streams(
-        &self,
-        kind: Option<Kind>,
-        after: Option<Stream>,
-        max: usize,
-        done: Done<Vec<Listed>>,
-    ) {
-        self.ask(move |reader| reader.streams(kind, after, max), done);
-    }
-
-    /// `scan` reads the manifest as [`crate::Store::scan`] does.
-    pub(crate) fn usages(
-        &self,
-        after: Option<RealmId>,
-        max: usize,
-        scan: impl Fn(Vec<u8>, usize) -> Result<crate::Records, StoreError> + Send + 'static,
-        done: Done<Vec<(RealmId, u64)>>,
-    ) {
-        let list = move |reader: &Reader| {
-            // The view first: sealing moves values from there into the manifest.
-            let (view, mut used) = (reader.view.read(), 0);
-            let rest = view
-                .usage
-                .range((after.clone().map_or(Unbounded, Excluded), Unbounded));
-            let recent = rest.map_while(|(realm, &(_, bytes))| {
-                used += usize::from(bytes > 0);
-                (used <= max).then(|| (realm.clone(), bytes))
-            });
-            let recent = recent.collect();
-            drop(view);
-            manifest::usages(&scan, recent, after.as_ref(), max)
-        };
-        self.ask(list, done);
-    }
-
-    pub(crate) fn read(
-        &self,
-        stream: Stream,
-        from: u64,
-        records_max: usize,
-        bytes_max: usize,
-        done: Done<Vec<Record>>,
-    ) {
-        self.ask_records(
-            move |reader| reader.read(stream, from, records_max, bytes_max),
-            done,
-        );
-    }
-
-    pub(crate) fn read_seqs(
-        &self,
-        stream: Stream,
-        seqs: Vec<u64>,
-        bytes_max: usize,
-        done: Done<Vec<Record>>,
-    ) {
-        self.ask_records(
-            move |reader| Ok((reader.read_seqs(stream, &seqs, bytes_max)?, None)),
-            done,
-        );
-    }
-
-    pub(crate) fn usage(&self, realm: RealmId, done: Done<u64>) {
-        let known = self.core.view.read().usage.get(&realm).map(|(_, bytes)| *bytes);
-        match known {
-            Some(bytes) => self.ask(move |_| Ok(bytes), done),
-            None => manifest::usage(&*self.core.control, &realm, done),
+        for reader in self.readers.drain(..) {
+            join(reader);
         }
     }
 }

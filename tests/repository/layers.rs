@@ -72,11 +72,11 @@ const CIRCLES: &[(&str, &str)] = &[
     ),
     (
         "storage/src/embedded",
-        "opening the control store checks, migrates and rewrites it",
+        "the control store starts the committer, which reopens it after a failed write or a rewrite",
     ),
     (
         "storage/src/segments",
-        "the committer and maintenance hand work to each other",
+        "writers hand full segments to maintenance, which hands them spare ones; a sealed segment rebuilds its index as recovery does",
     ),
     (
         "transport/src/front_end",

@@ -19,7 +19,7 @@ pub(super) struct Ahead {
 }
 
 impl Ahead {
-    /// Asks the kernel for it. That allocates pages, so the reader should have its answer first.
+    /// Asks the kernel to cache the range. That allocates pages, so the reader should have its answer first.
     pub(super) fn request(self) {
         for at in self.range.clone().step_by(REQUEST_BYTES as usize) {
             self.file.will_read(at, REQUEST_BYTES.min(self.range.end - at));
@@ -27,14 +27,18 @@ impl Ahead {
     }
 }
 
-/// What follows a page with these entries of one segment: twice its length. `None` for a small page, or if most of
-/// that would be records of other streams.
+/// The range to read ahead after a page with these entries of one segment, which is twice as long as the page. `None` for
+/// a small page, or if most of the range would be records of other streams.
 pub(super) fn following<'a>(page: impl Iterator<Item = &'a Entry>) -> Option<Range<u64>> {
-    let (mut begin, mut end, mut bytes) = (u64::MAX, 0, 0);
+    let mut begin = u64::MAX;
+    let mut end: u64 = 0;
+    let mut bytes = 0;
     for entry in page {
-        (begin, end) = (begin.min(entry.offset.into()), end.max(entry.end()));
+        begin = begin.min(entry.offset.into());
+        end = end.max(entry.end());
         bytes += u64::from(entry.bytes);
     }
+
     let span = end.checked_sub(begin)?;
     (bytes >= PAGE_BYTES_MIN && span <= 2 * bytes).then(|| end..end + AHEAD_BYTES_MAX.min(2 * span))
 }

@@ -29,9 +29,9 @@ const COMMIT_BYTES_MAX: usize = 8 << 20;
 const BATCH_BYTES_MAX: usize = 1 << 30;
 /// A segment ends at this many records, which bounds its in-memory index when records are small.
 const ENTRIES_MAX: usize = 1 << 19;
-/// During an import it also ends at this many streams. Each takes about 500 bytes in that index.
+/// During an import a segment also ends at this many streams. Each takes about 500 bytes in its in-memory index.
 const IMPORTED_STREAMS_MAX: usize = 8192;
-/// And at this many records, once it is too large to be merged later.
+/// During an import a segment ends at this many records, once it is too large to be merged later.
 const IMPORTED_ENTRIES_MAX: usize = 1 << 15;
 /// On a full disk, a deletion ends the open segment if that holds records and has reached 1/`EARLY_END_DIVISOR` of the
 /// segment size, because only sealed segments can be compacted.
@@ -50,6 +50,7 @@ pub(super) struct Open {
     pub(super) room: u64,
     /// Bytes preallocated so far.
     pub(super) reserved: u64,
+    /// The number of records in the segment.
     pub(super) entries: usize,
     /// A write failed, so partial data may follow the last commit.
     pub(super) is_torn: bool,
@@ -89,6 +90,7 @@ impl Committer {
                 bytes += next.bytes;
                 taken.push(next);
             }
+
             let realms = taken.iter_mut().flat_map(|request| request.realms.drain(..));
             let realms = realms.collect();
             self.commit(taken);
@@ -97,11 +99,11 @@ impl Committer {
         self.close();
     }
 
+    /// Writes the acceptable requests as one commit, and answers every request.
     fn commit(&mut self, requests: Vec<Request>) {
-        let (mut batches, mut answers) = (
-            Vec::with_capacity(requests.len()),
-            Vec::with_capacity(requests.len()),
-        );
+        let mut batches = Vec::with_capacity(requests.len());
+        let mut answers = Vec::with_capacity(requests.len());
+
         // A full disk, and its recovery, are detected without a write. Deletions may still use most of the reserve.
         let is_full = !self.core.has_room(Purpose::Records);
         let mut commit_bytes = COMMIT_OVERHEAD;
@@ -121,16 +123,19 @@ impl Committer {
         if answers.is_empty() {
             return;
         }
-        let result = match batches.iter().all(is_empty) {
-            true if self.is_end_requested() => self.end_segment(is_full),
-            true => Ok(()),
-            false => {
-                self.core.writers[self.writer].progress.begin();
-                let result = self.write(&batches, commit_bytes, is_full);
-                self.core.writers[self.writer].progress.end();
-                result
-            }
+
+        let result = if !batches.iter().all(is_empty) {
+            self.core.writers[self.writer].progress.begin();
+            let result = self.write(&batches, commit_bytes, is_full);
+            self.core.writers[self.writer].progress.end();
+            result
+        } else if self.is_end_requested() {
+            // An erasure sends an empty batch to have the open segment ended.
+            self.end_segment(is_full)
+        } else {
+            Ok(())
         };
+
         drop(batches);
         for done in answers {
             guarded("an answer to a commit", || done.give(result));
@@ -155,9 +160,10 @@ impl Committer {
     /// records, and the caller has already removed the batches that append.
     fn write(&mut self, batches: &[Batch], bytes: usize, is_full: bool) -> Result<(), StoreError> {
         let core = self.core.clone();
-        let purpose = match batches.iter().all(|batch| batch.appends.is_empty()) {
-            true => Purpose::Deletions,
-            false => Purpose::Records,
+        let purpose = if batches.iter().all(|batch| batch.appends.is_empty()) {
+            Purpose::Deletions
+        } else {
+            Purpose::Records
         };
         if !core.files.disk.is_in_place() || (is_full && !core.has_room(purpose)) {
             return Err(StoreError::NotCommitted);
@@ -169,14 +175,18 @@ impl Committer {
         let Some(open) = &mut self.open else {
             return Err(StoreError::NotCommitted);
         };
-        let (at, number) = (open.of.length, open.of.number);
+
+        let at = open.of.length;
+        let number = open.of.number;
         // Commit numbers are never reused, even after a failure.
         let lsn = core.next_lsn();
         let batches: Vec<&Batch> = batches.iter().collect();
-        let (previous, salt) = (Some(self.last_lsn), open.of.salt);
+        let previous = Some(self.last_lsn);
+        let salt = open.of.salt;
         self.encoder.reserve(bytes);
         let mut contents = self.encoder.encode(&batches, Vec::new(), salt, previous, lsn, at);
         let length = at + self.encoder.bytes().len() as u64;
+
         if let Err(error) = core
             .bypass
             .write_at(&*open.file, &mut open.direct, self.encoder.bytes(), at)
@@ -187,6 +197,7 @@ impl Committer {
             core.note_write_failure(&error);
             return Err(StoreError::NotCommitted);
         }
+
         let began = Instant::now();
         let synced = open.file.sync();
         core.syncs.observe(began.elapsed());
@@ -196,6 +207,7 @@ impl Committer {
             core.health.fail();
             return Err(StoreError::Unknown);
         }
+
         core.note_success();
         self.last_lsn = lsn;
         open.of.length = length;
@@ -207,13 +219,15 @@ impl Committer {
             core.health.fail();
             return Err(StoreError::Unknown);
         }
+
         if !contents.deletes.is_empty() {
             core.maintenance
                 .was_deleted(std::mem::take(&mut contents.deletes));
         }
-        match self.encoder.capacity() > 2 * COMMIT_BYTES_MAX {
-            true => self.encoder = Encoder::default(),
-            false => self.encoder.recycle(contents),
+        if self.encoder.capacity() > 2 * COMMIT_BYTES_MAX {
+            self.encoder = Encoder::default();
+        } else {
+            self.encoder.recycle(contents);
         }
         Ok(())
     }
@@ -221,64 +235,89 @@ impl Committer {
     /// Ensures that the open segment has `bytes` of preallocated space, switching to a new segment if necessary.
     fn make_room(&mut self, bytes: u64, purpose: Purpose, is_full: bool) -> io::Result<()> {
         let core = self.core.clone();
-        let is_crowded = core.is_importing.load(Ordering::Relaxed)
-            && (core.view.read().hot.last()).is_some_and(|Hot { held, .. }| {
-                let is_large =
-                    held.record_bytes * super::compact::SMALL_DIVISOR >= core.options.segment_bytes;
-                held.order.len() >= IMPORTED_STREAMS_MAX || (is_large && held.entries >= IMPORTED_ENTRIES_MAX)
-            });
+        let is_crowded = self.is_crowded_by_import();
         let fits = |open: &Open| {
-            let is_worth_it =
+            let is_worth_compacting =
                 open.entries > 0 && open.of.length >= core.options.segment_bytes / EARLY_END_DIVISOR;
-            let ends_early = is_crowded || (is_full && is_worth_it);
+            let ends_early = is_crowded || (is_full && is_worth_compacting);
             open.of.length + bytes <= open.room && open.entries < ENTRIES_MAX && !ends_early
         };
         if !self.open.as_ref().is_some_and(fits) || self.is_end_requested() {
-            self.wait_for_maintenance()?;
-            // Recovery accepts a torn tail only in a writer's last segment, so truncate it before the switch.
-            if let Some(open) = self.open.as_mut().filter(|open| open.is_torn) {
-                open.file.set_length(open.of.length)?;
-                if let Err(error) = open.file.sync() {
-                    core.health.fail();
-                    return Err(error);
-                }
-                (open.reserved, open.is_torn) = (open.of.length, false);
-            }
-            let needed = SEGMENT_HEAD as u64 + bytes;
-            let last = self.open.as_ref().map_or(0, |open| open.of.number);
-            let new = match core.maintenance.take_next_segment(self.writer) {
-                // Segment numbers must rise in the order of writing.
-                Some(next_segment) if needed <= next_segment.room && last < next_segment.of.number => {
-                    next_segment
-                }
-                unfit => {
-                    let room = needed.max(core.options.segment_bytes);
-                    let new = core.create(self.writer, needed, room, purpose)?;
-                    unfit
-                        .iter()
-                        .for_each(|next_segment| core.files.remove(next_segment.of.number));
-                    new
-                }
-            };
-            core.view.write().hot.push(Hot {
-                of: new.of,
-                writer: self.writer,
-                file: new.file.clone(),
-                held: Arc::new(core.maintenance.take_memory_index()),
-            });
-            if let Some(old) = self.open.replace(new) {
-                core.maintenance.request(Task::Seal(old.of.number));
-            }
+            self.switch_segment(&core, bytes, purpose)?;
         }
+
         if let Some(open) = &mut self.open {
             let end = open.of.length + bytes;
             if end > open.reserved {
-                let reserved = core.preallocate(&*open.file, open.reserved, end, open.room, purpose);
-                open.reserved = reserved.inspect_err(|error| open.end_at_size_limit(error))?;
+                match core.preallocate(&*open.file, open.reserved, end, open.room, purpose) {
+                    Ok(reserved) => open.reserved = reserved,
+                    Err(error) => {
+                        open.end_at_size_limit(&error);
+                        return Err(error);
+                    }
+                }
             }
             if end > open.room / 2 {
                 core.maintenance.request(Task::NextSegment(self.writer));
             }
+        }
+        Ok(())
+    }
+
+    /// Whether an import has put so many streams or records into the newest segment that it must end to save memory.
+    fn is_crowded_by_import(&self) -> bool {
+        if !self.core.is_importing.load(Ordering::Relaxed) {
+            return false;
+        }
+        let view = self.core.view.read();
+        let Some(Hot { held, .. }) = view.hot.last() else {
+            return false;
+        };
+
+        let is_large = held.record_bytes * super::compact::SMALL_DIVISOR >= self.core.options.segment_bytes;
+        held.order.len() >= IMPORTED_STREAMS_MAX || (is_large && held.entries >= IMPORTED_ENTRIES_MAX)
+    }
+
+    /// Opens a new segment that can take a commit of `bytes`, and has the old one sealed.
+    fn switch_segment(&mut self, core: &Core, bytes: u64, purpose: Purpose) -> io::Result<()> {
+        self.wait_for_maintenance()?;
+
+        // Recovery accepts a torn tail only in a writer's last segment, so truncate it before the switch.
+        if let Some(open) = &mut self.open
+            && open.is_torn
+        {
+            open.file.set_length(open.of.length)?;
+            if let Err(error) = open.file.sync() {
+                core.health.fail();
+                return Err(error);
+            }
+            open.reserved = open.of.length;
+            open.is_torn = false;
+        }
+
+        let needed = SEGMENT_HEAD as u64 + bytes;
+        let last_number = self.open.as_ref().map_or(0, |open| open.of.number);
+        let new = match core.maintenance.take_next_segment(self.writer) {
+            // Segment numbers must rise in the order of writing.
+            Some(spare) if needed <= spare.room && last_number < spare.of.number => spare,
+            unfit => {
+                let room = needed.max(core.options.segment_bytes);
+                let new = core.create(self.writer, needed, room, purpose)?;
+                if let Some(spare) = &unfit {
+                    core.files.remove(spare.of.number);
+                }
+                new
+            }
+        };
+
+        core.view.write().hot.push(Hot {
+            of: new.of,
+            writer: self.writer,
+            file: new.file.clone(),
+            held: Arc::new(core.maintenance.take_memory_index()),
+        });
+        if let Some(old) = self.open.replace(new) {
+            core.maintenance.request(Task::Seal(old.of.number));
         }
         Ok(())
     }
@@ -298,13 +337,16 @@ impl Committer {
             if full.is_empty() || (full.len() < HOT_MAX && !is_frugal) {
                 return Ok(());
             }
+
             let has_failed = core.maintenance.seal_failed.load(Ordering::Relaxed);
             if full.len() >= HOT_MAX && (has_failed || begun.elapsed() > MAINTENANCE_TIMEOUT) {
                 return Err(io::Error::other("segments can't be sealed"));
             }
-            // Retry those whose sealing failed earlier.
-            full.iter()
-                .for_each(|number| core.maintenance.request(Task::Seal(*number)));
+
+            // Request the sealing again, in case an earlier attempt has failed.
+            for number in &full {
+                core.maintenance.request(Task::Seal(*number));
+            }
             core.maintenance.wait_for_sealing();
         }
     }

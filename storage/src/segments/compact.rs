@@ -7,17 +7,18 @@
 //! It works on private files, in small steps with pauses, and blocks nobody. One control commit switches to the new
 //! segments. Reads in progress keep the old files open.
 
-use super::index::Row;
+use super::cursor::{Cursor, Source};
+use super::index::{Position, Row};
 use super::maintenance;
 use super::manifest::{Change, State};
 use super::ranges::Ranges;
-use super::reader::{Cursor, Reader, Route, Source};
+use super::reader::{Reader, Route};
 use super::rewrite::{Finished, Rewriter};
 use super::view::Sealed;
 use super::{Core, Purpose};
 use crate::StoreError;
 use crate::internal::pace::Pace;
-use crate::stream::{Append, Kind, Stream};
+use crate::stream::{Append, Stream};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -68,21 +69,24 @@ pub(super) fn candidates(core: &Core) -> Vec<Arc<Sealed>> {
     if core.is_importing.load(Ordering::Relaxed) {
         return Vec::new();
     }
+
     let sealed = core.view.read().sealed.clone();
-    let full = core.options.segment_bytes;
-    let mut room = room(core).min(2 * full);
+    let segment_bytes = core.options.segment_bytes;
+    let mut room = room(core).min(2 * segment_bytes);
     let live = Sealed::live_bytes;
+
     // On a full disk, fewer dead bytes justify a rewrite.
-    let dead_part = if core.has_room(Purpose::Records) {
+    let dead_divisor = if core.has_room(Purpose::Records) {
         DEAD_DIVISOR
     } else {
         DEAD_DIVISOR_DISK_FULL
     };
     let is_dead = |segment: &Sealed| {
-        let (all, live) = (segment.summary.record_bytes, live(segment));
-        live < all && (all - live) * dead_part >= all
+        let all_bytes = segment.summary.record_bytes;
+        let live_bytes = live(segment);
+        live_bytes < all_bytes && (all_bytes - live_bytes) * dead_divisor >= all_bytes
     };
-    let is_small = |segment: &Sealed| live(segment) * SMALL_DIVISOR < full;
+    let is_small = |segment: &Sealed| live(segment) * SMALL_DIVISOR < segment_bytes;
     let (mut dead, small): (Vec<_>, Vec<_>) = sealed
         .iter()
         .filter(|segment| !segment.compaction_failed.load(Ordering::Relaxed))
@@ -91,6 +95,7 @@ pub(super) fn candidates(core: &Core) -> Vec<Arc<Sealed>> {
         .partition(|segment| is_dead(segment));
     // Cached keys, because concurrent deletions must not change the order during the sort.
     dead.sort_by_cached_key(|segment| live(segment));
+
     let mut take = |segments: Vec<Arc<Sealed>>| {
         let mut taken = Vec::new();
         for segment in segments {
@@ -103,6 +108,7 @@ pub(super) fn candidates(core: &Core) -> Vec<Arc<Sealed>> {
     };
     let mut chosen = take(dead);
     let small = take(small);
+
     // Small segments are included only if the compaction then has enough inputs to be worth it.
     if chosen.len() + small.len() >= SMALL_COUNT {
         chosen.extend(small);
@@ -117,16 +123,21 @@ pub(super) fn count(reader: &Reader, stream: Stream, ranges: &Ranges) -> Result<
     for (sealed, row) in &route.rows {
         let dead = sealed.newly_dead(stream, ranges, row.first, row.last);
         let Some((first, _)) = dead.first() else { continue };
+
         let mut cursor = Cursor {
             sources: vec![Source::cold(sealed, *row)],
             deleted: Ranges::default(),
         };
         cursor.seek(*first)?;
-        let (mut next, mut bytes) = (cursor.next()?, 0);
+        let mut next = cursor.next()?;
+        let mut bytes = 0;
         for (from, to) in dead {
-            while let Some((_, entry)) = next.filter(|(_, entry)| entry.seq <= to) {
-                if from <= entry.seq {
-                    bytes += u64::from(entry.bytes.max(1));
+            while let Some(location) = next
+                && location.entry.seq <= to
+            {
+                if from <= location.entry.seq {
+                    // An empty record counts as one byte.
+                    bytes += u64::from(location.entry.bytes.max(1));
                 }
                 cursor.seek(from)?;
                 next = cursor.next()?;
@@ -148,6 +159,7 @@ pub(super) fn count_all(core: &Arc<Core>) -> Result<(), Stopped> {
     for (stream, ranges) in unsealed {
         count(&core.reader, stream, &ranges)?;
     }
+
     for segment in sealed.iter().filter(|segment| segment.summary.deletions > 0) {
         for page in 0..segment.summary.pages() {
             let began = Instant::now();
@@ -165,20 +177,10 @@ pub(super) fn count_all(core: &Arc<Core>) -> Result<(), Stopped> {
 /// Replaces `inputs` with new segments that hold their live records and the deletions that are still needed.
 pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), Stopped> {
     let numbers: Vec<u64> = inputs.iter().map(|segment| segment.of.number).collect();
-    let mut streams: BTreeMap<([u8; 32], Kind), StreamRows> = BTreeMap::new();
-    for segment in inputs {
-        for page in 0..segment.summary.pages() {
-            for row in segment.read_index(|index| segment.summary.page(index, page))? {
-                let stream = row.stream();
-                let rows = streams.entry((stream.key, stream.kind)).or_default();
-                rows.push((segment.clone(), row));
-            }
-        }
-    }
-    let (next_number, next_lsn) = (
-        || core.next_number.fetch_add(1, Ordering::Relaxed),
-        || core.next_lsn(),
-    );
+    let streams = rows_by_stream(inputs)?;
+
+    let next_number = || core.next_number.fetch_add(1, Ordering::Relaxed);
+    let next_lsn = || core.next_lsn();
     let rest_after = |began| throttle(core, began);
     let mut rewriter = Rewriter::new(
         &core.files,
@@ -189,49 +191,22 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
         Some(&rest_after),
     );
     let mut outputs = Vec::new();
-    let mut run = || -> Result<(), Stopped> {
-        let mut floors = BTreeMap::<Stream, u64>::new();
-        for ((key, kind), rows) in &streams {
-            let stream = Stream {
-                kind: *kind,
-                key: *key,
-            };
-            let (deletions, entries): (Vec<_>, Vec<_>) = rows.iter().partition(|(_, row)| row.is_deletion());
-            let route = core.reader.current_route(stream)?;
-            copy(core, stream, &route, &entries, &mut rewriter, &mut outputs)?;
-            // The copying may have paused to seal another writer's segment, with records that these deletions hide.
-            let route = core.reader.current_route(stream)?;
-            let dropped = keep_deletions(core, stream, &route, &deletions, &numbers, &mut rewriter)?;
-            if let (Some(floor), Some(dropped)) = (kind.floor(), dropped) {
-                let highest = floors.entry(floor).or_default();
-                *highest = dropped.max(*highest);
-            }
-        }
-        for (floor, highest) in floors {
-            if Some(highest) > core.reader.own_head(floor)? {
-                let mut ranges = Ranges::default();
-                ranges.add(0, highest);
-                rewriter.delete(floor, ranges);
-            }
-        }
-        outputs.extend(rewriter.finish()?);
-        core.files.disk.sync_folder(&core.files.folder)?;
-        Ok(())
-    };
+    let written = write_outputs(core, &streams, &numbers, &mut rewriter, &mut outputs);
     let give_up = |outputs: &[Finished]| {
         for output in outputs {
             core.files.remove(output.sealed.of.number);
         }
     };
-    if let Err(stopped) = run() {
+    if let Err(stopped) = written {
         rewriter.abandon();
         give_up(&outputs);
         return Err(stopped);
     }
+
     let mut change = Change::default();
-    numbers
-        .iter()
-        .for_each(|number| change.set(*number, State::Removed));
+    for number in &numbers {
+        change.set(*number, State::Removed);
+    }
     for output in &outputs {
         change.set(output.sealed.of.number, output.state);
     }
@@ -242,10 +217,66 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
         }
         return Err(error.into());
     }
+
     let outputs = outputs.into_iter().map(|output| Arc::new(output.sealed));
     core.view.write().switch(&numbers, outputs);
     core.reader.forget();
-    inputs.iter().for_each(|segment| segment.remove());
+    for segment in inputs {
+        segment.remove();
+    }
+    Ok(())
+}
+
+/// Reads all index rows of `inputs`, grouped by stream.
+fn rows_by_stream(inputs: &[Arc<Sealed>]) -> Result<BTreeMap<Position, StreamRows>, StoreError> {
+    let mut streams: BTreeMap<Position, StreamRows> = BTreeMap::new();
+    for segment in inputs {
+        for page in 0..segment.summary.pages() {
+            for row in segment.read_index(|index| segment.summary.page(index, page))? {
+                let rows = streams.entry(row.position()).or_default();
+                rows.push((segment.clone(), row));
+            }
+        }
+    }
+    Ok(streams)
+}
+
+/// Writes and syncs the segments that replace those numbered `inputs`. Each finished one is added to `outputs`, so that
+/// the caller can remove it after a failure.
+fn write_outputs(
+    core: &Arc<Core>,
+    streams: &BTreeMap<Position, StreamRows>,
+    inputs: &[u64],
+    rewriter: &mut Rewriter<'_>,
+    outputs: &mut Vec<Finished>,
+) -> Result<(), Stopped> {
+    let mut floors = BTreeMap::<Stream, u64>::new();
+    for (&(key, kind), rows) in streams {
+        let stream = Stream { kind, key };
+        let (deletions, entries): (Vec<_>, Vec<_>) = rows.iter().partition(|(_, row)| row.is_deletion());
+        let route = core.reader.current_route(stream)?;
+        copy(core, stream, &route, &entries, rewriter, outputs)?;
+
+        // The copying may have paused to seal another writer's segment, with records that these deletions hide.
+        let route = core.reader.current_route(stream)?;
+        let dropped = keep_deletions(core, stream, &route, &deletions, inputs, rewriter)?;
+        if let (Some(floor), Some(dropped)) = (kind.floor(), dropped) {
+            let highest = floors.entry(floor).or_default();
+            *highest = dropped.max(*highest);
+        }
+    }
+
+    // A dropped deletion may have recorded the head of a queue or inbox. The floor of its kind now does that.
+    for (floor, highest) in floors {
+        if Some(highest) > core.reader.own_head(floor)? {
+            let mut ranges = Ranges::default();
+            ranges.add(0, highest);
+            rewriter.delete(floor, ranges);
+        }
+    }
+
+    outputs.extend(rewriter.finish()?);
+    core.files.disk.sync_folder(&core.files.folder)?;
     Ok(())
 }
 
@@ -266,31 +297,35 @@ fn copy(
         sources,
         deleted: core.reader.deleted(stream, route),
     };
+
     loop {
         let began = Instant::now();
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         while bytes < STEP_BYTES
-            && let Some(place) = records.next()?
+            && let Some(location) = records.next()?
         {
-            bytes += place.1.bytes as usize;
-            found.push(place);
+            bytes += location.entry.bytes as usize;
+            found.push(location);
         }
         if found.is_empty() {
             return Ok(());
         }
+
         if !core.has_room(Purpose::Deletions) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
-        for (record, (_, entry)) in records.fetch(&found)?.into_iter().zip(&found) {
+        for (record, location) in records.fetch(&found)?.into_iter().zip(&found) {
             let append = Append {
                 stream,
                 seq: record.seq,
-                id: entry.id,
+                id: location.entry.id,
                 bytes: record.bytes,
-                budget_bytes: entry.budget_bytes,
+                budget_bytes: location.entry.budget_bytes,
             };
             outputs.extend(rewriter.add(append)?);
         }
+
         if bytes >= STEP_BYTES {
             pause(core, began)?;
         }
@@ -307,20 +342,21 @@ fn keep_deletions(
     inputs: &[u64],
     rewriter: &mut Rewriter<'_>,
 ) -> Result<Option<u64>, Stopped> {
-    let (mut needed, mut dropped) = (Ranges::default(), None);
-    let head = core
-        .reader
-        .own_head(stream)?
-        .filter(|_| stream.kind.floor().is_none());
+    let head = core.reader.own_head(stream)?;
+    let head_to_keep = if stream.kind.floor().is_none() { head } else { None };
+
+    let mut needed = Ranges::default();
+    let mut dropped = None;
     for (sealed, row) in rows {
         for (from, to) in sealed.read_index(|index| row.ranges(index))?.as_slice() {
-            if Some(*to) == head || core.reader.has_elsewhere(stream, route, (*from, *to), inputs)? {
+            if Some(*to) == head_to_keep || core.reader.has_elsewhere(stream, route, (*from, *to), inputs)? {
                 needed.add(*from, *to);
             } else {
                 dropped = dropped.max(Some(*to));
             }
         }
     }
+
     if !needed.is_empty() {
         rewriter.delete(stream, needed);
     }
@@ -330,12 +366,13 @@ fn keep_deletions(
 /// Pauses after a step and runs the maintenance tasks that writers wait for. Fails if the log is closing.
 fn pause(core: &Arc<Core>, began: Instant) -> Result<(), Stopped> {
     throttle(core, began);
-    match core.tasks_closed() {
-        true => Err(Stopped::Closed),
-        false => Ok(()),
+    if core.tasks_closed() {
+        return Err(Stopped::Closed);
     }
+    Ok(())
 }
 
+/// Runs the maintenance tasks that writers wait for, then pauses in proportion to the step that started at `began`.
 pub(super) fn throttle(core: &Arc<Core>, began: Instant) {
     let step = began.elapsed();
     maintenance::run_urgent_tasks(core);

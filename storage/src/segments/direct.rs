@@ -24,7 +24,7 @@ const CACHED_PER_BYTE_READ: u64 = 2;
 pub(crate) struct Limits {
     /// Bytes above the cached rate after which a flood begins.
     pub(crate) burst_bytes: u64,
-    /// Smaller writes never do, because a direct one is another wait for the disk.
+    /// Writes below this size always use the cache, because a direct one is another wait for the disk.
     pub(crate) write_bytes_min: usize,
     /// The size of the cache's pages.
     pub(crate) page_bytes: usize,
@@ -43,13 +43,18 @@ impl Default for Limits {
 /// A file's second descriptor, for direct writes. It is opened by the first of them.
 pub(super) type Descriptor = Option<Arc<dyn DiskFile>>;
 
+/// The level of the leaky bucket in [`Bypass`].
+struct Level {
+    bytes: u64,
+    measured_at: Instant,
+}
+
 /// Detects a flood with a leaky bucket, and writes accordingly.
 pub(super) struct Bypass {
     limits: Limits,
     /// The rate at which the bucket leaks.
     cached_bytes_per_s: AtomicU64,
-    /// The bucket's level in bytes, and when that was measured.
-    level: Mutex<(u64, Instant)>,
+    level: Mutex<Level>,
     direct_bytes: AtomicU64,
 }
 
@@ -58,7 +63,10 @@ impl Bypass {
         Self {
             limits,
             cached_bytes_per_s: AtomicU64::new(CACHED_BYTES_PER_S),
-            level: Mutex::new((0, Instant::now())),
+            level: Mutex::new(Level {
+                bytes: 0,
+                measured_at: Instant::now(),
+            }),
             direct_bytes: AtomicU64::new(0),
         }
     }
@@ -76,17 +84,20 @@ impl Bypass {
     /// Counts bytes of records that were read.
     pub(super) fn was_read(&self, bytes: usize) {
         let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
-        level.0 = level.0.saturating_sub(bytes as u64 * CACHED_PER_BYTE_READ);
+        level.bytes = level.bytes.saturating_sub(bytes as u64 * CACHED_PER_BYTE_READ);
     }
 
     /// Counts a write, and returns whether it is part of a flood.
     fn is_flood(&self, bytes: usize, now: Instant) -> bool {
         let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
-        let seconds = now.saturating_duration_since(level.1).as_secs_f64();
+        let seconds = now.saturating_duration_since(level.measured_at).as_secs_f64();
         let rate = self.cached_bytes_per_s.load(Relaxed);
         let leaked = (seconds * rate as f64) as u64;
-        let filled = level.0.saturating_sub(leaked) + bytes as u64;
-        *level = (filled.min(2 * self.limits.burst_bytes), now);
+        let filled = level.bytes.saturating_sub(leaked) + bytes as u64;
+
+        // The level is capped so that a flood ends soon, however large it was.
+        level.bytes = filled.min(2 * self.limits.burst_bytes);
+        level.measured_at = now;
         filled > self.limits.burst_bytes && rate != u64::MAX
     }
 
@@ -99,15 +110,16 @@ impl Bypass {
         at: u64,
     ) -> io::Result<()> {
         let page = self.limits.page_bytes;
-        let head = (at.next_multiple_of(page as u64) - at) as usize;
+        let head_bytes = (at.next_multiple_of(page as u64) - at) as usize;
         // A commit's trailer is written last and in one piece, so that a failed write leaves no valid commit.
-        let pages = bytes.len().saturating_sub(head + COMMIT_END) / page * page;
+        let direct_bytes = bytes.len().saturating_sub(head_bytes + COMMIT_END) / page * page;
         if !self.is_flood(bytes.len(), Instant::now())
-            || pages < self.limits.write_bytes_min.max(page)
+            || direct_bytes < self.limits.write_bytes_min.max(page)
             || skip(bytes, at) != 0
         {
             return file.write_at(bytes, at);
         }
+
         let direct = match direct {
             Some(direct) => direct,
             None => match file.direct() {
@@ -115,11 +127,13 @@ impl Bypass {
                 Err(error) => return fall_back(&error, file, bytes, at),
             },
         };
-        file.write_at(&bytes[..head], at)?;
-        match direct.write_at(&bytes[head..head + pages], at + head as u64) {
+
+        let tail_at = head_bytes + direct_bytes;
+        file.write_at(&bytes[..head_bytes], at)?;
+        match direct.write_at(&bytes[head_bytes..tail_at], at + head_bytes as u64) {
             Ok(()) => {
-                self.direct_bytes.fetch_add(pages as u64, Relaxed);
-                file.write_at(&bytes[head + pages..], at + (head + pages) as u64)
+                self.direct_bytes.fetch_add(direct_bytes as u64, Relaxed);
+                file.write_at(&bytes[tail_at..], at + tail_at as u64)
             }
             // Some file systems refuse only the write, as for a block size above that of a page.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => fall_back(&error, file, bytes, at),

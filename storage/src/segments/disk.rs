@@ -70,13 +70,13 @@ pub(crate) enum System {
 
 impl System {
     fn check(&self) -> io::Result<()> {
-        match self.is_in_place() {
-            true => Ok(()),
-            false => Err(io::Error::new(
+        if !self.is_in_place() {
+            return Err(io::Error::new(
                 io::ErrorKind::StaleNetworkFileHandle,
                 folder::MOVED,
-            )),
+            ));
         }
+        Ok(())
     }
 }
 
@@ -169,14 +169,15 @@ impl DiskFile for File {
             Err(e) if e == rustix::io::Errno::OPNOTSUPP => {}
             done => done?,
         }
-        match bytes > self.metadata()?.len() {
-            true => self.set_len(bytes),
-            false => Ok(()),
+
+        if bytes > self.metadata()?.len() {
+            self.set_len(bytes)?;
         }
+        Ok(())
     }
 
     fn direct(&self) -> io::Result<Arc<dyn DiskFile>> {
-        // By descriptor, because its path may name another file by now.
+        // The file is reopened through its descriptor, because its path may name another file by now.
         let file = OpenOptions::new()
             .write(true)
             .custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed())

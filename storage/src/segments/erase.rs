@@ -33,6 +33,7 @@ impl LogEraser {
     /// Removes from the files what was deleted before this call. Blocks.
     pub(crate) fn erase(&self) -> Result<(), StoreError> {
         let core = &self.0;
+
         // With one writer, a deleted record in a hot segment has its deletion in a hot segment too.
         let has_spilled = core.has_spilled.load(Ordering::Relaxed);
         let ends = |hot: &&Hot| !hot.held.deletes.is_empty() || (has_spilled && hot.held.entries > 0);
@@ -41,6 +42,7 @@ impl LogEraser {
             let hot = view.hot.iter().filter(ends);
             hot.map(|hot| (hot.of.number, hot.writer)).collect()
         };
+
         for &(number, writer) in &ending {
             // The segments of a writer that only an earlier run had are sealed anyway.
             let Some(writer) = core.writers.get(writer) else {
@@ -53,20 +55,25 @@ impl LogEraser {
                     Vec::new(),
                     Box::new(move |result| _ = waiter.send(result)),
                 );
-                writer.push(request).unwrap_or_else(refuse);
+                if let Err(done) = writer.push(request) {
+                    refuse(done);
+                }
             })?;
         }
+
         self.wait(|waiter| {
             let waiters = core.maintenance.erase_waiters.lock();
             waiters.unwrap_or_else(PoisonError::into_inner).push(waiter);
             core.maintenance.request(Task::Compact);
         })?;
+
+        // The pass covers only sealed segments.
         let view = core.view.read();
-        let is_open = |(number, _): &(u64, usize)| view.hot.iter().any(|hot| hot.of.number == *number);
-        match ending.iter().any(is_open) {
-            true => Err(StoreError::NotCommitted),
-            false => Ok(()),
+        let is_unsealed = |(number, _): &(u64, usize)| view.hot.iter().any(|hot| hot.of.number == *number);
+        if ending.iter().any(is_unsealed) {
+            return Err(StoreError::NotCommitted);
         }
+        Ok(())
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -94,12 +101,14 @@ pub(super) fn serve(core: &Arc<Core>) {
     if waiters.is_empty() {
         return;
     }
+
     let mended = core.reader.rebuild_indexes();
     let mut result = pass(core);
     if result.is_err() && core.reader.rebuild_indexes() > mended {
         // The pass met a damaged index, which has now been rebuilt.
         result = pass(core);
     }
+
     let result = result.map_err(|stopped| {
         maintenance::report(&stopped, "deleted records could not be erased from the log");
         match stopped {
@@ -124,7 +133,8 @@ fn pass(core: &Arc<Core>) -> Result<(), Stopped> {
 
 /// Rewrites the segments that match now. A failure of one does not stop the others.
 fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreError>) -> Result<(), Stopped> {
-    let (mut pending, mut result) = (Vec::new(), Ok(()));
+    let mut pending = Vec::new();
+    let mut result = Ok(());
     let sealed = core.view.read().sealed.clone();
     for segment in sealed.iter() {
         match matches(segment) {
@@ -134,30 +144,41 @@ fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreErro
         }
     }
     drop(sealed);
+
     for number in pending {
         // A pass can be long, and a busy log must not fill the disk meanwhile. This also merges what the pass leaves small.
         maintenance::run_compaction(core);
         if core.tasks_closed() {
             return Err(Stopped::Closed);
         }
+
         let sealed = core.view.read().sealed.clone();
         let Some(segment) = sealed.iter().find(|it| it.of.number == number).cloned() else {
             continue;
         };
         drop(sealed);
-        result = result.and(match segment.live_bytes() <= compact::room(core) {
-            true => compact::compact(core, std::slice::from_ref(&segment)),
-            false => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
-        });
+
+        let rewritten = if segment.live_bytes() <= compact::room(core) {
+            compact::compact(core, std::slice::from_ref(&segment))
+        } else {
+            Err(io::Error::from(io::ErrorKind::StorageFull).into())
+        };
+        result = result.and(rewritten);
         super::release::release(core, vec![segment]);
     }
+
     maintenance::run_compaction(core);
     result
 }
 
+/// Whether the segment holds deletions of a queue or an inbox, the kinds of stream that have a floor.
 fn has_transient_deletions(segment: &Sealed) -> Result<bool, StoreError> {
     let summary = &segment.summary;
-    for page in (0..summary.pages()).filter(|_| summary.deletions > 0) {
+    if summary.deletions == 0 {
+        return Ok(false);
+    }
+
+    for page in 0..summary.pages() {
         let rows = segment.read_index(|index| summary.page(index, page))?;
         if rows
             .iter()

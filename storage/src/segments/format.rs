@@ -12,7 +12,7 @@ use super::ranges::Ranges;
 use crate::RealmId;
 use crate::log::IndexEntry;
 use crate::segments::Batch;
-use crate::stream::{Kind, Stream};
+use crate::stream::{Append, Kind, Stream};
 use drover_wire::id::Hash;
 
 /// Format version of segments and indexes.
@@ -40,9 +40,9 @@ const ID_OFFSET_MAX: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(super) enum SegmentKind {
-    /// By a writer, one commit at a time.
+    /// The segment was written by a writer, one commit at a time.
     Written = 1,
-    /// By a migration, a repair or a compaction. It is valid only once it is in the manifest, the list of sealed segments.
+    /// A migration, a repair or a compaction wrote the segment. It is valid only once the manifest lists it.
     Rewritten = 2,
 }
 
@@ -136,6 +136,14 @@ impl<'a> FieldReader<'a> {
         u8::try_from(self.u32()?).ok().map(Kind)
     }
 
+    /// Reads what [`encode_stream`] writes.
+    fn stream_and_count(&mut self) -> Option<(Stream, usize)> {
+        let kind = self.kind()?;
+        let count = self.u32()? as usize;
+        let key = self.array()?;
+        Some((Stream { kind, key }, count))
+    }
+
     /// Skips a reserved field, which must be zero.
     pub(super) fn zeros(&mut self, bytes: usize) -> Option<()> {
         self.take(bytes)?.iter().all(|b| *b == 0).then_some(())
@@ -165,7 +173,10 @@ impl SegmentHead {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..SEGMENT_HEAD)?;
         let mut rest = FieldReader(bytes);
-        (&rest.array::<8>()? == SEGMENT_MAGIC && rest.u32()? == VERSION).then_some(())?;
+        if &rest.array::<8>()? != SEGMENT_MAGIC || rest.u32()? != VERSION {
+            return None;
+        }
+
         let kind = match rest.u32()? {
             1 => SegmentKind::Written,
             2 => SegmentKind::Rewritten,
@@ -224,7 +235,7 @@ impl Encoder {
         &self.buffer[self.start..]
     }
 
-    /// Bytes of memory in its buffer.
+    /// The capacity of the encoder's buffer, in bytes.
     pub(super) fn capacity(&self) -> usize {
         self.buffer.capacity()
     }
@@ -247,34 +258,32 @@ impl Encoder {
         lsn: u64,
         at: u64,
     ) -> Contents {
+        // The head stores the previous commit as a distance, with 0 for one that is unknown or too far back.
         let back = previous.map_or(0, |previous| u32::try_from(lsn - previous).unwrap_or(0));
         let mut contents = std::mem::take(&mut self.spare);
         contents.lsn = lsn;
-        contents.previous = previous.filter(|_| back > 0);
+        contents.previous = if back > 0 { previous } else { None };
         contents.deletes = deletes;
+
+        // The head is filled in last, when the lengths and the checksum are known.
         let out = &mut self.buffer;
         let start = direct::skip(out, at);
         self.start = start;
         out.clear();
         out.resize(start + COMMIT_HEAD, 0);
+
+        // The metadata begins with the runs of records. Until its end is known, offsets count from the first record.
         let mut payload = 0;
         for batch in batches {
             let mut appends = &batch.appends[..];
             while let Some(first) = appends.first() {
-                let count = appends
-                    .iter()
-                    .take_while(|a| {
-                        a.stream == first.stream
-                            && a.seq
-                                .checked_sub(first.seq)
-                                .is_some_and(|d| d <= u64::from(u32::MAX))
-                    })
-                    .count();
+                let count = run_length(first, appends);
                 let (run, rest) = appends.split_at(count);
                 appends = rest;
-                stream(out, first.stream, count);
+
+                encode_stream(out, first.stream, count);
                 out.extend_from_slice(&first.seq.to_le_bytes());
-                let mut beside = Vec::new();
+                let mut separate_ids = Vec::new();
                 for append in run {
                     let crc = crc32c::crc32c(&append.bytes);
                     let id_at = match find_id(&append.bytes, &append.id, self.id_at) {
@@ -283,10 +292,11 @@ impl Encoder {
                             at as u32
                         }
                         None => {
-                            beside.extend_from_slice(append.id.as_bytes());
+                            separate_ids.extend_from_slice(append.id.as_bytes());
                             ID_IN_METADATA
                         }
                     };
+
                     let length = append.bytes.len() as u32;
                     let delta = (append.seq - first.seq) as u32;
                     for field in [delta, length, append.budget_bytes, crc, id_at] {
@@ -302,59 +312,22 @@ impl Encoder {
                     });
                     payload += length;
                 }
-                out.extend_from_slice(&beside);
+                out.extend_from_slice(&separate_ids);
                 contents.runs.push((first.stream, count));
             }
         }
-        for delete in batches.iter().flat_map(|b| &b.deletes) {
-            let mut ranges = Ranges::default();
-            delete
-                .ranges()
-                .for_each(|range| ranges.add(*range.start(), *range.end()));
-            contents.deletes.push((delete.stream(), ranges));
-        }
-        for (stream_id, ranges) in &contents.deletes {
-            stream(out, *stream_id, ranges.as_slice().len());
-            for (from, to) in ranges.as_slice() {
-                out.extend_from_slice(&from.to_le_bytes());
-                out.extend_from_slice(&to.to_le_bytes());
-            }
-        }
-        for (realm, bytes) in batches.iter().flat_map(|b| &b.usage) {
-            out.extend_from_slice(&(realm.0.len() as u32).to_le_bytes());
-            out.extend_from_slice(&bytes.to_le_bytes());
-            out.extend_from_slice(realm.0.as_bytes());
-            contents.usage.push((realm.clone(), *bytes));
-        }
+
+        encode_deletes(out, batches, &mut contents);
+        encode_usage(out, batches, &mut contents);
         let metadata_end = out.len() - start;
+
         for append in batches.iter().flat_map(|b| &b.appends) {
             out.extend_from_slice(&append.bytes);
         }
         let total = (out.len() - start).next_multiple_of(ALIGN) + COMMIT_END;
         out.resize(start + total, 0);
-        let out = &mut out[start..];
-        let runs = contents.runs.len() as u32;
-        let numbers = [
-            COMMIT_MAGIC,
-            0,
-            total as u32,
-            (metadata_end - COMMIT_HEAD) as u32,
-            runs,
-            contents.deletes.len() as u32,
-            contents.usage.len() as u32,
-            back,
-        ];
-        for (place, number) in out.chunks_exact_mut(4).zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
-        }
-        out[32..40].copy_from_slice(&lsn.to_le_bytes());
-        out[40..48].copy_from_slice(&salt.to_le_bytes());
-        let crc = crc32c::crc32c(&out[8..metadata_end]).to_le_bytes();
-        out[4..8].copy_from_slice(&crc);
-        let end = &mut out[total - COMMIT_END..];
-        end[..4].copy_from_slice(&END_MAGIC.to_le_bytes());
-        end[4..8].copy_from_slice(&crc);
-        end[8..].copy_from_slice(&lsn.to_le_bytes());
+        encode_head_and_trailer(&mut out[start..], &contents, metadata_end, back, salt);
+
         let base = (at + metadata_end as u64) as u32;
         for entry in &mut contents.entries {
             entry.offset += base;
@@ -372,10 +345,89 @@ impl Encoder {
     }
 }
 
-fn stream(out: &mut Vec<u8>, stream: Stream, count: usize) {
+/// The number of leading `appends` that form one run with `first`: they have its stream, and their numbers can be stored
+/// as 32-bit distances from its number.
+fn run_length(first: &Append, appends: &[Append]) -> usize {
+    let is_in_run = |append: &&Append| {
+        append.stream == first.stream
+            && append
+                .seq
+                .checked_sub(first.seq)
+                .is_some_and(|delta| delta <= u64::from(u32::MAX))
+    };
+    appends.iter().take_while(is_in_run).count()
+}
+
+/// Encodes the stream of a run or a deletion, with its number of records or ranges.
+fn encode_stream(out: &mut Vec<u8>, stream: Stream, count: usize) {
     out.extend_from_slice(&u32::from(stream.kind.0).to_le_bytes());
     out.extend_from_slice(&(count as u32).to_le_bytes());
     out.extend_from_slice(&stream.key);
+}
+
+/// Adds the batches' deletions to those in `contents`, and encodes them all.
+fn encode_deletes(out: &mut Vec<u8>, batches: &[&Batch], contents: &mut Contents) {
+    for delete in batches.iter().flat_map(|b| &b.deletes) {
+        let mut ranges = Ranges::default();
+        for range in delete.ranges() {
+            ranges.add(*range.start(), *range.end());
+        }
+        contents.deletes.push((delete.stream(), ranges));
+    }
+
+    for (stream, ranges) in &contents.deletes {
+        encode_stream(out, *stream, ranges.as_slice().len());
+        for (from, to) in ranges.as_slice() {
+            out.extend_from_slice(&from.to_le_bytes());
+            out.extend_from_slice(&to.to_le_bytes());
+        }
+    }
+}
+
+/// Encodes the batches' usages, and adds them to `contents`.
+fn encode_usage(out: &mut Vec<u8>, batches: &[&Batch], contents: &mut Contents) {
+    for (realm, bytes) in batches.iter().flat_map(|b| &b.usage) {
+        out.extend_from_slice(&(realm.0.len() as u32).to_le_bytes());
+        out.extend_from_slice(&bytes.to_le_bytes());
+        out.extend_from_slice(realm.0.as_bytes());
+        contents.usage.push((realm.clone(), *bytes));
+    }
+}
+
+/// Fills in the head and the trailer of an otherwise complete commit. `back` is the distance from the writer's previous
+/// commit number.
+fn encode_head_and_trailer(
+    commit: &mut [u8],
+    contents: &Contents,
+    metadata_end: usize,
+    back: u32,
+    salt: u64,
+) {
+    let total = commit.len();
+    let numbers = [
+        COMMIT_MAGIC,
+        0, // the place of the checksum
+        total as u32,
+        (metadata_end - COMMIT_HEAD) as u32,
+        contents.runs.len() as u32,
+        contents.deletes.len() as u32,
+        contents.usage.len() as u32,
+        back,
+    ];
+    for (place, number) in commit.chunks_exact_mut(4).zip(numbers) {
+        place.copy_from_slice(&number.to_le_bytes());
+    }
+    commit[32..40].copy_from_slice(&contents.lsn.to_le_bytes());
+    commit[40..48].copy_from_slice(&salt.to_le_bytes());
+
+    // The checksum covers the rest of the head and the metadata, which holds the checksum of each record.
+    let crc = crc32c::crc32c(&commit[8..metadata_end]).to_le_bytes();
+    commit[4..8].copy_from_slice(&crc);
+
+    let trailer = &mut commit[total - COMMIT_END..];
+    trailer[..4].copy_from_slice(&END_MAGIC.to_le_bytes());
+    trailer[4..8].copy_from_slice(&crc);
+    trailer[8..].copy_from_slice(&contents.lsn.to_le_bytes());
 }
 
 /// Finds the offset of an id within its record. An envelope contains its id, and storing that twice would add a tenth to
@@ -401,37 +453,53 @@ impl Commit {
     pub(super) fn parse_any(segment: &[u8], at: usize, salt: u64) -> Option<(Self, bool)> {
         let bytes = segment.get(at..)?;
         let mut rest = FieldReader(bytes);
-        (rest.u32()? == COMMIT_MAGIC).then_some(())?;
+        if rest.u32()? != COMMIT_MAGIC {
+            return None;
+        }
         let crc = rest.u32()?;
-        let (total, metadata) = (rest.u32()? as usize, rest.u32()? as usize);
-        let (runs, deletes, usages) = (rest.u32()?, rest.u32()?, rest.u32()?);
+        let total = rest.u32()? as usize;
+        let metadata = rest.u32()? as usize;
+        let runs = rest.u32()?;
+        let deletes = rest.u32()?;
+        let usages = rest.u32()?;
         let back = u64::from(rest.u32()?);
         let lsn = rest.u64()?;
-        (rest.u64()? == salt && total.is_multiple_of(ALIGN)).then_some(())?;
+        if rest.u64()? != salt || !total.is_multiple_of(ALIGN) {
+            return None;
+        }
+
         // A truncated commit may still hold intact records.
         let bytes = &bytes[..total.min(bytes.len())];
         let mut is_whole = bytes.len() == total;
         let mut meta = FieldReader(rest.take(metadata)?);
-        (crc32c::crc32c(bytes.get(8..COMMIT_HEAD + metadata)?) == crc).then_some(())?;
+        if crc32c::crc32c(bytes.get(8..COMMIT_HEAD + metadata)?) != crc {
+            return None;
+        }
+
         let mut contents = Contents {
             lsn,
-            previous: lsn.checked_sub(back).filter(|_| back > 0),
+            previous: if back > 0 { lsn.checked_sub(back) } else { None },
             ..Contents::default()
         };
         let mut payload = COMMIT_HEAD + metadata;
         for _ in 0..runs {
-            let (kind, count) = (meta.kind()?, meta.u32()? as usize);
-            let (key, first) = (meta.array()?, meta.u64()?);
-            let stream = Stream { kind, key };
+            let (stream, count) = meta.stream_and_count()?;
+            let first_seq = meta.u64()?;
             let heads = meta.take(count.checked_mul(RECORD_HEAD)?)?;
+
             let mut intact = 0;
             for head in heads.chunks_exact(RECORD_HEAD) {
                 let mut head = FieldReader(head);
-                let (delta, length, budget_bytes) = (head.u32()?, head.u32()?, head.u32()?);
-                let (crc, id_at) = (head.u32()?, head.u32()?);
+                let delta = head.u32()?;
+                let length = head.u32()?;
+                let budget_bytes = head.u32()?;
+                let crc = head.u32()?;
+                let id_at = head.u32()?;
+
+                // Both positions advance before the record is checked, so that those after a damaged one are found.
                 let begin = payload;
                 payload = begin.checked_add(length as usize)?;
-                let beside = match id_at {
+                let separate_id = match id_at {
                     ID_IN_METADATA => Some(meta.take(Hash::LEN)?),
                     _ => None,
                 };
@@ -442,11 +510,12 @@ impl Commit {
                     is_whole = false;
                     continue;
                 };
-                let within = || record.get(id_at as usize..(id_at as usize).checked_add(Hash::LEN)?);
+
+                let id_in_record = || record.get(id_at as usize..(id_at as usize).checked_add(Hash::LEN)?);
                 intact += 1;
                 contents.entries.push(Entry {
-                    seq: first.checked_add(delta.into())?,
-                    id: Hash::from_slice(beside.or_else(within)?)?,
+                    seq: first_seq.checked_add(delta.into())?,
+                    id: Hash::from_slice(separate_id.or_else(id_in_record)?)?,
                     offset: u32::try_from(at + begin).ok()?,
                     bytes: length,
                     budget_bytes,
@@ -455,28 +524,32 @@ impl Commit {
             }
             contents.runs.push((stream, intact));
         }
+
         for _ in 0..deletes {
-            let (kind, count) = (meta.kind()?, meta.u32()?);
-            let key = meta.array()?;
+            let (stream, count) = meta.stream_and_count()?;
             let mut ranges = Ranges::default();
             for _ in 0..count {
                 ranges.add(meta.u64()?, meta.u64()?);
             }
-            contents.deletes.push((Stream { kind, key }, ranges));
+            contents.deletes.push((stream, ranges));
         }
+
         for _ in 0..usages {
             let length = meta.u32()? as usize;
             let used = meta.u64()?;
             let realm = std::str::from_utf8(meta.take(length)?).ok()?;
             contents.usage.push((RealmId(realm.into()), used));
         }
-        meta.0.is_empty().then_some(())?;
-        let ends = || {
+        if !meta.0.is_empty() {
+            return None;
+        }
+
+        let has_intact_trailer = || {
             let mut end = FieldReader(bytes.get(payload..)?);
             end.zeros(payload.next_multiple_of(ALIGN) - payload)?;
             Some(end.u32()? == END_MAGIC && end.u32()? == crc && end.u64()? == lsn && end.0.is_empty())
         };
-        is_whole &= ends() == Some(true);
+        is_whole &= has_intact_trailer() == Some(true);
         Some((
             Self {
                 bytes: total,

@@ -60,26 +60,34 @@ pub(crate) fn import(
             format_args!("the list of segments can't be read ({error})"),
         )
     })?;
+
+    // A segment that the manifest does not list was left unfinished by an interrupted call.
     let is_listed = |number| listed.segments.iter().any(|(listed, _)| *listed == number);
     for path in files.disk.list(folder).map_err(failed)? {
         if number_of(&path).is_some_and(|number| !is_listed(number)) {
             files.disk.remove(&path).map_err(|e| io_error(&path, e))?;
         }
     }
-    let (mut number, mut lsn) = (0, 0);
+
+    // Segment and commit numbers continue after those of the finished segments.
+    let mut number: u64 = 0;
+    let mut lsn: u64 = 0;
     for (listed, state) in &listed.segments {
         number = number.max(*listed);
         if let State::Sealed { last_lsn, .. } = state {
             lsn = lsn.max(*last_lsn);
         }
     }
-    let (number, lsn) = (Cell::new(number), Cell::new(lsn));
+    let number = Cell::new(number);
+    let lsn = Cell::new(lsn);
     let next = |cell: &Cell<u64>| {
         cell.set(cell.get() + 1);
         cell.get()
     };
-    let (next_number, next_lsn) = (|| next(&number), || next(&lsn));
+    let next_number = || next(&number);
+    let next_lsn = || next(&lsn);
     let mut rewriter = Rewriter::new(&files, store, segment_bytes, &next_number, &next_lsn, None);
+
     let keep = |finished: Option<Finished>, cursor: &[u8], mut change: Change| {
         if let Some(finished) = finished {
             change.set(finished.sealed.of.number, finished.state);
@@ -88,6 +96,7 @@ pub(crate) fn import(
         files.disk.sync_folder(folder).map_err(failed)?;
         change.commit(control).map_err(|e| failed(io::Error::other(e)))
     };
+
     let mut copied = 0;
     for record in origin.records(listed.migrated.as_deref()) {
         let (append, cursor) = record?;
@@ -97,6 +106,7 @@ pub(crate) fn import(
             progress(copied);
         }
     }
+
     let mut change = Change::default();
     for (realm, bytes) in origin.usage()? {
         change.usage(&realm, next_lsn(), bytes);

@@ -40,7 +40,7 @@ pub(super) type Position = ([u8; 32], Kind);
 /// The in-memory index of a segment that is not sealed yet, or whose index file is being rebuilt or verified.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryIndex {
-    /// Ascending by number within each stream.
+    /// Each stream's entries, in ascending order of their numbers.
     pub(super) streams: HashMap<Stream, Vec<Entry>>,
     pub(super) deletes: HashMap<Stream, Ranges>,
     /// The streams that have records or deletions here.
@@ -70,6 +70,7 @@ impl MemoryIndex {
             self.record_bytes += run.iter().map(|e| u64::from(e.bytes)).sum::<u64>();
         }
         self.entries += contents.entries.len();
+
         for (stream, ranges) in &contents.deletes {
             let held = self.deletes.entry(*stream).or_default();
             if held.is_empty() {
@@ -134,7 +135,8 @@ impl Row {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        let kind = u32::from(self.stream.kind.0) | u32::from(self.is_deletion) << 8;
+        let flags = if self.is_deletion { 1 << 8 } else { 0 };
+        let kind = u32::from(self.stream.kind.0) | flags;
         out.extend_from_slice(&self.stream.key);
         out.extend_from_slice(&kind.to_le_bytes());
         out.extend_from_slice(&self.count.to_le_bytes());
@@ -176,6 +178,7 @@ impl Row {
     }
 }
 
+/// The first eight bytes of a stream's key, as a number that sorts like the key.
 fn fence(key: &[u8; 32]) -> u64 {
     u64::from_be_bytes(key[..8].try_into().unwrap_or_default())
 }
@@ -207,14 +210,38 @@ pub(super) fn encode_into(
         held.entries * (ENTRY_BYTES + 1) + held.streams.len() * (ROW_BYTES + CRC_BYTES) + HEAD + PAGE,
     );
     out.resize(HEAD, 0);
-    let (mut rested_at, mut began) = (0, Instant::now());
+
     let mut rows = Vec::with_capacity(held.streams.len() + held.deletes.len());
+    encode_entries(out, held, &mut rows, throttle);
+    encode_deletions(out, held, &mut rows);
+
+    rows.sort_unstable_by_key(|row| (row.key(), row.first));
+    let rows_at = out.len() as u64;
+    let fences = encode_pages(out, &rows);
+
+    let file_length = (out.len() + fences.len()) as u64;
+    let head = encode_head(held, of, &rows, rows_at, file_length, &fences);
+    out[..HEAD].copy_from_slice(&head);
+    out.extend_from_slice(&fences);
+}
+
+/// Appends the checksum of the bytes from `begin` on.
+fn append_crc(out: &mut Vec<u8>, begin: usize) {
+    let crc = crc32c::crc32c(&out[begin..]);
+    out.extend_from_slice(&crc.to_le_bytes());
+}
+
+/// Appends the blocks of every stream's entries, and adds the rows that point to them.
+fn encode_entries(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>, throttle: &dyn Fn(Instant)) {
+    let mut rested_at = 0;
+    let mut began = Instant::now();
     for (stream, entries) in sorted(&held.streams) {
         if out.len() - rested_at >= STEP_BYTES {
             rested_at = out.len();
             throttle(began);
             began = Instant::now();
         }
+
         // Entries store their number as a 32-bit delta, so a wider span needs several rows.
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
@@ -229,6 +256,7 @@ pub(super) fn encode_into(
                 last: part.last().map_or(first.seq, |e| e.seq),
                 offset: out.len() as u64,
             });
+
             for block in part.chunks(BLOCK_ENTRIES) {
                 let begin = out.len();
                 for entry in block {
@@ -238,46 +266,66 @@ pub(super) fn encode_into(
                         out.extend_from_slice(&field.to_le_bytes());
                     }
                 }
-                let crc = crc32c::crc32c(&out[begin..]);
-                out.extend_from_slice(&crc.to_le_bytes());
+                append_crc(out, begin);
             }
         }
     }
+}
+
+/// Appends the blocks of every stream's deleted ranges, and adds the rows that point to them.
+fn encode_deletions(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>) {
     for (stream, ranges) in sorted(&held.deletes) {
         let ranges = ranges.as_slice();
-        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
+        let (Some(&(first, _)), Some(&(_, last))) = (ranges.first(), ranges.last()) else {
             continue;
         };
         rows.push(Row {
             stream: *stream,
             is_deletion: true,
             count: ranges.len() as u32,
-            first: first.0,
-            last: last.1,
+            first,
+            last,
             offset: out.len() as u64,
         });
+
         for block in ranges.chunks(BLOCK_RANGES) {
             let begin = out.len();
             for (from, to) in block {
                 out.extend_from_slice(&from.to_le_bytes());
                 out.extend_from_slice(&to.to_le_bytes());
             }
-            let crc = crc32c::crc32c(&out[begin..]);
-            out.extend_from_slice(&crc.to_le_bytes());
+            append_crc(out, begin);
         }
     }
-    rows.sort_unstable_by_key(|row| (row.key(), row.first));
-    let rows_at = out.len() as u64;
+}
+
+/// Appends the sorted rows in pages. Returns the encoded fences, one for each page.
+fn encode_pages(out: &mut Vec<u8>, rows: &[Row]) -> Vec<u8> {
     let mut fences = Vec::with_capacity(rows.len().div_ceil(PAGE_ROWS) * 8);
     for page in rows.chunks(PAGE_ROWS) {
         fences.extend_from_slice(&fence(&page[0].stream.key).to_le_bytes());
         let begin = out.len();
-        page.iter().for_each(|row| row.encode(out));
+        for row in page {
+            row.encode(out);
+        }
+
+        // A page ends with its number of rows and its checksum, in four bytes each.
         out.resize(begin + PAGE - 8, 0);
         out.extend_from_slice(&(page.len() as u32).to_le_bytes());
-        let crc = crc32c::crc32c(&out[begin..]);
-        out.extend_from_slice(&crc.to_le_bytes());
+        append_crc(out, begin);
     }
+    fences
+}
+
+/// Encodes the header of an index file whose pages of rows begin at offset `rows_at`.
+fn encode_head(
+    held: &MemoryIndex,
+    of: &SegmentVersion,
+    rows: &[Row],
+    rows_at: u64,
+    file_length: u64,
+    fences: &[u8],
+) -> Vec<u8> {
     let deletions = rows.iter().filter(|row| row.is_deletion).count() as u32;
     let mut head = Vec::with_capacity(HEAD);
     head.extend_from_slice(MAGIC);
@@ -292,18 +340,17 @@ pub(super) fn encode_into(
         held.entries as u64,
         held.record_bytes,
         rows_at,
-        (out.len() + fences.len()) as u64,
+        file_length,
     ];
-    numbers
-        .iter()
-        .for_each(|n| head.extend_from_slice(&n.to_le_bytes()));
+    for number in numbers {
+        head.extend_from_slice(&number.to_le_bytes());
+    }
     head.extend_from_slice(&deletions.to_le_bytes());
-    head.extend_from_slice(&crc32c::crc32c(&fences).to_le_bytes());
+    head.extend_from_slice(&crc32c::crc32c(fences).to_le_bytes());
+
     head.resize(HEAD - CRC_BYTES, 0);
-    let crc = crc32c::crc32c(&head);
-    head.extend_from_slice(&crc.to_le_bytes());
-    out[..HEAD].copy_from_slice(&head);
-    out.extend_from_slice(&fences);
+    append_crc(&mut head, 0);
+    head
 }
 
 /// The part of an index file that stays in memory.
@@ -332,6 +379,7 @@ impl Summary {
         let Some((mut summary, fences_crc)) = Self::decode(&head, of, length) else {
             return Ok(None);
         };
+
         let mut fences = vec![0; (summary.rows as usize).div_ceil(PAGE_ROWS) * 8];
         let fences_at = length - fences.len() as u64;
         file.read_at(&mut fences, fences_at)?;
@@ -345,11 +393,17 @@ impl Summary {
         Ok(Some(summary))
     }
 
+    /// Decodes the header of an index file of `length` bytes. Returns the summary without its fences, and their checksum.
     fn decode(head: &[u8; HEAD], of: &SegmentVersion, length: u64) -> Option<(Self, u32)> {
         let crc = crc32c::crc32c(&head[..HEAD - CRC_BYTES]).to_le_bytes();
-        (head[HEAD - CRC_BYTES..] == crc).then_some(())?;
+        if head[HEAD - CRC_BYTES..] != crc {
+            return None;
+        }
         let mut rest = FieldReader(head);
-        (&rest.array::<8>()? == MAGIC && rest.u32()? == VERSION).then_some(())?;
+        if &rest.array::<8>()? != MAGIC || rest.u32()? != VERSION {
+            return None;
+        }
+
         let rows = rest.u32()?;
         let found = SegmentVersion {
             store: rest.array()?,
@@ -357,21 +411,28 @@ impl Summary {
             salt: rest.u64()?,
             length: rest.u64()?,
         };
-        let (last_lsn, _entries, record_bytes) = (rest.u64()?, rest.u64()?, rest.u64()?);
-        let (rows_at, file_length) = (rest.u64()?, rest.u64()?);
-        let (deletions, fences_crc) = (rest.u32()?, rest.u32()?);
+        let last_lsn = rest.u64()?;
+        let _entries = rest.u64()?;
+        let record_bytes = rest.u64()?;
+        let rows_at = rest.u64()?;
+        let file_length = rest.u64()?;
+        let deletions = rest.u32()?;
+        let fences_crc = rest.u32()?;
+
+        // The pages of rows and a fence of eight bytes for each must end the file.
         let pages = u64::from(rows).div_ceil(PAGE_ROWS as u64);
-        (found == *of && file_length == length && rows_at + pages * (PAGE as u64 + 8) == length).then_some((
-            Self {
-                last_lsn,
-                record_bytes,
-                deletions,
-                rows_at,
-                rows,
-                fences: Box::default(),
-            },
-            fences_crc,
-        ))
+        if found != *of || file_length != length || rows_at + pages * (PAGE as u64 + 8) != length {
+            return None;
+        }
+        let summary = Self {
+            last_lsn,
+            record_bytes,
+            deletions,
+            rows_at,
+            rows,
+            fences: Box::default(),
+        };
+        Some((summary, fences_crc))
     }
 
     /// Number of pages of rows.
@@ -389,11 +450,13 @@ impl Summary {
         let mut bytes = [0; PAGE];
         file.read_at(&mut bytes, self.rows_at + (page * PAGE) as u64)
             .map_err(read_failed)?;
+
         let (checked, crc) = bytes.split_at(PAGE - CRC_BYTES);
         let count = u32::from_le_bytes(checked[PAGE - 8..].try_into().unwrap_or_default()) as usize;
         if crc32c::crc32c(checked).to_le_bytes() != crc || count > PAGE_ROWS {
             return Err(StoreError::Damaged);
         }
+
         let rows = checked.chunks_exact(ROW_BYTES).take(count);
         rows.map(|row| Row::decode(row).ok_or(StoreError::Damaged))
             .collect()
@@ -411,7 +474,10 @@ impl Summary {
             let of_stream = rows[begin..].iter().take_while(|r| r.stream == stream);
             let before = found.len();
             found.extend(of_stream.copied());
-            if begin + (found.len() - before) < rows.len() {
+
+            // Only rows that reach the end of this page can continue on the next.
+            let end = begin + (found.len() - before);
+            if end < rows.len() {
                 break;
             }
             page += 1;
@@ -446,6 +512,7 @@ impl Row {
         let mut bytes = vec![0; count * ENTRY_BYTES + (to - from) * CRC_BYTES];
         file.read_at(&mut bytes, self.offset + (from * FULL) as u64)
             .map_err(read_failed)?;
+
         let mut entries = Vec::with_capacity(count);
         for block in bytes.chunks(FULL) {
             for entry in checked(block)?.chunks_exact(ENTRY_BYTES) {
@@ -474,6 +541,7 @@ impl Row {
         let count = self.count as usize;
         let mut bytes = vec![0; count * RANGE_BYTES + count.div_ceil(BLOCK_RANGES) * CRC_BYTES];
         file.read_at(&mut bytes, self.offset).map_err(read_failed)?;
+
         let mut ranges = Ranges::default();
         for block in bytes.chunks(BLOCK_RANGES * RANGE_BYTES + CRC_BYTES) {
             for range in checked(block)?.chunks_exact(RANGE_BYTES) {
@@ -502,9 +570,10 @@ pub(super) fn read_failed(error: io::Error) -> StoreError {
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound
     );
-    match is_lost || Errno::from_io_error(&error) == Some(Errno::IO) {
-        true => StoreError::Damaged,
-        false => StoreError::Unknown,
+    if is_lost || Errno::from_io_error(&error) == Some(Errno::IO) {
+        StoreError::Damaged
+    } else {
+        StoreError::Unknown
     }
 }
 

@@ -3,7 +3,7 @@
 //! from its current position if a segment is sealed or rewritten meanwhile.
 
 use super::index::{Position, Row};
-use super::reader::{Reader, Route};
+use super::reader::{Reader, Route, RouteUse};
 use super::view::Sealed;
 use crate::StoreError;
 use crate::stream::{Kind, Listed, Stream};
@@ -46,7 +46,8 @@ impl Reader {
         max: usize,
     ) -> Result<Vec<Listed>, StoreError> {
         let mut after = after.map(|stream| (stream.key, stream.kind));
-        let (mut listed, mut merge) = (Vec::new(), None::<Merge>);
+        let mut listed = Vec::new();
+        let mut merge: Option<Merge> = None;
         while listed.len() < max {
             let view = self.view.read();
             let generation = view.generation;
@@ -57,6 +58,8 @@ impl Reader {
                 merge = Some(Merge::new(generation, &segments, after)?);
                 continue;
             };
+
+            // The next stream is the lowest one in any segment, hot or sealed.
             let rest = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
             let hot = view
                 .hot
@@ -67,16 +70,19 @@ impl Reader {
             let Some(position) = after else { break };
             #[cfg(test)]
             self.visited.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+
             let rows = sealed.take(position)?;
+            let (key, stream_kind) = position;
             let stream = Stream {
-                key: position.0,
-                kind: position.1,
+                key,
+                kind: stream_kind,
             };
             if kind.is_some_and(|kind| kind != stream.kind) {
                 continue;
             }
+
             // Caching the route saves a lookup in every segment, here and for a caller that reads the stream next.
-            self.remember(stream, generation, Route::of(rows)?, true);
+            self.remember(stream, generation, Route::of(rows)?, RouteUse::Listing);
             if let Some(head) = self.own_head(stream)? {
                 listed.push(Listed {
                     stream,
@@ -107,7 +113,8 @@ struct Rows {
 impl Rows {
     /// Takes the rows up to `last`, and reads on until a later one is in memory or none is left.
     fn take_through(&mut self, last: Option<Position>) -> Result<Vec<Row>, StoreError> {
-        let (mut taken, summary) = (Vec::new(), &self.segment.summary);
+        let summary = &self.segment.summary;
+        let mut taken = Vec::new();
         loop {
             let count = self.page.partition_point(|row| Some(row.position()) <= last);
             taken.extend(self.page.drain(..count));
@@ -161,11 +168,13 @@ impl Merge {
         Ok(rows)
     }
 
+    /// Takes the rows up to `last` from the segment at index `at`, and queues that segment's next position.
     fn advance(&mut self, at: usize, last: Option<Position>) -> Result<Vec<Row>, StoreError> {
         let rows = &mut self.segments[at];
         let taken = rows.take_through(last)?;
-        self.next
-            .extend(rows.page.front().map(|row| Reverse((row.position(), at))));
+        if let Some(row) = rows.page.front() {
+            self.next.push(Reverse((row.position(), at)));
+        }
         Ok(taken)
     }
 }

@@ -4,7 +4,7 @@
 //! sealing and preallocation also run in the pauses of a compaction.
 
 use super::committer::Open;
-use super::index::{self, MemoryIndex, Summary};
+use super::index::{self, MemoryIndex, SegmentVersion, Summary};
 use super::manifest::{Change, State};
 use super::ranges::Ranges;
 use super::reader::within;
@@ -17,8 +17,9 @@ use crate::stream::Stream;
 use crate::wake_queue::{Parked, WakeQueue};
 use std::collections::HashMap;
 use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The thread's `nice` value. At 10, a busy thread of normal priority gets nine times as much CPU.
@@ -58,18 +59,21 @@ pub(super) enum Task {
 /// The maintenance thread's task queue and shared state.
 pub(super) struct Maintenance {
     pub(super) tasks: WakeQueue<Task, Parked>,
+    /// Per writer: its spare segment, once that is ready.
     next_segments: Mutex<HashMap<usize, Open>>,
     /// Per writer: whether a spare segment has been requested.
     next_segment_wanted: Vec<AtomicBool>,
     compaction_wanted: AtomicBool,
-    /// Dropped at the end of the next round of compaction.
+    /// Callers that wait for a round of compaction. Dropping their senders at its end wakes them.
     compaction_waiters: Mutex<Vec<std::sync::mpsc::Sender<()>>>,
     /// Callers waiting for the next erasure pass.
     pub(super) erase_waiters: Mutex<Vec<erase::Waiter>>,
     /// A sealing attempt failed since this was last cleared.
     pub(super) seal_failed: AtomicBool,
-    /// Notified after each sealing attempt.
-    sealed: (Mutex<()>, Condvar),
+    /// Wakes waiting writers after each attempt to seal a segment.
+    seal_attempted: Condvar,
+    /// The mutex for waiting on `seal_attempted`. It guards no data.
+    seal_wait: Mutex<()>,
     /// Deletions not yet counted as dead bytes.
     deleted: Mutex<Vec<(Stream, Ranges)>>,
     /// Emptied in-memory indexes of sealed segments, for reuse by new ones.
@@ -79,15 +83,17 @@ pub(super) struct Maintenance {
     last_sealed: Mutex<Instant>,
 }
 
+/// Locks a mutex, even if it is poisoned.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl super::SegmentLog {
     /// [`crate::Store::reclaim`].
     pub(crate) fn reclaim(&self) {
-        let (maintenance, (waiter, ended)) = (&self.core.maintenance, std::sync::mpsc::channel());
-        maintenance
-            .compaction_waiters
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(waiter);
+        let maintenance = &self.core.maintenance;
+        let (waiter, ended) = std::sync::mpsc::channel();
+        lock(&maintenance.compaction_waiters).push(waiter);
         maintenance.request(Task::Compact);
         let _ = ended.recv();
     }
@@ -104,7 +110,8 @@ impl Maintenance {
             compaction_waiters: Mutex::default(),
             erase_waiters: Mutex::default(),
             seal_failed: AtomicBool::new(false),
-            sealed: Default::default(),
+            seal_attempted: Condvar::new(),
+            seal_wait: Mutex::default(),
             deleted: Mutex::default(),
             held: Mutex::default(),
             index: Mutex::default(),
@@ -114,14 +121,18 @@ impl Maintenance {
 
     /// Queues a task. If the queue is full the task is dropped: a later commit or the next start requests it again.
     pub(super) fn request(&self, task: Task) {
+        // A flag keeps its task from being requested twice.
         let flag = match task {
             Task::Seal(_) => None,
             Task::NextSegment(writer) => self.next_segment_wanted.get(writer),
             Task::Compact => Some(&self.compaction_wanted),
         };
-        if flag.is_some_and(|flag| flag.load(Ordering::Relaxed) || flag.swap(true, Ordering::Relaxed)) {
+        if let Some(flag) = flag
+            && (flag.load(Ordering::Relaxed) || flag.swap(true, Ordering::Relaxed))
+        {
             return;
         }
+
         if self.tasks.push(task).is_err()
             && let Some(flag) = flag
         {
@@ -131,41 +142,41 @@ impl Maintenance {
 
     /// Waits for the next sealing attempt, for at most 20 ms.
     pub(super) fn wait_for_sealing(&self) {
-        let guard = self.sealed.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = lock(&self.seal_wait);
         // The timeout covers a notification that came just before the wait.
-        drop(self.sealed.1.wait_timeout(guard, Duration::from_millis(20)));
+        drop(self.seal_attempted.wait_timeout(guard, Duration::from_millis(20)));
     }
 
     /// Records committed deletions and requests a round of compaction.
     pub(super) fn was_deleted(&self, deletes: Vec<(Stream, Ranges)>) {
-        let mut deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
-        deleted.extend(deletes);
-        drop(deleted);
+        lock(&self.deleted).extend(deletes);
         self.request(Task::Compact);
     }
 
     /// After a failed write, allows spare segments to be requested again, as a probe of whether writes work.
     pub(super) fn retry_next_segments(&self) {
-        let flags = self.next_segment_wanted.iter();
-        flags.for_each(|flag| flag.store(false, Ordering::Relaxed));
+        for flag in &self.next_segment_wanted {
+            flag.store(false, Ordering::Relaxed);
+        }
     }
 
     /// An empty in-memory index for a new segment, recycled if possible.
     pub(super) fn take_memory_index(&self) -> MemoryIndex {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        held.pop().unwrap_or_default()
+        lock(&self.held).pop().unwrap_or_default()
     }
 
     /// Recycles a sealed segment's in-memory index, unless it is still shared or the log is not busy.
     fn recycle_memory_index(&self, held: Arc<MemoryIndex>) {
-        let mut last_sealed = self.last_sealed.lock().unwrap_or_else(PoisonError::into_inner);
-        if std::mem::replace(&mut *last_sealed, Instant::now()).elapsed() > BUSY_SEGMENT {
-            *self.index.lock().unwrap_or_else(PoisonError::into_inner) = Vec::new();
+        let mut last_sealed = lock(&self.last_sealed);
+        let previous_sealing = std::mem::replace(&mut *last_sealed, Instant::now());
+        if previous_sealing.elapsed() > BUSY_SEGMENT {
+            *lock(&self.index) = Vec::new();
             return;
         }
+
         let Ok(held) = Arc::try_unwrap(held) else { return };
         let emptied = held.emptied();
-        let mut kept = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = lock(&self.held);
         // One per writer is enough, since each has one open segment.
         if kept.len() < self.next_segment_wanted.len() {
             kept.push(emptied);
@@ -174,7 +185,7 @@ impl Maintenance {
 
     /// Takes a writer's spare segment, if one is ready.
     pub(super) fn take_next_segment(&self, writer: usize) -> Option<Open> {
-        let mut next_segments = self.next_segments.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next_segments = lock(&self.next_segments);
         let next_segment = next_segments.remove(&writer);
         if let Some(flag) = self.next_segment_wanted.get(writer) {
             flag.store(false, Ordering::Relaxed);
@@ -188,10 +199,12 @@ pub(super) fn run(core: &Arc<Core>) {
     let tasks = &core.maintenance.tasks;
     tasks.waker(0).register();
     lower_priority();
+
     if let Err(stopped) = compact::count_all(core) {
         report(&stopped, "deleted records could not be counted");
     }
     run_compaction(core);
+
     while let Some(task) = tasks.pop_wait(0, || core.tasks_closed()) {
         // Tasks skipped at shutdown are redone by the next start.
         if !core.tasks_closed() && perform(core, task) {
@@ -199,14 +212,9 @@ pub(super) fn run(core: &Arc<Core>) {
             erase::serve(core);
         }
     }
+
     // Spare segments hold no commits, so remove them.
-    let next_segments = std::mem::take(
-        &mut *core
-            .maintenance
-            .next_segments
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner),
-    );
+    let next_segments = std::mem::take(&mut *lock(&core.maintenance.next_segments));
     for next_segment in next_segments.into_values() {
         core.files.remove(next_segment.of.number);
     }
@@ -243,51 +251,47 @@ fn perform(core: &Arc<Core>, task: Task) -> bool {
             if sealed.is_err() {
                 core.maintenance.seal_failed.store(true, Ordering::Relaxed);
             }
-            core.maintenance.sealed.1.notify_all();
+            core.maintenance.seal_attempted.notify_all();
             if let Err(error) = sealed {
                 tracing::error!(%error, "a segment could not be sealed; it is tried again at the next start");
             }
             sealed.is_ok()
         }
         Task::NextSegment(writer) => {
-            // Recreate an existing spare segment, because this task also probes whether writes work.
-            let old = core
-                .maintenance
-                .next_segments
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .remove(&writer);
-            if let Some(old) = old {
-                core.files.remove(old.of.number);
-            }
-            let room = core.options.segment_bytes;
-            match core.create(writer, PROBE_BYTES.min(room), room, Purpose::Records) {
-                Ok(next_segment) => {
-                    core.note_success();
-                    let mut next_segments = core
-                        .maintenance
-                        .next_segments
-                        .lock()
-                        .unwrap_or_else(PoisonError::into_inner);
-                    next_segments.insert(writer, next_segment);
-                }
-                Err(error) => {
-                    // The writer creates a segment itself when it needs one, and reports any failure.
-                    tracing::warn!(%error, "the next segment could not be made yet");
-                    core.maintenance.next_segment_wanted[writer].store(false, Ordering::Relaxed);
-                }
-            }
+            create_spare_segment(core, writer);
             false
         }
         Task::Compact => {
             core.maintenance.compaction_wanted.store(false, Ordering::Relaxed);
             // Sealing that failed for lack of space may work now, and lets compaction free more.
             if core.maintenance.seal_failed.swap(false, Ordering::Relaxed) {
-                complete(core)
-                    .into_iter()
-                    .for_each(|number| core.maintenance.request(Task::Seal(number)));
+                for number in complete(core) {
+                    core.maintenance.request(Task::Seal(number));
+                }
             }
             true
+        }
+    }
+}
+
+/// Creates the segment that a writer will use next.
+fn create_spare_segment(core: &Core, writer: usize) {
+    // Recreate an existing spare segment, because this task also probes whether writes work.
+    let old = lock(&core.maintenance.next_segments).remove(&writer);
+    if let Some(old) = old {
+        core.files.remove(old.of.number);
+    }
+
+    let room = core.options.segment_bytes;
+    match core.create(writer, PROBE_BYTES.min(room), room, Purpose::Records) {
+        Ok(next_segment) => {
+            core.note_success();
+            lock(&core.maintenance.next_segments).insert(writer, next_segment);
+        }
+        Err(error) => {
+            // The writer creates a segment itself when it needs one, and reports any failure.
+            tracing::warn!(%error, "the next segment could not be made yet");
+            core.maintenance.next_segment_wanted[writer].store(false, Ordering::Relaxed);
         }
     }
 }
@@ -314,31 +318,23 @@ pub(super) fn seal_complete(core: &Arc<Core>) -> Result<(), StoreError> {
 
 /// Counts recent deletions, then compacts until no segment is worth rewriting or a compaction fails.
 pub(super) fn run_compaction(core: &Arc<Core>) {
-    let _waiters = std::mem::take(
-        &mut *core
-            .maintenance
-            .compaction_waiters
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner),
-    );
-    let deleted = std::mem::take(
-        &mut *core
-            .maintenance
-            .deleted
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner),
-    );
+    // The waiting callers wake when this function returns and drops their senders.
+    let _waiters = std::mem::take(&mut *lock(&core.maintenance.compaction_waiters));
+
+    let deleted = std::mem::take(&mut *lock(&core.maintenance.deleted));
     for (stream, ranges) in deleted {
         if let Err(error) = compact::count(&core.reader, stream, &ranges) {
             tracing::error!(%error, "deleted records could not be counted");
         }
     }
+
     let mut mended = core.reader.rebuild_indexes();
     loop {
         let inputs = compact::candidates(core);
         if inputs.is_empty() || core.tasks_closed() {
             return;
         }
+
         let compacted = compact::compact(core, &inputs);
         let before = std::mem::replace(&mut mended, core.reader.rebuild_indexes());
         match compacted {
@@ -348,13 +344,15 @@ pub(super) fn run_compaction(core: &Arc<Core>) {
             Err(stopped) => {
                 report(&stopped, "segments could not be rewritten");
                 // After a transient error the inputs stay candidates; after any other they are excluded.
-                let is_full = match &stopped {
+                let is_transient = match &stopped {
                     compact::Stopped::Io(error) => TRANSIENT.contains(&error.kind()),
                     compact::Stopped::Store(error) => *error == StoreError::NotCommitted,
                     compact::Stopped::Closed => true,
                 };
-                for input in inputs.iter().filter(|_| !is_full) {
-                    input.compaction_failed.store(true, Ordering::Relaxed);
+                if !is_transient {
+                    for input in &inputs {
+                        input.compaction_failed.store(true, Ordering::Relaxed);
+                    }
                 }
                 return;
             }
@@ -363,6 +361,7 @@ pub(super) fn run_compaction(core: &Arc<Core>) {
     }
 }
 
+/// Logs why a compaction stopped, unless the reason is that the log is closing.
 pub(super) fn report(stopped: &compact::Stopped, what: &str) {
     if !matches!(stopped, compact::Stopped::Closed) {
         tracing::error!(error = %stopped, "{what}");
@@ -401,33 +400,16 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     if core.health.has_failed() {
         return Err(StoreError::NotCommitted);
     }
+
     file.set_length(of.length).map_err(io)?;
     // A failed sync is fatal: a retry could succeed although the data was lost.
-    file.sync().inspect_err(|_| core.health.fail()).map_err(io)?;
-    let path = core.files.index_path(number);
-    {
-        let pause = |began| throttle(core, began);
-        let mut bytes = core
-            .maintenance
-            .index
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        index::encode_into(&mut bytes, &held, &of, &pause);
-        let written = index::write_with(&*core.files.disk, &path, |file| {
-            let mut descriptor = None;
-            for (n, piece) in direct::align(&mut bytes).chunks(index::SYNC_BYTES).enumerate() {
-                let (began, at) = (Instant::now(), (n * index::SYNC_BYTES) as u64);
-                core.bypass.write_at(file, &mut descriptor, piece, at)?;
-                file.sync()?;
-                pause(began);
-            }
-            Ok(())
-        });
-        written.map_err(io)?;
-        if bytes.capacity() > INDEX_BYTES_KEPT {
-            *bytes = Vec::new();
-        }
+    if let Err(error) = file.sync() {
+        core.health.fail();
+        return Err(io(error));
     }
+
+    let path = core.files.index_path(number);
+    write_index(core, &path, &held, &of).map_err(io)?;
     let index = core.files.disk.open(&path).map_err(io)?;
     let summary = Summary::read(&*index, &of)
         .map_err(io)?
@@ -441,8 +423,8 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
             .map(|(realm, usage)| (realm.clone(), *usage))
             .collect()
     };
-    for (realm, (lsn, bytes)) in &usage {
-        change.usage(realm, *lsn, *bytes);
+    for (realm, saved) in &usage {
+        change.usage(realm, saved.lsn, saved.bytes);
     }
     let state = State::Sealed {
         writer: writer as u64,
@@ -462,17 +444,48 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     sealed
         .dead_bytes
         .store(dead_bytes(core, &sealed, &held), Ordering::Relaxed);
+
     let mut view = core.view.write();
     view.switch(&[number], [sealed]);
-    for (realm, (lsn, _)) in usage {
-        if view.usage.get(&realm).is_some_and(|(newest, _)| *newest == lsn) {
+    // The manifest now has these usages. The view keeps those that a later commit has changed meanwhile.
+    for (realm, saved) in usage {
+        if view
+            .usage
+            .get(&realm)
+            .is_some_and(|newest| newest.lsn == saved.lsn)
+        {
             view.usage.remove(&realm);
         }
     }
     drop(view);
-    // An import writes other streams to each segment.
+
+    // An import writes other streams to each segment, so its index is not worth recycling.
     if !core.is_importing.load(Ordering::Relaxed) {
         core.maintenance.recycle_memory_index(held);
+    }
+    Ok(())
+}
+
+/// Encodes a segment's index and writes it to `path`, in synced pieces with pauses between them.
+fn write_index(core: &Core, path: &Path, held: &MemoryIndex, of: &SegmentVersion) -> std::io::Result<()> {
+    let pause = |began| throttle(core, began);
+    let mut bytes = lock(&core.maintenance.index);
+    index::encode_into(&mut bytes, held, of, &pause);
+
+    index::write_with(&*core.files.disk, path, |file| {
+        let mut descriptor = None;
+        for (n, piece) in direct::align(&mut bytes).chunks(index::SYNC_BYTES).enumerate() {
+            let began = Instant::now();
+            let at = (n * index::SYNC_BYTES) as u64;
+            core.bypass.write_at(file, &mut descriptor, piece, at)?;
+            file.sync()?;
+            pause(began);
+        }
+        Ok(())
+    })?;
+
+    if bytes.capacity() > INDEX_BYTES_KEPT {
+        *bytes = Vec::new();
     }
     Ok(())
 }
@@ -492,10 +505,19 @@ fn throttle(core: &Core, began: Instant) {
 fn dead_bytes(core: &Core, sealed: &Sealed, held: &MemoryIndex) -> u64 {
     let view = core.view.read();
     let deletes = view.hot.iter().flat_map(|hot| &hot.held.deletes);
-    let dead = deletes.filter_map(|(stream, ranges)| {
-        let entries = held.streams.get(stream)?;
-        let dead = sealed.newly_dead(*stream, ranges, entries.first()?.seq, entries.last()?.seq);
-        Some(dead.into_iter().flat_map(|range| within(entries, range)))
-    });
-    dead.flatten().map(|e| u64::from(e.bytes.max(1))).sum()
+
+    let mut bytes = 0;
+    for (stream, ranges) in deletes {
+        if let Some(entries) = held.streams.get(stream)
+            && let Some(first) = entries.first()
+            && let Some(last) = entries.last()
+        {
+            for range in sealed.newly_dead(*stream, ranges, first.seq, last.seq) {
+                // An empty record counts as one byte.
+                let sizes = within(entries, range).iter().map(|e| u64::from(e.bytes.max(1)));
+                bytes += sizes.sum::<u64>();
+            }
+        }
+    }
+    bytes
 }

@@ -35,14 +35,32 @@ pub fn beyond(first: u64, now: SystemTime) -> u64 {
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_millis() as u64);
     let by_time = now_ms.saturating_mul(SEQS_PER_MS);
-    match by_time > first.max(SKIPPED_SEQS) {
-        true => by_time,
-        false => first.saturating_add(SKIPPED_SEQS),
+    if by_time > first.max(SKIPPED_SEQS) {
+        by_time
+    } else {
+        first.saturating_add(SKIPPED_SEQS)
     }
 }
 
 /// Special writer number for segments produced by an import or a compaction.
 pub(super) const REWRITTEN: u64 = u32::MAX as u64;
+
+/// A realm's usage as of one commit.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Usage {
+    /// The number of the commit that set the usage.
+    pub(super) lsn: u64,
+    pub(super) bytes: u64,
+}
+
+impl Usage {
+    /// Takes the value that commit `lsn` has set, unless the present value is from a later commit.
+    pub(super) fn update(&mut self, lsn: u64, bytes: u64) {
+        if self.lsn <= lsn {
+            *self = Self { lsn, bytes };
+        }
+    }
+}
 
 /// A segment's state in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +73,7 @@ pub(super) enum State {
         length: u64,
         last_lsn: u64,
     },
-    /// Its records were moved or deleted. Its files may still exist.
+    /// The segment's records were moved or deleted. Its files may still exist.
     Removed,
 }
 
@@ -83,9 +101,9 @@ impl State {
             return Bytes::from_static(&[0]);
         };
         let mut bytes = vec![1];
-        [writer, salt, length, last_lsn]
-            .iter()
-            .for_each(|n| bytes.extend_from_slice(&n.to_le_bytes()));
+        for number in [writer, salt, length, last_lsn] {
+            bytes.extend_from_slice(&number.to_le_bytes());
+        }
         bytes.into()
     }
 
@@ -215,12 +233,12 @@ pub(crate) fn mark_copied(first: u64, control: &dyn ManifestStore) -> Result<(),
 /// The manifest's contents.
 #[derive(Default)]
 pub(super) struct Manifest {
-    /// By number, ascending.
+    /// The number and state of each segment, in ascending order.
     pub(super) segments: Vec<(u64, State)>,
     /// Per writer: the numbers of its newest sealed segment and of the last commit in it.
     pub(super) writers: HashMap<u32, (u64, u64)>,
-    /// Per realm: the number of the commit that set its usage, and that usage in bytes.
-    pub(super) usage: HashMap<RealmId, (u64, u64)>,
+    /// Each realm's usage at the last sealing.
+    pub(super) usage: HashMap<RealmId, Usage>,
     /// A migration's resume cursor.
     pub(super) migrated: Option<Bytes>,
     /// See [`super::SegmentLog::first_seq`]; 0 if nothing ever set it.
@@ -239,8 +257,8 @@ pub(super) fn load(control: &dyn ManifestStore) -> Result<Manifest, StoreError> 
             list.segments.push((u64::from_be_bytes(number), state));
         } else if let Some(realm) = key.strip_prefix(USAGE) {
             let realm = std::str::from_utf8(realm).map_err(|_| StoreError::Damaged)?;
-            let usage = decode_pair(&value).ok_or(StoreError::Damaged)?;
-            list.usage.insert(RealmId(realm.into()), usage);
+            let (lsn, bytes) = decode_pair(&value).ok_or(StoreError::Damaged)?;
+            list.usage.insert(RealmId(realm.into()), Usage { lsn, bytes });
         } else if let Some(writer) = key.strip_prefix(WRITER) {
             let writer = writer.try_into().map_err(|_| StoreError::Damaged)?;
             let newest = decode_pair(&value).ok_or(StoreError::Damaged)?;
@@ -277,8 +295,8 @@ pub(super) fn usage(control: &dyn ManifestStore, realm: &RealmId, done: crate::D
     );
 }
 
-/// The first `max` usages after `after` that are not 0. `recent` overrides the manifest, and holds at least its own
-/// first `max` of those.
+/// Lists the first `max` realms after `after` whose usage is not 0. `recent` holds usages that override the manifest's. It
+/// must reach at least to its own `max`th realm with a usage above 0.
 pub(super) fn usages(
     scan: &dyn Fn(Vec<u8>, usize) -> Result<Records, StoreError>,
     recent: BTreeMap<RealmId, u64>,
@@ -287,8 +305,12 @@ pub(super) fn usages(
 ) -> Result<Vec<(RealmId, u64)>, StoreError> {
     /// A little more than the key and value of a usage commonly take.
     const USAGE_BYTES: usize = 64;
-    let (mut all, mut stored, mut last) = (recent, 0, after.map(usage_key));
+
+    let mut all = recent;
+    let mut stored = 0;
+    let mut last = after.map(usage_key);
     while stored < max {
+        // A zero byte after the last key gives the lowest key that follows it.
         let from = last
             .take()
             .map_or(USAGE.to_vec(), |key| [&key[..], &[0]].concat());
@@ -298,13 +320,17 @@ pub(super) fn usages(
             };
             let realm = std::str::from_utf8(realm).map_err(|_| StoreError::Damaged)?;
             let (_, bytes) = decode_pair(&value).ok_or(StoreError::Damaged)?;
-            stored += usize::from(*all.entry(RealmId(realm.into())).or_insert(bytes) > 0);
+            let newest_bytes = *all.entry(RealmId(realm.into())).or_insert(bytes);
+            if newest_bytes > 0 {
+                stored += 1;
+            }
             last = Some(key);
         }
         if last.is_none() {
             break;
         }
     }
+
     Ok(all
         .into_iter()
         .filter(|(_, bytes)| *bytes > 0)
@@ -314,6 +340,7 @@ pub(super) fn usages(
 
 fn decode_pair(value: &[u8]) -> Option<(u64, u64)> {
     let mut rest = FieldReader(value);
-    let (a, b) = (rest.u64()?, rest.u64()?);
+    let a = rest.u64()?;
+    let b = rest.u64()?;
     rest.0.is_empty().then_some((a, b))
 }

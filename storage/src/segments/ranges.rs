@@ -24,22 +24,24 @@ impl Ranges {
     /// The end of the range that contains `n`.
     pub(super) fn end_of(&self, n: u64) -> Option<u64> {
         let before = self.0.partition_point(|(from, _)| *from <= n).checked_sub(1)?;
-        Some(self.0[before].1).filter(|to| n <= *to)
+        let (_, to) = self.0[before];
+        (n <= to).then_some(to)
     }
 
     /// The pieces of `from..=to` that are not in the set.
     pub(super) fn gaps(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
-        let mut ranges = self.0[self.0.partition_point(|r| r.1 < from)..].iter();
+        let first_relevant = self.0.partition_point(|(_, end)| *end < from);
+        let mut ranges = self.0[first_relevant..].iter();
         let mut next = Some(from);
         std::iter::from_fn(move || {
             loop {
                 let from = next.take().filter(|from| *from <= to)?;
-                let Some(range) = ranges.next() else {
+                let Some(&(start, end)) = ranges.next() else {
                     return Some((from, to));
                 };
-                next = range.1.checked_add(1);
-                if from < range.0 {
-                    return Some((from, to.min(range.0 - 1)));
+                next = end.checked_add(1);
+                if from < start {
+                    return Some((from, to.min(start - 1)));
                 }
             }
         })
@@ -50,26 +52,31 @@ impl Ranges {
         if from > to {
             return;
         }
-        // Merge with the ranges that it overlaps or adjoins.
+
+        // The ranges at `begin..end` overlap or adjoin the new one, and are merged with it.
         let begin = self
             .0
-            .partition_point(|r| r.1.checked_add(1).is_some_and(|next| next < from));
+            .partition_point(|(_, last)| last.checked_add(1).is_some_and(|next| next < from));
         let end = self
             .0
-            .partition_point(|r| to.checked_add(1).is_none_or(|next| r.0 <= next));
-        if let (Some(first), Some(last)) = (self.0.get(begin), end.checked_sub(1).and_then(|e| self.0.get(e)))
-            && begin < end
+            .partition_point(|(first, _)| to.checked_add(1).is_none_or(|next| *first <= next));
+        if begin < end
+            && let Some(&(first, _)) = self.0.get(begin)
+            && let Some(&(_, last)) = self.0.get(end - 1)
         {
-            from = from.min(first.0);
-            to = to.max(last.1);
+            from = from.min(first);
+            to = to.max(last);
         }
         self.0.splice(begin..end.max(begin), [(from, to)]);
     }
 
     pub(super) fn add_all(&mut self, other: &Self) {
-        match self.0.is_empty() {
-            true => self.0.clone_from(&other.0),
-            false => other.0.iter().for_each(|(from, to)| self.add(*from, *to)),
+        if self.0.is_empty() {
+            self.0.clone_from(&other.0);
+        } else {
+            for (from, to) in &other.0 {
+                self.add(*from, *to);
+            }
         }
     }
 }

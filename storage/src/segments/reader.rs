@@ -1,35 +1,27 @@
 //! Finding and reading records, on the reader threads.
 //!
-//! A stream's records can be spread over any number of segments. A read merges their index entries by sequence number and
-//! skips deleted ones. Neighbouring records are then fetched with one file read, and returned as slices of its buffer.
-//! Where a stream lies in the sealed segments (its *route*) is cached until the set of those segments changes. Every
-//! record's checksum is verified. A damaged index is rebuilt and the read retried; a damaged record is never returned.
+//! A stream's records can be spread over any number of segments. A read finds those, and opens a [`Cursor`] on them.
+//! Where a stream lies in the sealed segments (its *route*) is cached until the set of those segments changes. If a read
+//! meets a damaged index, the index is rebuilt and the read retried.
 
-use super::ahead::{self, Ahead};
-use super::disk::DiskFile;
+use super::ahead::Ahead;
+use super::cursor::{Cursor, Location, Source};
 use super::format::Entry;
-use super::index::{Row, read_failed};
+use super::index::Row;
 use super::ranges::Ranges;
 use super::view::{Sealed, Shared, View};
 use crate::StoreError;
 use crate::log::{IndexEntry, Record};
 use crate::stream::Stream;
-use bytes::Bytes;
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Records at most this far apart are fetched together, since reading the gap costs less than another read.
-const GAP_BYTES: u64 = 16 * 1024;
-/// Limit on a combined read, so that a caller who keeps one record pins little other memory.
-const PIECE_BYTES: u64 = 256 * 1024;
-/// Index blocks read at once during a scan.
-const BLOCKS_AHEAD: usize = 4;
 /// The route cache is cleared when it exceeds this many rows, deleted ranges and streams in total.
 ///
 /// That refuses nothing: the next read of a stream builds its route again.
 const ROUTE_ROWS_MAX: usize = 256 * 1024;
-/// Routes that stay cached only because a listing has passed them. It is more than a page of any caller.
+/// The most routes that stay cached only because a listing has passed their streams. It exceeds any caller's page size.
 pub(super) const LISTED_ROUTES_MAX: usize = 8192;
 
 /// A stream's index rows and deletions in the sealed segments.
@@ -49,7 +41,7 @@ impl Route {
         Ok(Self { rows, deleted })
     }
 
-    /// What it counts against [`ROUTE_ROWS_MAX`].
+    /// The amount that this route counts against [`ROUTE_ROWS_MAX`].
     fn weight(&self) -> usize {
         self.rows.len() + self.deleted.as_slice().len() + 1
     }
@@ -59,10 +51,27 @@ impl Route {
 #[derive(Default)]
 struct Routes {
     generation: u64,
-    rows: usize,
+    /// The sum of the cached routes' weights.
+    weight: usize,
     routes: HashMap<Stream, Arc<Route>>,
-    /// Those that listings have added, oldest first.
+    /// The streams whose routes were added by listings, oldest first.
     listed: VecDeque<Stream>,
+}
+
+/// What a route was built for, which decides how long it stays cached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RouteUse {
+    Read,
+    Listing,
+}
+
+/// Which records a read returns if some of them are damaged.
+#[derive(Clone, Copy)]
+enum OnDamage {
+    /// The records before the first damaged one.
+    Stop,
+    /// All intact records.
+    Skip,
 }
 
 /// The read path, shared by the reader threads and by compaction.
@@ -78,149 +87,6 @@ pub(super) struct Reader {
     pub(super) visited: std::sync::atomic::AtomicU64,
 }
 
-/// An iterator over a stream's index entries in one segment, hot or sealed (`Cold`).
-pub(super) enum Source {
-    Hot {
-        /// The segment's number.
-        number: u64,
-        file: Arc<dyn DiskFile>,
-        entries: Vec<Entry>,
-        at: usize,
-    },
-    Cold {
-        sealed: Arc<Sealed>,
-        row: Row,
-        /// The entries of the blocks read last.
-        entries: Vec<Entry>,
-        at: usize,
-        /// The first block after `entries`.
-        next_block: usize,
-    },
-}
-
-impl Source {
-    /// A source for one row of a sealed segment.
-    pub(super) fn cold(sealed: &Arc<Sealed>, row: Row) -> Self {
-        Self::Cold {
-            sealed: sealed.clone(),
-            row,
-            entries: Vec::new(),
-            at: 0,
-            next_block: 0,
-        }
-    }
-
-    /// A lower bound on the next sequence number, without I/O. `None` if the source is exhausted.
-    fn next_seq(&self) -> Option<u64> {
-        match self {
-            Self::Hot { entries, at, .. } => entries.get(*at).map(|e| e.seq),
-            Self::Cold {
-                entries,
-                at,
-                next_block,
-                row,
-                ..
-            } => match entries.get(*at) {
-                Some(entry) => Some(entry.seq),
-                None if *next_block == 0 => Some(row.first),
-                // A lower bound: the caller reads the next block when this source has the lowest number.
-                None if *next_block < row.blocks() => entries.last().map(|e| e.seq.saturating_add(1)),
-                None => None,
-            },
-        }
-    }
-
-    /// Advances to the first record numbered `seq` or higher.
-    fn seek(&mut self, seq: u64) -> Result<(), StoreError> {
-        match self {
-            Self::Hot { entries, at, .. } => {
-                *at += entries[*at..].partition_point(|e: &Entry| e.seq < seq);
-                Ok(())
-            }
-            Self::Cold {
-                sealed,
-                row,
-                entries,
-                at,
-                next_block,
-            } => {
-                *at += entries[*at..].partition_point(|e| e.seq < seq);
-                if *at < entries.len()
-                    || *next_block >= row.blocks()
-                    || (*next_block == 0 && seq <= row.first)
-                {
-                    return Ok(());
-                }
-                if seq > row.last {
-                    (*at, *next_block) = (0, row.blocks());
-                    entries.clear();
-                    return Ok(());
-                }
-                // Find the last block that begins at or below `seq`.
-                let (mut low, mut high) = match row.block_of(seq) {
-                    Some(block) if block >= *next_block => (block, block),
-                    _ => (*next_block, row.blocks()),
-                };
-                while high - low > 1 {
-                    let middle = low + (high - low) / 2;
-                    let block = sealed.read_index(|index| row.entries(index, middle, middle + 1))?;
-                    match block.first() {
-                        Some(first) if first.seq <= seq => low = middle,
-                        _ => high = middle,
-                    }
-                }
-                let to = (low + BLOCKS_AHEAD).min(row.blocks());
-                *entries = sealed.read_index(|index| row.entries(index, low, to))?;
-                (*at, *next_block) = (entries.partition_point(|e| e.seq < seq), to);
-                if *at == entries.len() {
-                    // `seq` falls between two blocks.
-                    return self.fill();
-                }
-                Ok(())
-            }
-        }
-    }
-
-    /// Loads the next entry into memory, if there is one.
-    fn fill(&mut self) -> Result<(), StoreError> {
-        if let Self::Cold {
-            sealed,
-            row,
-            entries,
-            at,
-            next_block,
-        } = self
-            && *at >= entries.len()
-            && *next_block < row.blocks()
-        {
-            let to = (*next_block + BLOCKS_AHEAD).min(row.blocks());
-            *entries = sealed.read_index(|index| row.entries(index, *next_block, to))?;
-            (*at, *next_block) = (0, to);
-        }
-        Ok(())
-    }
-
-    fn peek(&self) -> Option<Entry> {
-        match self {
-            Self::Hot { entries, at, .. } | Self::Cold { entries, at, .. } => entries.get(*at).copied(),
-        }
-    }
-
-    fn advance(&mut self) {
-        match self {
-            Self::Hot { at, .. } | Self::Cold { at, .. } => *at += 1,
-        }
-    }
-
-    /// The segment's number and file.
-    fn file(&self) -> Result<(u64, Arc<dyn DiskFile>), StoreError> {
-        match self {
-            Self::Hot { number, file, .. } => Ok((*number, file.clone())),
-            Self::Cold { sealed, .. } => Ok((sealed.of.number, sealed.segment()?)),
-        }
-    }
-}
-
 /// The records that a read requests.
 #[derive(Clone, Copy)]
 enum Selection<'a> {
@@ -228,137 +94,6 @@ enum Selection<'a> {
     From(u64, usize),
     /// These sequence numbers, in ascending order.
     Exactly(&'a [u64]),
-}
-
-/// A merging iterator over a point-in-time view of a stream.
-pub(super) struct Cursor {
-    pub(super) sources: Vec<Source>,
-    pub(super) deleted: Ranges,
-}
-
-impl Cursor {
-    pub(super) fn seek(&mut self, seq: u64) -> Result<(), StoreError> {
-        self.sources.iter_mut().try_for_each(|source| source.seek(seq))
-    }
-
-    /// Returns the next live entry, with the index of its source.
-    pub(super) fn next(&mut self) -> Result<Option<(usize, Entry)>, StoreError> {
-        loop {
-            let nearest = self
-                .sources
-                .iter()
-                .enumerate()
-                .filter_map(|(n, source)| Some((source.next_seq()?, n)))
-                .min();
-            let Some((_, n)) = nearest else { return Ok(None) };
-            let source = &mut self.sources[n];
-            let Some(entry) = source.peek() else {
-                source.fill()?;
-                continue;
-            };
-            source.advance();
-            match self.deleted.end_of(entry.seq) {
-                None => return Ok(Some((n, entry))),
-                Some(last) => source.seek(last.saturating_add(1))?,
-            }
-        }
-    }
-
-    /// Reads the records of the entries in `found`, in the order given.
-    ///
-    /// # Errors
-    /// [`StoreError::Damaged`] if any record is damaged.
-    pub(super) fn fetch(&self, found: &[(usize, Entry)]) -> Result<Vec<Record>, StoreError> {
-        let records = self.fetch_each(found)?.into_iter().collect();
-        Option::ok_or(records, StoreError::Damaged)
-    }
-
-    /// What follows the entries in `found`, in the segment of the last one.
-    fn ahead_of(&self, found: &[(usize, Entry)]) -> Option<Ahead> {
-        let (last, _) = *found.last()?;
-        let page = found.iter().filter(|(source, _)| *source == last);
-        Some(Ahead {
-            range: ahead::following(page.map(|(_, entry)| entry))?,
-            file: self.sources[last].file().ok()?.1,
-        })
-    }
-
-    /// Like [`Self::fetch`], but returns `None` for each damaged record.
-    fn fetch_each(&self, found: &[(usize, Entry)]) -> Result<Vec<Option<Record>>, StoreError> {
-        let mut order: Vec<usize> = (0..found.len()).collect();
-        let is_sorted = found
-            .windows(2)
-            .all(|w| w[0].0 == w[1].0 && w[0].1.offset <= w[1].1.offset);
-        if !is_sorted {
-            order.sort_by_key(|at| (found[*at].0, found[*at].1.offset));
-        }
-        let mut records: Vec<Option<Record>> = vec![None; found.len()];
-        let mut rest = &order[..];
-        while let Some(first) = rest.first() {
-            let (source, begin) = (found[*first].0, u64::from(found[*first].1.offset));
-            let mut end = found[*first].1.end();
-            let mut count = 1;
-            for at in &rest[1..] {
-                let (next_source, next) = &found[*at];
-                if *next_source != source
-                    || u64::from(next.offset) > end + GAP_BYTES
-                    || next.end().max(end) - begin > PIECE_BYTES
-                {
-                    break;
-                }
-                end = end.max(next.end());
-                count += 1;
-            }
-            let (part, later) = rest.split_at(count);
-            rest = later;
-            let (number, file) = self.sources[source].file()?;
-            let read = |begin: u64, end: u64| {
-                let mut piece = vec![0; (end - begin) as usize];
-                file.read_at(&mut piece, begin).map_err(read_failed)?;
-                Ok(Bytes::from(piece))
-            };
-            let piece = match read(begin, end) {
-                // Part of the range is unreadable, so read each record separately.
-                Err(StoreError::Damaged) => None,
-                piece => Some(piece?),
-            };
-            for at in part {
-                let entry = &found[*at].1;
-                let from = u64::from(entry.offset);
-                let bytes = match &piece {
-                    Some(piece) => {
-                        let from = (from - begin) as usize;
-                        piece.slice(from..from + entry.bytes as usize)
-                    }
-                    None => read(from, entry.end()).unwrap_or_default(),
-                };
-                match crc32c::crc32c(&bytes) == entry.crc {
-                    true => {
-                        records[*at] = Some(Record {
-                            seq: entry.seq,
-                            bytes,
-                        });
-                    }
-                    false => log_damage(number, entry.offset),
-                }
-            }
-        }
-        Ok(records)
-    }
-}
-
-/// Logs the location of a damaged record, unless it is the one logged last.
-fn log_damage(segment: u64, offset: u32) {
-    static LAST: Mutex<(u64, u32)> = Mutex::new((0, 0));
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
-    if std::mem::replace(&mut *last, (segment, offset)) != (segment, offset) {
-        let file = format!("{segment:016x}.seg");
-        tracing::error!(
-            file,
-            offset,
-            "a record of the log is damaged: drover verify lists all damage"
-        );
-    }
 }
 
 impl Reader {
@@ -386,6 +121,7 @@ impl Reader {
             before = mended;
             result = read(self);
         }
+
         if matches!(result, Err(StoreError::Damaged)) {
             self.is_damaged.store(true, Ordering::Relaxed);
         }
@@ -397,38 +133,42 @@ impl Reader {
         let mut mended = self.mended.lock().unwrap_or_else(PoisonError::into_inner);
         let sealed = self.view.read().sealed.clone();
         for segment in sealed.iter().filter(|segment| segment.wants_index()) {
-            *mended += u64::from(segment.rebuild_index());
+            if segment.rebuild_index() {
+                *mended += 1;
+            }
         }
         *mended
     }
 
-    /// Keeps the intact records: those before the first damaged one if `is_prefix`, otherwise all. Fails if damage leaves
-    /// none.
-    fn intact(&self, records: Vec<Option<Record>>, is_prefix: bool) -> Result<Vec<Record>, StoreError> {
+    /// Keeps the intact records that `on_damage` selects. Fails if damage leaves none.
+    fn intact(&self, records: Vec<Option<Record>>, on_damage: OnDamage) -> Result<Vec<Record>, StoreError> {
         let asked = records.len();
-        let intact: Vec<Record> = match is_prefix {
-            true => records.into_iter().map_while(|record| record).collect(),
-            false => records.into_iter().flatten().collect(),
+        let intact: Vec<Record> = match on_damage {
+            OnDamage::Stop => records.into_iter().map_while(|record| record).collect(),
+            OnDamage::Skip => records.into_iter().flatten().collect(),
         };
+
         if intact.len() < asked {
             self.is_damaged.store(true, Ordering::Relaxed);
         }
-        match intact.is_empty() && asked > 0 {
-            true => Err(StoreError::Damaged),
-            false => Ok(intact),
+        if intact.is_empty() && asked > 0 {
+            return Err(StoreError::Damaged);
         }
+        Ok(intact)
     }
 
     /// [`crate::Store::index`].
     pub(super) fn index(&self, stream: Stream, from: u64, max: usize) -> Result<Vec<IndexEntry>, StoreError> {
         let mut cursor = self.open(stream, Selection::From(from, max))?;
         cursor.seek(from)?;
+
         let mut page = Vec::new();
         while page.len() < max
-            && let Some((source, entry)) = cursor.next()?
+            && let Some(Location { source, entry }) = cursor.next()?
         {
             page.push(entry.index_entry());
-            // No other source can come between consecutive numbers.
+
+            // No other source can come between consecutive numbers, so those are taken without merging.
             let source = &mut cursor.sources[source];
             let (Source::Hot { entries, at, .. } | Source::Cold { entries, at, .. }) = source;
             let rest = entries[*at..].iter().zip(1..).take(max - page.len());
@@ -451,21 +191,25 @@ impl Reader {
         records_max: usize,
         bytes_max: usize,
     ) -> Result<(Vec<Record>, Option<Ahead>), StoreError> {
-        let mut stream = self.open(stream, Selection::From(from, records_max))?;
-        stream.seek(from)?;
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut cursor = self.open(stream, Selection::From(from, records_max))?;
+        cursor.seek(from)?;
+
+        let mut found = Vec::new();
+        let mut bytes = 0;
         while found.len() < records_max
-            && let Some((source, entry)) = stream.next()?
+            && let Some(location) = cursor.next()?
         {
-            bytes += entry.bytes as usize;
-            found.push((source, entry));
+            bytes += location.entry.bytes as usize;
+            found.push(location);
             if bytes >= bytes_max {
                 break;
             }
         }
-        let records = self.intact(stream.fetch_each(&found)?, true)?;
+
+        let records = self.intact(cursor.fetch_each(&found)?, OnDamage::Stop)?;
         let is_full = found.len() == records_max || bytes >= bytes_max;
-        Ok((records, is_full.then(|| stream.ahead_of(&found)).flatten()))
+        let ahead = if is_full { cursor.ahead_of(&found) } else { None };
+        Ok((records, ahead))
     }
 
     /// [`crate::Store::read_seqs`].
@@ -481,35 +225,34 @@ impl Reader {
         if ascending.is_empty() {
             return Ok(Vec::new());
         }
-        let mut stream = self.open(stream, Selection::Exactly(&ascending))?;
-        let mut at: HashMap<u64, (usize, Entry)> = HashMap::with_capacity(ascending.len());
-        let mut ahead = None;
+
+        // A cursor only moves forwards, so the records are located in ascending order.
+        let mut cursor = self.open(stream, Selection::Exactly(&ascending))?;
+        let mut locations: HashMap<u64, Location> = HashMap::with_capacity(ascending.len());
+        let mut current: Option<Location> = None;
         for seq in ascending {
-            // The last seek may already have passed this number.
-            if ahead.is_some_and(|(_, entry): (usize, Entry)| entry.seq > seq) {
-                continue;
+            // The last seek may already have reached or passed this number.
+            if current.is_none_or(|location| location.entry.seq < seq) {
+                cursor.seek(seq)?;
+                current = cursor.next()?;
             }
-            if ahead.is_none_or(|(_, entry)| entry.seq < seq) {
-                stream.seek(seq)?;
-                ahead = stream.next()?;
-            }
-            match ahead {
-                Some(found) if found.1.seq == seq => {
-                    at.insert(seq, found);
-                }
-                Some(_) => {}
-                None => break,
+            let Some(location) = current else { break };
+            if location.entry.seq == seq {
+                locations.insert(seq, location);
             }
         }
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        for place in seqs.iter().filter_map(|seq| at.get(seq)) {
-            bytes += place.1.bytes as usize;
-            found.push(*place);
+
+        // The answer and its size limit follow the caller's order.
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        for location in seqs.iter().filter_map(|seq| locations.get(seq)) {
+            bytes += location.entry.bytes as usize;
+            found.push(*location);
             if bytes >= bytes_max {
                 break;
             }
         }
-        self.intact(stream.fetch_each(&found)?, false)
+        self.intact(cursor.fetch_each(&found)?, OnDamage::Skip)
     }
 
     /// Opens a cursor on the stream's current state, which covers at least the `wanted` records.
@@ -539,13 +282,14 @@ impl Reader {
             };
             let route = self.route(stream, generation, &sealed)?;
             let view = self.view.read();
-            // Otherwise a segment was sealed or rewritten meanwhile, and may be missing from both: retry.
+            // A segment that was sealed or rewritten meanwhile may be missing from both the route and the view.
             if view.generation == generation {
                 return Ok(f(&route, &view));
             }
         }
     }
 
+    /// Returns the stream's cached route, or builds it from the indexes of `sealed`.
     fn route(
         &self,
         stream: Stream,
@@ -560,39 +304,43 @@ impl Reader {
                 return Ok(route.clone());
             }
         }
+
         let mut rows = Vec::new();
         for segment in sealed {
             let found = segment.read_index(|index| segment.summary.lookup(index, stream))?;
             rows.extend(found.into_iter().map(|row| (segment.clone(), row)));
         }
-        Ok(self.remember(stream, generation, Route::of(rows)?, false))
+        Ok(self.remember(stream, generation, Route::of(rows)?, RouteUse::Read))
     }
 
-    /// Caches a route, unless its generation is outdated. One that `is_listed` soon makes room for the next, so that a pass
+    /// Caches a route, unless its generation is outdated. A listing's route soon makes room for the next, so that a pass
     /// over all streams neither fills the cache nor displaces the busy ones.
     pub(super) fn remember(
         &self,
         stream: Stream,
         generation: u64,
         route: Route,
-        is_listed: bool,
+        used_by: RouteUse,
     ) -> Arc<Route> {
         let route = Arc::new(route);
         let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
-        if routes.generation < generation || routes.rows > ROUTE_ROWS_MAX {
+        if routes.generation < generation || routes.weight > ROUTE_ROWS_MAX {
             *routes = Routes {
                 generation,
                 ..Routes::default()
             };
         }
+
         if routes.generation == generation && routes.routes.insert(stream, route.clone()).is_none() {
-            routes.rows += route.weight();
-            routes.listed.extend(is_listed.then_some(stream));
+            routes.weight += route.weight();
+            if used_by == RouteUse::Listing {
+                routes.listed.push_back(stream);
+            }
             if routes.listed.len() > LISTED_ROUTES_MAX
                 && let Some(oldest) = routes.listed.pop_front()
                 && let Some(evicted) = routes.routes.remove(&oldest)
             {
-                routes.rows -= evicted.weight();
+                routes.weight -= evicted.weight();
             }
         }
         route
@@ -640,6 +388,7 @@ impl Reader {
                 }
             }
         }
+
         for (sealed, row) in &route.rows {
             if !except.contains(&sealed.of.number) && row.first <= to && from <= row.last {
                 let mut source = Source::cold(sealed, *row);
@@ -677,6 +426,7 @@ fn add_hot(
     for ranges in hot().filter_map(|hot| hot.held.deletes.get(&stream)) {
         deleted.add_all(ranges);
     }
+
     // If one sealed segment covers the whole request, the hot entries need not be copied.
     if let Selection::From(from, count) = wanted
         && deleted.last() < Some(from)
@@ -689,6 +439,7 @@ fn add_hot(
             return deleted;
         }
     }
+
     for hot in hot() {
         if let Some(entries) = hot.held.streams.get(&stream) {
             let entries = match wanted {

@@ -65,6 +65,7 @@ pub(super) fn io_error(file: &Path, error: io::Error) -> OpenError {
 /// The result of parsing a whole segment.
 pub(super) struct Scan {
     pub(super) held: MemoryIndex,
+    /// Each usage that a commit has set, as the commit's number, the realm and its bytes.
     pub(super) usage: Vec<(u64, RealmId, u64)>,
     /// Number and offset of each commit.
     pub(super) commits: Vec<(u64, usize)>,
@@ -89,6 +90,7 @@ pub(super) fn scan(bytes: &[u8], salt: u64) -> Scan {
         is_torn: false,
         is_broken: false,
     };
+
     let follows = |scan: &Scan, contents: &Contents| match scan.commits.last() {
         None => true,
         Some((last, _)) => contents.lsn > *last && contents.previous.is_none_or(|previous| previous == *last),
@@ -102,15 +104,12 @@ pub(super) fn scan(bytes: &[u8], salt: u64) -> Scan {
         scan.held.add(&commit.contents);
         let lsn = commit.contents.lsn;
         scan.commits.push((lsn, scan.end));
-        scan.usage.extend(
-            commit
-                .contents
-                .usage
-                .into_iter()
-                .map(|(realm, bytes)| (lsn, realm, bytes)),
-        );
+        for (realm, bytes) in commit.contents.usage {
+            scan.usage.push((lsn, realm, bytes));
+        }
         scan.end += commit.bytes;
     }
+
     let rest = bytes.get(scan.end..).unwrap_or_default();
     scan.is_torn = rest.iter().any(|b| *b != 0);
     scan.is_broken = scan.is_torn && Commit::next_from(bytes, scan.end + 1, salt).is_some();
@@ -158,7 +157,10 @@ pub(super) fn segment_paths(files: &Files) -> io::Result<BTreeMap<u64, PathBuf>>
 /// Parses the segment number in a file name.
 pub(super) fn number_of(path: &Path) -> Option<u64> {
     let stem = path.file_stem()?.to_str()?;
-    (stem.len() == 16).then(|| u64::from_str_radix(stem, 16).ok())?
+    if stem.len() != 16 {
+        return None;
+    }
+    u64::from_str_radix(stem, 16).ok()
 }
 
 /// Inspects the log with [`scan_log`], then applies the recovery that it needs.
@@ -174,16 +176,23 @@ pub(super) fn recover(
 }
 
 impl Scanned {
+    /// Carries out the recovery steps that the scan has listed.
     fn repair(mut self, control: &dyn ManifestStore) -> Result<Recovered, OpenError> {
         let files = self.files.clone();
-        let (disk, folder) = (&*files.disk, &*files.folder);
+        let disk = &*files.disk;
+        let folder = &*files.folder;
+
         let mut sealed = Vec::with_capacity(self.sealed.len());
         for (of, summary) in std::mem::take(&mut self.sealed) {
-            let summary = summary.map_or_else(|| reindex(&files, &of), Ok)?;
+            let summary = match summary {
+                Some(summary) => summary,
+                None => reindex(&files, &of)?,
+            };
             sealed.push(Arc::new(Sealed::new(of, summary, files.clone())));
         }
         self.view.switch(&[], sealed);
         self.synced.begin()?;
+
         // Unacknowledged commits become visible now, so rewrite and sync them first.
         for Unacknowledged {
             path,
@@ -195,6 +204,7 @@ impl Scanned {
             let kept = file.write_at(&bytes, at).and_then(|()| file.sync());
             kept.map_err(|e| io_error(&path, e))?;
         }
+
         for (path, file, at) in self.torn_tails {
             tracing::warn!(
                 segment = %path.display(),
@@ -204,6 +214,7 @@ impl Scanned {
             let cut = file.set_length(at).and_then(|()| file.sync());
             cut.map_err(|e| io_error(&path, e))?;
         }
+
         for number in &self.obsolete {
             files.remove(*number);
         }
@@ -214,10 +225,12 @@ impl Scanned {
         for path in &self.leftovers {
             disk.remove(path).map_err(|e| io_error(path, e))?;
         }
+
         disk.sync_folder(folder).map_err(|e| io_error(folder, e))?;
         self.change
             .commit(control)
             .map_err(|error| io_error(folder, io::Error::other(error)))?;
+
         Ok(Recovered {
             view: self.view,
             synced: self.synced,
@@ -236,8 +249,10 @@ impl Scanned {
 /// [`OpenError::Unusable`] if the segment is damaged too, and any read or write error.
 pub(super) fn reindex(files: &Files, of: &SegmentVersion) -> Result<Summary, OpenError> {
     let disk = &*files.disk;
-    let (path, index_path) = (files.segment_path(of.number), files.index_path(of.number));
+    let path = files.segment_path(of.number);
+    let index_path = files.index_path(of.number);
     tracing::warn!(index = %index_path.display(), "rebuilding the index of a segment");
+
     let bytes = disk
         .open(&path)
         .and_then(|file| read_all(&*file))
@@ -252,6 +267,7 @@ pub(super) fn reindex(files: &Files, of: &SegmentVersion) -> Result<Summary, Ope
             format_args!("this segment is damaged at byte {}", scan.end),
         ));
     }
+
     index::write(disk, &index_path, &index::encode(&scan.held, of)).map_err(|e| io_error(&index_path, e))?;
     let file = disk.open(&index_path).map_err(|e| io_error(&index_path, e))?;
     Summary::read(&*file, of)

@@ -10,10 +10,11 @@ use std::time::Instant;
 /// Bytes freed in one step.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// Drops the inputs of a compaction. Those that anybody else still reads are left alone, and go at once with their last
-/// reader.
+/// Drops the inputs of a compaction, and shrinks their files step by step. A segment that somebody still reads is left
+/// alone, and is freed all at once when its last reader lets go.
 pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
-    let (first_number, first_lsn) = (core.next_number.load(Relaxed), core.next_lsn.load(Relaxed));
+    let first_number = core.next_number.load(Relaxed);
+    let first_lsn = core.next_lsn.load(Relaxed);
     for (released, segment) in (0..).zip(inputs.into_iter().filter_map(Arc::into_inner)) {
         if segment
             .hot_file
@@ -22,12 +23,15 @@ pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
         {
             continue;
         }
+
         // Space must be freed as fast as the log takes it.
         let is_urgent = || {
             core.next_number.load(Relaxed) > first_number + released + 1
                 || core.tasks_closed()
                 || !core.has_room(Purpose::Records)
         };
+
+        // Dropping a replaced segment unlinks its files, so open them first.
         let files = [segment.index(), segment.segment()];
         drop(segment);
         for file in files.into_iter().flatten().filter(|file| file.is_unlinked()) {
@@ -38,7 +42,7 @@ pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
                 if file.set_length(length).is_err() {
                     break;
                 }
-                // A log without commits has nobody to make way for.
+                // Pause only if the log has had commits meanwhile: otherwise no sync needs the disk.
                 if core.next_lsn.load(Relaxed) > first_lsn {
                     compact::throttle(core, began);
                 }

@@ -17,7 +17,7 @@ pub(crate) const PARTITION: &str = "drover:streams";
 pub(crate) struct Renames {
     /// Each pair in both directions.
     pairs: RwLock<HashMap<Stream, Stream>>,
-    /// Most stores have none, and so take no lock.
+    /// Whether any stream was reset. Most stores have no such stream, and so never lock `pairs`.
     has_any: AtomicBool,
 }
 
@@ -34,7 +34,7 @@ impl Renames {
         Ok(renames)
     }
 
-    /// The log's name for a stream, and the other way round.
+    /// Translates a client's stream to the log's name for it, or the log's name back to the client's.
     #[inline]
     pub(crate) fn other(&self, stream: Stream) -> Stream {
         if !self.has_any.load(Ordering::Acquire) {
@@ -53,7 +53,9 @@ impl Renames {
         for part in parts {
             for run in part.appends.chunk_by_mut(|a, b| a.stream == b.stream) {
                 let stream = self.other(run[0].stream);
-                run.iter_mut().for_each(|append| append.stream = stream);
+                for append in run {
+                    append.stream = stream;
+                }
             }
             for Delete::Entries(stream, _) | Delete::Range(stream, _) in &mut part.deletes {
                 *stream = self.other(*stream);

@@ -101,12 +101,14 @@ impl<'a> Rewriter<'a> {
         };
         part.file.set_length(part.of.length)?;
         part.file.sync()?;
+
         let path = self.files.index_path(part.of.number);
         let bytes = index::encode(&part.held, &part.of);
         match self.throttle {
             Some(throttle) => index::write_paced(&*self.files.disk, &path, &bytes, PIECE_BYTES, throttle)?,
             None => index::write(&*self.files.disk, &path, &bytes)?,
         }
+
         let index = self.files.disk.open(&path)?;
         let summary = Summary::read(&*index, &part.of)?.ok_or_else(|| {
             io::Error::new(
@@ -126,6 +128,7 @@ impl<'a> Rewriter<'a> {
         }))
     }
 
+    /// Writes the pending records and deletions as one commit, creating a segment if none is open.
     fn flush(&mut self) -> io::Result<()> {
         if self.pending.appends.is_empty() && self.pending_deletes.is_empty() {
             return Ok(());
@@ -133,6 +136,7 @@ impl<'a> Rewriter<'a> {
         let batch = std::mem::take(&mut self.pending);
         let deletes = std::mem::take(&mut self.pending_deletes);
         self.pending_bytes = 0;
+
         let part = match &mut self.open {
             Some(part) => part,
             None => {
@@ -140,6 +144,7 @@ impl<'a> Rewriter<'a> {
                 self.open.insert(part)
             }
         };
+
         let at = part.of.length;
         let contents = self
             .encoder
@@ -148,6 +153,7 @@ impl<'a> Rewriter<'a> {
             Some(throttle) => write_paced(&*part.file, self.encoder.bytes(), at, PIECE_BYTES, throttle)?,
             None => part.file.write_at(self.encoder.bytes(), at)?,
         }
+
         part.of.length += self.encoder.bytes().len() as u64;
         part.held.add(&contents);
         self.encoder.recycle(contents);
@@ -173,6 +179,7 @@ fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<Part> {
         writer: REWRITTEN as u32,
         salt: u64::from_le_bytes(salt),
     };
+
     let file = files.disk.create(&files.segment_path(number))?;
     // As in every segment, the header is synced first, so that recovery can identify what a crash leaves.
     file.write_at(&head.encode(), 0)?;

@@ -7,7 +7,7 @@
 use super::disk::Disk;
 use super::format::{Commit, Entry, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::import::{Origin, Records};
-use super::manifest::{self, State};
+use super::manifest::{self, State, Usage};
 use super::ranges::Ranges;
 use super::recover::{io_error, read_all, segment_paths};
 use super::view::Files;
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Segment and entry by sequence number.
+/// A stream's records by sequence number, each with the number of its segment and its index entry.
 type Locations = BTreeMap<u64, (u64, Entry)>;
 
 /// What to do with a compaction's output that the manifest does not list.
@@ -38,8 +38,7 @@ pub(crate) struct Salvage {
     files: Arc<Files>,
     /// The location of each record.
     streams: BTreeMap<([u8; 32], Kind), Locations>,
-    /// Per realm: the number of the commit that set its usage, and that usage in bytes.
-    usage: HashMap<RealmId, (u64, u64)>,
+    usage: HashMap<RealmId, Usage>,
     /// Number of damaged commits, damaged stretches and unreadable segments.
     pub(crate) lost: u64,
     pub(crate) records: u64,
@@ -70,6 +69,7 @@ impl Salvage {
             records: 0,
             first_seq: list.first_seq,
         };
+
         let mut deleted: HashMap<Stream, Ranges> = HashMap::new();
         for (number, path) in segment_paths(&files).map_err(|e| io_error(folder, e))? {
             let bytes = match files.disk.open(&path).and_then(|file| read_all(&*file)) {
@@ -80,6 +80,7 @@ impl Salvage {
                     continue;
                 }
             };
+
             let listed = listed.get(&number);
             let salt = match (SegmentHead::decode(&bytes), listed) {
                 (Some(head), Some(State::Sealed { .. })) if head.store == *store => head.salt,
@@ -90,7 +91,7 @@ impl Salvage {
                 }
                 // The manifest has the salt even if the header is damaged.
                 (_, Some(State::Sealed { salt, .. })) => *salt,
-                // Nothing after it can be parsed. Without data, a crash has interrupted its creation.
+                // Without a salt, no commit can be parsed. A file without data is only an interrupted creation.
                 (None, None) if bytes.iter().skip(SEGMENT_HEAD).any(|byte| *byte != 0) => {
                     tracing::error!(file = %path.display(), "this segment's header is damaged");
                     salvage.lost += 1;
@@ -100,6 +101,8 @@ impl Salvage {
             };
             salvage.search_segment(number, &bytes, salt, &mut deleted);
         }
+
+        // Deletions are applied last, since they can be in any segment.
         for ((key, kind), records) in &mut salvage.streams {
             let stream = Stream {
                 kind: *kind,
@@ -114,6 +117,7 @@ impl Salvage {
         Ok(salvage)
     }
 
+    /// Notes the intact records and usages of one segment, and adds its deletions to `deleted`.
     fn search_segment(
         &mut self,
         number: u64,
@@ -121,7 +125,9 @@ impl Salvage {
         salt: u64,
         deleted: &mut HashMap<Stream, Ranges>,
     ) {
-        let (mut at, mut is_lost) = (SEGMENT_HEAD, false);
+        let mut at = SEGMENT_HEAD;
+        // A stretch of unparsable bytes counts as one loss, when it ends.
+        let mut is_lost = false;
         while at < bytes.len() {
             let Some((commit, is_whole)) = Commit::parse_any(bytes, at, salt) else {
                 // Zeros are unused preallocated space, not a loss.
@@ -129,7 +135,14 @@ impl Salvage {
                 at += 8;
                 continue;
             };
-            self.lost += u64::from(std::mem::take(&mut is_lost)) + u64::from(!is_whole);
+            if is_lost {
+                self.lost += 1;
+                is_lost = false;
+            }
+            if !is_whole {
+                self.lost += 1;
+            }
+
             let mut entries = commit.contents.entries.iter();
             for (stream, count) in &commit.contents.runs {
                 let records = self.streams.entry((stream.key, stream.kind)).or_default();
@@ -141,13 +154,14 @@ impl Salvage {
             }
             for (realm, bytes) in commit.contents.usage {
                 let known = self.usage.entry(realm).or_default();
-                if known.0 <= commit.contents.lsn {
-                    *known = (commit.contents.lsn, bytes);
-                }
+                known.update(commit.contents.lsn, bytes);
             }
             at += commit.bytes.max(8);
         }
-        self.lost += u64::from(is_lost);
+
+        if is_lost {
+            self.lost += 1;
+        }
     }
 
     /// Recomputes each workspace's usage, since the stored value includes the lost records.
@@ -168,16 +182,19 @@ impl Salvage {
                 counted.insert((key, kind));
             }
         }
+
         let strangers = self
             .streams
             .keys()
-            .filter(|stream| stream.1 <= Kind::HANDSHAKES && !counted.contains(stream))
+            .filter(|&&(key, kind)| kind <= Kind::HANDSHAKES && !counted.contains(&(key, kind)))
             .count();
         if strangers > 0 {
             tracing::warn!(strangers, "there are records of groups that no workspace has");
         }
-        self.usage
-            .extend(usage.into_iter().map(|(realm, bytes)| (realm, (u64::MAX, bytes))));
+
+        for (realm, bytes) in usage {
+            self.usage.insert(realm, Usage { lsn: u64::MAX, bytes });
+        }
     }
 }
 
@@ -193,6 +210,7 @@ impl Origin for Salvage {
                 (stream, place)
             })
         });
+
         // A salvage is imported into an empty store in one run, so a cursor can only mean that it has finished.
         let skipped = if cursor.is_some() { usize::MAX } else { 0 };
         Box::new(all.skip(skipped).map(|(stream, (number, entry))| {
@@ -216,7 +234,7 @@ impl Origin for Salvage {
         Ok(self
             .usage
             .iter()
-            .map(|(realm, (_, bytes))| (realm.clone(), *bytes))
+            .map(|(realm, usage)| (realm.clone(), usage.bytes))
             .collect())
     }
 

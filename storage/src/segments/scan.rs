@@ -61,8 +61,25 @@ pub(super) struct Unacknowledged {
     pub(super) at: u64,
 }
 
-/// Per writer: the number and path of its last unsealed segment, and the offset of its torn tail if it has one.
-type Last = BTreeMap<usize, (u64, PathBuf, Option<usize>)>;
+/// A writer's last unsealed segment.
+struct LastSegment {
+    number: u64,
+    path: PathBuf,
+    /// The offset of the segment's torn tail, if it has one.
+    torn_at: Option<usize>,
+}
+
+/// An unsealed segment that ends in unparsable bytes.
+struct TornSegment {
+    writer: usize,
+    number: u64,
+    path: PathBuf,
+    /// The offset at which the unparsable bytes begin.
+    at: usize,
+}
+
+/// The last unsealed segment of each writer.
+type LastSegments = BTreeMap<usize, LastSegment>;
 
 /// Inspects a log without changing it.
 ///
@@ -73,7 +90,8 @@ pub(super) fn scan_log(
     control: &dyn ManifestStore,
     store: [u8; 16],
 ) -> Result<Scanned, OpenError> {
-    let (disk, folder) = (&*files.disk, &*files.folder);
+    let disk = &*files.disk;
+    let folder = &*files.folder;
     let (synced, acknowledged) = Synced::open(disk, folder, &store)?;
     let listed = manifest::load(control).map_err(|error| {
         damaged(
@@ -83,6 +101,7 @@ pub(super) fn scan_log(
     })?;
     let mut paths = disk.list(folder).map_err(|e| io_error(folder, e))?;
     paths.sort();
+
     let mut scanned = Scanned {
         files: files.clone(),
         store,
@@ -103,18 +122,23 @@ pub(super) fn scan_log(
         unacknowledged: Vec::new(),
         torn_tails: Vec::new(),
     };
+
+    // Every segment file counts as unlisted until it is found in the manifest.
     let mut unlisted: BTreeMap<u64, PathBuf> = BTreeMap::new();
     for path in paths.iter().filter(|path| has_extension(path, "seg")) {
         let number =
             number_of(path).ok_or_else(|| damaged(path.clone(), "this is not a valid segment file name"))?;
         unlisted.insert(number, path.clone());
     }
+
     for (writer, (number, last_lsn)) in &listed.writers {
         let writer = *writer as usize;
         if writer < WRITERS_MAX {
-            (scanned.newest[writer], scanned.found[writer]) = (*number, *last_lsn);
+            scanned.newest[writer] = *number;
+            scanned.found[writer] = *last_lsn;
         }
     }
+
     for (number, state) in listed.segments {
         scanned.next_number = scanned.next_number.max(number + 1);
         let path = unlisted.remove(&number);
@@ -144,11 +168,16 @@ pub(super) fn scan_log(
         }
     }
     scanned.unsealed(unlisted, &acknowledged)?;
+
     // A usage saved in the manifest wins over one from an older commit.
-    let newer = |realm: &RealmId, lsn: u64| listed.usage.get(realm).is_none_or(|(saved, _)| *saved < lsn);
-    scanned.view.usage.retain(|realm, (lsn, _)| newer(realm, *lsn));
-    let saved = listed.usage.values().map(|(lsn, _)| *lsn).max();
+    let is_newer = |realm: &RealmId, lsn: u64| listed.usage.get(realm).is_none_or(|saved| saved.lsn < lsn);
+    scanned
+        .view
+        .usage
+        .retain(|realm, usage| is_newer(realm, usage.lsn));
+    let saved = listed.usage.values().map(|usage| usage.lsn).max();
     scanned.last_lsn = scanned.last_lsn.max(saved.unwrap_or_default());
+
     scanned.leftovers = paths
         .into_iter()
         .filter(|path| has_extension(path, "new"))
@@ -178,6 +207,7 @@ impl Scanned {
                 format_args!("this segment has {length} bytes and should have {}", of.length),
             ));
         }
+
         let index_path = self.files.index_path(of.number);
         match disk
             .open(&index_path)
@@ -191,12 +221,13 @@ impl Scanned {
 
     /// Inspects the segments that the manifest does not list.
     fn unsealed(&mut self, unlisted: BTreeMap<u64, PathBuf>, acknowledged: &[u64]) -> Result<(), OpenError> {
-        let mut last = Last::new();
-        let mut torn = Vec::new();
+        let mut last = LastSegments::new();
+        let mut torn: Vec<TornSegment> = Vec::new();
         for (number, path) in unlisted {
             self.next_number = self.next_number.max(number + 1);
             let file = self.files.disk.open(&path).map_err(|e| io_error(&path, e))?;
             let bytes = read_all(&*file).map_err(|e| io_error(&path, e))?;
+
             let Some(head) = head_of(&path, &bytes, &self.store, number)? else {
                 // The header is synced first, so data after a bad header means damage.
                 if bytes
@@ -218,6 +249,7 @@ impl Scanned {
             if writer >= WRITERS_MAX {
                 return Err(damaged(path, "this segment has an invalid writer number"));
             }
+
             let scan = scan(&bytes, head.salt);
             let at = scan.end;
             if scan.is_broken {
@@ -227,20 +259,33 @@ impl Scanned {
                 ));
             }
             if scan.is_torn {
-                torn.push((writer, number, path.clone(), at));
+                torn.push(TornSegment {
+                    writer,
+                    number,
+                    path: path.clone(),
+                    at,
+                });
             }
             if scan.held.last_lsn == 0 {
-                // No commits: remove it. `check_acknowledged` detects it if there should have been some.
-                last.entry(writer).or_insert((number, path, None));
+                // A segment without commits is removed. `check_acknowledged` notices if it should have had some.
+                last.entry(writer).or_insert(LastSegment {
+                    number,
+                    path,
+                    torn_at: None,
+                });
                 self.obsolete.push(number);
                 continue;
             }
+
             let before = self.found[writer];
             // If an earlier segment is torn, that is reported below instead of the gap.
-            let is_whole = torn
+            let follows_torn_segment = torn
                 .iter()
-                .all(|(of, other, ..)| *of != writer || *other == number);
-            if let Some(previous) = scan.previous.filter(|previous| is_whole && *previous != before) {
+                .any(|other| other.writer == writer && other.number != number);
+            if let Some(previous) = scan.previous
+                && previous != before
+                && !follows_torn_segment
+            {
                 return Err(damaged(
                     path,
                     format_args!(
@@ -249,6 +294,7 @@ impl Scanned {
                     ),
                 ));
             }
+
             if let Some((_, from)) = scan.commits.iter().find(|(lsn, _)| *lsn > acknowledged[writer]) {
                 self.unacknowledged.push(Unacknowledged {
                     path: path.clone(),
@@ -257,16 +303,24 @@ impl Scanned {
                     at: *from as u64,
                 });
             }
+
             self.newest[writer] = self.newest[writer].max(number);
             self.found[writer] = self.found[writer].max(scan.held.last_lsn);
             self.last_lsn = self.last_lsn.max(scan.held.last_lsn);
-            last.insert(writer, (number, path, scan.is_torn.then_some(at)));
+            let torn_at = scan.is_torn.then_some(at);
+            last.insert(
+                writer,
+                LastSegment {
+                    number,
+                    path,
+                    torn_at,
+                },
+            );
             for (lsn, realm, bytes) in scan.usage {
                 let known = self.view.usage.entry(realm).or_default();
-                if known.0 <= lsn {
-                    *known = (lsn, bytes);
-                }
+                known.update(lsn, bytes);
             }
+
             let of = SegmentVersion {
                 store: self.store,
                 number,
@@ -280,36 +334,45 @@ impl Scanned {
                 held: Arc::new(scan.held),
             });
         }
+
         // Only a writer's last commit can be torn, so no later segment of that writer, sealed or not, may hold commits.
-        for (writer, number, path, at) in torn {
-            if self.newest[writer] > number {
+        for segment in torn {
+            if self.newest[segment.writer] > segment.number {
+                let at = segment.at;
                 return Err(damaged(
-                    path,
+                    segment.path,
                     format_args!("this segment is damaged at byte {at}"),
                 ));
             }
         }
         self.check_acknowledged(&last, acknowledged)?;
-        for (writer, (number, path, torn_at)) in last {
-            let Some(hot) = self.view.hot.iter().find(|hot| hot.of.number == number) else {
-                continue;
-            };
-            match torn_at {
-                None => drop(self.open.insert(writer, number)),
-                Some(at) => self.torn_tails.push((path, hot.file.clone(), at as u64)),
-            }
-        }
+        self.resume_or_truncate(last);
         Ok(())
     }
 
+    /// Lists each writer's last segment as open for further commits, or for truncation if its tail is torn.
+    fn resume_or_truncate(&mut self, last: LastSegments) {
+        for (writer, segment) in last {
+            let Some(hot) = self.view.hot.iter().find(|hot| hot.of.number == segment.number) else {
+                continue;
+            };
+            if let Some(at) = segment.torn_at {
+                self.torn_tails.push((segment.path, hot.file.clone(), at as u64));
+            } else {
+                self.open.insert(writer, segment.number);
+            }
+        }
+    }
+
     /// Checks that each writer's last acknowledged commit was found.
-    fn check_acknowledged(&self, last: &Last, acknowledged: &[u64]) -> Result<(), OpenError> {
+    fn check_acknowledged(&self, last: &LastSegments, acknowledged: &[u64]) -> Result<(), OpenError> {
         for (writer, (acknowledged, found)) in acknowledged.iter().zip(self.found).enumerate() {
             if found >= *acknowledged {
                 continue;
             }
+
             let (path, at) = match last.get(&writer) {
-                Some((_, path, at)) => (path.clone(), at.unwrap_or(SEGMENT_HEAD)),
+                Some(segment) => (segment.path.clone(), segment.torn_at.unwrap_or(SEGMENT_HEAD)),
                 None => (
                     self.headless.clone().unwrap_or_else(|| self.files.folder.clone()),
                     0,

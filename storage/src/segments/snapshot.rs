@@ -9,7 +9,7 @@ use super::SegmentLog;
 use super::disk::{Disk, DiskFile};
 use super::format::SEGMENT_HEAD;
 use super::index::SegmentVersion;
-use super::manifest::{self, Change, REWRITTEN, State};
+use super::manifest::{self, Change, REWRITTEN, State, Usage};
 use super::recover::io_error;
 use super::synced::Synced;
 use super::view::{Files, Sealed};
@@ -37,8 +37,8 @@ pub(crate) struct LogSnapshot {
     files: Arc<Files>,
     sealed: Arc<Vec<Arc<Sealed>>>,
     prefixes: Vec<Prefix>,
-    /// Usages not yet saved in the manifest, each as commit number and bytes.
-    usage: BTreeMap<RealmId, (u64, u64)>,
+    /// The usages that are not yet saved in the manifest.
+    usage: BTreeMap<RealmId, Usage>,
 }
 
 /// The committed prefix of an unsealed segment.
@@ -98,29 +98,30 @@ impl LogSnapshot {
         control: &dyn ManifestStore,
     ) -> Result<(), OpenError> {
         let failed = |error: io::Error| io_error(folder, error);
-        let unlisted = |error| failed(io::Error::other(error));
+        let store_failed = |error| failed(io::Error::other(error));
         let files = Files::new(disk, folder);
         let copy_index = |number, index: Arc<dyn DiskFile>| {
             let length = index.length().map_err(failed)?;
             copy(&*files.disk, &*index, length, &files.index_path(number))
         };
+
         let mut change = Change::default();
-        let list = manifest::load(control).map_err(unlisted)?;
+        let list = manifest::load(control).map_err(store_failed)?;
         // The manifest is committed before the view changes, so it may be ahead of the snapshot.
         let listed: HashMap<u64, State> = list.segments.into_iter().collect();
         let is_sealed = |number| matches!(listed.get(&number), Some(State::Sealed { .. }));
         for number in listed.keys() {
-            let is = |of: &SegmentVersion| of.number == *number;
-            let mut prefixes = self.prefixes.iter().map(|prefix| &prefix.of);
-            let is_copied =
-                self.sealed.iter().any(|segment| is(&segment.of)) || (is_sealed(*number) && prefixes.any(is));
+            let is_in_sealed = self.sealed.iter().any(|segment| segment.of.number == *number);
+            let is_in_prefixes = || self.prefixes.iter().any(|prefix| prefix.of.number == *number);
+            let is_copied = is_in_sealed || (is_sealed(*number) && is_in_prefixes());
             if !is_copied {
                 change.forget(*number);
             }
         }
+
         for segment in &*self.sealed {
             let number = segment.of.number;
-            let file = segment.segment().map_err(unlisted)?;
+            let file = segment.segment().map_err(store_failed)?;
             copy(
                 &*files.disk,
                 &*file,
@@ -131,7 +132,7 @@ impl LogSnapshot {
                 segment.rebuild_index();
                 segment.index()
             });
-            copy_index(number, index.map_err(unlisted)?)?;
+            copy_index(number, index.map_err(store_failed)?)?;
             if !is_sealed(number) {
                 // A sealed segment is never appended to, so its writer does not matter.
                 let state = State::Sealed {
@@ -143,6 +144,8 @@ impl LogSnapshot {
                 change.set(number, state);
             }
         }
+
+        // The copy's `SYNCED` names each writer's last commit among the unsealed segments.
         let (synced, _) = Synced::open(&*files.disk, folder, &self.store)?;
         let mut acknowledged: HashMap<usize, u64> = HashMap::new();
         for prefix in &self.prefixes {
@@ -160,11 +163,12 @@ impl LogSnapshot {
         }
         synced.close();
         files.disk.sync_folder(folder).map_err(failed)?;
-        for (realm, (lsn, bytes)) in &self.usage {
-            change.usage(realm, *lsn, *bytes);
+
+        for (realm, usage) in &self.usage {
+            change.usage(realm, usage.lsn, usage.bytes);
         }
         change.copied(list.first_seq);
-        change.commit(control).map_err(unlisted)
+        change.commit(control).map_err(store_failed)
     }
 }
 
@@ -173,13 +177,15 @@ fn copy(disk: &dyn Disk, from: &dyn DiskFile, bytes: u64, to: &Path) -> Result<(
     let failed = |error: io::Error| io_error(to, error);
     let file = disk.create(to).map_err(failed)?;
     let mut buffer = vec![0; STEP_BYTES];
-    let (mut at, mut steps) = (0, 0);
+    let mut at = 0;
+    let mut steps = 0;
     while at < bytes {
         let began = Instant::now();
         let step = (bytes - at).min(STEP_BYTES as u64);
         let piece = &mut buffer[..step as usize];
         from.read_at(piece, at).map_err(failed)?;
         file.write_at(piece, at).map_err(failed)?;
+
         at += step;
         steps += 1;
         if steps % STEPS_PER_SYNC == 0 {

@@ -64,6 +64,7 @@ impl Synced {
                  its place starts the store without this check"
             ),
         };
+
         let file = match disk.open(&path) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(unusable("this file is missing")),
             opened => opened,
@@ -83,11 +84,13 @@ impl Synced {
         if synced.is_empty {
             return Ok((synced, vec![0; WRITERS_MAX]));
         }
+
         let mut bytes = [0; BYTES];
         if length != BYTES as u64 {
             return Err(unusable("this file is damaged"));
         }
         synced.file.read_at(&mut bytes, 0).map_err(io)?;
+
         let mut numbers = Vec::with_capacity(WRITERS_MAX);
         for (writer, entry) in bytes.chunks_exact(ENTRY_BYTES).enumerate() {
             let lsn = u64::from_le_bytes(entry[..8].try_into().unwrap_or_default());

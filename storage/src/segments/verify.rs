@@ -39,13 +39,17 @@ pub(crate) fn verify(
     if let Ok(list) = manifest::load(control) {
         verification.segments(list);
     }
+
+    // Report why the log does not open, unless damage in that file has been found already.
     let mut findings = verification.findings;
     let refusal = scanned.err().map(|error| match error {
         OpenError::Unusable { file, reason } => (file, without_advice(&reason).to_owned()),
         OpenError::Io { file, error } => (file, format!("can't be read: {error}")),
         OpenError::Locked(file) => (file, "is in use".to_owned()),
     });
-    if let Some((file, what)) = refusal.filter(|(file, _)| findings.damage.iter().all(|d| d.file != *file)) {
+    if let Some((file, what)) = refusal
+        && findings.damage.iter().all(|damage| damage.file != file)
+    {
         findings.damage.push(Damage {
             file,
             offset: 0,
@@ -55,6 +59,7 @@ pub(crate) fn verify(
     findings
 }
 
+/// A check of a log in progress, with its findings so far.
 struct Verification<'a> {
     files: &'a Files,
     store: [u8; 16],
@@ -76,7 +81,8 @@ impl Verification<'_> {
         });
     }
 
-    fn is_repaired_at_open(&mut self, file: &Path, offset: usize, what: &str) {
+    /// Notes a fault that the relay repairs by itself.
+    fn repairable(&mut self, file: &Path, offset: usize, what: &str) {
         self.findings.mended.push(Damage {
             file: file.into(),
             offset: offset as u64,
@@ -90,13 +96,18 @@ impl Verification<'_> {
         let listed: BTreeMap<u64, State> = list.segments.into_iter().collect();
         let paths = match segment_paths(self.files) {
             Ok(paths) => paths,
-            Err(error) => return self.damaged(&self.files.folder, 0, format!("can't be read: {error}")),
+            Err(error) => {
+                self.damaged(&self.files.folder, 0, format!("can't be read: {error}"));
+                return;
+            }
         };
+
         for (number, state) in &listed {
             if matches!(state, State::Sealed { .. }) && !paths.contains_key(number) {
                 self.damaged(&self.files.segment_path(*number), 0, "this segment is missing");
             }
         }
+
         for (number, path) in &paths {
             let state = listed.get(number);
             if state != Some(&State::Removed) {
@@ -105,38 +116,46 @@ impl Verification<'_> {
         }
     }
 
+    /// Checks one segment file. `state` is its entry in the manifest, if it has one.
     fn segment(&mut self, number: u64, path: &Path, state: Option<&State>) {
         let bytes = match self.files.disk.open(path).and_then(|file| read_all(&*file)) {
             Ok(bytes) => bytes,
-            Err(error) => return self.damaged(path, 0, format!("can't be read: {error}")),
+            Err(error) => {
+                self.damaged(path, 0, format!("can't be read: {error}"));
+                return;
+            }
         };
         self.findings.segments += 1;
+
         let head =
             SegmentHead::decode(&bytes).filter(|head| head.store == self.store && head.number == number);
         let Some(head) = head else {
-            return match self.scanned {
-                Some(_) if state.is_none() => {
-                    self.is_repaired_at_open(path, 0, "a segment whose creation was interrupted")
-                }
-                _ => self.damaged(path, 0, "the header is damaged"),
-            };
+            if self.scanned.is_some() && state.is_none() {
+                self.repairable(path, 0, "a segment whose creation was interrupted");
+            } else {
+                self.damaged(path, 0, "the header is damaged");
+            }
+            return;
         };
         if head.kind == SegmentKind::Rewritten && state.is_none() {
-            return; // what an interrupted compaction left
+            // An interrupted compaction has left this segment, and the next opening removes it.
+            return;
         }
+
         let scan = scan(&bytes, head.salt);
         self.findings.records += scan.held.entries as u64;
         self.findings.bytes += scan.end as u64;
         match state {
             Some(State::Sealed { salt, length, .. }) => {
                 if scan.end as u64 != *length || bytes.len() as u64 != *length || head.salt != *salt {
-                    return self.broken(
+                    self.broken(
                         path,
                         &bytes,
                         &scan,
                         head.salt,
                         "what follows is damaged or cut off",
                     );
+                    return;
                 }
                 let of = SegmentVersion {
                     store: self.store,
@@ -150,6 +169,7 @@ impl Verification<'_> {
         }
     }
 
+    /// Compares a sealed segment's index file with one that is rebuilt from the segment.
     fn index(&mut self, of: &SegmentVersion, scan: &Scan) {
         let path = self.files.index_path(of.number);
         let expected = index::encode(&scan.held, of);
@@ -158,11 +178,13 @@ impl Verification<'_> {
         if found == expected {
             return;
         }
+
         if self.unindexed.contains(&of.number) {
-            return self.is_repaired_at_open(&path, 0, "this index is missing or invalid");
+            self.repairable(&path, 0, "this index is missing or invalid");
+            return;
         }
         let at = found.iter().zip(&expected).take_while(|(a, b)| a == b).count();
-        self.is_repaired_at_open(
+        self.repairable(
             &path,
             at,
             "this index is damaged, and is rebuilt when a read finds the damage",
@@ -184,6 +206,7 @@ impl Verification<'_> {
         }
     }
 
+    /// Checks that an unsealed segment continues its writer's commits, and classifies any bytes after its last commit.
     fn unsealed(&mut self, path: &Path, bytes: &[u8], head: &SegmentHead, scan: &Scan) {
         if !scan.commits.is_empty() {
             let before = self
@@ -194,18 +217,18 @@ impl Verification<'_> {
                 self.damaged(path, SEGMENT_HEAD, "the commits before this one are missing");
             }
         }
+
         if scan.is_torn && self.scanned.is_some() {
-            self.is_repaired_at_open(
+            self.repairable(
                 path,
                 scan.end,
                 "a commit that was interrupted before it was acknowledged",
             );
         } else if scan.is_torn {
-            let what = match scan.is_broken {
-                true => "what follows is damaged",
-                false => {
-                    "what follows is damaged, or a commit that was interrupted before it was acknowledged"
-                }
+            let what = if scan.is_broken {
+                "what follows is damaged"
+            } else {
+                "what follows is damaged, or a commit that was interrupted before it was acknowledged"
             };
             self.broken(path, bytes, scan, head.salt, what);
         }

@@ -5,6 +5,7 @@
 use super::disk::{Disk, DiskFile};
 use super::format::Contents;
 use super::index::{MemoryIndex, SegmentVersion, Summary};
+use super::manifest::Usage;
 use super::ranges::Ranges;
 use crate::report::OpenError;
 use crate::stream::Stream;
@@ -43,17 +44,17 @@ pub(super) struct Sealed {
     pub(super) of: SegmentVersion,
     pub(super) summary: Summary,
     files: Arc<Files>,
-    /// The file that it had while it was hot. Reads and snapshots from that time may still hold it.
+    /// The file that the segment had while it was hot. Reads and snapshots from that time may still hold it.
     pub(super) hot_file: Option<Weak<dyn DiskFile>>,
     /// Bytes of deleted records counted so far. An empty record counts as one byte.
     pub(super) dead_bytes: AtomicU64,
     /// The numbers counted in `dead_bytes`. Trims of a queue overlap, and must not count twice.
     counted: Mutex<HashMap<Stream, Ranges>>,
-    /// Compacting it failed permanently, so it is no longer a candidate.
+    /// Set when compacting the segment has failed permanently, so that it is no longer a candidate.
     pub(super) compaction_failed: AtomicBool,
-    /// [`INTACT`], [`DAMAGED`] or [`LOST`].
+    /// The state of the index file: [`INTACT`], [`DAMAGED`] or [`LOST`].
     index: AtomicU8,
-    /// A compaction replaced it. Its files are removed when the last reference is dropped.
+    /// Set when a compaction has replaced the segment. Its files are removed when the last reference is dropped.
     removed: AtomicBool,
 }
 
@@ -72,7 +73,7 @@ impl Sealed {
         }
     }
 
-    /// Bytes of its records that are not known to be deleted.
+    /// The bytes of the segment's records that are not known to be deleted.
     pub(super) fn live_bytes(&self) -> u64 {
         let dead = self.dead_bytes.load(Ordering::Relaxed);
         self.summary.record_bytes.saturating_sub(dead)
@@ -165,11 +166,12 @@ impl Drop for Sealed {
 pub(super) struct Files {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) folder: PathBuf,
-    open: Mutex<Open>,
+    open: Mutex<FileCache>,
 }
 
 #[derive(Default)]
-struct Open {
+struct FileCache {
+    /// Each open file, with the value of `clock` at its last use.
     files: HashMap<PathBuf, (Arc<dyn DiskFile>, u64)>,
     /// A counter that orders the uses.
     clock: u64,
@@ -201,6 +203,7 @@ impl Files {
             *used = clock;
             return Ok(file.clone());
         }
+
         let file = self.disk.open(path)?;
         if open.files.len() >= OPEN_FILES_MAX {
             // Evict half at once, so that the search for the oldest is rare.
@@ -219,6 +222,7 @@ impl Files {
         open.files.remove(path);
     }
 
+    /// Removes a segment's index and data files. A failure is only logged.
     pub(super) fn remove(&self, number: u64) {
         for path in [self.index_path(number), self.segment_path(number)] {
             self.close(&path);
@@ -236,12 +240,12 @@ impl Files {
 pub(super) struct View {
     /// The unsealed segments; only a few.
     pub(super) hot: Vec<Hot>,
-    /// By number, ascending.
+    /// The sealed segments, in ascending order of their numbers.
     pub(super) sealed: Arc<Vec<Arc<Sealed>>>,
     /// Incremented whenever `sealed` changes.
     pub(super) generation: u64,
-    /// Usages not yet saved in the manifest, each as commit number and bytes.
-    pub(super) usage: BTreeMap<RealmId, (u64, u64)>,
+    /// The usages that are not yet saved in the manifest.
+    pub(super) usage: BTreeMap<RealmId, Usage>,
 }
 
 impl View {
@@ -253,9 +257,7 @@ impl View {
         }
         for (realm, bytes) in &contents.usage {
             let known = self.usage.entry(realm.clone()).or_default();
-            if known.0 <= contents.lsn {
-                *known = (contents.lsn, *bytes);
-            }
+            known.update(contents.lsn, *bytes);
         }
     }
 

@@ -25,10 +25,10 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 /// A queued batch with its completion callback.
 pub(super) struct Request {
     pub(super) batch: Batch,
-    /// The realm of each of its parts.
+    /// The realm of each part of the batch.
     pub(super) realms: Vec<RealmId>,
     pub(super) done: Responder<()>,
-    /// An upper bound on what it adds to a commit.
+    /// An upper bound on the bytes that the batch adds to a commit.
     pub(super) bytes: usize,
 }
 
@@ -53,11 +53,11 @@ pub(super) fn refuse(done: Responder<()>) {
 /// The request queue of one writer thread.
 pub(super) struct Writer {
     pub(super) requests: WakeQueue<Request, Parked>,
-    /// Bytes of its unanswered requests.
+    /// The bytes of this writer's unanswered requests.
     waiting_bytes: AtomicUsize,
     /// An open segment with this number or a lower one ends at the next request.
     pub(super) end_through: AtomicU64,
-    /// Tells whether its commit is stuck.
+    /// Tracks the writer's current commit, to tell whether it is stuck.
     pub(super) progress: Health,
 }
 
@@ -74,19 +74,32 @@ impl Writer {
     /// Queues a request. If the queue is full, returns its callback.
     pub(super) fn push(&self, request: Request) -> Result<(), Responder<()>> {
         let bytes = request.bytes;
-        let pushed = match self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) > WAITING_BYTES_MAX {
-            true => Err(request.done),
-            false => self.requests.push(request).map_err(|request| request.done),
+        let waiting_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let pushed = if waiting_bytes > WAITING_BYTES_MAX {
+            Err(request.done)
+        } else {
+            self.requests.push(request).map_err(|request| request.done)
         };
-        pushed.inspect_err(|_| _ = self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed))
+
+        if pushed.is_err() {
+            self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
+        pushed
     }
 }
 
-/// Where the unanswered batches are. Unused if there is one writer.
+/// The writer that has a realm's unanswered batches.
+struct Assignment {
+    writer: usize,
+    /// The number of the realm's parts in those batches.
+    parts: usize,
+}
+
+/// Which writers have the unanswered batches. It is unused if there is only one writer.
 #[derive(Default)]
 pub(super) struct Assignments {
-    /// For each realm, its writer and the number of its parts there.
-    realms: HashMap<RealmId, (usize, usize)>,
+    realms: HashMap<RealmId, Assignment>,
+    /// A batch whose realms are at different writers, and the batches that came after it.
     held: VecDeque<Request>,
     held_bytes: usize,
 }
@@ -97,7 +110,7 @@ impl Assignments {
         let mut writers = request
             .realms
             .iter()
-            .filter_map(|realm| Some(self.realms.get(realm)?.0));
+            .filter_map(|realm| Some(self.realms.get(realm)?.writer));
         let first = writers.next().unwrap_or(otherwise);
         writers.all(|writer| writer == first).then_some(first)
     }
@@ -109,7 +122,11 @@ impl Assignments {
         let realms = request.realms.clone();
         core.writers[writer].push(request)?;
         for realm in realms {
-            self.realms.entry(realm).or_insert((writer, 0)).1 += 1;
+            let assignment = self
+                .realms
+                .entry(realm)
+                .or_insert(Assignment { writer, parts: 0 });
+            assignment.parts += 1;
         }
         Ok(())
     }
@@ -135,15 +152,19 @@ impl Core {
                 _ => assignments.hold(request),
             }
         };
-        queued.unwrap_or_else(refuse);
+        if let Err(done) = queued {
+            refuse(done);
+        }
     }
 
     /// The first writer with little to do, or else the one with the least.
     fn free_writer(&self) -> usize {
-        // Each writer has an index in memory, which an import saves.
+        // Each writer in use has an index in memory, so an import saves memory by using only the first.
         if self.is_importing.load(Ordering::Relaxed) {
             return 0;
         }
+
+        // All writers below the threshold compare as equal, and the first of those is chosen.
         let waiting = |writer: &usize| self.writers[*writer].waiting_bytes.load(Ordering::Relaxed);
         (0..self.writers.len())
             .min_by_key(|writer| waiting(writer).max(self.options.spill_bytes))
@@ -158,25 +179,32 @@ impl Core {
         if self.writers.len() == 1 {
             return;
         }
+
         let mut assignments = self.assignments.lock().unwrap_or_else(PoisonError::into_inner);
         for realm in realms {
             if let Entry::Occupied(mut entry) = assignments.realms.entry(realm) {
-                entry.get_mut().1 -= 1;
-                if entry.get().1 == 0 {
+                entry.get_mut().parts -= 1;
+                if entry.get().parts == 0 {
                     entry.remove();
                 }
             }
         }
+
         let mut refused = Vec::new();
-        // An idle writer gets none of them, because it may have ended if the log is closing.
+        // Held batches never go to an idle writer, because that may have ended if the log is closing.
         while let Some(next) = assignments.held.front()
             && let Some(to) = assignments.writer_of(next, writer)
             && let Some(request) = assignments.held.pop_front()
         {
             assignments.held_bytes -= request.bytes;
-            refused.extend(assignments.assign(self, to, request).err());
+            if let Err(done) = assignments.assign(self, to, request) {
+                refused.push(done);
+            }
         }
+
         drop(assignments);
-        refused.into_iter().for_each(refuse);
+        for done in refused {
+            refuse(done);
+        }
     }
 }

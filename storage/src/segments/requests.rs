@@ -1,0 +1,156 @@
+//! The log's side of the [`crate::Store`] requests. Appends are queued for a writer thread, and reads for the reader threads.
+
+use super::ahead::Ahead;
+use super::reader::Reader;
+use super::writers::Request;
+use super::{Batch, Job, SegmentLog, manifest};
+use crate::log::{IndexEntry, Record};
+use crate::stream::{Kind, Listed, Part, Stream};
+use crate::{Done, RealmId, StoreError};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// These methods follow the contracts of [`crate::Store`].
+impl SegmentLog {
+    pub(crate) fn append_parts(&self, parts: Vec<Part>, done: Done<()>) {
+        let realms = parts.iter().map(|part| part.realm.clone()).collect();
+        self.core.append(Request::new(parts.into(), realms, done));
+    }
+
+    /// Appends a batch that belongs to no realm. With several writers it may overtake an unanswered one.
+    pub(crate) fn append(&self, batch: Batch, done: Done<()>) {
+        self.core.append(Request::new(batch, Vec::new(), done));
+    }
+
+    pub(crate) fn head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.ask(move |reader| reader.head(stream), done);
+    }
+
+    /// The head without the floor of the stream's kind.
+    pub(crate) fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.ask(move |reader| reader.own_head(stream), done);
+    }
+
+    pub(crate) fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>) {
+        self.ask(move |reader| reader.index(stream, from, max), done);
+    }
+
+    pub(crate) fn streams(
+        &self,
+        kind: Option<Kind>,
+        after: Option<Stream>,
+        max: usize,
+        done: Done<Vec<Listed>>,
+    ) {
+        self.ask(move |reader| reader.streams(kind, after, max), done);
+    }
+
+    /// Lists the realms' usages. `scan` reads the manifest as [`crate::Store::scan`] does.
+    pub(crate) fn usages(
+        &self,
+        after: Option<RealmId>,
+        max: usize,
+        scan: impl Fn(Vec<u8>, usize) -> Result<crate::Records, StoreError> + Send + 'static,
+        done: Done<Vec<(RealmId, u64)>>,
+    ) {
+        let list = move |reader: &Reader| {
+            // The view is read before the manifest, because sealing moves values from the one to the other.
+            let view = reader.view.read();
+            let rest = (after.clone().map_or(Unbounded, Excluded), Unbounded);
+            let mut recent = BTreeMap::new();
+            let mut non_zero = 0;
+            for (realm, usage) in view.usage.range(rest) {
+                if usage.bytes > 0 {
+                    non_zero += 1;
+                }
+                if non_zero > max {
+                    break;
+                }
+                recent.insert(realm.clone(), usage.bytes);
+            }
+            drop(view);
+
+            manifest::usages(&scan, recent, after.as_ref(), max)
+        };
+        self.ask(list, done);
+    }
+
+    pub(crate) fn read(
+        &self,
+        stream: Stream,
+        from: u64,
+        records_max: usize,
+        bytes_max: usize,
+        done: Done<Vec<Record>>,
+    ) {
+        self.ask_records(
+            move |reader| reader.read(stream, from, records_max, bytes_max),
+            done,
+        );
+    }
+
+    pub(crate) fn read_seqs(
+        &self,
+        stream: Stream,
+        seqs: Vec<u64>,
+        bytes_max: usize,
+        done: Done<Vec<Record>>,
+    ) {
+        self.ask_records(
+            move |reader| Ok((reader.read_seqs(stream, &seqs, bytes_max)?, None)),
+            done,
+        );
+    }
+
+    pub(crate) fn usage(&self, realm: RealmId, done: Done<u64>) {
+        let known = self.core.view.read().usage.get(&realm).map(|usage| usage.bytes);
+        match known {
+            Some(bytes) => self.ask(move |_| Ok(bytes), done),
+            None => manifest::usage(&*self.core.control, &realm, done),
+        }
+    }
+}
+
+impl SegmentLog {
+    /// Queues a read for the reader threads. If the queue is full, `done` is called at once with an error.
+    fn ask<T: 'static>(
+        &self,
+        read: impl Fn(&Reader) -> Result<T, StoreError> + Send + 'static,
+        done: Done<T>,
+    ) {
+        let job: Job = Box::new(move |reader| {
+            let result = match reader {
+                Some(reader) => {
+                    catch_unwind(AssertUnwindSafe(|| reader.ask(&read))).unwrap_or(Err(StoreError::Damaged))
+                }
+                None => Err(StoreError::NotCommitted),
+            };
+            done(result);
+        });
+        if let Err(job) = self.core.jobs.push(job) {
+            crate::health::LAST_FAILURE.note("too many reads are waiting for the disk");
+            job(None);
+        }
+    }
+
+    /// Like [`Self::ask`]. Counts the bytes of the records as read, and reads ahead once they are delivered.
+    fn ask_records(
+        &self,
+        read: impl Fn(&Reader) -> Result<(Vec<Record>, Option<Ahead>), StoreError> + Send + 'static,
+        done: Done<Vec<Record>>,
+    ) {
+        let bypass = self.core.bypass.clone();
+        let deliver = move |result: Result<(Vec<Record>, Option<Ahead>), _>| match result {
+            Ok((records, ahead)) => {
+                bypass.was_read(records.iter().map(|record| record.bytes.len()).sum());
+                done(Ok(records));
+                if let Some(ahead) = ahead {
+                    ahead.request();
+                }
+            }
+            Err(error) => done(Err(error)),
+        };
+        self.ask(read, Box::new(deliver));
+    }
+}
