@@ -65,7 +65,7 @@ struct Entry {
 }
 
 impl Cause {
-    /// Its name in the log, the metrics and the operator's routes.
+    /// The cause's name in the log, the metrics and the operator's routes.
     pub fn name(self) -> &'static str {
         ENTRIES[self as usize].name
     }
@@ -75,7 +75,7 @@ impl Cause {
         Self::ALL.iter().copied().find(|cause| cause.name() == name)
     }
 
-    /// Where the troubleshooting page lists it.
+    /// The table of the troubleshooting page that lists this cause.
     pub fn topic(self) -> Topic {
         ENTRIES[self as usize].topic
     }

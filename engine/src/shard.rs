@@ -15,9 +15,9 @@ use drover_storage::cluster::SlotSet;
 /// One shard: events in, effects out. The default serves no protocol.
 #[derive(Default)]
 pub struct Shard {
-    /// By protocol number.
+    /// The state of each protocol, indexed by its number.
     protocols: Vec<Option<Box<dyn Rules>>>,
-    /// What each connection speaks, by its index.
+    /// The protocol of each connection, indexed by [`ConnId::slot`].
     speaks: Vec<Protocol>,
     draining: bool,
 }
@@ -26,18 +26,16 @@ impl Shard {
     /// Serves one more protocol.
     ///
     /// # Panics
-    /// If its number is taken.
+    /// If a protocol with the same number has been added.
     pub fn add(&mut self, rules: Box<dyn Rules>) {
         let at = usize::from(rules.protocol().0);
         self.protocols
             .resize_with(self.protocols.len().max(at + 1), || None);
-        assert!(
-            self.protocols[at].replace(rules).is_none(),
-            "protocol {at} was added twice"
-        );
+        let previous = self.protocols[at].replace(rules);
+        assert!(previous.is_none(), "protocol {at} was added twice");
     }
 
-    /// A new connection that speaks `protocol`. It is closed if the shard does not serve that.
+    /// Takes a new connection that speaks `protocol`. The connection is closed if the shard does not serve that protocol.
     pub fn open<E: Effects>(
         &mut self,
         now: Now,
@@ -58,7 +56,7 @@ impl Shard {
         }
     }
 
-    /// One whole inbound message.
+    /// Hands one whole inbound message to the connection's protocol.
     pub fn message<E: Effects>(
         &mut self,
         now: Now,
@@ -66,8 +64,10 @@ impl Shard {
         message: impl Into<Inbound>,
         fx: &mut E,
     ) -> Flow {
-        let rules = self.rules(self.speaks(conn));
-        rules.map_or(Flow::Pause, |rules| rules.message(now, conn, message.into(), fx))
+        match self.rules(self.speaks(conn)) {
+            Some(rules) => rules.message(now, conn, message.into(), fx),
+            None => Flow::Pause,
+        }
     }
 
     /// See [`Rules::preview`].
@@ -77,8 +77,10 @@ impl Shard {
 
     /// A ping, to be answered with the framed `pong`.
     pub fn pinged<E: Effects>(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut E) -> Flow {
-        let rules = self.rules(self.speaks(conn));
-        rules.map_or(Flow::Pause, |rules| rules.pinged(now, conn, pong, fx))
+        match self.rules(self.speaks(conn)) {
+            Some(rules) => rules.pinged(now, conn, pong, fx),
+            None => Flow::Pause,
+        }
     }
 
     /// See [`Rules::internal_progressed`].
@@ -104,7 +106,9 @@ impl Shard {
 
     /// See [`Rules::placed`].
     pub fn placed<E: Effects>(&mut self, now: Now, placement: &Placement, fx: &mut E) {
-        self.all_mut().for_each(|rules| rules.placed(now, placement, fx));
+        for rules in self.all_mut() {
+            rules.placed(now, placement, fx);
+        }
     }
 
     /// See [`Rules::is_settled`].
@@ -115,7 +119,9 @@ impl Shard {
     /// The slots of the realms that have a connection.
     pub fn busy_slots(&self) -> SlotSet {
         let mut slots = SlotSet::default();
-        self.all().for_each(|rules| rules.busy_slots(&mut slots));
+        for rules in self.all() {
+            rules.busy_slots(&mut slots);
+        }
         slots
     }
 
@@ -123,8 +129,9 @@ impl Shard {
     #[doc(hidden)]
     pub fn internal_call_slots(&self, now: Now) -> SlotSet {
         let mut slots = SlotSet::default();
-        self.all()
-            .for_each(|rules| rules.internal_call_slots(now, &mut slots));
+        for rules in self.all() {
+            rules.internal_call_slots(now, &mut slots);
+        }
         slots
     }
 
@@ -137,8 +144,9 @@ impl Shard {
     /// See [`Rules::connections_of`].
     pub fn connections_of(&self, realm: &RealmId) -> Vec<ConnId> {
         let mut conns = Vec::new();
-        self.all()
-            .for_each(|rules| rules.connections_of(realm, &mut conns));
+        for rules in self.all() {
+            rules.connections_of(realm, &mut conns);
+        }
         conns
     }
 
@@ -194,7 +202,7 @@ impl Shard {
         self.with(ticket.protocol(), |r| r.replied(now, ticket, reply, fx));
     }
 
-    /// Any other event.
+    /// Hands an [`Event`] to the protocol that it belongs to, or to all protocols if it concerns the whole shard.
     pub fn handle<E: Effects>(&mut self, now: Now, event: Event, fx: &mut E) {
         match event {
             Event::Opened { conn, peer } => self.open(now, conn, Protocol::default(), peer.into(), fx),
@@ -213,23 +221,35 @@ impl Shard {
             }
             Event::Posted(mail) => self.with(mail.protocol(), |r| match mail.into_hold() {
                 Err(mail) => r.posted(now, mail, fx),
-                Ok(hold) => match hold.1 {
-                    Some(reply) => r.hold(now, hold.0, reply, fx),
-                    None => r.release(now, hold.0, fx),
+                Ok(hold) => match hold.reply {
+                    Some(reply) => r.hold(now, hold.realm, reply, fx),
+                    None => r.release(now, hold.realm, fx),
                 },
             }),
-            Event::Tick => self.all_mut().for_each(|r| r.tick(now, fx)),
-            Event::Answer => self.all_mut().for_each(|r| r.work(now, fx)),
+            Event::Tick => {
+                for rules in self.all_mut() {
+                    rules.tick(now, fx);
+                }
+            }
+            Event::Answer => {
+                for rules in self.all_mut() {
+                    rules.work(now, fx);
+                }
+            }
             Event::Drain => {
                 self.draining = true;
-                self.all_mut().for_each(|r| r.drain(now, fx));
+                for rules in self.all_mut() {
+                    rules.drain(now, fx);
+                }
             }
         }
     }
 
     /// Submits the open batches. Called once per turn, before the outboxes are written.
     pub fn end_of_turn<E: Effects>(&mut self, now: Now, fx: &mut E) {
-        self.all_mut().for_each(|rules| rules.end_of_turn(now, fx));
+        for rules in self.all_mut() {
+            rules.end_of_turn(now, fx);
+        }
     }
 
     /// The monotonic time at which [`Event::Tick`] is due.
@@ -247,6 +267,7 @@ impl Shard {
         self.draining && self.all().all(|rules| rules.drained())
     }
 
+    /// Records which protocol a connection speaks.
     fn bind(&mut self, conn: ConnId, protocol: Protocol) {
         let at = conn.slot as usize;
         self.speaks.resize(self.speaks.len().max(at + 1), protocol);
@@ -264,6 +285,7 @@ impl Shard {
         self.protocols.get_mut(usize::from(protocol.0))?.as_mut()
     }
 
+    /// Runs `call` on a protocol's state. Does nothing if the shard does not serve the protocol.
     fn with(&mut self, protocol: Protocol, call: impl FnOnce(&mut dyn Rules)) {
         if let Some(rules) = self.rules(protocol) {
             call(&mut **rules);

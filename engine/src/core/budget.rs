@@ -26,6 +26,7 @@ impl Window {
                 used: 0,
             };
         }
+
         if self.used >= limit {
             return false;
         }
@@ -129,7 +130,7 @@ impl Minute {
 /// by the time that it takes to regain.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokenBucket {
-    /// When it is full again, on the monotonic clock.
+    /// The time at which the bucket is full again, on the monotonic clock.
     full_ns: u128,
 }
 
@@ -138,18 +139,22 @@ impl TokenBucket {
 
     /// Takes a token, or returns the milliseconds until there is one. The bucket holds `burst` tokens.
     pub(crate) fn take(&mut self, mono_ms: u64, interval_ns: u64, burst: u64) -> Result<(), u64> {
-        let (now_ns, interval_ns) = (u128::from(mono_ms) * Self::NS_PER_MS, u128::from(interval_ns));
+        let now_ns = u128::from(mono_ms) * Self::NS_PER_MS;
+        let interval_ns = u128::from(interval_ns);
         let filling_ns = u128::from(burst) * interval_ns;
-        // After a change of the limits, it is at worst empty.
+
+        // After a change of the limits, the bucket is at worst empty.
         self.full_ns = self.full_ns.min(now_ns.saturating_add(filling_ns));
+
+        // There is a token if, after taking it, the bucket needs no longer to fill than an empty one does.
         let full_ns = self.full_ns.max(now_ns) + interval_ns;
-        match (full_ns - now_ns).saturating_sub(filling_ns) {
-            0 => {
-                self.full_ns = full_ns;
-                Ok(())
-            }
-            missing_ns => Err(Self::to_ms(missing_ns)),
+        let missing_ns = (full_ns - now_ns).saturating_sub(filling_ns);
+        if missing_ns > 0 {
+            return Err(Self::to_ms(missing_ns));
         }
+
+        self.full_ns = full_ns;
+        Ok(())
     }
 
     /// Takes tokens that take `cost` to regain, going into debt if there are too few. For work that cannot be refused:
@@ -158,12 +163,12 @@ impl TokenBucket {
         self.full_ns = self.full_ns.max(now.as_nanos()) + cost.as_nanos();
     }
 
-    /// When it is full again, on the clock of [`Self::spend`].
+    /// The time at which the bucket is full again, on the clock of [`Self::spend`].
     pub fn full_at(&self) -> Duration {
         Duration::from_nanos(u64::try_from(self.full_ns).unwrap_or(u64::MAX))
     }
 
-    /// When it is full again, on the monotonic clock, rounded up.
+    /// The time at which the bucket is full again, on the monotonic clock, rounded up.
     pub(crate) fn full_ms(&self) -> u64 {
         Self::to_ms(self.full_ns)
     }

@@ -16,7 +16,8 @@ pub(crate) fn encode(value: &impl Encode<()>) -> Bytes {
     bytes.into()
 }
 
-/// `None` if the input is longer than `bytes_max`, of another version, or malformed.
+/// Decodes a session, request or reply. Returns `None` if the input is longer than `bytes_max`, of another version, or
+/// malformed.
 pub(crate) fn decode<'a, T: Decode<'a, ()>>(bytes: &'a [u8], bytes_max: usize) -> Option<T> {
     match bytes {
         [VERSION, value @ ..] if bytes.len() <= bytes_max => minicbor::decode(value).ok(),

@@ -10,14 +10,18 @@ pub struct Commits<B> {
 }
 
 impl<B: Default> Commits<B> {
-    /// Every batch up to this number has ended, committed or not.
+    /// The number of the last batch that has ended, committed or not. All earlier batches have ended too.
     pub fn done(&self) -> u64 {
         self.done
     }
 
     /// The number of the open batch.
     pub fn open_number(&self) -> u64 {
-        self.done + 1 + u64::from(self.in_flight.is_some())
+        if self.in_flight.is_some() {
+            self.done + 2
+        } else {
+            self.done + 1
+        }
     }
 
     /// The batch that the store has not answered yet.
@@ -40,8 +44,9 @@ impl<B: Default> Commits<B> {
 
     /// Ends the batch in flight. If it failed, its replies must be replaced before any are sent.
     pub fn finish(&mut self) -> Option<B> {
-        self.done += u64::from(self.in_flight.is_some());
-        self.in_flight.take()
+        let batch = self.in_flight.take()?;
+        self.done += 1;
+        Some(batch)
     }
 
     /// Ends the open batch without submitting it, because it is empty or depends on a batch that failed.

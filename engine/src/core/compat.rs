@@ -49,14 +49,14 @@ pub enum StoreAnswer {
 /// The stores a relay runs on.
 #[derive(Clone)]
 pub struct Stores {
-    /// Envelopes and handshakes.
+    /// The store of envelopes and handshakes.
     pub log: Arc<dyn LogStore>,
-    /// Everything else.
+    /// The store of control records and of the directory.
     pub control: Arc<dyn ControlStore>,
 }
 
 impl Stores {
-    /// Both as one [`Store`].
+    /// Presents the two stores as one [`Store`].
     pub fn joined(&self) -> impl Store {
         Joined(&*self.log, &*self.control)
     }

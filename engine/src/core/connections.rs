@@ -2,11 +2,12 @@
 
 use super::ConnId;
 
-/// A table by the connection's index. A stale id, of an earlier connection with the same index, finds nothing.
+/// A table of sessions, indexed by [`ConnId::slot`]. A stale id, of an earlier connection with the same index, finds nothing.
 ///
 /// Sessions are boxed, since the entries of other protocols' connections stay empty here.
 #[derive(Debug)]
 pub struct Connections<S> {
+    /// Each session with the generation of its connection.
     entries: Vec<Option<(u32, Box<S>)>>,
 }
 
@@ -41,20 +42,19 @@ impl<S> Connections<S> {
     /// Takes the session out, when the connection closes or moves.
     pub fn remove(&mut self, conn: ConnId) -> Option<Box<S>> {
         let entry = self.entries.get_mut(conn.slot as usize)?;
-        Some(entry.take_if(|(generation, _)| *generation == conn.generation)?.1)
+        let (_, session) = entry.take_if(|(generation, _)| *generation == conn.generation)?;
+        Some(session)
     }
 
     /// All sessions, by index.
     pub fn iter(&self) -> impl Iterator<Item = (ConnId, &S)> {
         (0..).zip(&self.entries).filter_map(|(index, entry)| {
-            let &(generation, ref session) = entry.as_ref()?;
-            Some((
-                ConnId {
-                    slot: index,
-                    generation,
-                },
-                &**session,
-            ))
+            let (generation, session) = entry.as_ref()?;
+            let conn = ConnId {
+                slot: index,
+                generation: *generation,
+            };
+            Some((conn, &**session))
         })
     }
 

@@ -42,9 +42,9 @@ pub use super::compat::{StoreRequest, Stores};
 pub struct CodeCheck {
     /// The twelve canonical symbols.
     pub code: [u8; 12],
-    /// The salt.
+    /// The invite's token, which salts the hash.
     pub token: [u8; 16],
-    /// What it must hash to.
+    /// The hash that the right code has.
     pub code_hash: [u8; 32],
 }
 
@@ -54,7 +54,7 @@ pub trait Effects {
     /// writes until the socket blocks, so a full outbox means that the peer is not reading.
     fn room(&mut self, conn: ConnId) -> Room;
 
-    /// Queues messages in the durable lane. `false`, and nothing queued, if they don't fit.
+    /// Queues messages in the durable lane. Returns `false`, and queues nothing, if they don't fit.
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool;
 
     /// Opens a transport stream for `stream`, labelled `name`, and sends `first` on it. Does nothing on a connection
@@ -77,7 +77,7 @@ pub trait Effects {
         false
     }
 
-    /// Sends one framed message unreliably. `false`, and nothing sent, if the connection has no datagrams for it.
+    /// Sends one framed message unreliably. Returns `false`, and sends nothing, if the connection has no datagrams for it.
     fn datagram(&mut self, _conn: ConnId, _message: &Bytes) -> bool {
         false
     }
@@ -131,11 +131,13 @@ pub trait Effects {
     fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _code: u16) {
         self.close(conn, how, reason);
     }
+
     /// As [`Effects::close`], with the cause that the operator sees. Drover's own protocols close only in this way.
     #[doc(hidden)]
     fn internal_close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _cause: Cause) {
         self.close(conn, how, reason);
     }
+
     /// As [`Effects::close_with`], with the cause that the operator sees.
     #[doc(hidden)]
     fn internal_close_with(
@@ -148,12 +150,15 @@ pub trait Effects {
     ) {
         self.close_with(conn, how, reason, code);
     }
+
     /// Tells the operator of a refused request. It sends nothing to the client.
     #[doc(hidden)]
     fn internal_refused(&mut self, _conn: ConnId, _request: RefusedRequest) {}
+
     /// Counts a refusal for a tenant that is served here, although the client is on another node, which reports it.
     #[doc(hidden)]
     fn internal_refused_elsewhere(&mut self, _tenant: &RealmId, _phase: ConnPhase, _cause: Cause) {}
+
     /// Names the tenant under which the connection's refusals and its end are reported.
     #[doc(hidden)]
     fn internal_belongs_to(&mut self, _conn: ConnId, _tenant: &RealmId) {}

@@ -16,9 +16,9 @@ pub struct ConnId {
 /// The time at which an event is handled. Each clock is read once per turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic milliseconds since the process began: timers.
+    /// Monotonic milliseconds since the process began, for timers.
     pub mono_ms: u64,
-    /// Wall clock, Unix milliseconds: budgets, receipt times, expiries.
+    /// The wall clock in Unix milliseconds, for budgets, receipt times and expiries.
     pub wall_ms: u64,
 }
 
@@ -65,7 +65,8 @@ pub struct Inbound {
 }
 
 impl Inbound {
-    /// `bytes` must be an unmasked, final binary WebSocket message whose header is `head_bytes` long.
+    /// Wraps a message that has its header. `bytes` must be an unmasked, final binary WebSocket message whose header is
+    /// `head_bytes` long.
     #[inline]
     pub fn framed(bytes: Bytes, head_bytes: usize) -> Self {
         debug_assert_eq!(head_bytes, ws::head_len(bytes.len() - head_bytes));
@@ -88,6 +89,7 @@ impl Inbound {
         if self.head_bytes > 0 {
             return (self.bytes, 0);
         }
+
         let mut framed = Vec::with_capacity(ws::head_len(self.bytes.len()) + self.bytes.len());
         ws::binary_head(self.bytes.len(), &mut framed);
         framed.extend_from_slice(&self.bytes);
@@ -114,11 +116,11 @@ impl From<Bytes> for Inbound {
 /// Whether the transport may deliver the connection's next message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
-    /// Yes.
+    /// The next message may be delivered.
     Continue,
-    /// Yes, but this message was answered with an ERROR, so it does not count as progress.
+    /// The next message may be delivered, but this one was answered with an ERROR, so it does not count as progress.
     Refused,
-    /// Not before [`crate::Effects::resume`]: the transport stops reading it (backpressure).
+    /// The transport stops reading the connection until [`crate::Effects::resume`] (backpressure).
     Pause,
 }
 
@@ -150,7 +152,7 @@ pub enum Event {
         /// The connection.
         conn: ConnId,
     },
-    /// A text message arrived: `reject/malformed_header`, close.
+    /// A text message has arrived on a route that takes binary messages ([`crate::Rules::text`]).
     Text {
         /// The connection.
         conn: ConnId,

@@ -11,6 +11,7 @@ pub trait Sink {
     fn item(&mut self, item: Item<'_>);
 }
 
+/// Passes a control record to `sink`.
 pub(crate) fn control(sink: &mut dyn Sink, partition: &Partition, write: &Write) {
     sink.item(Item::Control {
         partition: &partition.name().0,
@@ -19,6 +20,7 @@ pub(crate) fn control(sink: &mut dyn Sink, partition: &Partition, write: &Write)
     });
 }
 
+/// Passes a record of a stream to `sink`.
 pub(crate) fn record(sink: &mut dyn Sink, append: &Append) {
     sink.item(Item::Record {
         stream: append.stream,

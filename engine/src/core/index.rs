@@ -18,9 +18,9 @@ use std::ops::Range;
 /// A big-endian sequence number followed by the record's id, so that a slice of items can be hashed in place.
 type Item = [u8; 40];
 
-/// The newest pages stay cached while an index is loaded: retries repeat recent records.
+/// The number of newest pages that stay cached while an index is loaded, because retries repeat recent records.
 const PAGES_KEPT: usize = 4;
-/// The newest records that stay cached when all pages are evicted, for the same reason.
+/// The number of newest records that stay cached when all pages are evicted, because retries repeat recent records.
 const ITEMS_KEPT: usize = 16;
 /// Up to about this many pages the ids stay in one table, where a lookup misses the cache less often.
 const PAGES_IN_ONE_TABLE: usize = 8;
@@ -46,9 +46,9 @@ pub(crate) struct Evicted(pub(crate) u64);
 #[derive(Debug)]
 struct Page {
     from: u64,
-    /// How many of its leading records are not in memory. Uncommitted records are never evicted.
+    /// How many of the page's leading records are not in memory. Uncommitted records are never evicted.
     evicted: usize,
-    /// The records after those.
+    /// The records that are in memory, which follow the evicted ones.
     items: Vec<Item>,
 }
 
@@ -76,9 +76,11 @@ pub(crate) struct Index {
     /// Digests of ranges by first number, last number and count. Records are never added within a range, so an entry
     /// cannot go stale: a deletion changes the key.
     digests: HashMap<(u64, u64, usize), Hash>,
+    /// The number of records in a full page.
     page_items: usize,
-    /// This many records, from the first, are committed.
+    /// The number of committed records. They precede all uncommitted ones.
     durable: usize,
+    /// The lowest number that a new record may get.
     first_seq: u64,
 }
 
@@ -98,13 +100,16 @@ impl Index {
 
     /// Adds the next stored entries. Only the newest pages stay cached, unless `keeps_pages` is set.
     pub(crate) fn load(&mut self, entries: &[IndexEntry], keeps_pages: bool) {
-        let before = self.pages.len();
+        let pages_before = self.pages.len();
         for entry in entries {
             self.add(entry.seq, &entry.id, Ids::load);
         }
         self.committed(entries.len());
+
         if !keeps_pages {
-            self.evict(before.saturating_sub(PAGES_KEPT)..self.pages.len().saturating_sub(PAGES_KEPT));
+            let first = pages_before.saturating_sub(PAGES_KEPT);
+            let end = self.pages.len().saturating_sub(PAGES_KEPT);
+            self.evict(first..end);
         }
     }
 
@@ -114,7 +119,7 @@ impl Index {
         self.ids.prefetch(&id.0);
     }
 
-    /// The number of the record with this id, and whether it is durable.
+    /// The number of the record with this id, and whether it is durable. Fails if an evicted page may hold the id.
     pub(crate) fn find(&self, id: &Hash) -> Result<Option<(u64, bool)>, Evicted> {
         for page in self.ids.candidates(&id.0, self.pages.len()) {
             let page = &self.pages[page];
@@ -137,9 +142,11 @@ impl Index {
         self.add(seq, id, Ids::insert);
     }
 
+    /// Appends a record. `insert` adds its id to the filter, in the way that suits a load or a single new record.
     #[inline(always)]
     fn add(&mut self, seq: u64, id: &Hash, insert: impl Fn(&mut Ids, &[u8], usize)) {
         debug_assert!(self.seqs.end() <= seq, "numbers ascend");
+
         match self.pages.last_mut() {
             Some(page) if page.evicted + page.items.len() < self.page_items => page.items.push(item(seq, id)),
             last => {
@@ -152,9 +159,12 @@ impl Index {
                 });
             }
         }
+
         self.seqs.push(seq..seq + 1);
         insert(&mut self.ids, &id.0, self.pages.len() - 1);
-        // Jittered, so that streams that grow at the same rate do not all split their table in the same turn.
+
+        // Jittered, so that streams that grow at the same rate do not all split their table in the same turn. In the last
+        // two pages before the limit, one id in 2048 causes the split early.
         let is_due = |pages| {
             pages > PAGES_IN_ONE_TABLE || (pages > PAGES_IN_ONE_TABLE - 2 && id.0[31] == 0 && id.0[30] < 32)
         };
@@ -188,16 +198,24 @@ impl Index {
             return;
         };
         debug_assert!(Some(last.seq) < self.head(), "the newest record stays");
+
         for entry in entries {
-            if self.seqs.contains(entry.seq) {
-                let number = self.page_of(entry.seq);
-                self.ids.remove(&entry.id.0, number);
-                let page = &mut self.pages[number];
-                page.evicted -=
-                    usize::from(page.items.first().is_none_or(|first| entry.seq < item_seq(first)));
-                self.durable -= 1;
+            if !self.seqs.contains(entry.seq) {
+                continue;
             }
+
+            let page_number = self.page_of(entry.seq);
+            self.ids.remove(&entry.id.0, page_number);
+
+            let page = &mut self.pages[page_number];
+            let is_evicted = page.items.first().is_none_or(|first| entry.seq < item_seq(first));
+            if is_evicted {
+                page.evicted -= 1;
+            }
+            self.durable -= 1;
         }
+
+        // The numbers go first, because they decide which cached items stay.
         self.seqs.remove(entries.iter().map(|entry| entry.seq));
         for page in self.page_of(first.seq)..=self.page_of(last.seq) {
             let items = &mut self.pages[page].items;
@@ -229,8 +247,11 @@ impl Index {
     /// The items from this position to the end of its page.
     pub(crate) fn run(&self, position: usize) -> Result<&[Item], Evicted> {
         let page = &self.pages[self.page_of(self.seq(position))];
-        let at = position.checked_sub(self.seqs.rank(page.from) + page.evicted);
-        at.map(|at| &page.items[at..]).ok_or(Evicted(page.from))
+        let first_cached = self.seqs.rank(page.from) + page.evicted;
+        match position.checked_sub(first_cached) {
+            Some(at) => Ok(&page.items[at..]),
+            None => Err(Evicted(page.from)),
+        }
     }
 
     /// The digest that was cached for these positions.
@@ -248,14 +269,15 @@ impl Index {
         }
     }
 
+    /// The key of these positions in `digests`, or `None` if they are too few to be cached.
     fn digest_key(&self, positions: Range<usize>) -> Option<(u64, u64, usize)> {
-        (positions.len() > self.page_items / 4).then(|| {
-            (
-                self.seq(positions.start),
-                self.seq(positions.end - 1),
-                positions.len(),
-            )
-        })
+        if positions.len() <= self.page_items / 4 {
+            return None;
+        }
+
+        let first_seq = self.seq(positions.start);
+        let last_seq = self.seq(positions.end - 1);
+        Some((first_seq, last_seq, positions.len()))
     }
 
     /// Whether all records are committed.
@@ -275,12 +297,15 @@ impl Index {
     /// stay.
     pub(crate) fn evict_bytes(&mut self, bytes: usize) {
         let mut cached = (0..self.pages.len()).filter(|page| self.pages[*page].is_whole());
-        let last = cached.nth(bytes / (self.page_items * size_of::<Item>()));
+        let page_bytes = self.page_items * size_of::<Item>();
+        let last = cached.nth(bytes / page_bytes);
         self.evict(0..last.map_or(self.pages.len(), |last| last + 1));
     }
 
+    /// Evicts the fully cached ones of these pages, up to but excluding the page of the newest committed record.
     fn evict(&mut self, pages: Range<usize>) {
         let end = pages.end.min(self.head().map_or(0, |head| self.page_of(head)));
+
         // Skip partial pages: a read of one may be in flight, and would lack what was added since.
         for page in self.pages[..end]
             .iter_mut()
@@ -308,15 +333,19 @@ impl Index {
         let Some(last) = page.evicted.checked_sub(1) else {
             return true;
         };
-        let seqs = from..=self.seqs.at(self.seqs.rank(from) + last);
-        let held = entries
+
+        // The entries may go on beyond the evicted records, and may include records that were removed since.
+        let evicted_seqs = from..=self.seqs.at(self.seqs.rank(from) + last);
+        let restored = entries
             .iter()
-            .filter(|entry| seqs.contains(&entry.seq) && self.seqs.contains(entry.seq));
+            .filter(|entry| evicted_seqs.contains(&entry.seq) && self.seqs.contains(entry.seq));
         let mut items = Vec::with_capacity(page.evicted + page.items.len());
-        items.extend(held.map(|entry| item(entry.seq, &entry.id)));
+        items.extend(restored.map(|entry| item(entry.seq, &entry.id)));
+
         if items.len() == page.evicted {
             items.append(&mut page.items);
-            (page.evicted, page.items) = (0, items);
+            page.evicted = 0;
+            page.items = items;
         }
         page.is_whole()
     }
@@ -328,6 +357,7 @@ impl Index {
         items * size_of::<Item>() + self.pages.capacity() * size_of::<Page>() + tables
     }
 
+    /// The index in `pages` of the page that covers this sequence number.
     fn page_of(&self, seq: u64) -> usize {
         self.pages
             .partition_point(|page| page.from <= seq)

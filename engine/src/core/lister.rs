@@ -10,24 +10,29 @@ use drover_storage::cluster::{Owner, Slot};
 
 /// The index of the shard that lists.
 pub(crate) const LISTER: usize = 0;
-/// Calls in flight. Each is one realm that another node loads.
+/// The most calls in flight. Each makes another node load one realm.
 const CALLS_MAX: usize = 16;
 /// A node that takes over starts a sweep after at most this long. Not at once, because its clients are reconnecting.
 const TAKEOVER_PAUSE_MS: u64 = 300_000;
 
 /// A sweep's position. `Name` identifies a realm, and `Cursor` a place in the store's listing.
 pub(crate) struct Lister<Name, Cursor> {
+    /// Whether this is the shard with the index [`LISTER`], and its node is not shutting down.
     is_lister: bool,
+    /// Whether this shard lists at present. On a shared store, its node must serve the first slot and not have lapsed.
     is_active: bool,
-    /// Under which the node serves the first slot. Only for a shared store.
+    /// The generation under which the node serves the first slot. It is set only on a shared store.
     generation: Option<Generation>,
     interval_ms: u64,
+    /// When the next page is to be listed, on the monotonic clock.
     due_ms: u64,
+    /// The place after which the next page starts. `None` starts a new sweep.
     after: Option<Cursor>,
-    /// The listing, or the shares of the page, that have not been answered.
+    /// The number of unanswered requests on this node: the listing of a page, or the shards' shares of it.
     local: usize,
     /// Names of the page that other nodes have not been asked about.
     remote: Vec<Name>,
+    /// The number of calls in flight.
     calls: usize,
 }
 
@@ -54,6 +59,7 @@ impl<Name, Cursor> Lister<Name, Cursor> {
             _ => None,
         };
         self.is_active = generation.is_some() && !placement.is_lapsed();
+
         if std::mem::replace(&mut self.generation, generation) != generation {
             self.remote.clear();
             self.after = None;
@@ -61,38 +67,54 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         }
     }
 
-    /// The node shuts down.
+    /// Stops the sweep for good, because the node shuts down.
     pub(crate) fn stop(&mut self) {
-        (self.is_lister, self.is_active) = (false, false);
+        self.is_lister = false;
+        self.is_active = false;
     }
 
-    /// When [`Self::next_page`] or [`Self::next_call`] has something.
+    /// The time at which [`Self::next_page`] or [`Self::next_call`] has work, if any is scheduled.
     pub(crate) fn next_ms(&self) -> Option<u64> {
-        match self.remote.is_empty() {
-            _ if !self.is_active => None,
-            true => (self.local + self.calls == 0).then_some(self.due_ms),
-            false => (self.calls < CALLS_MAX).then_some(0),
+        if !self.is_active {
+            return None;
+        }
+
+        if self.remote.is_empty() {
+            let is_page_done = self.local + self.calls == 0;
+            is_page_done.then_some(self.due_ms)
+        } else {
+            (self.calls < CALLS_MAX).then_some(0)
         }
     }
 
-    /// If a page is to be listed now, what it follows. [`Self::listed`] takes the result.
+    /// If a page is to be listed now, returns the cursor after which it starts, which is `None` for the first page.
+    /// [`Self::listed`] takes the result.
     pub(crate) fn next_page(&mut self, now: Now) -> Option<Option<Cursor>> {
-        self.next_ms()
-            .filter(|at_ms| *at_ms <= now.mono_ms && self.remote.is_empty())?;
+        let at_ms = self.next_ms()?;
+        if at_ms > now.mono_ms || !self.remote.is_empty() {
+            return None;
+        }
+
         self.local += 1;
         Some(self.after.take())
     }
 
     /// Takes a page: where the next one starts if there is one, how many shares were mailed, and the other nodes' names.
     pub(crate) fn listed(&mut self, now: Now, after: Option<Cursor>, shares: usize, remote: Vec<Name>) {
-        (self.after, self.remote) = (after, remote);
+        self.after = after;
+        self.remote = remote;
         self.local += shares;
+        // The listing itself was counted like a share.
         self.share_done(now);
     }
 
     /// A name whose owner is to be called now. [`Self::call_done`] takes the outcome.
     pub(crate) fn next_call(&mut self) -> Option<Name> {
-        let name = self.remote.pop_if(|_| self.is_active && self.calls < CALLS_MAX)?;
+        if !self.is_active || self.calls >= CALLS_MAX {
+            return None;
+        }
+
+        let name = self.remote.pop()?;
         self.calls += 1;
         Some(name)
     }
@@ -109,7 +131,9 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         self.schedule(now);
     }
 
+    /// Schedules the next page: at once within a sweep, and after the interval once the sweep has ended.
     fn schedule(&mut self, now: Now) {
-        self.due_ms = now.mono_ms + self.after.as_ref().map_or(self.interval_ms, |_| 0);
+        let pause_ms = if self.after.is_some() { 0 } else { self.interval_ms };
+        self.due_ms = now.mono_ms + pause_ms;
     }
 }

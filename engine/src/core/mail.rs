@@ -13,24 +13,28 @@ pub struct Mail {
     body: Box<dyn Any + Send>,
 }
 
-/// Told whether a realm is [held](super::Rules::hold) now.
+/// The callback that is told whether a realm is [held](super::Rules::hold) now.
 pub type Held = Box<dyn FnOnce(bool) + Send>;
 
 /// Mail that every protocol takes: hold a realm or, without a reply, release it.
-pub(crate) struct Hold(pub(crate) RealmId, pub(crate) Option<Held>);
+pub(crate) struct Hold {
+    pub(crate) realm: RealmId,
+    pub(crate) reply: Option<Held>,
+}
 
 impl Mail {
     /// Asks for [`super::Rules::hold`]. If the shard does not serve the protocol, `reply` is dropped without a call.
     pub fn hold(protocol: Protocol, realm: RealmId, reply: Held) -> Self {
-        Self::new(protocol, Hold(realm, Some(reply)))
+        let reply = Some(reply);
+        Self::new(protocol, Hold { realm, reply })
     }
 
     /// Asks for [`super::Rules::release`].
     pub fn release(protocol: Protocol, realm: RealmId) -> Self {
-        Self::new(protocol, Hold(realm, None))
+        Self::new(protocol, Hold { realm, reply: None })
     }
 
-    /// The [`Hold`] in it, or else the mail itself.
+    /// Returns the [`Hold`] that this mail contains, or else the mail itself.
     pub(crate) fn into_hold(self) -> Result<Box<Hold>, Self> {
         let protocol = self.protocol;
         self.body.downcast().map_err(|body| Self { protocol, body })
@@ -71,7 +75,7 @@ impl Migration {
         Box::new(Self { protocol, session })
     }
 
-    /// What the connection speaks.
+    /// The protocol that the connection speaks.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }

@@ -32,18 +32,18 @@ pub const fn cost(payload_bytes: usize) -> usize {
 pub struct Outbound {
     /// Heads and payloads, back to back.
     pub bytes: Bytes,
-    /// How many messages.
+    /// The number of messages in `bytes`.
     pub messages: u32,
-    /// Sum of [`cost`].
+    /// The sum of the messages' [`cost`].
     pub cost: u32,
 }
 
 /// The free capacity of an outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// Messages.
+    /// The number of messages that still fit.
     pub messages: usize,
-    /// Cost units.
+    /// The [`cost`] units that still fit.
     pub cost: usize,
 }
 
@@ -67,17 +67,25 @@ impl Room {
     }
 }
 
-/// The queue.
+/// The part of a partly written run that no longer takes room in its outbox.
+#[derive(Debug, Default)]
+struct ReleasedRoom {
+    messages: usize,
+    cost: usize,
+}
+
+/// One connection's outbound queue, with a durable lane and a MEDIA lane.
 #[derive(Debug, Default)]
 pub struct Outbox {
     runs: VecDeque<Outbound>,
     /// Bytes of the first run that are already written.
     written: usize,
     /// Messages and cost of the first run that are already released, in proportion to the bytes written.
-    released: (usize, usize),
+    released: ReleasedRoom,
+    /// The messages and cost that take room in the durable lane.
     messages: usize,
     cost: usize,
-    /// Allocated when MEDIA is first queued.
+    /// The MEDIA lane, which is allocated when MEDIA is first queued.
     media: Option<Box<Lane>>,
 }
 
@@ -172,15 +180,20 @@ impl Outbox {
     /// The slices to write, in order: the rest of a partly written message, then MEDIA, then everything else.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let media = self.waiting_media();
-        let lead = media.map_or(0, |_| self.lead());
+        let lead = if media.is_some() { self.lead() } else { 0 };
         let from = self.written + lead;
-        let begun = self.runs.front().filter(|_| lead > 0);
-        let begun = begun.map(|run| &run.bytes[self.written..from]);
+
+        // MEDIA must not land in the middle of a message.
+        let begun = match self.runs.front() {
+            Some(run) if lead > 0 => Some(&run.bytes[self.written..from]),
+            _ => None,
+        };
         let rest = self.runs.iter().enumerate().map(move |(at, run)| match at {
             0 => &run.bytes[from..],
             _ => &run.bytes[..],
         });
         let rest = rest.filter(|piece| !piece.is_empty());
+
         begun
             .into_iter()
             .chain(media.into_iter().flat_map(Lane::pieces))
@@ -189,13 +202,18 @@ impl Outbox {
 
     /// Bytes left of the partly written message in the first run.
     fn lead(&self) -> usize {
-        let Some(run) = self.runs.front().filter(|_| self.written > 0) else {
+        if self.written == 0 {
+            return 0;
+        }
+        let Some(run) = self.runs.front() else {
             return 0;
         };
+
         if run.messages <= 1 {
             // A single message, or the HTTP upgrade response, which has no WebSocket header.
             return run.bytes.len() - self.written;
         }
+
         let mut end = 0;
         while end < self.written {
             end += ws::message_len(&run.bytes[end..]);
@@ -205,6 +223,7 @@ impl Outbox {
 
     /// Takes `bytes` written bytes off the front. Nothing may have been queued since [`Outbox::pieces`].
     pub fn advance(&mut self, mut bytes: usize) {
+        // The bytes are taken in the order in which `pieces` gave them.
         if self.waiting_media().is_some() {
             let lead = self.lead().min(bytes);
             self.advance_durable(lead);
@@ -216,24 +235,32 @@ impl Outbox {
         self.advance_durable(bytes);
     }
 
+    /// Takes `bytes` written bytes off the front of the durable lane, and releases their room.
     fn advance_durable(&mut self, mut bytes: usize) {
         if bytes == 0 {
             return;
         }
+
         while let Some(run) = self.runs.front() {
             let left = run.bytes.len() - self.written;
-            let (messages, cost) = (run.messages as usize, run.cost as usize);
+            let messages = run.messages as usize;
+            let cost = run.cost as usize;
+
             if bytes < left {
+                // A partly written run releases room in proportion, as if its messages were all of one size.
                 self.written += bytes;
                 let gone = (messages as u64 * self.written as u64 / run.bytes.len() as u64) as usize;
                 self.release(gone, cost / messages.max(1) * gone);
                 return;
             }
+
             bytes -= left;
             self.release(messages, cost);
-            (self.written, self.released) = (0, (0, 0));
+            self.written = 0;
+            self.released = ReleasedRoom::default();
             self.runs.pop_front();
         }
+
         debug_assert_eq!(bytes, 0, "more was written than was queued");
         if self.runs.capacity() > 32 {
             // Free the buffer, so that an idle connection stays small.
@@ -243,9 +270,9 @@ impl Outbox {
 
     /// Sets how much of the first run has been released, in total.
     fn release(&mut self, messages: usize, cost: usize) {
-        self.messages -= messages - self.released.0;
-        self.cost -= cost - self.released.1;
-        self.released = (messages, cost);
+        self.messages -= messages - self.released.messages;
+        self.cost -= cost - self.released.cost;
+        self.released = ReleasedRoom { messages, cost };
     }
 
     /// Discards everything queued. With `keep_partial`, the rest of a partly written run stays, so that the peer does not
@@ -256,19 +283,24 @@ impl Outbox {
         } else {
             None
         };
+
         if let Some(lane) = &mut self.media {
             lane.clear(keep_partial);
         }
         self.runs.clear();
         self.messages = 0;
         self.cost = 0;
+
         match first {
             Some(run) => {
-                self.messages = run.messages as usize - self.released.0;
-                self.cost = run.cost as usize - self.released.1;
+                self.messages = run.messages as usize - self.released.messages;
+                self.cost = run.cost as usize - self.released.cost;
                 self.runs.push_back(run);
             }
-            None => (self.written, self.released) = (0, (0, 0)),
+            None => {
+                self.written = 0;
+                self.released = ReleasedRoom::default();
+            }
         }
     }
 }

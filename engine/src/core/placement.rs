@@ -30,8 +30,10 @@ impl Placement {
     /// Where a slot is served. `slot` is called only on a shared store.
     #[inline]
     pub fn owner_of(&self, slot: impl FnOnce() -> Slot) -> Owner {
-        let view = self.view.as_ref();
-        view.map_or(Owner::Here(Generation::FIRST), |view| view.owner(slot()))
+        match &self.view {
+            Some(view) => view.owner(slot()),
+            None => Owner::Here(Generation::FIRST),
+        }
     }
 
     /// Whether the realm's slot is this node's.
@@ -50,7 +52,7 @@ impl Placement {
         self.view.is_some()
     }
 
-    /// The other members.
+    /// The cluster's members, except for this node.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.view.iter().flat_map(|view| {
             let members = view.map.members.iter().map(|member| member.id);

@@ -18,11 +18,11 @@ pub fn shard_key(realm: &RealmId) -> u64 {
 /// Whether a realm `R` is in memory.
 #[derive(Debug)]
 pub enum RealmState<R, W> {
-    /// In the store only.
+    /// The realm is in the store only.
     Absent,
-    /// Being loaded; holds the requests that wait for it.
+    /// The realm is being loaded, and these requests wait for it.
     Loading(Vec<W>),
-    /// In memory.
+    /// The realm is in memory.
     Ready(Box<R>),
 }
 
@@ -31,7 +31,7 @@ pub enum RealmState<R, W> {
 pub struct RealmSlot<R, W> {
     /// The realm's name.
     pub id: RealmId,
-    /// Whether it is in memory.
+    /// Whether the realm is in memory.
     pub state: RealmState<R, W>,
 }
 
@@ -40,6 +40,7 @@ pub struct RealmSlot<R, W> {
 pub struct Realms<R, W> {
     entries: Vec<RealmSlot<R, W>>,
     by_id: HashMap<RealmId, u32>,
+    /// Indexes that were released, and are used again before `entries` grows.
     free: Vec<u32>,
 }
 
@@ -59,11 +60,12 @@ impl<R, W> Realms<R, W> {
         self.by_id.get(id).copied()
     }
 
-    /// The realm's index. A realm that is added is [`RealmState::Absent`].
+    /// Returns the realm's index. A realm that has none is added, as [`RealmState::Absent`].
     pub fn find_or_add(&mut self, id: &RealmId) -> u32 {
         if let Some(index) = self.find(id) {
             return index;
         }
+
         let index = self.free.pop().unwrap_or(self.entries.len() as u32);
         match self.entries.get_mut(index as usize) {
             Some(reused) => reused.id = id.clone(),
@@ -121,6 +123,7 @@ impl<R, W> Realms<R, W> {
 
     /// Takes a loaded realm out of memory. Its index stays valid.
     pub fn unload(&mut self, index: u32) -> Option<Box<R>> {
+        // A realm that is loading must keep its state, and with that its waiters.
         self.get(index)?;
         match std::mem::replace(&mut self[index].state, RealmState::Absent) {
             RealmState::Ready(realm) => Some(realm),

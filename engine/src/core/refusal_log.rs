@@ -3,7 +3,7 @@
 use super::budget::LogThrottle;
 use std::sync::{Mutex, PoisonError};
 
-/// The setting of a limit that has none.
+/// Stands in the log line for the setting of a fixed limit, which no setting raises.
 pub const FIXED: &str = "none";
 
 /// Writes at most one line a minute for each limit and setting. Both are constants, so no line says anything of a client.
@@ -19,16 +19,17 @@ impl RefusalLog {
         }
     }
 
+    /// [`LogThrottle::due`] for the line about a limit and its setting, which `names` holds in that order.
     fn due(&self, mono_ms: u64, names: [&'static str; 2]) -> Option<u64> {
         let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let at = lines
-            .iter()
-            .position(|(known, _)| *known == names)
-            .unwrap_or_else(|| {
-                lines.push((names, LogThrottle::default()));
-                lines.len() - 1
-            });
-        lines[at].1.due(mono_ms)
+        if let Some((_, throttle)) = lines.iter_mut().find(|(known, _)| *known == names) {
+            return throttle.due(mono_ms);
+        }
+
+        let mut throttle = LogThrottle::default();
+        let due = throttle.due(mono_ms);
+        lines.push((names, throttle));
+        due
     }
 }
 

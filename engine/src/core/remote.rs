@@ -25,8 +25,8 @@ pub struct Caller(pub u64);
 /// Why a call got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallError {
-    /// No protocol has seen it, and none will.
+    /// No protocol has seen the call, and none will.
     NotDelivered,
-    /// It may have had its effect.
+    /// The call may have had its effect.
     Unknown,
 }

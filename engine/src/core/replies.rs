@@ -38,10 +38,14 @@ impl<R> Replies<R> {
         self.0.pop_front().map(|(_, reply)| reply)
     }
 
-    /// Replaces each reply that waits for a batch after `durable` with `failure` of it.
+    /// Replaces each reply that waits for a batch after `durable` with the one that `failure` makes of it. The replacement
+    /// waits for no batch.
     pub fn fail_after(&mut self, durable: u64, mut failure: impl FnMut(&R) -> R) {
-        for entry in self.0.iter_mut().filter(|(batch, _)| *batch > durable) {
-            *entry = (0, failure(&entry.1));
+        for (batch, reply) in &mut self.0 {
+            if *batch > durable {
+                *reply = failure(reply);
+                *batch = 0;
+            }
         }
     }
 

@@ -20,7 +20,7 @@ pub type RulesFactory = Arc<dyn Fn(usize) -> Box<dyn Rules> + Send + Sync>;
 /// closed or moved; [`super::Connections`] then finds no session.
 #[allow(unused_variables)]
 pub trait Rules: Send {
-    /// The number that its tickets, mail and connections carry.
+    /// The number that this protocol's tickets, mail and connections carry.
     fn protocol(&self) -> Protocol;
 
     /// A front end has finished its handshake.
@@ -29,7 +29,7 @@ pub trait Rules: Send {
     /// A connection has moved here after [`Effects::migrate`].
     fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {}
 
-    /// One whole message.
+    /// Handles one whole inbound message.
     fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow;
 
     /// Short messages that will probably be the connection's next, so that work on them can be done together. This must
@@ -53,8 +53,8 @@ pub trait Rules: Send {
     /// A sign of life that is not a message: a pong, part of a message, or a full socket that drains.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
-    /// The activity that is no pong, from a host that tells them apart. It does not show that the peer's application has
-    /// read anything, because its kernel empties a full socket too.
+    /// A sign of life other than a pong, from a host that tells the two apart. It does not show that the peer's application
+    /// has read anything, because the peer's kernel empties a full socket too.
     #[doc(hidden)]
     fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.activity(now, conn, fx);

@@ -18,12 +18,12 @@ impl SlotCounts {
         self.0[slot.index()] -= 1;
     }
 
-    /// Whether the slot has any.
+    /// Whether the slot's count is above zero.
     pub(crate) fn contains(&self, slot: Slot) -> bool {
         self.0.get(slot.index()).is_some_and(|count| *count > 0)
     }
 
-    /// The slots that have any.
+    /// The slots whose count is above zero.
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
         Slot::all().filter(|slot| self.contains(*slot))
     }

@@ -78,12 +78,14 @@ pub enum Answer {
 impl Request {
     /// Hands the request to `store`. `done` is called once, on any thread.
     pub fn submit(self, store: &dyn Store, done: impl FnOnce(Answer) + Send + 'static) {
+        /// Makes the store's callback, which wraps the result in its [`Answer`] and passes that to `done`.
         fn via<T: 'static>(
             wrap: fn(Result<T, StoreError>) -> Answer,
             done: impl FnOnce(Answer) + Send + 'static,
         ) -> Done<T> {
             Box::new(move |result| done(wrap(result)))
         }
+
         match self {
             Self::Append(parts) => {
                 debug_assert!(parts.iter().all(numbers_ascend), "a stream's numbers ascend");

@@ -21,7 +21,7 @@ pub enum Lane {
     Live,
     /// Dropped when the stream restarts. Takes the same path as the previous message.
     Replay,
-    /// The peer could not recover it: a restart keeps it, and the other lanes cannot take its room.
+    /// The peer could not recover the message, so a restart keeps it, and the other lanes cannot take its room.
     Essential,
 }
 
@@ -31,16 +31,19 @@ pub enum Lane {
 #[derive(Debug, Default)]
 pub struct StreamQueue {
     messages: VecDeque<(Bytes, Lane)>,
+    /// The number of messages in [`Lane::Essential`].
     essentials: usize,
     cost: usize,
 }
 
 impl StreamQueue {
-    /// What still fits. A queue grows to at most twice the shared room that is left, so stalled streams never take it all.
+    /// The free capacity. A queue grows to at most twice the shared room that is left, so stalled streams never take it all.
     pub fn room(&self, shared: usize) -> Room {
+        // What is added also shrinks the shared room, so `cost + added <= 2 * (shared_room - added)` must hold.
+        let shared_room = SHARED_COST_MAX.saturating_sub(shared);
         Room {
             messages: MESSAGES_MAX.saturating_sub(self.messages.len()),
-            cost: (2 * SHARED_COST_MAX.saturating_sub(shared)).saturating_sub(self.cost) / 3,
+            cost: (2 * shared_room).saturating_sub(self.cost) / 3,
         }
     }
 
@@ -53,15 +56,20 @@ impl StreamQueue {
                 cost: SHARED_COST_MAX.saturating_sub(*shared),
             },
         };
-        let fits = out.messages as usize <= room.messages && out.cost as usize <= room.cost;
-        while fits && !out.bytes.is_empty() {
+        if out.messages as usize > room.messages || out.cost as usize > room.cost {
+            return false;
+        }
+
+        while !out.bytes.is_empty() {
             let message = out.bytes.split_to(ws::message_len(&out.bytes));
             self.cost += cost(message.len());
             *shared += cost(message.len());
-            self.essentials += usize::from(lane == Lane::Essential);
+            if lane == Lane::Essential {
+                self.essentials += 1;
+            }
             self.messages.push_back((message, lane));
         }
-        fits
+        true
     }
 
     /// The oldest message.
@@ -74,7 +82,10 @@ impl StreamQueue {
         let (message, lane) = self.messages.pop_front()?;
         self.cost -= cost(message.len());
         *shared -= cost(message.len());
-        self.essentials -= usize::from(lane == Lane::Essential);
+        if lane == Lane::Essential {
+            self.essentials -= 1;
+        }
+
         if self.messages.is_empty() {
             self.messages.shrink_to(4);
         }

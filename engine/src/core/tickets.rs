@@ -4,16 +4,16 @@ use super::{Effects, Protocol, Request, Ticket};
 use hashbrown::HashMap;
 
 const PROTOCOL_SHIFT: u32 = 56;
-/// Set in the tickets of a protocol's second table.
+/// The bit that is set in the tickets of a protocol's second table.
 const SECOND: u64 = 1 << (PROTOCOL_SHIFT - 1);
 
 impl Ticket {
-    /// The protocol that issued it.
+    /// The protocol that issued this ticket.
     pub fn protocol(self) -> Protocol {
         Protocol((self.0 >> PROTOCOL_SHIFT) as u8)
     }
 
-    /// Whether a table made by [`Tickets::second`] issued it.
+    /// Whether a table made by [`Tickets::second`] issued this ticket.
     pub(crate) fn is_of_second(self) -> bool {
         self.0 & SECOND != 0
     }
@@ -57,12 +57,12 @@ impl<P> Tickets<P> {
         ticket
     }
 
-    /// What an answered ticket stood for.
+    /// Removes an answered ticket, and returns what it stood for.
     pub fn redeem(&mut self, ticket: Ticket) -> Option<P> {
         self.pending.remove(&ticket)
     }
 
-    /// Everything outstanding, in no order.
+    /// What the outstanding tickets stand for, in no order.
     pub fn values(&self) -> impl Iterator<Item = &P> {
         self.pending.values()
     }

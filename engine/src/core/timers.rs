@@ -35,7 +35,9 @@ impl<K: Ord> Timers<K> {
 
     /// Removes the earliest deadline if it is due.
     pub fn pop_due(&mut self, now_ms: u64) -> Option<(u64, K)> {
-        self.next_ms().filter(|at_ms| *at_ms <= now_ms)?;
+        if self.next_ms()? > now_ms {
+            return None;
+        }
         self.0.pop().map(|Reverse(due)| due)
     }
 }

@@ -25,7 +25,7 @@ pub enum Category {
 }
 
 impl Category {
-    /// Its bit in a registration's mask.
+    /// The category's bit in a registration's mask.
     pub const fn bit(self) -> u8 {
         match self {
             Self::Message => 1,
@@ -34,7 +34,7 @@ impl Category {
         }
     }
 
-    /// Its name in a request to the ringer.
+    /// The category's name in a request to the ringer.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Message => "message",

@@ -27,11 +27,11 @@ pub trait Host {
     /// Whether no further write may begin.
     fn is_stopping(&self) -> bool;
 
-    /// The time.
+    /// The current wall-clock time.
     fn now(&self) -> SystemTime;
 }
 
-/// Why a tenant was not added. The relay answers with this, so its JSON form must not change.
+/// Why a tenant was not added. The relay sends this value in its answers, so its JSON form must not change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Problem {
@@ -39,7 +39,7 @@ pub enum Problem {
     Exists,
     /// The relay has this very tenant, from the same file.
     Added,
-    /// Repeating the step would not help.
+    /// The tenant was refused for the given reason, and repeating the step would not help.
     Refused(String),
     /// The store or a node was not available.
     Failed(String),

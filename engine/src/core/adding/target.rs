@@ -9,23 +9,25 @@ use drover_storage::stream::{Append, Delete, Part, Stream};
 use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError, wait};
 use std::ops::RangeInclusive;
 
-/// Limits of one write, in bytes and in control records or names.
+/// The usual size of one write, in bytes.
 pub(crate) const WRITE_BYTES: usize = 64 << 10;
+/// The most control records or names in one commit.
 pub(crate) const COMMIT_ITEMS: usize = 128;
 /// The size of a write to a stream while nobody else waits for the store.
 const IDLE_WRITE_BYTES: usize = 2 << 20;
 
-/// One realm of the store.
+/// Writes a tenant to one realm of the store.
 pub struct Target<'a> {
     pub(crate) store: &'a dyn Store,
     pub(crate) host: &'a dyn Host,
     pub(crate) realm: RealmId,
     generation: Generation,
     is_held: bool,
-    /// Stream records that are not written yet, and their size.
+    /// The stream records that are not written yet.
     part: Part,
+    /// The size of `part`, in bytes.
     part_bytes: usize,
-    /// The size at which they are written, unless the relay is idle.
+    /// The size at which `part` is written, unless the relay is idle.
     part_bytes_max: usize,
 }
 
@@ -44,8 +46,9 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Holds the realm until this is dropped.
+    /// Holds the realm until this `Target` is dropped.
     pub(crate) fn hold(&mut self) -> Result<(), Problem> {
+        // Set first, because a hold that fails must be released too.
         self.is_held = true;
         self.host.hold(&self.realm)
     }
@@ -58,6 +61,7 @@ impl<'a> Target<'a> {
         Problem::Failed(error.explain(self.store))
     }
 
+    /// Makes a request to the store, and blocks until its answer has come.
     pub(crate) fn read<T: Send + 'static>(
         &self,
         request: impl FnOnce(&dyn Store, Done<T>),
@@ -65,6 +69,7 @@ impl<'a> Target<'a> {
         wait(|done| request(self.store, done)).map_err(|error| self.failed(error))
     }
 
+    /// Runs one write at the host's pace, unless the host is stopping.
     fn write<T>(&self, write: impl FnOnce() -> Result<T, StoreError>) -> Result<T, Problem> {
         if self.host.is_stopping() {
             return Err(Problem::Failed("the relay is stopping".into()));
@@ -76,13 +81,14 @@ impl<'a> Target<'a> {
         if batch.writes.is_empty() && batch.directory.is_empty() {
             return Ok(());
         }
+
         match self.write(|| wait(|done| self.store.commit(partition, self.generation, batch, done)))? {
             Outcome::Applied => Ok(()),
             Outcome::Refused => Err(Problem::Refused("one of its names was taken meanwhile".into())),
         }
     }
 
-    /// A stream's head, after which no earlier owner's write lands.
+    /// Takes a stream over and returns its head. After that, no write of an earlier owner lands in the stream.
     pub(crate) fn take(&self, stream: Stream) -> Result<Option<u64>, Problem> {
         self.read(|store, done| store.take(self.realm.clone(), stream, self.generation, done))
     }
@@ -96,13 +102,14 @@ impl<'a> Target<'a> {
         Ok(head)
     }
 
-    /// Takes a stream's record or head, which lies in `chunk`, and ignores other items. [`Self::flush`] must follow.
+    /// Buffers a stream's record or head, whose bytes lie in `chunk`, and ignores other items. [`Self::flush`] must follow.
     pub(crate) fn push(&mut self, item: Item<'_>, chunk: &Bytes) -> Result<(), Problem> {
         if let Item::Record { bytes, .. } = item {
             if self.part_bytes >= self.part_bytes_max {
                 if self.part_bytes >= IDLE_WRITE_BYTES || self.host.pace().pauses() {
                     self.flush(None)?;
                 } else {
+                    // Nobody else waits for the store, so the write may grow. The pace is checked again at the new size.
                     self.part_bytes_max = self.part_bytes + WRITE_BYTES;
                 }
             }
@@ -117,12 +124,16 @@ impl<'a> Target<'a> {
         self.part.deletes.push(Delete::Range(stream, seqs));
     }
 
+    /// Writes the buffered records and deletions, together with the realm's `usage` if that is given.
     pub(crate) fn flush(&mut self, usage: Option<u64>) -> Result<(), Problem> {
         let mut part = std::mem::replace(&mut self.part, Part::new(self.realm.clone(), self.generation));
-        (part.usage, self.part_bytes, self.part_bytes_max) = (usage, 0, WRITE_BYTES);
+        part.usage = usage;
+        self.part_bytes = 0;
+        self.part_bytes_max = WRITE_BYTES;
         if part.is_empty() {
             return Ok(());
         }
+
         let append = |done: Done<()>| {
             let done = Box::new(|outcomes: Vec<_>| done(outcomes.into_iter().collect()));
             self.store.append(vec![part], done);
@@ -149,15 +160,16 @@ impl Drop for Target<'_> {
 pub(crate) struct Heads(pub(crate) std::collections::HashMap<Stream, u64>);
 
 impl Heads {
-    /// Notes a record or a head, and ignores other items.
+    /// Notes the number of a record or a head, and fails unless it is above its stream's previous one. Ignores other items.
     pub(crate) fn note(&mut self, item: Item<'_>) -> std::io::Result<()> {
-        match item {
-            Item::Record { stream, seq, .. } | Item::Head(stream, seq)
-                if self.0.insert(stream, seq) >= Some(seq) =>
-            {
-                Err(super::invalid("the numbers of a stream do not rise"))
-            }
-            _ => Ok(()),
+        let (Item::Record { stream, seq, .. } | Item::Head(stream, seq)) = item else {
+            return Ok(());
+        };
+
+        let previous = self.0.insert(stream, seq);
+        if previous.is_some_and(|previous| previous >= seq) {
+            return Err(super::invalid("the numbers of a stream do not rise"));
         }
+        Ok(())
     }
 }

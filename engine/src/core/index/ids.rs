@@ -7,25 +7,39 @@ const TABLES_MAX: usize = 256;
 /// One insert in this many merges its table's list into the table. A merge costs about as much as this many scans of the
 /// list.
 const MERGE_ODDS: u32 = 32;
+/// The entries in one [`Chunk`].
 const CHUNK_ENTRIES: usize = 64;
+
+/// A fixed-size piece of a [`List`]. An entry is a tag and the page at the same position.
+#[derive(Clone, Debug)]
+struct Chunk {
+    tags: [u32; CHUNK_ENTRIES],
+    pages: [u16; CHUNK_ENTRIES],
+}
 
 /// The entries loaded from the store for one table. Appending is several times faster than hashing them, and avoids
 /// reallocating the table as it grows.
 #[derive(Clone, Debug, Default)]
 struct List {
     #[expect(clippy::vec_box, reason = "growing moves no entries")]
-    chunks: Vec<Box<([u32; CHUNK_ENTRIES], [u16; CHUNK_ENTRIES])>>,
+    chunks: Vec<Box<Chunk>>,
     len: usize,
 }
 
 impl List {
     fn push(&mut self, tag: u32, page: u16) {
-        let (chunk, at) = (self.len / CHUNK_ENTRIES, self.len % CHUNK_ENTRIES);
+        let number = self.len / CHUNK_ENTRIES;
+        let at = self.len % CHUNK_ENTRIES;
         if at == 0 {
-            self.chunks.push(Box::new(([0; _], [0; _])));
+            self.chunks.push(Box::new(Chunk {
+                tags: [0; CHUNK_ENTRIES],
+                pages: [0; CHUNK_ENTRIES],
+            }));
         }
-        let (tags, pages) = &mut *self.chunks[chunk];
-        (tags[at], pages[at]) = (tag, page);
+
+        let chunk = &mut self.chunks[number];
+        chunk.tags[at] = tag;
+        chunk.pages[at] = page;
         self.len += 1;
     }
 
@@ -35,15 +49,16 @@ impl List {
             .chunks
             .iter()
             .enumerate()
-            .filter(move |(_, chunk)| wanted(&chunk.0));
+            .filter(move |(_, chunk)| wanted(&chunk.tags));
         chunks.flat_map(|(number, chunk)| {
-            (0..CHUNK_ENTRIES.min(self.len - number * CHUNK_ENTRIES)).map(|at| (chunk.0[at], chunk.1[at]))
+            let filled = CHUNK_ENTRIES.min(self.len - number * CHUNK_ENTRIES);
+            (0..filled).map(|at| (chunk.tags[at], chunk.pages[at]))
         })
     }
 
     fn bytes(&self) -> usize {
         size_of::<Self>()
-            + self.chunks.len() * 6 * CHUNK_ENTRIES
+            + self.chunks.len() * size_of::<Chunk>()
             + self.chunks.capacity() * size_of::<usize>()
     }
 }
@@ -55,9 +70,9 @@ impl List {
 #[derive(Debug)]
 pub(super) struct Ids {
     tables: Box<[Table]>,
-    /// One for each table, if a long stream was loaded.
+    /// One list for each table if a long stream was loaded, and otherwise none.
     lists: Vec<List>,
-    /// Keeps clients from choosing which ids collide.
+    /// The key of the hash, which keeps clients from choosing which ids collide.
     secret: u64,
 }
 
@@ -70,6 +85,7 @@ impl Ids {
         }
     }
 
+    /// Whether the entries have been spread over many tables.
     pub(super) fn is_spread(&self) -> bool {
         self.tables.len() > 1
     }
@@ -78,21 +94,26 @@ impl Ids {
     pub(super) fn spread(&mut self) {
         let all = std::mem::take(&mut self.tables[0]);
         self.tables = vec![Table::with_capacity(all.len() / TABLES_MAX); TABLES_MAX].into();
-        all.entries()
-            .for_each(|(tag, page)| self.tables[usize::from(page >> 8)].insert(tag, page & 0xff));
+        for (tag, page) in all.entries() {
+            // In the single table, the high byte of `page` names the entry's new table.
+            self.tables[usize::from(page >> 8)].insert(tag, page & 0xff);
+        }
     }
 
-    /// The table of an id, and its entry there.
+    /// Returns the number of an id's table, and the tag and page field of its entry there.
     fn locate(&self, id: &[u8], page: usize) -> (usize, u32, u16) {
         let word = u64::from_le_bytes(id[..8].try_into().unwrap_or_default());
         let wide = u128::from(word ^ self.secret) * 0x9E37_79B9_7F4A_7C15_u128;
         let hash = (wide >> 64) as u64 ^ wide as u64;
+
         // x(4 - x)/3 gives the last table twice the share of the first, so that they don't all double at once.
         let x = hash >> 48;
         let table = ((x * ((4 << 16) - x) / 3 * TABLES_MAX as u64) >> 32) as usize;
-        match self.is_spread() {
-            true => (table, hash as u32, page as u16),
-            false => (0, hash as u32, (table << 8 | page) as u16),
+
+        if self.is_spread() {
+            (table, hash as u32, page as u16)
+        } else {
+            (0, hash as u32, (table << 8 | page) as u16)
         }
     }
 
@@ -105,8 +126,10 @@ impl Ids {
     #[inline]
     pub(super) fn load(&mut self, id: &[u8], page: usize) {
         if !self.is_spread() {
-            return self.insert(id, page);
+            self.insert(id, page);
+            return;
         }
+
         if self.lists.is_empty() {
             self.lists = vec![List::default(); TABLES_MAX];
         }
@@ -118,16 +141,19 @@ impl Ids {
     pub(super) fn insert(&mut self, id: &[u8], page: usize) {
         let (number, tag, page) = self.locate(id, page);
         let table = &mut self.tables[number];
-        if let Some(list) = self
-            .lists
-            .get_mut(number)
-            .filter(|list| list.len > 0 && tag < u32::MAX / MERGE_ODDS)
+
+        // Tags are evenly distributed, so the comparison picks one insert in `MERGE_ODDS`.
+        if let Some(list) = self.lists.get_mut(number)
+            && list.len > 0
+            && tag < u32::MAX / MERGE_ODDS
         {
             table.resize(table.len() + list.len + 1);
-            std::mem::take(list)
-                .entries(|_| true)
-                .for_each(|(tag, page)| table.insert(tag, page));
+            let merged = std::mem::take(list);
+            for (tag, page) in merged.entries(|_| true) {
+                table.insert(tag, page);
+            }
         }
+
         table.insert(tag, page);
     }
 
@@ -141,23 +167,24 @@ impl Ids {
     pub(super) fn candidates(&self, id: &[u8], pages: usize) -> Vec<usize> {
         let (table, tag, first_page) = self.locate(id, 0);
         let mut found = Vec::new();
+
+        // The XOR clears the table number that an entry holds while there is only one table. An entry has only the low
+        // 16 bits of its page number, so every page with those bits is a candidate.
         let mut add = |page: u16| found.extend((usize::from(page ^ first_page)..pages).step_by(1 << 16));
+
+        // Every SEND comes here, and `for_each` runs these nested iterators as plain nested loops.
         self.tables[table].pages(tag).for_each(&mut add);
         if let Some(list) = self.lists.get(table) {
             list.entries(|tags| contains(tags, tag))
-                .filter(|entry| entry.0 == tag)
-                .for_each(|entry| add(entry.1));
+                .filter(|(other, _)| *other == tag)
+                .for_each(|(_, page)| add(page));
         }
         found
     }
 
     pub(super) fn bytes(&self) -> usize {
-        size_of_val(&*self.tables)
-            + self
-                .tables
-                .iter()
-                .map(Table::bytes)
-                .chain(self.lists.iter().map(List::bytes))
-                .sum::<usize>()
+        let tables: usize = self.tables.iter().map(Table::bytes).sum();
+        let lists: usize = self.lists.iter().map(List::bytes).sum();
+        size_of_val(&*self.tables) + tables + lists
     }
 }

@@ -22,8 +22,11 @@ impl Seqs {
 
     /// Adds numbers above all others.
     pub(super) fn push(&mut self, seqs: Range<u64>) {
+        if seqs.is_empty() {
+            return;
+        }
+
         match self.runs.last_mut() {
-            _ if seqs.is_empty() => return,
             Some((last, _)) if last.end == seqs.start => last.end = seqs.end,
             _ => self.runs.push((seqs.clone(), self.len)),
         }
@@ -32,26 +35,30 @@ impl Seqs {
 
     /// Removes the highest number.
     pub(super) fn pop(&mut self) {
-        self.runs.pop_if(|(run, _)| {
-            run.end -= 1;
-            self.len -= 1;
-            run.start == run.end
-        });
+        let Some((last, _)) = self.runs.last_mut() else {
+            return;
+        };
+
+        last.end -= 1;
+        self.len -= 1;
+        if last.start == last.end {
+            self.runs.pop();
+        }
     }
 
     /// How many numbers are below `seq`.
     pub(super) fn rank(&self, seq: u64) -> usize {
-        let run = self
-            .runs
-            .get(self.runs.partition_point(|(run, _)| run.end <= seq));
-        run.map_or(self.len, |(run, first)| {
-            first + seq.saturating_sub(run.start) as usize
-        })
+        let runs_below = self.runs.partition_point(|(run, _)| run.end <= seq);
+        match self.runs.get(runs_below) {
+            Some((run, first)) => first + seq.saturating_sub(run.start) as usize,
+            None => self.len,
+        }
     }
 
     /// The number at this position.
     pub(super) fn at(&self, position: usize) -> u64 {
-        let (run, first) = &self.runs[self.runs.partition_point(|(_, first)| *first <= position) - 1];
+        let runs_begun = self.runs.partition_point(|(_, first)| *first <= position);
+        let (run, first) = &self.runs[runs_begun - 1];
         run.start + (position - first) as u64
     }
 
@@ -62,6 +69,7 @@ impl Seqs {
     /// Removes numbers, given in ascending order.
     pub(super) fn remove(&mut self, gone: impl Iterator<Item = u64>) {
         let mut gone = gone.peekable();
+        // Rebuilds the set from the pieces of each run that lie between the removed numbers.
         for (mut run, _) in std::mem::take(self).runs {
             while let Some(seq) = gone.next_if(|seq| *seq < run.end) {
                 self.push(run.start..seq);

@@ -13,7 +13,7 @@ struct Bucket {
     tags: [u32; BUCKET_ENTRIES],
     pages: [u16; BUCKET_ENTRIES],
     len: u16,
-    /// Entries that found this bucket full and are stored in a later one.
+    /// The number of entries that found this bucket full and are stored in a later one.
     overflows: u16,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn contains(tags: &[u32], tag: u32) -> bool {
 /// An open-addressing hash table. Tags must be evenly distributed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Table {
-    /// Empty, or a power of two in length.
+    /// The buckets, of which there are none or a power of two.
     buckets: Box<[Bucket]>,
     len: usize,
 }
@@ -56,28 +56,29 @@ impl Table {
         self.buckets.iter().flat_map(Bucket::entries)
     }
 
-    /// Every bucket, starting with the tag's own.
+    /// The indexes of all buckets in probing order, starting with the tag's own.
     fn probes(&self, tag: u32) -> impl Iterator<Item = usize> + use<> {
         let count = self.buckets.len();
         (0..count).map(move |step| step.wrapping_add(tag as usize) & (count - 1))
     }
 
-    /// The buckets that can hold an entry with this tag.
+    /// The buckets that can hold an entry with this tag: its probes, up to the first bucket that has not overflowed.
     fn chain(&self, tag: u32) -> impl Iterator<Item = usize> {
         let mut previous: Option<usize> = None;
         self.probes(tag).take_while(move |at| {
-            previous
-                .replace(*at)
-                .is_none_or(|previous| self.buckets[previous].overflows > 0)
+            let is_reachable = previous.is_none_or(|previous| self.buckets[previous].overflows > 0);
+            previous = Some(*at);
+            is_reachable
         })
     }
 
     pub(super) fn prefetch(&self, tag: u32) {
-        self.probes(tag)
-            .take(2)
-            .for_each(|at| prefetch_index(&self.buckets, at));
+        for at in self.probes(tag).take(2) {
+            prefetch_index(&self.buckets, at);
+        }
     }
 
+    /// The pages of all entries with this tag.
     pub(super) fn pages(&self, tag: u32) -> impl Iterator<Item = u16> {
         let buckets = self
             .chain(tag)
@@ -93,11 +94,14 @@ impl Table {
         if self.len == self.buckets.len() * LOAD_MAX {
             self.resize(2 * self.len);
         }
+
         self.len += 1;
         for at in self.probes(tag) {
             let bucket = &mut self.buckets[at];
-            if let free @ ..BUCKET_ENTRIES = usize::from(bucket.len) {
-                (bucket.tags[free], bucket.pages[free]) = (tag, page);
+            let free = usize::from(bucket.len);
+            if free < BUCKET_ENTRIES {
+                bucket.tags[free] = tag;
+                bucket.pages[free] = page;
                 bucket.len += 1;
                 return;
             }
@@ -106,34 +110,40 @@ impl Table {
     }
 
     pub(super) fn remove(&mut self, tag: u32, page: u16) {
-        let position = |at: usize| {
-            Some((
-                at,
-                self.buckets[at]
-                    .entries()
-                    .position(|entry| entry == (tag, page))?,
-            ))
+        let find_in_bucket = |at: usize| {
+            let position = self.buckets[at]
+                .entries()
+                .position(|entry| entry == (tag, page))?;
+            Some((at, position))
         };
-        let Some((at, gone)) = self.chain(tag).find_map(position) else {
+        let Some((at, gone)) = self.chain(tag).find_map(find_in_bucket) else {
             return;
         };
+
+        // The insert counted the entry as an overflow in each bucket that it passed.
         for passed in self.probes(tag).take_while(|passed| *passed != at) {
             self.buckets[passed].overflows -= 1;
         }
+
+        // The bucket's last entry fills the gap.
         let bucket = &mut self.buckets[at];
         bucket.len -= 1;
         bucket.tags.swap(gone, bucket.len.into());
         bucket.pages.swap(gone, bucket.len.into());
         self.len -= 1;
+
         if self.len < self.buckets.len() {
             self.resize(2 * self.len);
         }
     }
 
+    /// Rebuilds the table with room for this many entries.
     #[inline(never)]
     pub(super) fn resize(&mut self, entries: usize) {
         let old = std::mem::replace(self, Self::with_capacity(entries));
-        old.entries().for_each(|(tag, page)| self.insert(tag, page));
+        for (tag, page) in old.entries() {
+            self.insert(tag, page);
+        }
     }
 }
 
