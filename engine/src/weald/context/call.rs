@@ -29,7 +29,7 @@ pub(crate) enum Call<'a> {
         #[n(1)]
         device: ByteArray<32>,
     },
-    /// `Request::Join`. This and the next two are answered by `ControlReply`.
+    /// `Request::Join`. Answered by `ControlReply`.
     #[n(1)]
     Join {
         #[b(0)]
@@ -39,13 +39,13 @@ pub(crate) enum Call<'a> {
         #[b(2)]
         body: &'a ByteSlice,
     },
-    /// `Request::Query`.
+    /// `Request::Query`. Answered by `ControlReply`.
     #[n(2)]
     Query {
         #[b(0)]
         realm: &'a str,
     },
-    /// `Request::Publish`, with the groups' ids back to back.
+    /// `Request::Publish`, with the groups' ids back to back. Answered by `ControlReply`.
     #[n(3)]
     Publish {
         #[b(0)]
@@ -86,10 +86,10 @@ pub(crate) enum Call<'a> {
         #[n(1)]
         depth: Depth,
     },
-    /// The leader begins a listing pass. Answered by whether the restore marker was set.
+    /// The leader of the collector begins a listing pass. Answered by whether the restore marker was set.
     #[n(17)]
     SpendRestoreMarker,
-    /// The leader has ended a pass.
+    /// The leader of the collector has ended a pass.
     #[n(18)]
     PassEnded,
 }
@@ -99,20 +99,24 @@ pub(crate) fn encode_groups(groups: &[GroupId]) -> Vec<u8> {
     groups.iter().flat_map(|group| group.0).collect()
 }
 
+/// The inverse of [`encode_groups`]. Returns `None` for a partial id, or for more groups than a connection may name.
 pub(crate) fn decode_groups(bytes: &[u8]) -> Option<Box<[GroupId]>> {
     let ids = bytes.chunks(GroupId::LEN);
-    (ids.len() <= GROUPS_PER_CONNECTION).then(|| ids.map(GroupId::from_slice).collect())?
+    if ids.len() > GROUPS_PER_CONNECTION {
+        return None;
+    }
+    ids.map(GroupId::from_slice).collect()
 }
 
-/// A [`ControlResponse`].
+/// A [`ControlResponse`] as it travels between nodes.
 #[derive(Encode, Decode)]
 enum ControlReply<'a> {
+    /// The body of a JOIN's answer, with the name of a cause if it is empty because the request was declined.
     #[n(0)]
-    /// With the name of a cause, if the answer is empty because the request was declined.
     Join(#[b(0)] &'a ByteSlice, #[b(1)] Option<&'a str>),
     #[n(1)]
     Access(#[b(0)] &'a ByteSlice),
-    /// The refusals of JOIN and ACCESS have no other details than these two.
+    /// A refusal. Those of JOIN and ACCESS have no other details than a number or a hash.
     #[n(2)]
     Refused {
         #[b(0)]

@@ -10,27 +10,31 @@ use crate::weald::realm::footprint::Sizes;
 use crate::weald::refusal::Refusal;
 use drover_wire::weald::error::Code;
 
-/// The refusal at a limit on bytes. Waiting does not help what exceeds it alone, so that gets no retry time.
+/// The refusal at a limit on bytes. A request whose `bytes` alone exceed the limit gets no retry time, since waiting does
+/// not help it.
 pub(crate) fn over_bytes(code: Code, limit: u64, bytes: u64, retry_after_s: u32, cause: Cause) -> Refusal {
     Refusal::number(code, limit, cause).after(if bytes > limit { 0 } else { retry_after_s })
 }
 
 /// What a control commit takes of the ingress limit. Founding a workspace takes nothing, so no limit is too low for it.
 fn ingress_of(realm: &Realm, commit: &Sizes) -> u64 {
-    realm.chain.head.as_ref().map_or(0, |_| commit.written())
+    let is_founded = realm.chain.head.is_some();
+    if is_founded { commit.written() } else { 0 }
 }
 
 impl Env {
     /// Checks that these bytes fit the workspace's ingress limit in this minute. The caller adds them.
     pub(crate) fn require_ingress(&self, realm: &Realm, bytes: u64, purpose: Purpose) -> Result<(), Refusal> {
-        let own = realm.terms.ingress_bytes_per_minute;
-        let Some(limit) = own.or(self.config.workspace_ingress_bytes_per_minute) else {
+        let own_limit = realm.terms.ingress_bytes_per_minute;
+        let Some(limit) = own_limit.or(self.config.workspace_ingress_bytes_per_minute) else {
             return Ok(());
         };
+
         let ceiling = limit.saturating_add(purpose.allowance(limit));
         if bytes == 0 || realm.ingress.fits(self.now.wall_ms, bytes, ceiling) {
             return Ok(());
         }
+
         self.reached(realm.index, Limit::WorkspaceIngress);
         Err(over_bytes(
             Code::GroupIngressLimited,
@@ -41,7 +45,8 @@ impl Env {
         ))
     }
 
-    /// Checks a control commit, once the realm's census is complete. One that adds nothing fits even over the limit.
+    /// Checks a control commit against the workspace's limits on control records and ingress. The realm's census must be
+    /// complete. A commit that adds nothing fits even if the records are over their limit.
     pub(crate) fn require_control_room(
         &self,
         realm: &mut Realm,
@@ -52,6 +57,7 @@ impl Env {
         let stored = footprint.bytes(self.directory.group_count(&realm.id));
         let used = stored.ok_or(Refusal::STORE_UNAVAILABLE)? + footprint.pending_bytes;
         let growth = footprint.growth(commit);
+
         let log_limit = realm.terms.log_bytes.or(self.config.max_log_bytes);
         let limit = self.directory.defaults().control_limit(log_limit);
         if growth > 0 && !realm.allowances.control.fits(used, growth, limit, purpose) {
@@ -62,6 +68,7 @@ impl Env {
                 Cause::WorkspaceRecordsFull,
             ));
         }
+
         self.require_ingress(realm, ingress_of(realm, commit), purpose)
     }
 

@@ -43,6 +43,7 @@ impl Challenges {
         }
     }
 
+    /// Returns the secret, and a nonce that no other caller gets.
     pub(crate) fn next(&self) -> (&[u8; 32], u64) {
         (&self.secret, self.nonce.fetch_add(1, Ordering::Relaxed))
     }
@@ -50,19 +51,29 @@ impl Challenges {
 
 /// The realms that a shard [holds](crate::core::Rules::hold), each with whoever waits for its writes to end.
 #[derive(Default)]
-pub(crate) struct Holds(pub(crate) Vec<(RealmId, Option<Held>)>);
+pub(crate) struct Holds(Vec<(RealmId, Option<Held>)>);
 
 impl Holds {
+    /// Adds a hold. `reply` is called by the next [`Self::settled`].
+    pub(crate) fn add(&mut self, realm: RealmId, reply: Held) {
+        self.0.push((realm, Some(reply)));
+    }
+
+    /// Ends every hold of this realm.
+    pub(crate) fn remove(&mut self, realm: &RealmId) {
+        self.0.retain(|(held, _)| held != realm);
+    }
+
     pub(crate) fn has(&self, realm: &RealmId) -> bool {
         self.0.iter().any(|(held, _)| held == realm)
     }
 
-    /// A slot must not be handed over while a realm of it is being written.
+    /// Whether this node still serves every held realm. A slot must not be handed over while a realm of it is being written.
     pub(crate) fn are_served(&self, placement: &Placement) -> bool {
         self.0.iter().all(|(realm, _)| placement.is_here(realm))
     }
 
-    /// Every request from before the holds has been answered.
+    /// Tells all who wait that their realm is held. Call it once every request from before the holds has been answered.
     pub(crate) fn settled(&mut self) {
         for reply in self.0.iter_mut().filter_map(|(_, reply)| reply.take()) {
             reply(true);
@@ -108,19 +119,29 @@ impl Env {
 
     /// The realm that another node has named, if it belongs to this shard and is served here.
     pub(crate) fn own_realm(&self, name: &str) -> Option<RealmId> {
-        let realm = (name.len() <= NAME_BYTES_MAX).then(|| RealmId(name.into()))?;
-        (shard_of(&realm, self.config.shards) == self.shard && !self.is_elsewhere(&realm)).then_some(realm)
+        if name.len() > NAME_BYTES_MAX {
+            return None;
+        }
+
+        let realm = RealmId(name.into());
+        let is_own = shard_of(&realm, self.config.shards) == self.shard && !self.is_elsewhere(&realm);
+        is_own.then_some(realm)
     }
 
     /// Counts a refusal at this limit, in the metrics and in the workspace's totals, and logs it.
     #[cold]
     pub(crate) fn reached(&self, realm: impl Into<Option<RealmIdx>>, limit: Limit) {
-        let refused = realm.into().map(|realm| (realm, limit));
-        self.refused.borrow_mut().extend(refused);
+        let realm: Option<RealmIdx> = realm.into();
+        if let Some(realm) = realm {
+            self.refused.borrow_mut().push((realm, limit));
+        }
         self.limit_metrics.refusals(limit).add(1);
-        self.log_limit(Limit::ALL[limit as usize].1, limit.setting());
+
+        let (_, label) = Limit::ALL[limit as usize];
+        self.log_limit(label, limit.setting());
     }
 
+    /// Logs that a limit has refused a client, at most once a minute for each limit.
     pub(crate) fn log_limit(&self, limit: &'static str, setting: &'static str) {
         self.refusals.refused(self.now.mono_ms, limit, setting);
     }

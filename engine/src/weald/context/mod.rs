@@ -3,6 +3,7 @@
 //! A part reads its surroundings in [`Env`], and calls nothing above itself. It lists what is to be done in its
 //! [`Context`], as [`Step`]s. The shard carries them out in that order as soon as the part has returned, within the same
 //! event. Code that needs the result of a step is passed along with it, and is given the part's state again.
+
 pub(crate) mod call;
 pub(crate) mod charges;
 pub(crate) mod env;
@@ -28,9 +29,9 @@ pub type Reply<T> = Box<dyn FnOnce(T) + Send>;
 
 /// State that one part of the protocol owns on a shard.
 pub(crate) trait Part: Sized + 'static {
-    /// What it has to tell the parts above or beside it.
+    /// What the part has to tell the parts above or beside it.
     type Notice;
-    /// The state of a lower part that it may read.
+    /// The state of a lower part that this part may read.
     type Reads;
 }
 

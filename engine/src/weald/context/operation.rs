@@ -29,10 +29,13 @@ impl From<Origin> for Requester {
 pub(crate) struct Commit {
     pub(crate) requester: Requester,
     pub(crate) batch: ControlBatch,
+    /// The partition to commit in. `None` stands for the realm's main partition.
     pub(crate) partition: Option<Partition>,
+    /// The client's error if another realm owns one of the names ([`Commit::on_conflict`]).
     pub(crate) conflict: Option<Refusal>,
     /// Decides how the workspace's limits apply. `None` if they do not.
     pub(crate) purpose: Option<Purpose>,
+    /// A name to claim before the commit ([`Commit::after_claim`]).
     pub(crate) claim: Option<DirectoryKey>,
 }
 
@@ -67,13 +70,13 @@ impl Commit {
         self
     }
 
-    /// Lets it use the allowances of this purpose.
+    /// Lets the commit use the allowances of this purpose.
     pub(crate) fn for_purpose(mut self, purpose: Purpose) -> Self {
         self.purpose = Some(purpose);
         self
     }
 
-    /// Has no limit refuse it. This is only for a commit that repeating cannot make store more.
+    /// Exempts the commit from all limits. This is only for a commit that stores no more however often it is repeated.
     pub(crate) fn exempt(mut self) -> Self {
         self.purpose = None;
         self
@@ -85,7 +88,7 @@ impl Commit {
         self
     }
 
-    /// Responds with `refusal` if another realm owns that name, or one of the batch's. Without this, a refused commit
+    /// Responds with `refusal` if another realm owns the claimed name, or one of the batch's. Without this, a refused commit
     /// means that memory and store disagree, and the realm is reloaded.
     pub(crate) fn on_conflict(mut self, refusal: Refusal) -> Self {
         self.conflict = Some(refusal);

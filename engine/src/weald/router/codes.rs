@@ -11,9 +11,9 @@ use crate::weald::metrics::Limit;
 use crate::weald::{Pending, Weald};
 use drover_storage::internal::shares::{Bounds, Shares};
 
-/// Codes of one workspace that wait. With the one in the pool, eight devices can redeem an invite at once.
+/// The most codes of one workspace that may wait. With the one in the pool, eight devices can redeem an invite at once.
 const WAITING_MAX: usize = 7;
-/// The pool limits the total by itself.
+/// Each workspace may have one code in the pool. The total needs no bound here, because the pool limits it by itself.
 const IN_POOL: Bounds = Bounds {
     total: usize::MAX,
     tenant: 1,
@@ -32,7 +32,8 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         if self.codes.len_of(&realm) >= WAITING_MAX {
-            return self.refuse_code(realm, attempt, fx);
+            self.refuse_code(realm, attempt, fx);
+            return;
         }
 
         let ticket = self.pending.issue(Pending::Code {
@@ -52,6 +53,7 @@ impl Weald {
         }
     }
 
+    /// Gives the pool the next code of each workspace that has none there. A code that the pool does not take is refused.
     fn offload_codes(&mut self, fx: &mut dyn Effects) {
         while let Some((realm, (ticket, check))) = self.codes.pop_within(IN_POOL) {
             if fx.offload(ticket, check) {

@@ -19,6 +19,7 @@ pub(crate) type Censuses = BTreeMap<RealmIdx, Vec<Then<bool>>>;
 pub(super) struct Submitted {
     realm: RealmIdx,
     sizes: Sizes,
+    /// The bytes that were set aside for the commit in the footprint's `pending_bytes`.
     growth: u64,
 }
 
@@ -28,14 +29,17 @@ impl Submitted {
         let Request::Commit(partition, _, batch) = request else {
             return None;
         };
-        let realm = realms.find(&partition.realm);
-        let realm = realm.filter(|_| is_counted(partition))?;
+        let realm = realms.find(&partition.realm)?;
+        if !is_counted(partition) {
+            return None;
+        }
+
         let sizes = Sizes::of(partition, &batch.writes);
-        let growth = realms.get_mut(realm).map_or(0, |realm| {
-            let growth = realm.footprint.growth(&sizes);
-            realm.footprint.pending_bytes += growth;
-            growth
-        });
+        let mut growth = 0;
+        if let Some(loaded) = realms.get_mut(realm) {
+            growth = loaded.footprint.growth(&sizes);
+            loaded.footprint.pending_bytes += growth;
+        }
         Some(Self { realm, sizes, growth })
     }
 
@@ -44,19 +48,21 @@ impl Submitted {
         let Some(realm) = realms.get_mut(self.realm) else {
             return;
         };
+
         let footprint = &mut realm.footprint;
         footprint.pending_bytes = footprint.pending_bytes.saturating_sub(self.growth);
         match answer {
             Answer::Commit(Ok(Outcome::Applied)) => footprint.committed(self.sizes),
             Answer::Commit(Ok(Outcome::Refused) | Err(StoreError::NotCommitted)) => {}
+            // The commit may or may not have been applied, so the sum is no longer known.
             _ => footprint.forget(),
         }
     }
 }
 
 impl Weald {
-    /// Takes the census of a realm that [needs](RealmTable::needs_census) one, and tells `then` whether it has succeeded. One that
-    /// is being deleted has none.
+    /// Takes the census of a realm that [needs](RealmTable::needs_census) one, and tells `then` whether it has succeeded. For a
+    /// realm that is being deleted, it fails.
     pub(crate) fn after_census(
         &mut self,
         realm_idx: RealmIdx,
@@ -65,6 +71,7 @@ impl Weald {
     ) {
         let waiters = self.censuses.entry(realm_idx).or_default();
         waiters.push(Box::new(then));
+        // Later waiters share the census that the first one has begun.
         if waiters.len() == 1 {
             self.begin_census(realm_idx, fx);
         }
@@ -73,17 +80,22 @@ impl Weald {
     fn begin_census(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         let realm = self.realms.get_mut(realm_idx);
         let Some(realm) = realm.filter(|realm| realm.terms.state != State::Deleting) else {
-            return self.end_census(realm_idx, Census::NotBegun, fx);
+            self.end_census(realm_idx, Census::NotBegun, fx);
+            return;
         };
+
         realm.footprint.census = Census::Running;
         let cursor = Cursor::new(realm);
         self.continue_census(realm_idx, cursor, fx);
     }
 
+    /// Reads and counts the census's next page, or ends the census if there is none.
     fn continue_census(&mut self, realm_idx: RealmIdx, mut cursor: Cursor, fx: &mut dyn Effects) {
         let Some((partition, from, bytes_max)) = cursor.next_scan() else {
-            return self.end_census(realm_idx, Census::Complete, fx);
+            self.end_census(realm_idx, Census::Complete, fx);
+            return;
         };
+
         let request = Request::Scan {
             partition,
             from,
@@ -93,8 +105,10 @@ impl Weald {
             let footprint = weald.realms.get_mut(realm_idx).map(|realm| &mut realm.footprint);
             let Some(footprint) = footprint.filter(|footprint| footprint.census == Census::Running) else {
                 // The realm was dropped, or what it had counted is void.
-                return weald.begin_census(realm_idx, fx);
+                weald.begin_census(realm_idx, fx);
+                return;
             };
+
             let page = match answer {
                 Answer::Load(page) if !weald.env.draining => page,
                 _ => Err(StoreError::NotCommitted),
@@ -106,6 +120,7 @@ impl Weald {
         });
     }
 
+    /// Records how a census has ended, and tells those who wait for it.
     fn end_census(&mut self, realm_idx: RealmIdx, census: Census, fx: &mut dyn Effects) {
         if let Some(realm) = self.realms.get_mut(realm_idx) {
             realm.footprint.census = census;

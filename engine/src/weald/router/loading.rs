@@ -9,6 +9,7 @@ use super::remote;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::{Answer, Cause, ConnPhase, Mail, RealmState, Request, Tickets, invariant};
+use crate::weald::context::origin::Origin;
 use crate::weald::control::wake;
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::LOADS_MAX;
@@ -25,11 +26,21 @@ use crate::weald::{Pending, Posted, Waiter, Weald, control};
 use drover_storage::cluster::Slot;
 use drover_storage::control::Names;
 use drover_storage::{Partition, RealmId, StoreError};
+use drover_wire::id::PublicKey;
 use drover_wire::weald::error::Code;
 use std::collections::VecDeque;
 
+/// One of the two halves of a realm's load, which are read from the store side by side.
+pub(crate) enum LoadHalf {
+    /// All records of the main partition.
+    Records(Pages),
+    /// The realm's byte count.
+    Usage(u64),
+}
+
 /// The requests of a load. Their answers go to [`Weald::realm_read`].
 impl Tickets<Pending> {
+    /// Reads the next page of a realm's main partition into `pages`, and goes on until the last one.
     fn load_page(&mut self, realm_idx: RealmIdx, id: &RealmId, mut pages: Pages, fx: &mut dyn Effects) {
         let request = Request::Scan {
             partition: Partition::main(id.clone()),
@@ -38,13 +49,21 @@ impl Tickets<Pending> {
         };
         self.read(request, fx, move |weald, answer, fx| {
             let Answer::Load(page) = answer else {
-                return invariant::violated("an answer of another shape than its request");
+                invariant::violated("an answer of another shape than its request");
+                return;
             };
+
+            let has_more = page.and_then(|page| pages.add(page));
+            if pages.load != weald.loads.io[realm_idx].loads {
+                // The load that asked for this page has ended meanwhile.
+                return;
+            }
+
             let id = &weald.realms[realm_idx].id;
-            match page.and_then(|page| pages.add(page)) {
-                _ if pages.load != weald.loads.io[realm_idx].loads => {}
+            match has_more {
                 Ok(true) => weald.pending.load_page(realm_idx, id, pages, fx),
-                read => weald.realm_read(realm_idx, read.map(|_| (Some(pages), None)), fx),
+                Ok(false) => weald.realm_read(realm_idx, Ok(LoadHalf::Records(pages)), fx),
+                Err(error) => weald.realm_read(realm_idx, Err(error), fx),
             }
         });
     }
@@ -57,8 +76,10 @@ impl Tickets<Pending> {
                 return;
             }
             if weald.env.directory.has_realm(&id) {
-                return weald.pending.load_usage(realm_idx, id, fx);
+                weald.pending.load_usage(realm_idx, id, fx);
+                return;
             }
+
             let request = Request::Lookup(vec![realm_key(&id)]);
             weald.pending.read(request, fx, move |weald, answer, fx| {
                 if weald.names_read(realm_idx, load, answer, fx) {
@@ -81,11 +102,14 @@ impl Weald {
             && let Some(generation) = self.env.serving(id)
         {
             let io = &mut self.loads.io[realm_idx];
-            (io.is_visited, io.is_gone) = (false, false);
+            io.is_visited = false;
+            io.is_gone = false;
             self.tenants.set_unloaded(realm_idx, None);
             if self.env.placement.is_shared() {
-                (io.slot, io.generation) = (Some(Slot::of(id)), Some(generation));
+                io.slot = Some(Slot::of(id));
+                io.generation = Some(generation);
             }
+
             self.realms.begin_load(realm_idx);
             self.load(realm_idx, fx);
         }
@@ -99,17 +123,23 @@ impl Weald {
         if io.requested || !matches!(self.realms[realm_idx].state, RealmState::Loading(_)) {
             return;
         }
+
         let is_shared = self.env.placement.is_shared();
         if io.is_committing
             || io.after_batch > self.log.ingest.done()
             || (io.is_stopped && !self.loads.unsettled.is_empty())
             || (is_shared && self.loads.running >= LOADS_MAX)
         {
-            return self.loads.deferred.push(realm_idx);
+            self.loads.deferred.push(realm_idx);
+            return;
         }
-        (io.requested, io.is_stopped) = (true, false);
+
+        io.requested = true;
+        io.is_stopped = false;
         self.loads.running += 1;
-        let (load, id) = (io.loads, &self.realms[realm_idx].id);
+
+        let load = io.loads;
+        let id = &self.realms[realm_idx].id;
         let pages = Pages {
             load,
             ..Pages::default()
@@ -122,10 +152,14 @@ impl Weald {
         }
     }
 
-    /// Adds the entries to the directory. Returns whether the load goes on.
+    /// Adds the entries that the store has answered with to the directory. Returns whether the load with the number `load`
+    /// goes on, which it does not after a failed read.
     fn names_read(&mut self, realm_idx: RealmIdx, load: u64, answer: Answer, fx: &mut dyn Effects) -> bool {
+        if load != self.loads.io[realm_idx].loads {
+            return false;
+        }
+
         match answer {
-            _ if load != self.loads.io[realm_idx].loads => {}
             Answer::Names(Ok(entries)) => {
                 let stale = self
                     .env
@@ -147,6 +181,7 @@ impl Weald {
         }
     }
 
+    /// Tries again to start each load that [`Self::load`] has deferred.
     pub(crate) fn load_deferred(&mut self, fx: &mut dyn Effects) {
         for realm_idx in std::mem::take(&mut self.loads.deferred) {
             self.load(realm_idx, fx);
@@ -179,58 +214,66 @@ impl Weald {
         }
     }
 
+    /// Takes one half of a realm's load. The load ends once both halves have arrived, or one has failed.
     pub(crate) fn realm_read(
         &mut self,
         realm_idx: RealmIdx,
-        part: Result<(Option<Pages>, Option<u64>), StoreError>,
+        half: Result<LoadHalf, StoreError>,
         fx: &mut dyn Effects,
     ) {
         let generation = self.loads.generation(realm_idx);
-        let RealmIo {
-            requested: true,
-            records,
-            usage,
-            ..
-        } = &mut self.loads.io[realm_idx]
-        else {
-            return; // the other half failed
-        };
-        let mut is_empty = false;
-        let loaded = match part {
-            Ok((got_records, got_usage)) => {
-                *records = got_records.or(records.take());
-                *usage = got_usage.or(*usage);
-                match (&mut *records, *usage) {
-                    (Some(records), Some(usage)) => {
-                        is_empty = records.others.is_empty();
-                        Realm::from_records(self.realms[realm_idx].id.clone(), &records.others, usage).map(
-                            |mut realm| {
-                                realm.ledger = std::mem::take(&mut records.ledger);
-                                (realm.index, realm.generation) = (realm_idx, generation);
-                                realm
-                            },
-                        )
-                    }
-                    _ => return,
-                }
+        let io = &mut self.loads.io[realm_idx];
+        if !io.requested {
+            // The other half has failed, and ended the load.
+            return;
+        }
+
+        match half {
+            Ok(LoadHalf::Records(records)) => io.records = Some(records),
+            Ok(LoadHalf::Usage(usage)) => io.usage = Some(usage),
+            Err(error) => {
+                self.finish_load(realm_idx, Err(error), false, fx);
+                return;
             }
-            Err(error) => Err(error),
+        }
+        let (Some(records), Some(usage)) = (&mut io.records, io.usage) else {
+            return;
         };
+
+        let is_empty = records.others.is_empty();
+        let mut loaded = Realm::from_records(self.realms[realm_idx].id.clone(), &records.others, usage);
+        if let Ok(realm) = &mut loaded {
+            realm.ledger = std::mem::take(&mut records.ledger);
+            realm.index = realm_idx;
+            realm.generation = generation;
+        }
+        self.finish_load(realm_idx, loaded, is_empty, fx);
+    }
+
+    /// Ends a load, and serves or fails what waits for it. `is_empty` says that the store was read and had no records.
+    fn finish_load(
+        &mut self,
+        realm_idx: RealmIdx,
+        loaded: Result<Realm, StoreError>,
+        is_empty: bool,
+        fx: &mut dyn Effects,
+    ) {
         self.loads.end(realm_idx);
         self.loads.io[realm_idx].is_damaged = matches!(loaded, Err(StoreError::Damaged));
         // The embedded store's directory is complete, so there a listed workspace without records is damage.
         let is_gone = is_empty
             && (self.env.placement.is_shared() || !self.env.directory.has_realm(&self.realms[realm_idx].id));
         self.loads.io[realm_idx].is_gone = is_gone;
+
         match &loaded {
             Ok(realm) => {
                 self.env.metrics.log_bytes.add(realm.log_bytes);
-                // Only this load tells of a mark whose commit had an unknown outcome.
+                // If the commit that marked the workspace for deletion had an unknown outcome, only this load reveals it.
                 self.tenants.meter(realm_idx).is_closed = realm.terms.state == State::Deleting;
                 self.env
                     .directory
                     .set_frozen_groups(&realm.id, Some(realm.frozen()));
-                // A creation with an unknown outcome may have claimed its token.
+                // An invite's creation with an unknown outcome may have claimed its token.
                 for token in realm.invites.keys() {
                     self.env.directory.claimed_token(*token, &realm.id);
                 }
@@ -238,17 +281,51 @@ impl Weald {
             Err(_) if is_gone => self.forget_removed(realm_idx),
             Err(error) => tracing::warn!(%error, "a workspace could not be loaded"),
         }
+
         let is_there = loaded.is_ok();
         let waiters = self.realms.end_load(realm_idx, loaded.ok());
         if let Some(realm) = self.realms.get(realm_idx) {
             realm.note_founders(&self.env.directory, self.env.now.wall_ms);
         }
+
         for waiter in waiters {
             self.serve(realm_idx, waiter, is_there, fx);
         }
         self.load_deferred(fx);
     }
 
+    /// Decides whether a realm admits a device. `is_there` says whether the realm is in memory and may be served.
+    fn admission_verdict(&self, realm_idx: RealmIdx, device: &PublicKey, is_there: bool) -> Verdict {
+        match self.realms.get(realm_idx) {
+            Some(realm) if is_there => match realm.admits(device, self.env.now.wall_ms) {
+                (Admission::Refused, entry) => Verdict::Refused(realm.why_not_admitted(&entry)),
+                (admission, entry) => Verdict::Decided(admission, entry),
+            },
+            // The asking node's cache is older than the workspace's removal.
+            _ if self.loads.io[realm_idx].is_gone && !self.env.is_lease_overdue() => {
+                Verdict::Refused(Cause::WorkspaceDeleted)
+            }
+            _ => Verdict::StoreDown,
+        }
+    }
+
+    /// Answers an admission query, which came from another node, from this shard or from another shard.
+    fn send_verdict(&mut self, realm_idx: RealmIdx, origin: Origin, verdict: Verdict, fx: &mut dyn Effects) {
+        let conn = origin.conn;
+        let realm = self.realms[realm_idx].id.clone();
+        match origin.caller() {
+            Some(caller) => {
+                if let Verdict::Refused(cause) = verdict {
+                    fx.internal_refused_elsewhere(&realm, ConnPhase::Login, cause);
+                }
+                fx.reply(caller, remote::encode_verdict(verdict))
+            }
+            None if origin.shard == self.env.shard => self.verdict(conn, realm, verdict, fx),
+            None => fx.post(origin.shard, Mail::from(Posted::Verdict { conn, realm, verdict })),
+        }
+    }
+
+    /// Does the work that has waited for a realm, or fails it. `is_there` says whether the realm has been loaded.
     pub(crate) fn serve(
         &mut self,
         realm_idx: RealmIdx,
@@ -256,49 +333,35 @@ impl Weald {
         is_there: bool,
         fx: &mut dyn Effects,
     ) {
+        // A node whose lease is overdue serves nothing, not even from memory.
         let is_there = is_there && !self.env.is_lease_overdue();
         let down = if self.env.is_lease_overdue() {
             Refusal::LAPSED
         } else {
             Refusal::STORE_UNAVAILABLE
         };
+
         match waiter {
             Waiter::AdmissionQuery { origin, device } => {
-                let verdict = match self.realms.get(realm_idx).filter(|_| is_there) {
-                    Some(realm) => match realm.admits(&device, self.env.now.wall_ms) {
-                        (Admission::Refused, entry) => Verdict::Refused(realm.why_not_admitted(&entry)),
-                        (admission, entry) => Verdict::Decided(admission, entry),
-                    },
-                    // The asking node's cache is older than the workspace's removal.
-                    None if self.loads.io[realm_idx].is_gone && !self.env.is_lease_overdue() => {
-                        Verdict::Refused(Cause::WorkspaceDeleted)
-                    }
-                    None => Verdict::StoreDown,
-                };
-                let (conn, realm) = (origin.conn, self.realms[realm_idx].id.clone());
-                match origin.caller() {
-                    Some(caller) => {
-                        if let Verdict::Refused(cause) = verdict {
-                            fx.internal_refused_elsewhere(&realm, ConnPhase::Login, cause);
-                        }
-                        fx.reply(caller, remote::encode_verdict(verdict))
-                    }
-                    None if origin.shard == self.env.shard => self.verdict(conn, realm, verdict, fx),
-                    None => fx.post(origin.shard, Mail::from(Posted::Verdict { conn, realm, verdict })),
-                }
+                let verdict = self.admission_verdict(realm_idx, &device, is_there);
+                self.send_verdict(realm_idx, origin, verdict, fx);
             }
+
             Waiter::Finish { conn } if is_there => self.finish_auth(conn, fx),
             Waiter::Finish { conn } if self.env.is_elsewhere(&self.realms[realm_idx].id) => {
                 self.fail_over(conn, fx)
             }
             Waiter::Finish { conn } => self.fail(conn, down, CloseReason::Protocol, fx),
+
             Waiter::Remote { origin, request } if is_there => self.run_in(realm_idx, fx, |_, realm, cx| {
                 control::serve_request(realm, origin, request, cx)
             }),
+
             Waiter::ForgetHandle(handle) if is_there => {
                 self.enqueue(realm_idx, Box::new(wake::WakeOp::Forget(handle)), fx);
             }
             Waiter::ForgetHandle(_) => {} // the next wake reports the handle again
+
             Waiter::Wake(category) if is_there => {
                 if let Some(realm) = self.realms.get_mut(realm_idx) {
                     self.realtime.announce(realm, category, &self.env, fx);
@@ -308,6 +371,7 @@ impl Weald {
                 self.pending.call_wake(&self.realms[realm_idx].id, category, fx);
             }
             Waiter::Wake(_) => {} // a failed read wakes nobody
+
             Waiter::Operator(request)
                 if is_there && request.shows_tenant() && self.realms.needs_census(realm_idx) =>
             {
@@ -326,6 +390,7 @@ impl Weald {
             }
             Waiter::Operator(request) if self.loads.io[realm_idx].is_gone => request.refuse(Refused::Gone),
             Waiter::Operator(request) => request.refuse(Refused::Unavailable),
+
             Waiter::Used(totals) => {
                 if let Some(realm) = self.realms.get(realm_idx) {
                     self.tenants.take_over_totals(realm, totals);
@@ -338,28 +403,35 @@ impl Weald {
                     });
                 }
             }
+
             Waiter::Survey => loaded_for_survey(
                 &self.realms[realm_idx].id,
                 &self.loads.io[realm_idx],
                 is_there,
                 fx,
             ),
-            // By mail, because other waiters may follow this one.
+
+            // The unload goes by mail, because other waiters may follow this one.
             Waiter::Unload => fx.post(
                 self.env.shard,
                 Posted::Unload(self.realms[realm_idx].id.clone()).into(),
             ),
+
             Waiter::Sweep => {
                 let is_skipped = self.loads.io[realm_idx].is_gone
                     || self
                         .realms
                         .state(realm_idx)
                         .is_some_and(|state| state != State::Active);
-                self.run(fx, |collector: &mut Collector, cx| match is_skipped {
-                    true => collect_later(cx),
-                    false => collector.sweep_realm(is_there.then_some(realm_idx), cx),
+                self.run(fx, |collector: &mut Collector, cx| {
+                    if is_skipped {
+                        collect_later(cx)
+                    } else {
+                        collector.sweep_realm(is_there.then_some(realm_idx), cx)
+                    }
                 });
             }
+
             // On a shared store the cause may be a failover, which must not make an invite look unknown.
             Waiter::Remote { origin, .. } if self.env.placement.is_shared() => {
                 self.send_response(origin, Err(down), fx)
@@ -372,10 +444,11 @@ impl Weald {
 
     /// Unloads a realm that was loaded only for a sweep or a report, unless it has been used since.
     pub(crate) fn unload_unused(&mut self, realm_idx: RealmIdx) {
-        let in_use = self.pending.values().any(|pending| match pending {
+        let is_checking_code = self.pending.values().any(|pending| match pending {
             Pending::Code { realm, .. } => *realm == realm_idx,
             _ => false,
         });
+
         let place = &mut self.realms[realm_idx];
         // An admitted device's budgets stay in `devices` while the realm is loaded, so an empty table means that no
         // device connected.
@@ -383,7 +456,7 @@ impl Weald {
             && realm.devices.is_empty()
             && self.operations[realm_idx].is_empty()
             && !realm.busy
-            && !in_use
+            && !is_checking_code
             && !self.censuses.contains_key(&realm_idx)
         {
             let tenant = Tenant::of(
@@ -409,38 +482,44 @@ impl Weald {
         if dropped.is_empty() {
             return;
         }
+
         let is_dropped = |realm_idx: RealmIdx| dropped.binary_search(&realm_idx).is_ok();
         let conns: Vec<ConnId> = self
             .sessions
             .table
             .iter()
-            .filter(|(_, s)| s.realm.is_some_and(is_dropped))
-            .map(|(c, _)| c)
+            .filter(|(_, session)| session.realm.is_some_and(is_dropped))
+            .map(|(conn, _)| conn)
             .collect();
+
         // Records in flight are still acknowledged if they commit. The realms' records in the open batch are discarded.
-        let under_way = self.log.ingest.open_number() - 1;
-        let how = match self.env.placement.is_shared() {
-            true => CloseHow::Restart,
-            false => CloseHow::Flush,
+        let last_submitted = self.log.ingest.open_number() - 1;
+        let how = if self.env.placement.is_shared() {
+            CloseHow::Restart
+        } else {
+            CloseHow::Flush
         };
         for conn in conns {
-            self.fail_waiting(conn, under_way, fx);
+            self.fail_waiting(conn, last_submitted, fx);
             self.detach(conn);
             self.refuse(conn, Refusal::plain(Code::Failover, Cause::TenantReloaded), fx);
             self.sessions
                 .close_when_flushed(conn, how, CloseReason::Shutdown, Cause::TenantReloaded, fx);
         }
+
         // Connections that have left their realm and only wait for replies also get a refusal for each discarded record.
         for conn in self.log.ingest.writers(is_dropped) {
-            self.fail_waiting(conn, under_way, fx);
+            self.fail_waiting(conn, last_submitted, fx);
         }
+
         self.log
             .drops
             .forget(|group| is_dropped(self.log.groups[group].realm));
         for &realm_idx in &dropped {
+            // `after_batch` and `is_committing` defer the next load until the realm's writes in flight have ended.
             let io = &mut self.loads.io[realm_idx];
             if self.log.ingest.forget(realm_idx, &self.log.groups) {
-                io.after_batch = under_way;
+                io.after_batch = last_submitted;
             }
             if let Some(realm) = self.realms.unload(realm_idx) {
                 io.is_committing = realm.busy;
@@ -464,11 +543,13 @@ impl Weald {
 
     /// The realm's index on this shard, in all tables that have a row for each realm. It does not load the realm.
     pub(crate) fn add_realm(&mut self, id: &RealmId) -> RealmIdx {
-        self.realms.find(id).unwrap_or_else(|| {
-            self.loads.io.push(RealmIo::default());
-            self.operations.push(VecDeque::new());
-            self.tenants.add(id.clone());
-            self.realms.add(id)
-        })
+        if let Some(realm_idx) = self.realms.find(id) {
+            return realm_idx;
+        }
+
+        self.loads.io.push(RealmIo::default());
+        self.operations.push(VecDeque::new());
+        self.tenants.add(id.clone());
+        self.realms.add(id)
     }
 }

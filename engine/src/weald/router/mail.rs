@@ -41,8 +41,9 @@ impl Mail {
         Posted::Reconfigure(config).into()
     }
 
-    /// [`set_restore_marker`](crate::weald::blob::set_restore_marker) as mail, with the shard to post it to. `reply` is dropped without a call if the store
-    /// fails, or if this node does not serve [`restore_marker_realm`](crate::weald::blob::restore_marker_realm).
+    /// [`set_restore_marker`](crate::weald::blob::set_restore_marker) as mail, with the shard to post it to. `reply` is
+    /// dropped without a call if the store fails, or if this node does not serve
+    /// [`restore_marker_realm`](crate::weald::blob::restore_marker_realm).
     pub fn restore_marker(passes: u64, reply: Reply<()>) -> (usize, Self) {
         (0, Posted::SetRestoreMarker(passes, reply).into())
     }
@@ -55,7 +56,11 @@ impl Mail {
         reply: Reply<Usage>,
         shards: usize,
     ) -> (usize, Self) {
-        let reply = Box::new(|usage: Result<Usage, Refused>| _ = usage.map(reply));
+        let reply = Box::new(|usage: Result<Usage, Refused>| {
+            if let Ok(usage) = usage {
+                reply(usage);
+            }
+        });
         Request::SetQuota(limit_bytes, reply).mail(realm, shards)
     }
 
@@ -132,6 +137,7 @@ impl Completion {
 }
 
 impl Weald {
+    /// Hands one piece of mail to the part that it is for.
     pub(crate) fn on_mail(&mut self, posted: Posted, fx: &mut dyn Effects) {
         match posted {
             Posted::AdmissionQuery {
@@ -187,10 +193,9 @@ impl Weald {
             Posted::Reconfigure(config) => {
                 self.env.config = Arc::new(self.env.config.with_limits_of(&config))
             }
-
             Posted::Founders(note) => self.on_founders_note(note, fx),
             Posted::Refused(realm, limit) => {
-                // The workspace may be another node's, so its count takes the way of other usage.
+                // The workspace may be another node's, so its count is sent to the owner like other usage.
                 self.env.reached(None, limit);
                 if let Some(realm) = realm {
                     let mut used = Totals::default();

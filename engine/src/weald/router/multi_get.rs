@@ -11,6 +11,7 @@ use hashbrown::hash_map::Entry;
 struct MultiGet {
     then: Then<Values>,
     values: Values,
+    /// The number of records that the store has not answered for yet.
     waiting: usize,
 }
 
@@ -40,6 +41,7 @@ impl MultiGets {
             (values, Answer::Get(Err(error))) => *values = Err(error),
             (values, _) => *values = Err(StoreError::Unknown),
         }
+
         read.waiting -= 1;
         (read.waiting == 0).then(|| entry.remove())
     }
@@ -55,14 +57,17 @@ impl Weald {
         then: impl FnOnce(&mut Self, Values, &mut dyn Effects) + Send + 'static,
     ) {
         if keys.is_empty() {
-            return then(self, Ok(Vec::new()), fx);
+            then(self, Ok(Vec::new()), fx);
+            return;
         }
+
         let read = MultiGet {
             then: Box::new(then),
             values: Ok(vec![None; keys.len()]),
             waiting: keys.len(),
         };
         let id = self.multi_gets.begin(read);
+
         for (at, key) in keys.into_iter().enumerate() {
             let request = Request::Get(partition.clone(), key);
             self.pending.read(request, fx, move |weald, answer, fx| {

@@ -52,17 +52,20 @@ impl Weald {
         op: Box<dyn Operation<Part = P>>,
         fx: &mut dyn Effects,
     ) {
-        if matches!(self.realms.state(realm_idx), None | Some(State::Deleting)) || self.env.is_lease_overdue()
-        {
-            return self.operation_failed(realm_idx, op.requester(), fx);
+        let takes_operations = !matches!(self.realms.state(realm_idx), None | Some(State::Deleting));
+        if !takes_operations || self.env.is_lease_overdue() {
+            self.operation_failed(realm_idx, op.requester(), fx);
+            return;
         }
+
         self.operations[realm_idx].push_back(Box::new(op));
         self.run_ops(realm_idx, fx);
     }
 
     /// Starts operations until one waits for the store.
     fn run_ops(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
-        while let Some(realm) = self.realms.get_mut(realm_idx).filter(|realm| !realm.busy)
+        while let Some(realm) = self.realms.get_mut(realm_idx)
+            && !realm.busy
             && let Some(op) = self.operations[realm_idx].pop_front()
         {
             realm.is_charged = false;
@@ -79,26 +82,37 @@ impl Weald {
         fx: &mut dyn Effects,
         answer: impl FnOnce(&mut Self, &mut dyn Effects) + Send + 'static,
     ) {
-        let (requester, conflict) = (commit.requester, commit.conflict);
+        let requester = commit.requester;
+        let conflict = commit.conflict;
         let main = Partition::main(self.realms[realm_idx].id.clone());
         let partition = commit.partition.clone().unwrap_or_else(|| main.clone());
+
         if let Some(purpose) = commit.purpose {
             let is_charged = self.realms.get(realm_idx).is_some_and(|realm| realm.is_charged);
             if !is_charged && self.realms.needs_census(realm_idx) {
+                // The limits need the realm's footprint, so this function starts over after the census.
                 self.realms.set_busy(realm_idx, true);
-                return self.after_census(realm_idx, fx, move |weald, is_counted, fx| {
-                    weald.resume(realm_idx, requester, fx, |weald, fx| match is_counted {
-                        true => weald.commit(realm_idx, commit, fx, answer),
-                        false => weald.operation_failed(realm_idx, requester, fx),
+                self.after_census(realm_idx, fx, move |weald, is_counted, fx| {
+                    weald.resume(realm_idx, requester, fx, |weald, fx| {
+                        if is_counted {
+                            weald.commit(realm_idx, commit, fx, answer);
+                        } else {
+                            weald.operation_failed(realm_idx, requester, fx);
+                        }
                     });
                 });
+                return;
             }
+
             let sizes = Sizes::of(&partition, &commit.batch.writes);
             if let Err(refusal) = charge(self.realms.get_mut(realm_idx), &sizes, purpose, &self.env) {
-                return self.refuse_operation(requester, refusal, fx);
+                self.refuse_operation(requester, refusal, fx);
+                return;
             }
         }
+
         if let Some(name) = commit.claim.take() {
+            // This function starts over once the name is the realm's. The commit has been charged, so it is exempt then.
             let request = Request::Claim(main.clone(), vec![name]);
             let then = move |weald: &mut Self, claimed, fx: &mut dyn Effects| match (claimed, conflict) {
                 (Answer::Claim(Ok(owners)), _) if owners.first() == Some(&main.realm) => {
@@ -107,10 +121,11 @@ impl Weald {
                 (Answer::Claim(Ok(_)), Some(refusal)) => weald.refuse_operation(requester, refusal, fx),
                 _ => weald.operation_failed(realm_idx, requester, fx),
             };
-            return self
-                .pending
+            self.pending
                 .await_answer(&mut self.realms, realm_idx, requester, request, fx, then);
+            return;
         }
+
         let request = Request::Commit(partition, self.loads.generation(realm_idx), commit.batch);
         let then = move |weald: &mut Self, stored, fx: &mut dyn Effects| {
             match (stored, conflict, requester) {
@@ -137,6 +152,7 @@ impl Weald {
             .await_answer(&mut self.realms, realm_idx, requester, request, fx, then);
     }
 
+    /// Sends `refusal` to the requester, if that is a client.
     fn refuse_operation(&mut self, requester: Requester, refusal: Refusal, fx: &mut dyn Effects) {
         if let Requester::Client(origin, _) = requester {
             self.send_response(origin, Err(refusal), fx);
@@ -171,9 +187,12 @@ impl Weald {
         then: impl FnOnce(&mut Self, &mut dyn Effects),
     ) {
         if std::mem::take(&mut self.loads.io[realm_idx].is_committing) {
+            // The realm was dropped during this request, and its next load has waited for the answer.
             self.operation_failed(realm_idx, requester, fx);
-            return self.load_deferred(fx);
+            self.load_deferred(fx);
+            return;
         }
+
         self.realms.set_busy(realm_idx, false);
         then(self, fx);
         self.run_ops(realm_idx, fx);
@@ -196,7 +215,8 @@ impl Weald {
                 self.send_response(origin, Err(Refusal::plain(code, cause)), fx)
             }
             Requester::Collector(step) => {
-                let realm = self.realms.get(realm_idx).map(|_| realm_idx);
+                let is_loaded = self.realms.get(realm_idx).is_some();
+                let realm = is_loaded.then_some(realm_idx);
                 self.run(fx, |collector: &mut Collector, cx| {
                     collector.sweep_uncommitted(realm, step, cx)
                 });
@@ -206,7 +226,7 @@ impl Weald {
     }
 }
 
-/// Charges a commit of the running operation. Only the first that adds something can be refused.
+/// Charges a commit of the running operation. Once one of its commits has added something, the later ones are not refused.
 fn charge(realm: Option<&mut Realm>, commit: &Sizes, purpose: Purpose, env: &Env) -> Result<(), Refusal> {
     let realm = realm.ok_or(Refusal::STORE_UNAVAILABLE)?;
     if !realm.is_charged {
@@ -247,6 +267,7 @@ impl Tickets<Pending> {
         if loads.io[realm_idx].is_stopped {
             return;
         }
+
         let batch = ControlBatch {
             writes,
             ..ControlBatch::default()

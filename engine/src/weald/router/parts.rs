@@ -21,7 +21,7 @@ use drover_storage::blob::Output;
 
 /// A part that [`Weald`] owns.
 pub(crate) trait Routed: Part {
-    /// The part, and all that it can be given.
+    /// Borrows the part together with all that it can be given: the state that it reads, the realms and the [`Env`].
     fn split(weald: &mut Weald) -> (&mut Self, &Self::Reads, &mut RealmTable<Waiter>, &Env);
 
     /// Passes a notice on to whoever it concerns.
@@ -56,6 +56,7 @@ impl Weald {
         self.carry_out(steps, fx);
     }
 
+    /// Carries out the steps that a part has listed, in their order.
     fn carry_out<P: Routed>(&mut self, steps: Vec<Step<P>>, fx: &mut dyn Effects) {
         for step in steps {
             match step {
@@ -92,10 +93,12 @@ impl Weald {
     }
 }
 
+/// Turns a part's continuation into one on [`Weald`], which gives the part its state again.
 fn on_part<P: Routed, T>(then: Continuation<P, T>) -> impl FnOnce(&mut Weald, T, &mut dyn Effects) {
     move |weald, result, fx| weald.run(fx, |part, cx| then(part, result, cx))
 }
 
+/// Like [`on_part`], for a continuation that is also given its realm. It is not called if the realm has left memory.
 fn on_realm<P: Routed, T>(
     realm_idx: RealmIdx,
     then: InRealm<P, T>,
@@ -161,6 +164,7 @@ impl Routed for Collector {
                     .realms
                     .find(&id)
                     .map(|realm_idx| &weald.realms[realm_idx].state);
+                // A realm that is loaded only for this sweep is unloaded again after it.
                 if matches!(state, None | Some(RealmState::Absent)) {
                     weald.collector.unload_after_sweep(&id);
                 }

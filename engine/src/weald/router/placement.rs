@@ -16,6 +16,7 @@ impl Weald {
     /// Takes the new placement, and stops each realm that is no longer served here under the same generation.
     pub(crate) fn follow(&mut self, placement: &Placement, fx: &mut dyn Effects) {
         let before = std::mem::replace(&mut self.env.placement, placement.clone());
+
         let mut lost = SlotSet::default();
         lost.extend(Slot::all().filter(|&slot| {
             let owner = before.owner_of(|| slot);
@@ -24,6 +25,7 @@ impl Weald {
         if lost == SlotSet::default() {
             return;
         }
+
         let mut stopped = Vec::new();
         for (realm, io) in self.loads.io.iter_mut() {
             if io.slot.take_if(|slot| lost.contains(*slot)).is_some() {
@@ -31,6 +33,7 @@ impl Weald {
                 stopped.push(realm);
             }
         }
+
         self.drop_realms(&stopped, fx);
         self.tenants.count_refusals(self.env.refused.get_mut());
         for realm in stopped {
@@ -52,50 +55,64 @@ impl Weald {
     #[inline]
     pub(crate) fn request_ended(&mut self, ticket: Ticket, fx: &mut dyn Effects) {
         let unsettled = &mut self.loads.unsettled;
-        if !unsettled.is_empty() && unsettled.remove(&ticket) && unsettled.is_empty() {
+        if unsettled.is_empty() {
+            return;
+        }
+
+        let was_awaited = unsettled.remove(&ticket);
+        if was_awaited && unsettled.is_empty() {
             self.env.holds.settled();
             self.run(fx, Tenants::hand_over_late_totals);
             self.load_deferred(fx);
         }
     }
 
-    /// Stops the realm as if its slot had gone.
+    /// Begins a [hold](crate::core::Rules::hold), which stops the realm as if its slot had gone.
     pub(crate) fn hold_realm(&mut self, id: RealmId, reply: Held, fx: &mut dyn Effects) {
-        self.env.holds.0.push((id.clone(), Some(reply)));
+        self.env.holds.add(id.clone(), reply);
+
         if let Some(realm_idx) = self.realms.find(&id) {
             self.drop_realm(realm_idx, fx);
             if matches!(self.realms[realm_idx].state, RealmState::Loading(_)) {
                 self.abandon_load(realm_idx, fx);
             }
+
             let io = &mut self.loads.io[realm_idx];
-            (io.is_stopped, io.is_gone) = (true, false);
+            io.is_stopped = true;
+            io.is_gone = false;
             self.tenants.set_unloaded(realm_idx, None);
             self.env.directory.set_founders(&id, None);
             self.env.directory.set_handoff(&id, None);
             self.env.directory.set_frozen_groups(&id, None);
+
             self.await_outstanding(fx);
         }
+
         if self.loads.unsettled.is_empty() {
             self.env.holds.settled();
         }
     }
 
+    /// Ends a [hold](crate::core::Rules::hold), and discards what was read of the realm during it.
     pub(crate) fn release_realm(&mut self, id: &RealmId, fx: &mut dyn Effects) {
-        self.env.holds.0.retain(|(held, _)| held != id);
-        // What a listing has read of it may be out of date.
+        self.env.holds.remove(id);
+
+        // What a listing has read of the workspace may be out of date. The count of holds is part of its row's version.
         if workspace_name(&id.0).is_some() {
             let realm_idx = self.add_realm(id);
             self.loads.io[realm_idx].holds += 1;
         }
+
         if self
             .realms
             .find(id)
             .is_none_or(|realm_idx| self.realms.get(realm_idx).is_none())
         {
-            // They may have been read while it was being written.
+            // The frozen groups may have been read while the realm was being written.
             self.env.directory.set_frozen_groups(id, None);
         }
-        // As at a start: a founder is found only in a loaded workspace.
+
+        // A founder is found only in a loaded workspace, so one without groups is loaded now, as at a start.
         if self.env.directory.has_realm(id) && self.env.directory.group_count(id) == 0 {
             self.load_realm(id, fx);
         }

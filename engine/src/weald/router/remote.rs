@@ -39,6 +39,7 @@ struct VerdictReply<'a> {
     cause: Option<&'a str>,
 }
 
+/// Encodes the reply to an admission query. [`Verdict::StoreDown`] is the empty reply, which means a temporary failure.
 pub(crate) fn encode_verdict(verdict: Verdict) -> Bytes {
     match verdict {
         Verdict::Decided(admission, entry) => codec::encode(&VerdictReply {
@@ -126,6 +127,7 @@ impl Tickets<Pending> {
                 }
             }
         };
+
         self.call_node(
             Destination::owner(id),
             codec::encode(&call),
@@ -148,34 +150,44 @@ impl Tickets<Pending> {
 }
 
 impl Weald {
-    /// Serves a call. `None` if it is malformed or not for this shard; it has not been answered then.
+    /// Serves a call from another node. Returns `None`, without having answered, if the call is malformed or not for this
+    /// shard.
     pub(crate) fn on_called(&mut self, caller: Caller, bytes: &Bytes, fx: &mut dyn Effects) -> Option<()> {
         let origin = Origin::of_call(caller);
         let control = |request| Waiter::Remote { origin, request };
+
+        // Admission queries and control requests yield a waiter, which answers once the realm is loaded. The other calls
+        // are dealt with in their arms.
         let (realm, waiter) = match codec::decode(bytes, CALL_BYTES_MAX)? {
             Call::Admission { realm, device } => {
                 let device = PublicKey(*device);
                 (realm, Waiter::AdmissionQuery { origin, device })
             }
             Call::Join { realm, source, body } => {
-                let source = (source.len() <= NAME_BYTES_MAX).then(|| source.into())?;
+                if source.len() > NAME_BYTES_MAX {
+                    return None;
+                }
+                let source = source.into();
                 let body = bytes.slice_ref(body);
                 (realm, control(Request::Join { source, body }))
             }
             Call::Query { realm } => (realm, control(Request::Query)),
             Call::Publish { realm, body, groups } => {
-                let (body, groups) = (bytes.slice_ref(body), decode_groups(groups)?);
+                let body = bytes.slice_ref(body);
+                let groups = decode_groups(groups)?;
                 (realm, control(Request::Publish { body, groups }))
             }
             Call::Founding { device } => {
-                let (asker, device) = (Asker::Node(caller), PublicKey(*device));
+                let asker = Asker::Node(caller);
+                let device = PublicKey(*device);
                 self.sessions
                     .founders
                     .asked(asker, device, &mut self.pending, &self.env, fx);
                 return Some(());
             }
             Call::Sweep { realm, depth } => {
-                let (realm, asker) = (self.env.own_realm(realm)?, orders::Asker::Node(caller));
+                let realm = self.env.own_realm(realm)?;
+                let asker = orders::Asker::Node(caller);
                 self.run(fx, |collector: &mut Collector, cx| {
                     collector.take_order(realm, depth, asker, cx)
                 });
@@ -200,14 +212,17 @@ impl Weald {
                 return Some(());
             }
             Call::Wake { realm, category } => {
-                let stored = [Category::Message, Category::Handshake];
-                let category = stored.into_iter().find(|known| known.bit() == category)?;
+                let stored_categories = [Category::Message, Category::Handshake];
+                let category = stored_categories
+                    .into_iter()
+                    .find(|known| known.bit() == category)?;
                 let realm = self.env.own_realm(realm)?;
                 self.when_loaded(&realm, Waiter::Wake(category), fx);
                 fx.reply(caller, Bytes::new());
                 return Some(());
             }
         };
+
         let realm = self.env.own_realm(realm)?;
         if let Waiter::Remote { request, .. } = &waiter {
             self.sessions

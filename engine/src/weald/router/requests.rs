@@ -8,17 +8,20 @@ use crate::weald::{Posted, Waiter, Weald};
 use drover_storage::RealmId;
 
 impl Request {
-    /// The mail that takes this to a workspace, and the shard to post it to.
+    /// The mail that takes this request to a workspace, and the shard to post it to.
     pub fn mail(self, realm: RealmId, shards: usize) -> (usize, Mail) {
         (shard_of(&realm, shards), Posted::Operator(realm, self).into())
     }
 }
 
 impl Weald {
+    /// Starts serving an operator's request to a workspace, or refuses it if this node does not serve the workspace.
     pub(crate) fn on_request(&mut self, id: RealmId, request: Request, fx: &mut dyn Effects) {
         let Some(generation) = self.env.serving(&id) else {
-            return request.refuse(Refused::Unavailable);
+            request.refuse(Refused::Unavailable);
+            return;
         };
+
         match request {
             Request::Create(minted, reply) => {
                 self.run(fx, |_, cx| create(id, generation, *minted, reply, cx))
@@ -44,14 +47,16 @@ impl Weald {
     /// Serves a request once its workspace is in memory. A shared store may hold far more workspaces than fit there, so
     /// most requests unload it again.
     pub(crate) fn load_for(&mut self, id: &RealmId, request: Request, fx: &mut dyn Effects) {
-        let stays = match request {
+        let stays_loaded = match request {
             Request::Report(_) => !self.env.placement.is_shared(),
             Request::SetQuota(..) | Request::ReplaceInvite(..) => true,
             _ => false,
         };
-        match stays {
-            true => self.when_loaded(id, Waiter::Operator(request), fx),
-            false => self.while_loaded(id, Waiter::Operator(request), fx),
+
+        if stays_loaded {
+            self.when_loaded(id, Waiter::Operator(request), fx);
+        } else {
+            self.while_loaded(id, Waiter::Operator(request), fx);
         }
     }
 }

@@ -17,6 +17,7 @@ impl Row {
     }
 }
 
+/// Fills in one row of a listing, or marks it as unlisted if the workspace is not served here.
 pub(super) fn fill_row(
     row: &mut Row,
     realms: &RealmTable<Waiter>,
@@ -33,17 +34,25 @@ pub(super) fn fill_row(
         });
         return;
     };
+
     let mut version = Version {
         generation,
         holds: 0,
         loads: 0,
     };
     let Some(realm_idx) = realms.find(&row.realm) else {
-        return row.has_version(version);
+        row.has_version(version);
+        return;
     };
-    let (io, realm) = (&loads.io[realm_idx], realms.get(realm_idx));
-    (version.holds, version.loads) = (io.holds, (io.loads as u32) << 1 | u32::from(realm.is_some()));
+
+    let io = &loads.io[realm_idx];
+    let realm = realms.get(realm_idx);
+    // The lowest bit tells whether the realm is in memory, so that unloading it changes the version too.
+    let loaded_bit = if realm.is_some() { 1 } else { 0 };
+    version.holds = io.holds;
+    version.loads = (io.loads as u32) << 1 | loaded_bit;
     row.has_version(version);
+
     if let Some(realm) = realm {
         row.contents = Some(Contents::of(realm, env.directory.group_count(&realm.id)));
     }

@@ -3,6 +3,7 @@
 //! ignored.
 
 use super::counting::Submitted;
+use super::loading::LoadHalf;
 use crate::core::effects::Effects;
 use crate::core::event::Ticket;
 use crate::core::{Answer, Request, Tickets, invariant};
@@ -41,13 +42,17 @@ impl Tickets<Pending> {
 }
 
 impl Weald {
+    /// Hands a store's answer to the code that asked.
     pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+        // The log has the second table of tickets.
         if ticket.is_of_second() {
-            return self.log_stored(ticket, answer, fx);
+            self.log_stored(ticket, answer, fx);
+            return;
         }
+
         match (self.pending.redeem(ticket), answer) {
             (Some(Pending::Usage { realm }), Answer::Usage(result)) => {
-                self.realm_read(realm, result.map(|u| (None, Some(u))), fx)
+                self.realm_read(realm, result.map(LoadHalf::Usage), fx)
             }
             (Some(Pending::Claim { conn, groups }), Answer::Claim(result)) => {
                 self.groups_claimed(conn, &groups, result, fx)
@@ -58,6 +63,7 @@ impl Weald {
         }
     }
 
+    /// Hands a store's answer to the request of the log that it belongs to.
     fn log_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         use crate::weald::log::Pending;
         match (self.log.tickets.redeem(ticket), answer) {
