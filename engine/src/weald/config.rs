@@ -14,7 +14,7 @@ pub struct Config {
     pub read_only: bool,
     /// Whether access sets are enforced.
     pub access_set: bool,
-    /// LIVE on or off.
+    /// Whether LIVE frames are served.
     pub live: bool,
     /// LIVE frames per connection and minute.
     pub live_frames_per_minute: u32,

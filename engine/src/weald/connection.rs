@@ -60,7 +60,7 @@ pub(crate) enum Allowed {
 /// The state and frame table of docs/protocol/session.md.
 pub(crate) fn allowed(state: State, frame: &Frame<'_>) -> Allowed {
     use State::{Bootstrapping, Challenged, Fresh, Ready};
-    let yes = match frame {
+    let is_allowed = match frame {
         Frame::Connect { .. } => state == Fresh,
         Frame::Auth { .. } => state == Challenged,
         Frame::Join { .. } | Frame::Bye { .. } => true,
@@ -88,7 +88,7 @@ pub(crate) fn allowed(state: State, frame: &Frame<'_>) -> Allowed {
         | Frame::Keys(Keys::Published { .. } | Keys::Bundles { .. } | Keys::None)
         | Frame::Wake(Wake::Registered { .. } | Wake::Cleared | Wake::Capability { .. }) => false,
     };
-    if yes { Allowed::Yes } else { Allowed::No }
+    if is_allowed { Allowed::Yes } else { Allowed::No }
 }
 
 /// Whether a frame is good for nothing unless its answer is read. Such a frame is not served once its peer is gone: a
@@ -130,7 +130,8 @@ pub(crate) enum Gate {
     Writable,
     /// The relay is not read-only. The handler decides what a read-only workspace may still do.
     RelayWritable,
-    /// If a grant admitted the device, that is still live or the device is in the set by now. Otherwise it is evicted.
+    /// If a grant admitted the device, the grant must still be live or the device be in the access set by now. Otherwise
+    /// the device is evicted.
     Granted,
     /// As `Granted`, but skipped while the workspace has no access set. A founder whose grant has lapsed is thus not
     /// evicted; the ACCESS handler refuses its set.
@@ -152,6 +153,7 @@ pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
     const KEYS: Gate = Rate(|b| &mut b.keys, limits::KEYS_PER_MINUTE);
     const RECON: Gate = Rate(|b| &mut b.recon, limits::RECON_PER_MINUTE);
     const WRAP: Gate = Rate(|b| &mut b.wrap, limits::WRAP_PER_MINUTE);
+
     match frame {
         Frame::Send { .. } => &[Writable, Granted],
         Frame::Handshake { .. } => &[Writable, Granted, HANDSHAKE],
@@ -187,7 +189,6 @@ pub(crate) enum Queued {
         out: Outbound,
         taken: std::sync::Arc<Taken>,
     },
-
     /// An encoded frame for this group's outbound stream.
     OfGroup { out: Outbound, group: GroupIdx },
     /// Another connection's HANDSHAKE in this group, held because the outbox was full.
@@ -268,9 +269,9 @@ pub(crate) struct Replay {
     pub(crate) read: VecDeque<Record>,
     /// Which of the group's streams in the store is being read; `None` if no read waits or is in flight.
     pub(crate) reading: Option<Kind>,
-    /// The byte limit of that read, if it was granted less than it asked for. A backfill then takes several pages.
+    /// The byte limit of the current read, if it was granted less than it asked for. A backfill then takes several pages.
     pub(crate) page_bytes: Option<usize>,
-    /// The last read has reached that limit.
+    /// Whether the last read has reached `page_bytes`.
     pub(crate) was_page_full: bool,
     /// What is left of the backfill's bound after its earlier pages.
     pub(crate) allowance: Option<crate::core::outbox::Room>,
@@ -283,7 +284,7 @@ pub(crate) enum Phase {
     Handshakes { from_seq: u64, head: u64 },
     /// Sending the backfill from `from_seq`.
     Backfill { from_seq: u64, head: u64 },
-    /// Envelopes committed since SUB, above this number.
+    /// Sending the envelopes that were committed since the SUB, which have numbers above `above`.
     CatchUp { above: u64 },
 }
 
@@ -294,18 +295,19 @@ pub(crate) struct Recon {
     pub(crate) round: Round,
     /// The sequence numbers that the client lacks, in sending order. Not index positions, which a DROP may shift.
     pub(crate) missing: Vec<u64>,
-    /// How many of them this round may push.
+    /// How many of the `missing` envelopes this round may push.
     pub(crate) requested: usize,
-    /// How many of those are dealt with: sent, or absent from the store.
+    /// How many of the `requested` envelopes are dealt with: sent, or absent from the store.
     pub(crate) settled: usize,
     /// What is left of the round's bound after its earlier pages.
     pub(crate) allowance: Option<crate::core::outbox::Room>,
-    /// The byte limit of the page that is being read, and how many numbers it has asked for.
+    /// The byte limit of the page that is being read.
     pub(crate) page_bytes: usize,
+    /// How many envelopes the read of that page has asked the store for.
     pub(crate) page_records: usize,
     /// The average size of the envelopes in the last page, or a guess before the first. It is never 0.
     pub(crate) record_bytes: usize,
-    /// The round ends with that page, because memory or room is short.
+    /// Whether the round ends with the page that is being read, because memory or room is short.
     pub(crate) is_last_page: bool,
 }
 
@@ -382,17 +384,17 @@ pub(crate) struct Session {
     pub(crate) device: Option<PublicKey>,
     /// The hash that identifies the device in the access set or in its grant.
     pub(crate) entry: Option<EntryHash>,
-    /// Admitted by a grant, which may lapse.
+    /// Whether the device was admitted by a grant, which may lapse.
     pub(crate) provisional: bool,
-    /// The realm that it is bound to, on this shard.
+    /// The realm that the connection is bound to, on this shard.
     pub(crate) realm: Option<RealmIdx>,
-    /// The index of its device's budgets in that realm.
+    /// The index of the device's budgets in the connection's realm.
     pub(crate) device_idx: DeviceIdx,
     pub(crate) admitting: Option<Box<Admitting>>,
-    /// The groups it subscribes to.
+    /// The groups that the connection subscribes to.
     pub(crate) subscribed: Vec<GroupIdx>,
     pub(crate) budgets: Option<Box<Budgets>>,
-    /// Its MEDIA budgets, allocated once it joins a call or sends MEDIA.
+    /// The connection's MEDIA budgets, allocated once it joins a call or sends MEDIA.
     pub(crate) media: Option<Box<Sender>>,
     pub(crate) replies: Replies<Queued>,
     pub(crate) waiting: Waiting,
@@ -408,11 +410,13 @@ pub(crate) struct Session {
     pub(crate) closing: Option<(CloseHow, CloseReason, Cause)>,
     /// The last frame that had to be answered in order. Only such a frame can be refused after its bytes are gone.
     pub(crate) awaited_frame: FrameTag,
-    /// The workspace that its JOIN or ACCESS in flight was sent to, which need not be its own.
+    /// The workspace that the JOIN or ACCESS in flight was sent to, which need not be the connection's own.
     pub(crate) awaited_realm: Option<RealmId>,
     /// The last write batch whose list of waiting connections includes this one. Prevents a second entry in that list.
     pub(crate) listed_in: u64,
+    /// When the connection was opened. This and the following times are on the monotonic clock.
     pub(crate) opened_ms: u64,
+    /// When the peer last showed a sign of life.
     pub(crate) active_ms: u64,
     /// When the idle probe was sent.
     pub(crate) probe_ms: Option<u64>,
@@ -420,7 +424,7 @@ pub(crate) struct Session {
     pub(crate) stalled_ms: Option<u64>,
     /// When a replay or RECON answer last left less than a quarter of the outbox free.
     pub(crate) filled_ms: Option<u64>,
-    /// When its deadlines are next checked. Timer entries for any other time are stale.
+    /// When the connection's deadlines are next checked. Timer entries for any other time are stale.
     pub(crate) armed_ms: Option<u64>,
 }
 
@@ -464,10 +468,11 @@ impl Session {
     }
 
     /// Charges one frame to a budget; returns whether it fits. A parked frame is charged only once.
-    pub(crate) fn charge(&mut self, pick: fn(&mut Budgets) -> &mut Window, wall_ms: u64, limit: u32) -> bool {
+    pub(crate) fn charge(&mut self, pick: Budget, wall_ms: u64, limit: u32) -> bool {
         if self.charged {
             return true;
         }
+
         let fits = pick(self.budgets.get_or_insert_default()).charge(wall_ms, limit);
         self.charged = fits;
         fits
@@ -522,7 +527,7 @@ impl ReadAhead {
 }
 
 impl Session {
-    /// Whether its replies, or its state, keep any further frame from being served.
+    /// Whether the session's replies, or its state, keep any further frame from being served.
     #[inline]
     fn is_blocked(&self) -> bool {
         self.replies.len() >= ANSWERS_WAITING_MAX
@@ -530,12 +535,13 @@ impl Session {
             || matches!(self.state, State::Closed | State::Admitting)
     }
 
-    /// Whether it has been read ahead, and its next frame need not wait any longer.
+    /// Whether the connection has been read ahead, and its next held frame need not wait any longer.
     pub(crate) fn may_serve_held_frames(&self) -> bool {
         self.read_ahead.is_some() && matches!(self.waiting, Waiting::No) && !self.is_blocked()
     }
 }
 
+/// Whether the transport may deliver the session's next message.
 pub(crate) fn flow_of(session: &Session) -> Flow {
     let is_busy = match &session.read_ahead {
         Some(read) => !read.has_room(session.media.is_some()),

@@ -50,7 +50,7 @@ pub(crate) const HANDSHAKE_BYTES_MAX: usize = 524_288;
 pub(crate) const WAKE_EXPIRY_AHEAD_MS: u64 = (30 * 24 * 60 + 5) * 60_000;
 /// Wake registrations of one device within [`WAKE_WINDOW_MS`].
 pub(crate) const WAKE_REGISTRATIONS: usize = 5;
-/// See [`WAKE_REGISTRATIONS`]: a sliding hour.
+/// The sliding hour in which a device may make [`WAKE_REGISTRATIONS`] wake registrations.
 pub(crate) const WAKE_WINDOW_MS: u64 = 3_600_000;
 /// PUSH frames in one backfill or RECON batch. Room in the outbox limits it too.
 pub(crate) const BACKFILL_FRAMES: usize = 255;
@@ -93,13 +93,14 @@ pub(crate) const SWEPT_BYTES_PER_COMMIT: usize = 4 << 20;
 /// Replies that may wait for a commit or for outbox room before the connection is paused. Local: it bounds the memory
 /// that a pipelining client can claim.
 pub(crate) const ANSWERS_WAITING_MAX: usize = 1024;
-/// The frames, and their bytes, that a connection with a call may send behind a BLOB request before it is no longer read.
+/// The frames that a connection with a call may send behind a BLOB request before it is no longer read.
 pub(crate) const HELD_FRAMES_MAX: usize = 64;
+/// The bytes of held frames behind a BLOB request at which a connection is no longer read.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
 /// Bytes in a shard's open batch at which the workspaces that hold most of it get `retry/backpressure` for SEND and
 /// HANDSHAKE. Local.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-/// What the other workspaces may add beyond that. Local.
+/// The bytes that the other workspaces may add to the open batch beyond [`UNCOMMITTED_BYTES_MAX`]. Local.
 pub(crate) const UNCOMMITTED_RESERVE_BYTES: usize = 16 << 20;
 /// Undelivered envelopes tracked per group for the backlog budget; beyond this the oldest no longer count. Local.
 pub(crate) const BACKLOG_ENTRIES_MAX: usize = 65_536;

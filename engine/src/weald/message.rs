@@ -20,14 +20,19 @@ use drover_wire::ws;
 /// Space for the longest WebSocket header, which is written once the frame's length is known.
 const HEADROOM: usize = 10;
 
+/// Builds one message from the frame that `encode` appends. `capacity` estimates the frame's size, and `payload_cost` is
+/// the size of its variable field.
 fn framed(payload_cost: usize, capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Outbound {
     let mut buffer = Vec::with_capacity(HEADROOM + capacity);
     buffer.resize(HEADROOM, 0);
     encode(&mut buffer);
+
+    // The header ends where the frame begins, and the headroom before it is sliced off.
     let mut head = Vec::with_capacity(HEADROOM);
     ws::binary_head(buffer.len() - HEADROOM, &mut head);
     let start = HEADROOM - head.len();
     buffer[start..HEADROOM].copy_from_slice(&head);
+
     Outbound {
         bytes: Bytes::from(buffer).slice(start..),
         messages: 1,
@@ -64,7 +69,7 @@ pub(crate) fn frame(frame: &Frame<'_>) -> Outbound {
     framed(bytes, bytes + 64, |buffer| frame.encode(buffer))
 }
 
-/// An ERROR.
+/// Encodes an ERROR, in the map form if `map` is set.
 pub(crate) fn refusal(refusal: &Refusal, map: bool) -> Outbound {
     framed(0, 96, |buffer| {
         if map {
@@ -82,10 +87,8 @@ pub(crate) fn map_frame(frame: &MapFrame<'_>, payload_bytes: usize) -> Outbound 
 
 /// A stored envelope as a PUSH of the map form, at the same cost as in the array form.
 pub(crate) fn map_push(envelope: &[u8]) -> Option<Outbound> {
-    Some(map_frame(
-        &MapFrame::Push(Envelope::decode(envelope).ok()?),
-        envelope.len(),
-    ))
+    let push = MapFrame::Push(Envelope::decode(envelope).ok()?);
+    Some(map_frame(&push, envelope.len()))
 }
 
 /// A RECON of either form.
@@ -97,7 +100,7 @@ pub(crate) fn recon(group: GroupId, payload: &[u8], map: bool) -> Outbound {
     }
 }
 
-/// SUB_ACK; with head 0 also the downgrade notice.
+/// Encodes a SUB_ACK. With `head_seq` 0, it also serves as the notice that a subscriber was downgraded.
 pub(crate) fn sub_ack(group: GroupId, head_seq: u64) -> Outbound {
     frame(&Frame::SubAck { group, head_seq })
 }
@@ -112,27 +115,20 @@ pub(crate) fn forwarded(bytes: &[u8], payload_bytes: usize) -> Outbound {
 /// Stored envelopes as PUSH frames in one run.
 pub(crate) fn pushes<'a>(envelopes: impl ExactSizeIterator<Item = &'a [u8]> + Clone, map: bool) -> Outbound {
     if map {
-        let (mut buffer, mut messages, mut total) = (Vec::new(), 0, 0);
-        for out in envelopes.filter_map(map_push) {
-            buffer.extend_from_slice(&out.bytes);
-            messages += 1;
-            total += out.cost;
-        }
-        return Outbound {
-            bytes: Bytes::from(buffer),
-            messages,
-            cost: total,
-        };
+        return map_pushes(envelopes);
     }
+
     let bytes: usize = envelopes.clone().map(|e| e.len() + PUSH_HEADS_BYTES_MAX).sum();
     let mut buffer = Vec::with_capacity(bytes);
-    let (mut messages, mut total) = (0, 0);
+    let mut messages = 0;
+    let mut total = 0;
     for envelope in envelopes {
         push_heads(envelope.len(), &mut buffer);
         buffer.extend_from_slice(envelope);
         messages += 1;
         total += cost(envelope.len());
     }
+
     Outbound {
         bytes: Bytes::from(buffer),
         messages,
@@ -140,14 +136,33 @@ pub(crate) fn pushes<'a>(envelopes: impl ExactSizeIterator<Item = &'a [u8]> + Cl
     }
 }
 
+/// Stored envelopes as PUSH frames of the map form in one run. An envelope that cannot be decoded is left out.
+fn map_pushes<'a>(envelopes: impl Iterator<Item = &'a [u8]>) -> Outbound {
+    let mut buffer = Vec::new();
+    let mut messages = 0;
+    let mut total = 0;
+    for out in envelopes.filter_map(map_push) {
+        buffer.extend_from_slice(&out.bytes);
+        messages += 1;
+        total += out.cost;
+    }
+
+    Outbound {
+        bytes: Bytes::from(buffer),
+        messages,
+        cost: total,
+    }
+}
+
 /// Appends the WebSocket and frame headers of a PUSH for an envelope of this length.
 pub(crate) fn push_heads(envelope_bytes: usize, buffer: &mut Vec<u8>) {
-    // 82 0a 81, then the byte string's own head.
+    // A PUSH begins with the three bytes 82 0a 81, which the head of the envelope's byte string follows.
     let frame_bytes = 3 + bytes_head_len(envelope_bytes) + envelope_bytes;
     ws::binary_head(frame_bytes, buffer);
     push_head(envelope_bytes, buffer);
 }
 
+/// The length of the CBOR head of a byte string with this many bytes.
 const fn bytes_head_len(bytes: usize) -> usize {
     match bytes {
         0..24 => 1,
@@ -164,12 +179,14 @@ pub(crate) fn acks(replies: &mut Replies<Queued>, done: u64, room: usize) -> Out
         .take(room)
         .take_while(|reply| matches!(reply, Queued::Ack { .. }))
         .count();
+
     let mut buffer = Vec::with_capacity(count * 48);
     for _ in 0..count {
         if let Some(Queued::Ack { hash, seq }) = replies.pop() {
             push_ack(hash, seq, &mut buffer);
         }
     }
+
     let bytes = Bytes::from(buffer);
     Outbound {
         bytes,
@@ -178,9 +195,13 @@ pub(crate) fn acks(replies: &mut Replies<Queued>, done: u64, room: usize) -> Out
     }
 }
 
+/// Appends one SEND_ACK with its WebSocket header.
 fn push_ack(hash: Hash, seq: u64, buffer: &mut Vec<u8>) {
+    const FINAL_BINARY: u8 = 0x82;
+
+    // A SEND_ACK is never longer than 125 bytes, so the header has two bytes. The second, its length, is filled in last.
     let start = buffer.len();
-    buffer.extend_from_slice(&[0x82, 0]); // never longer than 125 bytes
+    buffer.extend_from_slice(&[FINAL_BINARY, 0]);
     Frame::SendAck { hash, seq }.encode(buffer);
     buffer[start + 1] = (buffer.len() - start - 2) as u8;
 }

@@ -53,7 +53,7 @@ impl Limit {
         (Self::Wakes, "wakes"),
     ];
 
-    /// What the operator changes to raise it.
+    /// The setting that the operator changes to raise this limit.
     pub(super) fn setting(self) -> &'static str {
         match self {
             Self::SendFrames => "WEALD_RELAY_SEND_FRAMES_PER_MINUTE",
@@ -149,14 +149,15 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Counts the frames of `out` that no client accepts, and passes it on.
+    /// Counts the frames of `out` that are too large for any client, and returns `out` unchanged.
     #[inline]
     pub(crate) fn check_sizes(&self, out: Outbound) -> Outbound {
         let mut rest = &out.bytes[..];
         while rest.len() > FRAME_BYTES_MAX {
             let length = ws::message_len(rest);
-            let is_oversized = length > ws::head_len(FRAME_BYTES_MAX) + FRAME_BYTES_MAX;
-            self.oversized_outbound_frames.add(is_oversized.into());
+            if length > ws::head_len(FRAME_BYTES_MAX) + FRAME_BYTES_MAX {
+                self.oversized_outbound_frames.add(1);
+            }
             rest = &rest[length..];
         }
         out

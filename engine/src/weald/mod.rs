@@ -139,7 +139,6 @@ pub(crate) enum Posted {
     Blob(Ticket, drover_storage::blob::Output),
     /// The operator sets the restore marker to this many passes.
     SetRestoreMarker(u64, Reply<()>),
-
     /// The operator has changed settings.
     Reconfigure(Arc<Config>),
     /// A step of finding the workspace that a device is founding.
@@ -155,26 +154,25 @@ pub(crate) enum Posted {
 /// Work that waits for a realm to be loaded.
 pub(crate) enum Waiter {
     /// An admission query for an AUTH on any shard or node.
-    AdmissionQuery {
-        origin: Origin,
-        device: PublicKey,
-    },
+    AdmissionQuery { origin: Origin, device: PublicKey },
     /// The final admission check of a connection that is about to be bound to the realm.
-    Finish {
-        conn: ConnId,
-    },
+    Finish { conn: ConnId },
+    /// A JOIN or ACCESS from a connection on any shard or node.
     Remote {
         origin: Origin,
         request: control::Request,
     },
+    /// A request from the operator's routes.
     Operator(tenant::request::Request),
     /// What the realm's former owner had counted and not saved, or what transfers of its objects have moved.
     Used(tenant::Totals),
+    /// The deletion of a registration whose handle the push gateway does not know.
     ForgetHandle(WakeHandle),
     /// Wakes absent devices for a committed record, even if the realm was dropped during the commit.
     Wake(Category),
+    /// The collector's sweep of the realm.
     Sweep,
-    /// The realm was loaded only for a report.
+    /// Unloads the realm again, because it was loaded only for a report.
     Unload,
     /// A survey needs the realm's founders.
     Survey,
@@ -215,14 +213,17 @@ impl Weald {
         metrics: Arc<Metrics>,
         challenges: Arc<Challenges>,
     ) -> Self {
-        let preload = directory
-            .realms()
-            .into_iter()
-            .filter(|_| !directory.is_shared())
-            .filter(|r| shard_of(r, config.shards) == index && directory.group_count(r) == 0)
-            .collect();
+        // A founder is found only in a loaded workspace, so those that have no groups yet are loaded at the start.
+        let is_preloaded = |realm: &RealmId| {
+            !directory.is_shared()
+                && shard_of(realm, config.shards) == index
+                && directory.group_count(realm) == 0
+        };
+        let preload = directory.realms().into_iter().filter(is_preloaded).collect();
+
         let secret = u64::from_le_bytes(challenges.secret[..8].try_into().unwrap_or_default());
         let realtime = Realtime::new(directory.calls().clone());
+
         Self {
             env: Env {
                 shard: index,
@@ -267,16 +268,19 @@ impl Weald {
         self
     }
 
+    /// Begins the shutdown: submits the open batch, sends every client `retry/failover`, and saves the totals.
     fn begin_drain(&mut self, fx: &mut dyn Effects) {
         self.env.draining = true;
         self.log.abandon_drops();
         self.answer_drops(fx);
         self.log
             .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
+
         let conns: Vec<ConnId> = self.sessions.table.ids();
         for conn in conns {
             self.fail_over(conn, fx);
         }
+
         self.tenants.count_refusals(self.env.refused.get_mut());
         self.run(fx, Tenants::save_totals_if_draining);
     }
@@ -287,17 +291,14 @@ pub(crate) type Then<T> = Box<dyn FnOnce(&mut Weald, T, &mut dyn Effects) + Send
 
 /// What a ticket stands for, unless it is one of the [`Log`].
 pub(crate) enum Pending {
-    /// A realm's byte count.
+    /// The read of a realm's byte count, which is part of its load.
     Usage { realm: RealmIdx },
-
     /// A claim of the unowned groups that a member named in CONNECT.
     Claim { conn: ConnId, groups: Vec<GroupId> },
-
     /// A request that carries its own continuation.
     Then(Then<Answer>),
     /// A call to another node.
     Call(Then<Result<Bytes, CallError>>),
-
     /// A one-time code being hashed.
     Code { realm: RealmIdx, check: CodeAttempt },
 }

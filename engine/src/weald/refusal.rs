@@ -81,7 +81,7 @@ pub(crate) struct Refusal {
     pub(crate) retry_after_s: u32,
     pub(crate) detail: Detail,
     pub(crate) cause: Cause,
-    /// The frame that it answers. The session fills this in.
+    /// The frame that this refusal answers. The session fills it in.
     frame: FrameTag,
 }
 
@@ -156,7 +156,7 @@ impl Refusal {
         self
     }
 
-    /// Says which frame it answers.
+    /// Sets the frame that this refusal answers.
     pub(crate) const fn about(mut self, frame: FrameTag) -> Self {
         self.frame = frame;
         self

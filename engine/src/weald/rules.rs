@@ -29,10 +29,13 @@ impl Rules for Weald {
         self.env.now = now;
         let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
         let mut session = Session::new(opening.peer, opened_ms);
+        // Only a WebSocket has a target.
         session.answers_oversize = opening.target.is_empty();
+
         self.sessions.table.insert(conn, session);
         self.sessions
             .arm(conn, opened_ms + self.env.config.handshake_timeout_ms);
+
         if self.env.draining {
             self.fail_over(conn, fx);
         }
@@ -119,14 +122,14 @@ impl Rules for Weald {
     }
 
     fn realm_of(&self, conn: ConnId) -> Option<RealmId> {
-        Some(self.realms.get(self.sessions.get(conn)?.realm?)?.id.clone())
+        let realm_idx = self.sessions.get(conn)?.realm?;
+        let realm = self.realms.get(realm_idx)?;
+        Some(realm.id.clone())
     }
 
     fn connections_of(&self, realm: &RealmId, conns: &mut Vec<ConnId>) {
-        if let Some(realm) = self
-            .realms
-            .find(realm)
-            .and_then(|realm_idx| self.realms.get(realm_idx))
+        if let Some(realm_idx) = self.realms.find(realm)
+            && let Some(realm) = self.realms.get(realm_idx)
         {
             conns.extend(realm.registry.values().flatten());
         }
@@ -140,6 +143,7 @@ impl Rules for Weald {
         if session.state == State::Closed {
             return Flow::Pause;
         }
+
         session.active_ms = now.mono_ms;
         session.probe_ms = None;
         session.refused = false;
@@ -148,11 +152,13 @@ impl Rules for Weald {
                 .meter(realm_idx)
                 .received(message.payload().len(), now.wall_ms);
         }
+
         if session.read_ahead.is_some() {
             self.frame_read_ahead(conn, message, fx);
             self.settle(fx);
             return self.sessions.flow(conn);
         }
+
         session.charged = false;
         if session.state == State::Admitting {
             // The connection's AUTH is still being checked. Park the frame until that ends.
@@ -160,6 +166,8 @@ impl Rules for Weald {
             session.paused = true;
             return Flow::Pause;
         }
+
+        // MEDIA has a fast path that skips the general decoder.
         let is_ready = session.state == State::Ready;
         match MediaFrame::parse(message.payload()) {
             Some(frame) if is_ready && !self.env.is_lease_overdue() => {
@@ -168,9 +176,11 @@ impl Rules for Weald {
             }
             _ => self.dispatch(conn, message.into_payload(), fx),
         }
+
         if !self.sessions.retry.is_empty() || !self.log.broken.is_empty() || !self.log.history.is_empty() {
             self.settle(fx);
         }
+
         match self.sessions.flow(conn) {
             Flow::Continue if self.sessions.get(conn).is_some_and(|session| session.refused) => Flow::Refused,
             flow => flow,
@@ -185,14 +195,17 @@ impl Rules for Weald {
 
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
         self.env.now = now;
+
         while let Some((realm_idx, task)) = self.objects.next_unblocked() {
             self.enqueue(realm_idx, Box::new(task), fx);
             self.settle(fx);
         }
+
         self.collector.begin_schedule(&self.env);
         for realm in std::mem::take(&mut self.loads.preload) {
             self.load_realm(&realm, fx);
         }
+
         self.tenants.count_refusals(self.env.refused.get_mut());
         self.log
             .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
@@ -230,15 +243,17 @@ impl Rules for Weald {
             messages: 1,
             cost: 0,
         };
-        let Some(session) = self
-            .sessions
-            .get_mut(conn)
-            .filter(|session| session.state != State::Closed)
-        else {
+        let Some(session) = self.sessions.get_mut(conn) else {
             return Flow::Pause;
         };
+        if session.state == State::Closed {
+            return Flow::Pause;
+        }
+
         session.active_ms = now.mono_ms;
         session.probe_ms = None;
+
+        // Asking for room makes the transport flush, so a second attempt can succeed.
         let is_sent =
             fx.send(conn, out.clone()) || (fx.room(conn).messages > 0 && fx.send(conn, out.clone()));
         if !is_sent {
@@ -264,7 +279,9 @@ impl Rules for Weald {
             session.active_ms = now.mono_ms;
             session.probe_ms = None;
             // A stalled connection is not read, so activity means that its outbox is draining.
-            session.stalled_ms = session.stalled_ms.map(|_| now.mono_ms);
+            if session.stalled_ms.is_some() {
+                session.stalled_ms = Some(now.mono_ms);
+            }
         }
         self.settle(fx);
     }
@@ -325,10 +342,13 @@ impl Rules for Weald {
 
     fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         self.env.now = now;
-        match self.env.is_lease_overdue() {
-            true => self.on_stored(ticket, placement::withhold(answer), fx),
-            false => self.on_stored(ticket, answer, fx),
-        }
+        let answer = if self.env.is_lease_overdue() {
+            placement::withhold(answer)
+        } else {
+            answer
+        };
+        self.on_stored(ticket, answer, fx);
+
         self.run(fx, Tenants::save_totals_if_draining);
         self.request_ended(ticket, fx);
         self.settle(fx);

@@ -73,31 +73,36 @@ impl Realtime {
         calls_max: usize,
         env: &Env,
     ) -> Result<(), Refusal> {
-        let (conn, mono_ms) = (member.conn, env.now.mono_ms);
+        let conn = member.conn;
+        let mono_ms = env.now.mono_ms;
+
         if matches!(call.kind, DECLINE | BYE) {
             let left = self.calls.leave(mono_ms, call.call_id, call.group, conn);
             left.map_err(|refused| join_refusal(refused, calls_max))?;
             member.meter.count_calls(&self.calls, mono_ms, None);
-        } else {
-            debug_assert!(matches!(call.kind, OFFER | ANSWER));
-            self.require_room_for_call(member, call.call_id, env)?;
-            member.session.media.get_or_insert_default();
-            let who = Participant {
-                id: conn,
-                hears: member.session.version >= CALL_VERSION,
-            };
-            let joined = self.calls.join(mono_ms, call.call_id, call.group, who, calls_max);
-            joined.map_err(|refused| {
-                let is_share = refused == drover_media::JoinRefused::ShareTaken;
-                env.metrics.calls_share_refused.add(u64::from(is_share));
-                if is_share || refused == drover_media::JoinRefused::TableFull {
-                    env.reached(member.realm.index, Limit::Calls);
-                }
-                join_refusal(refused, calls_max)
-            })?;
-            member.meter.count_calls(&self.calls, mono_ms, Some(call.call_id));
+            return Ok(());
         }
 
+        debug_assert!(matches!(call.kind, OFFER | ANSWER));
+        self.require_room_for_call(member, call.call_id, env)?;
+
+        member.session.media.get_or_insert_default();
+        let who = Participant {
+            id: conn,
+            hears: member.session.version >= CALL_VERSION,
+        };
+        if let Err(refused) = self.calls.join(mono_ms, call.call_id, call.group, who, calls_max) {
+            let is_share = refused == drover_media::JoinRefused::ShareTaken;
+            if is_share {
+                env.metrics.calls_share_refused.add(1);
+            }
+            if is_share || refused == drover_media::JoinRefused::TableFull {
+                env.reached(member.realm.index, Limit::Calls);
+            }
+            return Err(join_refusal(refused, calls_max));
+        }
+
+        member.meter.count_calls(&self.calls, mono_ms, Some(call.call_id));
         Ok(())
     }
 
@@ -106,44 +111,49 @@ impl Realtime {
     /// This limit is what keeps one workspace from holding all the calls of the relay, because an open call is never
     /// ended to make room for another.
     fn require_room_for_call(&self, member: &Member<'_>, call_id: CallId, env: &Env) -> Result<(), Refusal> {
-        let meter = &member.meter;
-        match member.realm.terms.calls.or(env.directory.defaults().calls) {
-            Some(limit)
-                if meter.active_calls(&self.calls, env.now.mono_ms).count() as u64 >= limit
-                    && !meter
-                        .active_calls(&self.calls, env.now.mono_ms)
-                        .any(|open| open == call_id) =>
-            {
-                env.reached(member.realm.index, Limit::WorkspaceCalls);
-                Err(Refusal::number(Code::RateLimited, limit, Cause::WorkspaceCallLimit).after(JOIN_RETRY_S))
-            }
-            _ => Ok(()),
+        let Some(limit) = member.realm.terms.calls.or(env.directory.defaults().calls) else {
+            return Ok(());
+        };
+
+        let open_calls = || member.meter.active_calls(&self.calls, env.now.mono_ms);
+        let has_room = (open_calls().count() as u64) < limit;
+        if has_room || open_calls().any(|open| open == call_id) {
+            return Ok(());
         }
+
+        env.reached(member.realm.index, Limit::WorkspaceCalls);
+        Err(Refusal::number(Code::RateLimited, limit, Cause::WorkspaceCallLimit).after(JOIN_RETRY_S))
     }
 
     /// Forwards a CALL to the group's other subscribers, whether or not they are in a call. An offer also wakes absent devices.
     pub(crate) fn forward_call(
         &mut self,
         member: &mut Member<'_>,
-        (group, place): (GroupIdx, &mut Group),
+        (group_idx, group): (GroupIdx, &mut Group),
         call: &Call,
         message: &Bytes,
         env: &Env,
         fx: &mut dyn Effects,
     ) {
         let mut out = None;
-        let (mut offered, mut shed) = (0, 0);
-        for subscriber in &mut place.subscribers {
+        let mut sent = 0;
+        let mut shed = 0;
+        for subscriber in &mut group.subscribers {
             // Replaying subscribers are included: a device that was just woken must get the call that woke it.
             if subscriber.conn == member.conn || subscriber.version < CALL_VERSION {
                 continue;
             }
             let out = out.get_or_insert_with(|| message::forwarded(message, call.body_bytes));
-            offered += 1;
-            shed += u64::from(!send_sheddable(subscriber, call.group, group, out, fx));
+            if send_sheddable(subscriber, call.group, group_idx, out, fx) {
+                sent += 1;
+            } else {
+                shed += 1;
+            }
         }
+
         env.metrics.live_shed.add(shed);
-        member.meter.sent((offered - shed) as usize * message.len());
+        member.meter.sent(sent * message.len());
+
         if call.kind == OFFER {
             self.announce(member.realm, Category::Call, env, fx);
         }
@@ -170,7 +180,9 @@ impl Realtime {
                 Cause::CallFrameTooLarge,
             ));
         }
-        let (now, metrics) = (env.now, &env.metrics);
+
+        let now = env.now;
+        let metrics = &env.metrics;
         let sender = session.media.get_or_insert_default();
         let refusal = match sender.charge(now.wall_ms, frame) {
             Err(refusal) if !env.directory.calls().is_uncapped() => Refusal::of(refusal, Cause::MediaRate),
@@ -183,10 +195,13 @@ impl Realtime {
                     metrics.media_copied_bytes.add(copied as u64);
                     return Ok(count * message.len());
                 }
+
+                // The sender is no participant of the call.
                 metrics.media_denied.add(1);
                 Refusal::denied(Cause::NotInCall)
             }
         };
+
         // Errors about the rate and about not being in the call share one throttle per connection.
         if !sender.may_complain(now.wall_ms) {
             fx.internal_refused(conn, FrameTag::MEDIA.declined(refusal.cause));

@@ -57,24 +57,30 @@ pub(crate) fn check(ct: &[u8], config: &Config) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Forwards a LIVE that has passed [`check`] to the group's other subscribers.
 pub(crate) fn forward(
     member: &mut Member<'_>,
-    (group_idx, place): (GroupIdx, &mut Group),
+    (group_idx, group): (GroupIdx, &mut Group),
     ct_bytes: usize,
     message: &Bytes,
     env: &Env,
     fx: &mut dyn Effects,
 ) {
     let mut out = None;
-    let (mut offered, mut shed) = (0, 0);
-    for subscriber in &mut place.subscribers {
+    let mut sent = 0;
+    let mut shed = 0;
+    for subscriber in &mut group.subscribers {
         if subscriber.conn == member.conn || subscriber.replaying || subscriber.version < LIVE_VERSION {
             continue;
         }
         let out = out.get_or_insert_with(|| message::forwarded(message, ct_bytes));
-        offered += 1;
-        shed += u64::from(!send_sheddable(subscriber, place.id, group_idx, out, fx));
+        if send_sheddable(subscriber, group.id, group_idx, out, fx) {
+            sent += 1;
+        } else {
+            shed += 1;
+        }
     }
+
     env.metrics.live_shed.add(shed);
-    member.meter.sent((offered - shed) as usize * message.len());
+    member.meter.sent(sent * message.len());
 }

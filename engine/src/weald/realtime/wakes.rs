@@ -42,7 +42,7 @@ impl Realtime {
         }
     }
 
-    /// A connection of this device has answered a ping.
+    /// Takes a device's receipt: one of its connections has answered a ping.
     pub(crate) fn take_receipt(
         &mut self,
         realm: &mut Realm,
@@ -72,6 +72,7 @@ impl Realtime {
         }
     }
 
+    /// Takes the next step towards a device's receipt, which is to wait, to ping it or to wake it, and arms its timer.
     fn pursue_receipt(&mut self, realm: &mut Realm, entry: &EntryHash, env: &Env, fx: &mut dyn Effects) {
         // The registration may have been cleared, or have expired, since the device connected.
         if realm.wakes.get(entry).is_none() {
@@ -90,9 +91,11 @@ impl Realtime {
             }
             Step::Wake(unseen) => {
                 realm.wakes.force_scan();
-                return self.wake_for_unseen(realm, entry, unseen, env);
+                self.wake_for_unseen(realm, entry, unseen, env);
+                return;
             }
         };
+
         if let Some(armed_ms) = realm.receipts.timer(entry) {
             self.receipt_timers.arm(armed_ms, next_ms, (realm.index, *entry));
         }
@@ -112,6 +115,7 @@ impl Realtime {
         if unseen == 0 || !head.entries.contains(entry) {
             return;
         }
+
         if let Some((handle, category)) = realm.wakes.wake_one(entry, unseen, env.now, push.coalesce_ms) {
             self.woken.push(Wake {
                 realm: realm.id.clone(),
