@@ -11,11 +11,15 @@
 //! Anchors are stored permanently, in one partition per group, before anything is deleted. A request that lacks only its
 //! envelopes *announces* them, which makes room for them in a log that is at its limit.
 
+mod anchors;
+mod validation;
+
+pub(crate) use anchors::{anchor_key, anchors_of, anchors_partition, imported_checkpoint};
+
 use super::parts::Parts;
 use super::{Log, Pending};
 use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Ticket};
-use crate::core::index::Index;
 use crate::core::outbox::Outbound;
 use crate::core::store;
 use crate::weald::connection::{Member, Waiting};
@@ -25,45 +29,21 @@ use crate::weald::limits::DELETES_PER_COMMIT;
 use crate::weald::message;
 use crate::weald::realm::group::Loaded;
 use crate::weald::realm::loads::Loads;
-use crate::weald::realm::retention::destruction_name;
+use crate::weald::realm::records;
 use crate::weald::realm::tables::RealmTable;
-use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
+use anchors::{Checkpoint, checkpoint_key, read_anchors};
 use bytes::Bytes;
 use drover_storage::control::{Outcome, Write};
 use drover_storage::log::IndexEntry;
 use drover_storage::stream::{Delete, Kind, Stream};
-use drover_storage::{Generation, Partition, RealmId, StoreError};
-use drover_wire::id::{GroupId, Hash};
+use drover_storage::{Generation, Partition};
+use drover_wire::id::Hash;
 use drover_wire::weald::drop::{Request, Response, Verdict};
 use drover_wire::weald::frame::Frame;
-use drover_wire::weald::retention::Destruction;
 use hashbrown::{HashMap, HashSet};
-use minicbor::{Decode, Encode};
 use std::collections::VecDeque;
-use std::fmt::Write as _;
-
-const ANCHOR: &[u8] = b"anchor/";
-const CHECKPOINT: &[u8] = b"checkpoint/";
-
-/// The stored record of a checkpoint: its position, and the totals of the DROPs below it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-struct Checkpoint {
-    #[n(0)]
-    barrier: u64,
-    #[n(1)]
-    epoch: u64,
-    /// Envelopes and ciphertext bytes deleted, summed over all runs.
-    #[n(2)]
-    deleted: u64,
-    #[n(3)]
-    bytes: u64,
-    /// Anchors kept by the last run that deleted anything.
-    #[n(4)]
-    kept: u64,
-    #[n(5)]
-    ran_ms: u64,
-}
+use validation::{named, validate};
 
 /// The envelopes that a DROP deletes, and its progress.
 #[derive(Debug, Default)]
@@ -83,6 +63,7 @@ impl Deletion {
     /// thread, so it makes one pass over the list, and none if no anchor is below the barrier.
     pub(crate) fn below(barrier: u64, mut entries: Vec<IndexEntry>, anchors: &[u64]) -> Self {
         entries.truncate(entries.partition_point(|entry| entry.seq < barrier));
+
         let listed = entries.len();
         let mut kept = anchors.iter().copied().peekable();
         if kept.peek().is_some_and(|&first| first < barrier) {
@@ -137,7 +118,7 @@ struct Run {
     checkpoint: Hash,
     progress: Checkpoint,
     stage: Stage,
-    /// Its latest read, by which the answers to its requests find it.
+    /// The ticket of the run's latest read. It tells the answers to this run from those to an abandoned one.
     ticket: Ticket,
     /// Connections whose DROP for the same group is parked until this one ends.
     waiting: Vec<ConnId>,
@@ -151,9 +132,10 @@ pub(crate) struct Drops {
     runs: HashMap<GroupIdx, Run>,
     /// Groups with deletions not yet submitted to the store, served round-robin.
     queue: VecDeque<GroupIdx>,
-    /// Runs that have just ended. Whoever has passed the log an answer or the end of a batch takes them at once.
+    /// Runs that have just ended. The caller takes them right after passing the log an answer or the end of a batch.
     pub(crate) ended: VecDeque<Ended>,
-    /// Commits that runs have just asked for, taken likewise. They are charged like all others.
+    /// Commits that runs have just asked for. The caller takes them together with `ended`, and charges them to the
+    /// workspace like any other commit.
     pub(crate) commits: VecDeque<AnchorCommit>,
 }
 
@@ -165,7 +147,7 @@ pub(crate) struct AnchorCommit {
     pub(crate) partition: Partition,
     pub(crate) generation: Generation,
     pub(crate) writes: Vec<Write>,
-    /// Whether it adds anchors. Otherwise it only updates the checkpoint's totals.
+    /// Whether the commit adds anchors. Otherwise it only updates the checkpoint's totals.
     pub(crate) adds: bool,
 }
 
@@ -211,107 +193,10 @@ impl Drops {
 pub(crate) struct Part {
     pub(crate) group: GroupIdx,
     pub(crate) realm: RealmIdx,
+    /// The number of envelopes that the part deletes.
     entries: usize,
     /// Bytes returned to the realm's log budget.
     pub(crate) bytes: u64,
-}
-
-pub(crate) fn anchors_partition(realm: &RealmId, group: &GroupId) -> Partition {
-    let mut name = String::from("anchors/");
-    for byte in group.as_bytes() {
-        let _ = write!(name, "{byte:02x}"); // writing to a String cannot fail
-    }
-    Partition::new(realm.clone(), name)
-}
-
-/// The record of a checkpoint whose DROPs ran on another relay.
-pub(crate) fn imported_checkpoint(hash: &Hash, barrier: u64, epoch: u64) -> Write {
-    let checkpoint = Checkpoint {
-        barrier,
-        epoch,
-        ..Checkpoint::default()
-    };
-    records::put(checkpoint_key(hash), &checkpoint)
-}
-
-pub(crate) fn anchor_key(hash: &Hash) -> Vec<u8> {
-    records::key(ANCHOR, &[&hash.0])
-}
-
-fn checkpoint_key(hash: &Hash) -> Vec<u8> {
-    records::key(CHECKPOINT, &[&hash.0])
-}
-
-/// Validates a DROP against the realm's state. Returns the barrier: the checkpoint's sequence number.
-fn validate(realm: &Realm, index: &Index, request: &Request, now_s: u64) -> Result<u64, Verdict> {
-    let chain = realm.retention(&request.group).ok_or(Verdict::NoRetentionChain)?;
-    if chain.frozen.is_some() {
-        return Err(Verdict::GroupFrozen);
-    }
-    let control = chain.control.as_ref().ok_or(Verdict::NoRetentionChain)?;
-    if request.epoch != control.epoch {
-        return Err(Verdict::StaleEpoch(control.epoch));
-    }
-    if !request.is_signed_by(&control.verifier) {
-        return Err(Verdict::BadSignature);
-    }
-    let not_before_s = match (request.policy_version, &request.destruction_digest) {
-        (Some(version), _) => chain
-            .policy
-            .as_ref()
-            .filter(|policy| policy.version == version)
-            .map(|policy| policy.not_before_s),
-        (None, Some(target)) => Hash::from_slice(target).and_then(|target| {
-            let name = destruction_name(Destruction::DROP_BEFORE, &target);
-            Some(realm.destructions.get(&(request.group, name))?.not_before_s)
-        }),
-        (None, None) => None,
-    };
-    if now_s < not_before_s.ok_or(Verdict::NoAuthorization)? {
-        return Err(Verdict::AuthorizationNotDue);
-    }
-    let held = |hash: &Hash| index.find(hash).ok().flatten().filter(|(_, durable)| *durable);
-    let missing = named(request).iter().filter(|hash| held(hash).is_none()).count();
-    match held(&request.checkpoint) {
-        Some((barrier, _)) if missing == 0 => Ok(barrier),
-        _ => Err(Verdict::IncompleteManifest(missing as u64)),
-    }
-}
-
-/// The hashes of the checkpoint and its snapshots, which become anchors.
-fn named(request: &Request) -> HashSet<Hash> {
-    let snapshots = request.snapshots.iter().copied();
-    snapshots.chain([request.checkpoint]).collect()
-}
-
-/// Decodes a group's anchor partition: all anchors, and the record of `checkpoint` if there is one.
-fn read_anchors(
-    stored: &[(Vec<u8>, Bytes)],
-    checkpoint: &Hash,
-) -> Result<(HashSet<Hash>, Option<Checkpoint>), StoreError> {
-    let (mut anchors, mut progress) = (HashSet::new(), None);
-    for (key, value) in stored {
-        if let Some(hash) = key.strip_prefix(ANCHOR) {
-            anchors.insert(Hash::from_slice(hash).ok_or(StoreError::Damaged)?);
-        } else if let Some(hash) = key.strip_prefix(CHECKPOINT) {
-            if hash == checkpoint.as_ref() {
-                progress = Some(records::get(value)?);
-            }
-        } else {
-            return Err(StoreError::Damaged);
-        }
-    }
-    Ok((anchors, progress))
-}
-
-/// Decodes a group's anchor partition: all anchors, and the highest barrier of any DROP.
-pub(crate) fn anchors_of(stored: &[(Vec<u8>, Bytes)]) -> Result<(HashSet<Hash>, Option<u64>), StoreError> {
-    let (anchors, _) = read_anchors(stored, &Hash([0; 32]))?;
-    let mut barrier = None;
-    for (_, value) in stored.iter().filter(|(key, _)| key.starts_with(CHECKPOINT)) {
-        barrier = barrier.max(Some(records::get::<Checkpoint>(value)?.barrier));
-    }
-    Ok((anchors, barrier))
 }
 
 /// A run that has ended.
@@ -319,7 +204,7 @@ pub(crate) fn anchors_of(stored: &[(Vec<u8>, Bytes)]) -> Result<(HashSet<Hash>, 
 pub(crate) struct Ended {
     /// Connections whose parked DROP can be dispatched again.
     pub(crate) waiting: Vec<ConnId>,
-    /// `None` if the run was abandoned.
+    /// The connection that sent the DROP, and its answer. `None` if the run was abandoned.
     pub(crate) answer: Option<(ConnId, Result<Response, Refusal>)>,
 }
 
@@ -340,6 +225,7 @@ impl Log {
         env: &Env,
         fx: &mut dyn Effects,
     ) -> Result<Option<Verdict>, Refusal> {
+        // A group runs one DROP at a time.
         if let Some(run) = self.drops.runs.get_mut(&group) {
             run.waiting.push(member.conn);
             member.session.park(message);
@@ -348,6 +234,7 @@ impl Log {
         if !self.has_all_pages(member, group, message, env, fx) {
             return Ok(None);
         }
+
         let now_s = env.now_s();
         let Loaded::Warm(index) = &self.groups[group].envelopes else {
             return Err(Refusal::STORE_UNAVAILABLE);
@@ -355,12 +242,14 @@ impl Log {
         let barrier = match validate(member.realm, index, request, now_s) {
             Ok(barrier) => barrier,
             Err(verdict) => {
+                // Announcing the missing envelopes makes room for them in a log that is at its limit.
                 if let Verdict::IncompleteManifest(_) = verdict {
                     member.realm.allowances.announced = named(request);
                 }
                 return Ok(Some(verdict));
             }
         };
+
         let partition = anchors_partition(&member.realm.id, &request.group);
         member.session.waiting = Waiting::Working;
         let ticket = self.tickets.issue(Pending::Drop { group });
@@ -402,15 +291,21 @@ impl Log {
             return;
         }
         if run.abandoned {
-            return self.drops.ended.push_back(Ended {
+            self.drops.ended.push_back(Ended {
                 waiting: run.waiting,
                 answer: None,
             });
+            return;
         }
         let answer = match answer {
             Ok(answer) => answer,
-            Err(refusal) => return self.end_run(group, run, Err(refusal)),
+            Err(refusal) => {
+                self.end_run(group, run, Err(refusal));
+                return;
+            }
         };
+
+        // The stage is moved out. `Stage::Anchors` only fills its place until the next step sets another.
         let stage = std::mem::replace(&mut run.stage, Stage::Anchors);
         match (stage, answer) {
             (Stage::Anchors, store::Answer::Load(result)) => {
@@ -432,6 +327,7 @@ impl Log {
         }
     }
 
+    /// Continues a run once the group's stored anchors are known: works out the records to add, and lists the envelopes.
     fn anchors_read(
         &mut self,
         group: GroupIdx,
@@ -447,12 +343,16 @@ impl Log {
                 writes.push(records::put_raw(anchor_key(hash), Bytes::new()));
             }
         }
+        // A repeated DROP goes on with the stored barrier and totals of its checkpoint.
         match progress {
             Some(progress) => run.progress = progress,
             None => writes.push(records::put(checkpoint_key(&run.checkpoint), &run.progress)),
         }
+
+        // Find the sequence numbers of the anchors.
         let Loaded::Warm(index) = &self.groups[group].envelopes else {
-            return self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE));
+            self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE));
+            return;
         };
         let Ok(held) = anchors
             .iter()
@@ -460,10 +360,12 @@ impl Log {
             .collect::<Result<Vec<_>, _>>()
         else {
             let refusal = self.broken_group(group, "a running DROP lost a page of its index");
-            return self.end_run(group, run, Err(refusal));
+            self.end_run(group, run, Err(refusal));
+            return;
         };
         let mut anchors: Vec<u64> = held.into_iter().flatten().map(|(seq, _)| seq).collect();
         anchors.sort_unstable();
+
         let barrier = run.progress.barrier;
         let below = index.rank(barrier);
         // Skip the listing if everything below the barrier is an anchor.
@@ -472,24 +374,21 @@ impl Log {
                 kept: below as u64,
                 ..Deletion::default()
             };
-            return self.store_anchors(group, run, deletion, writes, env);
+            self.store_anchors(group, run, deletion, writes, env);
+            return;
         }
+
         let stream = Stream {
             kind: Kind::ENVELOPES,
             key: self.groups[group].id.0,
         };
         let stage = Stage::Listing { anchors, writes };
-        self.await_store(
-            group,
-            run,
-            stage,
-            store::Request::Index {
-                stream,
-                from: 0,
-                max: usize::MAX,
-            },
-            fx,
-        );
+        let request = store::Request::Index {
+            stream,
+            from: 0,
+            max: usize::MAX,
+        };
+        self.await_store(group, run, stage, request, fx);
     }
 
     /// Commits the new anchors and the checkpoint, if any, before deleting.
@@ -502,11 +401,13 @@ impl Log {
         env: &Env,
     ) {
         if writes.is_empty() {
-            return self.begin_deleting(group, run, deletion, env);
+            self.begin_deleting(group, run, deletion, env);
+        } else {
+            self.commit_anchors(group, run, Stage::StoringAnchors(deletion), writes);
         }
-        self.commit_anchors(group, run, Stage::StoringAnchors(deletion), writes);
     }
 
+    /// Queues a run's deletions for the next batches, or ends the run if it has none.
     fn begin_deleting(&mut self, group: GroupIdx, mut run: Run, deletion: Deletion, env: &Env) {
         if deletion.entries.is_empty() {
             let answer = Response::Ran {
@@ -514,8 +415,10 @@ impl Log {
                 bytes: 0,
                 kept: deletion.kept,
             };
-            return self.end_run(group, run, Ok(answer));
+            self.end_run(group, run, Ok(answer));
+            return;
         }
+
         run.stage = Stage::Deleting(deletion);
         self.drops.runs.insert(group, run);
         self.drops.queue.push_back(group);
@@ -532,7 +435,8 @@ impl Log {
         loads: &Loads,
         env: &Env,
     ) -> Vec<Part> {
-        let (mut deletions, mut room) = (Vec::new(), DELETES_PER_COMMIT);
+        let mut deletions = Vec::new();
+        let mut room = DELETES_PER_COMMIT;
         while room > 0
             && let Some(group_idx) = self.drops.queue.pop_front()
         {
@@ -543,6 +447,8 @@ impl Log {
             else {
                 continue;
             };
+
+            // Take as many entries as there is room for. A group that has more goes to the back of the queue.
             let rest = &deletion.entries[deletion.taken..];
             let entries = rest[..rest.len().min(room)].to_vec();
             deletion.taken += entries.len();
@@ -550,14 +456,14 @@ impl Log {
             if deletion.taken < deletion.entries.len() {
                 self.drops.queue.push_back(group_idx);
             }
-            let place = &self.groups[group_idx];
-            let (realm, stream) = (
-                place.realm,
-                Stream {
-                    kind: Kind::ENVELOPES,
-                    key: place.id.0,
-                },
-            );
+
+            let group = &self.groups[group_idx];
+            let realm = group.realm;
+            let stream = Stream {
+                kind: Kind::ENVELOPES,
+                key: group.id.0,
+            };
+
             let counted = entries.iter().map(|e| u64::from(e.budget_bytes)).sum();
             let mut bytes = 0;
             if let Some(realm) = realms.get_mut(realm) {
@@ -566,6 +472,7 @@ impl Log {
                 realm.allowances.refused.clear();
             }
             env.metrics.log_bytes.sub(bytes);
+
             deletions.push(Part {
                 group: group_idx,
                 realm,
@@ -589,6 +496,7 @@ impl Log {
         else {
             return;
         };
+
         if let Loaded::Warm(index) = &mut self.groups[part.group].envelopes {
             index.remove(&deletion.entries[deletion.deleted..][..part.entries]);
         }
@@ -599,6 +507,7 @@ impl Log {
             }
             return;
         }
+
         let Some(mut run) = self.drops.runs.remove(&part.group) else {
             return;
         };
@@ -606,7 +515,10 @@ impl Log {
             // Deleted envelopes can no longer be delivered, so they leave the backlog.
             let barrier = run.progress.barrier;
             self.groups[part.group].backlog.sent(0, barrier - 1, None);
-            let (deleted, bytes, kept) = (deletion.entries.len() as u64, deletion.bytes(), deletion.kept);
+
+            let deleted = deletion.entries.len() as u64;
+            let bytes = deletion.bytes();
+            let kept = deletion.kept;
             let progress = Checkpoint {
                 deleted: run.progress.deleted + deleted,
                 bytes: run.progress.bytes + bytes,
@@ -638,6 +550,7 @@ impl Log {
         }
     }
 
+    /// Asks for a commit in the group's anchor partition. The run waits for it in `stage`.
     fn commit_anchors(&mut self, group: GroupIdx, mut run: Run, stage: Stage, writes: Vec<Write>) {
         self.drops.commits.push_back(AnchorCommit {
             ticket: run.ticket,
@@ -651,6 +564,7 @@ impl Log {
         self.drops.runs.insert(group, run);
     }
 
+    /// Sends a read to the store. The run waits for it in `stage`.
     fn await_store(
         &mut self,
         group: GroupIdx,
@@ -660,7 +574,8 @@ impl Log {
         fx: &mut dyn Effects,
     ) {
         let ticket = self.tickets.issue(Pending::Drop { group });
-        (run.stage, run.ticket) = (stage, ticket);
+        run.stage = stage;
+        run.ticket = ticket;
         self.drops.runs.insert(group, run);
         fx.request(ticket, request);
     }

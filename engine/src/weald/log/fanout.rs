@@ -15,12 +15,14 @@ use crate::weald::connection::{Member, Queued, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::limits::STALL_MS;
 use crate::weald::message;
-use crate::weald::realm::group::{Group, SealedRun, Subscriber};
+use crate::weald::realm::group::{Group, RunItem, SealedRun, Subscriber};
 use crate::weald::realm::meter::Meter;
 use drover_wire::id::GroupId;
 
-/// Limits on the count and bytes of HANDSHAKEs held for one connection: the size of one more outbox.
-const HELD_MAX: (usize, usize) = (MESSAGES_MAX, COST_MAX);
+/// The most HANDSHAKEs that are held for one connection: as many as one more outbox would take.
+const HELD_COUNT_MAX: usize = MESSAGES_MAX;
+/// The most bytes of HANDSHAKEs that are held for one connection: the size of one more outbox.
+const HELD_BYTES_MAX: usize = COST_MAX;
 
 /// Sends a downgraded subscriber its pending notice to reconcile, if possible. Returns whether the group's frames may be
 /// sent to it now.
@@ -34,9 +36,11 @@ pub(crate) fn notify_downgrade(
         return false;
     }
     if subscriber.needs_recon {
-        let (conn, notice) = (subscriber.conn, message::sub_ack(group, 0));
-        subscriber.needs_recon = !(fx.restart_stream(conn, stream, notice.clone())
-            || fx.send_on(conn, stream, Lane::Replay, notice));
+        let conn = subscriber.conn;
+        let notice = message::sub_ack(group, 0);
+        let is_notified =
+            fx.restart_stream(conn, stream, notice.clone()) || fx.send_on(conn, stream, Lane::Replay, notice);
+        subscriber.needs_recon = !is_notified;
     }
     !subscriber.needs_recon
 }
@@ -44,10 +48,13 @@ pub(crate) fn notify_downgrade(
 /// Pushes one commit's envelopes of a group to its live subscribers. The connection that wrote one is not sent it.
 /// Returns the bytes that were queued.
 pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dyn Effects) -> usize {
-    let track = env.config.group_backlog_bytes.is_some();
-    let (mut frames, mut bytes, mut downgrades) = (0, 0, 0);
+    let tracks_backlog = env.config.group_backlog_bytes.is_some();
+    let mut frames = 0;
+    let mut bytes = 0;
+    let mut downgrades = 0;
     // For the backlog budget: the longest prefix of the run that was sent to a subscriber that wrote none of it.
     let mut reached = 0;
+
     for subscriber in group.subscribers.iter_mut().filter(|s| !s.replaying) {
         let wrote = run.writers.contains(&subscriber.conn);
         let mut at = 0;
@@ -63,17 +70,22 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
             } else {
                 run.items.len()
             };
+
             let sent = push_range(subscriber, group.id, run, at, end, fx);
             frames += sent;
             if sent > 0 {
                 bytes += (run.items[at + sent - 1].end - run.items[at].start) as usize;
             }
+
             if !wrote {
                 reached = reached.max(at + sent);
-            } else if track && sent > 0 {
-                let (first, last) = (&run.items[at], &run.items[at + sent - 1]);
+            } else if tracks_backlog && sent > 0 {
+                let first = &run.items[at];
+                let last = &run.items[at + sent - 1];
                 group.backlog.sent(first.seq, last.seq, None);
             }
+
+            // The outbox is full, so the subscriber is downgraded and skips the rest of the run.
             if sent < end - at {
                 if !subscriber.needs_recon {
                     // If the group has its own stream, restarting it makes room for the notice at once.
@@ -87,7 +99,8 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
             at = end;
         }
     }
-    if track && reached > 0 {
+
+    if tracks_backlog && reached > 0 {
         group
             .backlog
             .sent(run.items[0].seq, run.items[reached - 1].seq, None);
@@ -121,6 +134,7 @@ pub(crate) fn deliver_handshake(
             full.push(subscriber.conn);
         }
     }
+
     env.metrics.fanout_frames.add(frames);
     meter.sent(frames as usize * handshake.out.bytes.len());
     full
@@ -128,36 +142,46 @@ pub(crate) fn deliver_handshake(
 
 /// Queues a HANDSHAKE among the connection's replies, under their stall timeout, if the outbox is full because of a
 /// recent replay or RECON answer: that does not show a slow reader. It also queues behind one that is held already.
-/// Returns `false` otherwise, or at `HELD_MAX`.
+/// Returns `false` otherwise, or at `HELD_COUNT_MAX` or `HELD_BYTES_MAX`.
 pub(crate) fn hold_live(
     member: &mut Member<'_>,
     group: &mut Group,
     handshake: &NewHandshake,
     env: &Env,
 ) -> bool {
-    let (conn, session, now_ms) = (member.conn, &mut *member.session, env.now.mono_ms);
-    let held = session.replies.iter().filter_map(|owed| match owed {
-        Queued::Live { out, .. } => Some(out.bytes.len()),
-        _ => None,
-    });
-    let (count, bytes) = held.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
-    let is_asked = matches!(
+    let conn = member.conn;
+    let session = &mut *member.session;
+    let now_ms = env.now.mono_ms;
+
+    let mut held_count = 0;
+    let mut held_bytes = 0;
+    for reply in session.replies.iter() {
+        if let Queued::Live { out, .. } = reply {
+            held_count += 1;
+            held_bytes += out.bytes.len();
+        }
+    }
+
+    let awaits_history = matches!(
         session.waiting,
         Waiting::Replay(_) | Waiting::ReconJob(_) | Waiting::Recon(_)
     );
-    let is_fed = is_asked || session.filled_ms.is_some_and(|at_ms| now_ms < at_ms + STALL_MS);
-    if !(is_fed || count > 0) || count >= HELD_MAX.0 || bytes >= HELD_MAX.1 {
+    let is_full_of_history =
+        awaits_history || session.filled_ms.is_some_and(|at_ms| now_ms < at_ms + STALL_MS);
+    let may_hold = is_full_of_history || held_count > 0;
+    if !may_hold || held_count >= HELD_COUNT_MAX || held_bytes >= HELD_BYTES_MAX {
         return false;
     }
 
     let id = group.id;
-    let is_owed = group.subscriber(conn).is_some_and(|subscriber| {
+    let mut is_notice_pending = false;
+    if let Some(subscriber) = group.subscriber(conn) {
         subscriber.held = true;
-        std::mem::take(&mut subscriber.needs_recon)
-    });
+        is_notice_pending = std::mem::take(&mut subscriber.needs_recon);
+    }
 
     // A pending downgrade notice goes first, as before any frame of the group.
-    if is_owed {
+    if is_notice_pending {
         session.replies.push(Queued::OfGroup {
             out: message::sub_ack(id, 0),
             group: handshake.group,
@@ -191,33 +215,41 @@ fn push_range(
     if !notify_downgrade(subscriber, group, stream, fx) {
         return 0;
     }
+
+    // The run's buffer holds the array form, so each envelope is framed again for a map session.
     if subscriber.map {
-        let envelope =
-            |i: &crate::weald::realm::group::RunItem| &run.bytes[i.envelope as usize..i.end as usize];
-        let outs = run.items[from..to]
+        let envelope = |item: &RunItem| &run.bytes[item.envelope as usize..item.end as usize];
+        let mut sent = 0;
+        for out in run.items[from..to]
             .iter()
-            .filter_map(|i| message::map_push(envelope(i)));
-        return outs
-            .take_while(|out| offer(subscriber.conn, stream, Lane::Live, out, fx))
-            .count();
+            .filter_map(|item| message::map_push(envelope(item)))
+        {
+            if !offer(subscriber.conn, stream, Lane::Live, &out, fx) {
+                break;
+            }
+            sent += 1;
+        }
+        return sent;
     }
+
     let mut at = from;
     while at < to {
         let out = run.slice(at, to);
         if fx.send_on(subscriber.conn, stream, Lane::Live, out) {
             return to - from;
         }
+
         // Not all of it fits. Let the transport flush, then send as much as does.
         let room = fx.room_on(subscriber.conn, stream);
         let mut cost = 0;
-        let fits = run.items[at..to]
-            .iter()
-            .take(room.messages)
-            .take_while(|i| {
-                cost += i.cost as usize;
-                cost <= room.cost
-            })
-            .count();
+        let mut fits = 0;
+        for item in run.items[at..to].iter().take(room.messages) {
+            cost += item.cost as usize;
+            if cost > room.cost {
+                break;
+            }
+            fits += 1;
+        }
         if fits == 0 || !fx.send_on(subscriber.conn, stream, Lane::Live, run.slice(at, at + fits)) {
             break;
         }

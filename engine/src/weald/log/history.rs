@@ -13,13 +13,15 @@ use crate::weald::ids::RealmIdx;
 use drover_storage::internal::shares::Bounds;
 use drover_storage::stream::Stream;
 
-/// A page takes about a third of a millisecond to read and send. It ends with the record that exceeds this size.
+/// The usual size of a page, which takes about a third of a millisecond to read and send. A page ends with the record
+/// that exceeds this size.
 const PAGE_BYTES: usize = 256 << 10;
-/// Most requests are for a few envelopes, so their first page is small, and many of them can be read at once.
+/// The size of a request's first page. Most requests are for a few envelopes, so it is small, and many can be read at once.
 const FIRST_PAGE_BYTES: usize = 32 << 10;
 /// The page of a shard's only reader, which saves it round trips. It holds a whole batch of envelopes of 1 KiB.
 const SOLE_PAGE_BYTES: usize = 512 << 10;
-/// Bytes in flight. With two pages, the store reads one of a workspace while the shard sends the other.
+/// The bytes of pages in flight, per shard and per workspace. With two pages each, the store reads one page of a
+/// workspace while the shard sends the other.
 const IN_FLIGHT_BYTES: Bounds = Bounds {
     total: 4 * PAGE_BYTES,
     tenant: 2 * PAGE_BYTES,
@@ -32,7 +34,7 @@ pub(crate) struct PageRequest {
     pub(super) conn: ConnId,
     pub(super) stream: Stream,
     pub(super) records: Selection,
-    /// The most that the connection can use.
+    /// The most bytes that the connection can use.
     pub(super) bytes_max: usize,
     /// Set if the previous page was full, which shows that there is much to read.
     pub(super) follows_full_page: bool,
@@ -127,7 +129,8 @@ impl Log {
                 if granted == 0 {
                     // The replay asks again once its queue is written.
                     replay.reading = None;
-                    return fx.watch_written(conn);
+                    fx.watch_written(conn);
+                    return;
                 }
                 replay.page_bytes = (granted < request.bytes_max).then_some(granted);
                 (Pending::Replay { conn, charge }, granted)

@@ -33,9 +33,9 @@ const SWEEP_GROUPS: usize = 1024;
 /// Memory used by a shard's indexes, in bytes.
 #[derive(Default)]
 pub(crate) struct IndexMemory {
-    /// At the last count.
+    /// The bytes that the last count found.
     counted: usize,
-    /// An estimate of the bytes added since then.
+    /// An estimate of the bytes added since the last count.
     grown: usize,
     sweep: Sweep,
 }
@@ -43,9 +43,24 @@ pub(crate) struct IndexMemory {
 /// How far the periodic sweep has come.
 #[derive(Default)]
 struct Sweep {
+    /// The number of groups visited so far.
     groups: usize,
-    /// The memory of those groups' indexes.
+    /// The memory of the visited groups' indexes.
     bytes: usize,
+}
+
+/// An index read that has ended.
+pub(crate) struct FinishedRead {
+    /// The connections that have waited for the read.
+    pub(crate) waiters: Vec<ConnId>,
+    pub(crate) has_succeeded: bool,
+}
+
+/// What one pass of [`Log::evict_indexes`] evicts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Eviction {
+    Pages,
+    WholeIndexes,
 }
 
 impl IndexMemory {
@@ -120,7 +135,8 @@ impl Log {
         !is_cold
     }
 
-    /// Like `has_head` for the envelope index, for a frame that will scan it.
+    /// Whether the group's envelope index is in memory, for a frame that will scan it. If not, it is requested and the
+    /// frame parked. Its pages then stay cached for `CACHED_MS`.
     pub(crate) fn has_index(
         &mut self,
         member: &mut Member<'_>,
@@ -173,6 +189,7 @@ impl Log {
             None if env.placement.is_shared() && matches!(state.stream(kind), Loaded::Cold) => Need::Head,
             None => Need::Index,
         };
+
         self.wait_for(member, group, kind, need, env, fx);
         member.session.park(message);
         None
@@ -250,19 +267,22 @@ impl Log {
         restored_seq: u64,
         env: &Env,
         fx: &mut dyn Effects,
-    ) -> Option<(Vec<ConnId>, bool)> {
+    ) -> Option<FinishedRead> {
         let page_items = page_items(env);
         let state = &mut self.groups[group];
         // The read is gone if the realm was dropped meanwhile.
         let at = state.reads.iter().position(|read| read.ticket == ticket)?;
         let mut read = state.reads.swap_remove(at);
+
         if env.placement.is_shared() && matches!(answer, Answer::Head(Err(StoreError::Unknown))) {
             self.broken.push(state.realm); // the stream may have a newer owner
         }
+
         let is_page = matches!((read.need, &answer), (Need::Page(_), Answer::Index(Ok(_))));
         // Leave a quarter of the budget for the filter of the remaining pages.
         let keeps_pages = read.is_for_scan
             && self.index_memory.counted + self.index_memory.grown < env.config.index_bytes_max / 4 * 3;
+
         let is_read = match (read.need, answer, state.stream(read.kind)) {
             (Need::Page(page), Answer::Index(Ok(entries)), Loaded::Warm(index)) => {
                 let is_whole = index.fill(page, &entries);
@@ -283,8 +303,13 @@ impl Log {
                 };
                 let empty = || Box::new(Index::new(first_seq, page_items, env.secret));
                 let mut index = read.partial.take().unwrap_or_else(empty);
-                let entries = &entries[entries.partition_point(|entry| Some(entry.seq) <= index.head())..];
-                if let Some(last) = entries.last().filter(|_| entries.len() == page_items) {
+
+                // Skip the entries that the index has already. A full page means that another may follow.
+                let known = entries.partition_point(|entry| Some(entry.seq) <= index.head());
+                let entries = &entries[known..];
+                if entries.len() == page_items
+                    && let Some(last) = entries.last()
+                {
                     // The store reads the next page while this one is added.
                     let stream = Stream {
                         kind: read.kind,
@@ -301,20 +326,25 @@ impl Log {
                     state.reads.push(read);
                     return None;
                 }
+
                 index.load(entries, keeps_pages);
                 *state.stream(read.kind) = Loaded::Warm(index);
                 true
             }
             _ => false,
         };
+
         if is_page && !is_read {
             self.distrust_index(group, read.kind, env);
         }
-        Some((read.waiters, is_read))
+        Some(FinishedRead {
+            waiters: read.waiters,
+            has_succeeded: is_read,
+        })
     }
 
-    /// The store lacks a record that the index lists. On a shared store a former owner's deletion may have landed late, so
-    /// the index is read again for the next request, unless it is in use.
+    /// Handles a record that the index lists but the store lacks. On a shared store a former owner's deletion may have
+    /// landed late, so the index is read again for the next request, unless it is in use.
     pub(crate) fn distrust_index(&mut self, group_idx: GroupIdx, kind: Kind, env: &Env) {
         let group = &mut self.groups[group_idx];
         if env.placement.is_shared() && group.reads.is_empty() && !self.drops.is_running(group_idx) {
@@ -328,7 +358,9 @@ impl Log {
     /// Notes new records or cached items, and evicts if they may have exceeded the budget.
     pub(crate) fn indexes_grew(&mut self, records: usize, sessions: &Connections<Session>, env: &Env) {
         self.index_memory.grown += records * RECORD_BYTES;
-        let (IndexMemory { counted, grown, .. }, budget) = (&self.index_memory, env.config.index_bytes_max);
+
+        let IndexMemory { counted, grown, .. } = &self.index_memory;
+        let budget = env.config.index_bytes_max;
         if counted + grown > budget && *grown > SLACK_BYTES_MIN.max(budget / 32) {
             self.evict_indexes(sessions, env);
         }
@@ -367,6 +399,7 @@ impl Log {
         let now_ms = env.now.mono_ms;
         let target = target_bytes(env);
         let mut total: usize = self.groups.iter().map(|(_, group)| group.index_bytes()).sum();
+
         let mut by_age: Vec<(u64, GroupIdx)> = Vec::new();
         if total > target {
             let groups = self.groups.iter();
@@ -378,6 +411,8 @@ impl Log {
         }
         let last_used_ms = by_age.last().map_or(0, |(used_ms, _)| *used_ms);
         self.groups.sort_by_share(&mut by_age, now_ms);
+
+        // The groups whose index a RECON answer is being computed from.
         let answering = self
             .answering
             .iter()
@@ -386,18 +421,23 @@ impl Log {
                 _ => None,
             });
         let answering: BTreeSet<GroupIdx> = answering.collect();
-        for whole in [false, true] {
+
+        for eviction in [Eviction::Pages, Eviction::WholeIndexes] {
             for &(used_ms, group_idx) in &by_age {
                 let group = &mut self.groups[group_idx];
-                let is_idle = (used_ms < last_used_ms || used_ms + PINNED_MS <= now_ms)
-                    && group.reads.is_empty()
-                    && !answering.contains(&group_idx);
+                let is_protected_as_last_used = used_ms >= last_used_ms && now_ms < used_ms + PINNED_MS;
+                let is_idle =
+                    !is_protected_as_last_used && group.reads.is_empty() && !answering.contains(&group_idx);
+
                 for loaded in [&mut group.envelopes, &mut group.handshakes] {
-                    let (Loaded::Warm(index), true) = (&mut *loaded, total > target) else {
+                    if total <= target {
+                        continue;
+                    }
+                    let Loaded::Warm(index) = &mut *loaded else {
                         continue;
                     };
                     let before = index.bytes();
-                    if !whole {
+                    if eviction == Eviction::Pages {
                         index.evict_bytes(total - target);
                     } else if is_idle && index.is_settled() {
                         *loaded = Loaded::Head(index.head());
@@ -406,6 +446,7 @@ impl Log {
                 }
             }
         }
+
         self.index_memory.set(total, env);
     }
 }

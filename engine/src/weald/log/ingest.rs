@@ -8,29 +8,30 @@
 //! `retry/backpressure` while the open batch holds 64 MiB, unless their workspace has only a small part of that. A *map
 //! session* is one that uses the encoding of docs/reference/map-form.md.
 
+mod batch;
 pub(crate) mod commit;
 
-use super::drops::Part;
+pub(crate) use batch::{Batch, Ingest, NewHandshake};
+
 use super::{Log, Pending};
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::index::Index;
-use crate::core::outbox::{Outbound, cost};
-use crate::core::wake::Category;
-use crate::core::{Cause, Commits, Request};
+use crate::core::outbox::cost;
+use crate::core::{Cause, Request};
 use crate::weald::config::Config;
 use crate::weald::connection::{Member, Queued, Waiting};
 use crate::weald::context::charges::over_bytes;
 use crate::weald::context::env::Env;
-use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
-use crate::weald::limits::{HANDSHAKE_BYTES_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_RESERVE_BYTES};
+use crate::weald::ids::{DeviceIdx, GroupIdx};
+use crate::weald::limits::HANDSHAKE_BYTES_MAX;
 use crate::weald::message;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::allowance::Purpose;
-use crate::weald::realm::group::{Group, Loaded, RunItem, SealedRun};
-use crate::weald::realm::tables::GroupTable;
+use crate::weald::realm::group::{Group, Loaded, RunItem};
 use crate::weald::realm::{Device, Realm};
 use crate::weald::refusal::Refusal;
+use batch::charge;
 use bytes::Bytes;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::Hash;
@@ -39,142 +40,8 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::map::MapFrame;
 
-/// A handshake that waits for its commit.
-pub(crate) struct NewHandshake {
-    pub(crate) group: GroupIdx,
-    pub(crate) seq: u64,
-    id: Hash,
-    message: Bytes,
-    /// The HANDSHAKE frame, which is both the publisher's acknowledgement and what subscribers receive.
-    pub(crate) out: Outbound,
-    pub(crate) publisher: ConnId,
-}
-
-/// What one commit makes durable.
-#[derive(Default)]
-pub(crate) struct Batch {
-    /// Groups with a run, in the order they were touched.
-    groups: Vec<GroupIdx>,
-    pub(crate) runs: Vec<SealedRun>,
-    pub(crate) handshakes: Vec<NewHandshake>,
-    /// Connections that wait for this batch, each with its realm.
-    pub(crate) waiting: Vec<(ConnId, Option<RealmIdx>)>,
-    /// The realm of each part that the store was given.
-    realms: Vec<RealmIdx>,
-    /// Log bytes added per realm, not counting deletions.
-    usage: Vec<(RealmIdx, u64)>,
-    /// The deletions of running DROPs.
-    pub(crate) parts: Vec<Part>,
-    /// Wakes to send after the commit, for realms that were dropped while the batch was in flight.
-    orphaned_wakes: Vec<(RealmIdx, Category)>,
-    /// How many envelopes each of those realms has in the batch. They are still acknowledged, and so count as usage.
-    pub(crate) orphaned_envelopes: Vec<(RealmIdx, u64)>,
-    bytes: usize,
-}
-
-impl Batch {
-    /// Splits off what belongs to `realms`. Their waiting connections stay listed in both halves.
-    fn split_off(&mut self, groups: &GroupTable, realms: &[RealmIdx]) -> Self {
-        let of_realms = |group: GroupIdx| realms.contains(&groups[group].realm);
-        let waiting = self.waiting.iter().copied();
-        let share = Self {
-            groups: self.groups.extract_if(.., |group| of_realms(*group)).collect(),
-            runs: self.runs.extract_if(.., |run| of_realms(run.group)).collect(),
-            handshakes: self.handshakes.extract_if(.., |h| of_realms(h.group)).collect(),
-            parts: self.parts.extract_if(.., |part| of_realms(part.group)).collect(),
-            usage: self
-                .usage
-                .extract_if(.., |(realm, _)| realms.contains(realm))
-                .collect(),
-            orphaned_envelopes: self
-                .orphaned_envelopes
-                .extract_if(.., |(realm, _)| realms.contains(realm))
-                .collect(),
-            waiting: waiting
-                .filter(|(_, realm)| realm.is_some_and(|r| realms.contains(&r)))
-                .collect(),
-            ..Self::default()
-        };
-        if self.is_empty() {
-            self.bytes = 0;
-        }
-        share
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.handshakes.is_empty()
-    }
-
-    /// Whether the batch takes no further record of this realm. A full one still takes those of the realms that hold less
-    /// than the average, until its reserve is used up too.
-    #[inline]
-    fn is_full_for(&self, realm: RealmIdx) -> bool {
-        if self.bytes < UNCOMMITTED_BYTES_MAX {
-            return false;
-        }
-        if self.bytes >= UNCOMMITTED_BYTES_MAX + UNCOMMITTED_RESERVE_BYTES {
-            return true;
-        }
-
-        let total: u64 = self.usage.iter().map(|(_, bytes)| bytes).sum();
-        let own = self.usage.iter().find(|(holder, _)| *holder == realm);
-        own.is_some_and(|(_, bytes)| bytes * self.usage.len() as u64 >= total)
-    }
-}
-
-fn charge(usage: &mut Vec<(RealmIdx, u64)>, realm: RealmIdx, bytes: u64) {
-    match usage.iter_mut().find(|(r, _)| *r == realm) {
-        Some((_, sum)) => *sum += bytes,
-        None => usage.push((realm, bytes)),
-    }
-}
-
-/// The open batch and the one in flight.
-pub(crate) type Ingest = Commits<Batch>;
-
-impl Ingest {
-    pub(crate) fn is_idle(&self) -> bool {
-        self.open.is_empty() && self.in_flight().is_none()
-    }
-
-    /// The connections that wait for the open batch on behalf of these realms.
-    pub(crate) fn writers(&self, is_wanted: impl Fn(RealmIdx) -> bool) -> Vec<ConnId> {
-        let waiting = self
-            .open
-            .waiting
-            .iter()
-            .filter(|(_, realm)| realm.is_some_and(&is_wanted));
-        waiting.map(|(conn, _)| *conn).collect()
-    }
-
-    /// Removes a dropped realm's records from both batches. Those in flight may still commit, and are then acknowledged
-    /// and counted, but reach other devices only as wakes. Returns whether the batch in flight involves the realm.
-    pub(crate) fn forget(&mut self, realm: RealmIdx, groups: &GroupTable) -> bool {
-        self.open.split_off(groups, &[realm]);
-        let Some(batch) = self.in_flight_mut() else {
-            return false;
-        };
-        let share = batch.split_off(groups, &[realm]);
-        if !share.runs.is_empty() {
-            let envelopes = share.runs.iter().map(|run| run.items.len() as u64).sum();
-            batch.orphaned_envelopes.push((realm, envelopes));
-            batch.orphaned_wakes.push((realm, Category::Message));
-        }
-        if !share.handshakes.is_empty() {
-            batch.orphaned_wakes.push((realm, Category::Handshake));
-        }
-        !share.usage.is_empty()
-    }
-
-    /// Ends an open batch that has waiters but no records, and returns them. It holds only duplicates of the batch that has
-    /// just become durable.
-    pub(crate) fn skip_duplicates(&mut self) -> Vec<(ConnId, Option<RealmIdx>)> {
-        match self.open.is_empty() && !self.open.waiting.is_empty() {
-            true => self.skip().waiting,
-            false => Vec::new(),
-        }
-    }
-}
+/// The batch number for a reply that waits for no commit.
+const ALREADY_DURABLE: u64 = 0;
 
 /// Decides about an envelope beyond the workspace's log limit. A checkpoint looks like any other envelope, so there is room
 /// for those that a DROP has named, and for those of an authorizer that was refused before, in a group that may delete.
@@ -196,10 +63,12 @@ fn allow_checkpoint(
     } else {
         Purpose::Ordinary
     };
+
     let bytes = envelope.ct.len() as u64;
     if realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose) {
         return Ok(());
     }
+
     realm.allowances.refused.extend(authorizer);
     env.reached(realm.index, Limit::LogBytes);
     Err(Refusal::number(
@@ -210,6 +79,7 @@ fn allow_checkpoint(
 }
 
 impl Device {
+    /// Counts one SEND against the device's frames per minute.
     pub(crate) fn charge_frame(&mut self, config: &Config, wall_ms: u64) -> Result<(), Refusal> {
         let frames = config.send_frames_per_minute;
         if !self.frames.fits(wall_ms, 1, frames) {
@@ -219,6 +89,7 @@ impl Device {
         Ok(())
     }
 
+    /// Counts a SEND's ciphertext against the device's bytes per minute. [`Self::charge_frame`] has counted the frame.
     pub(crate) fn charge_bytes(
         &mut self,
         ct_bytes: u64,
@@ -251,21 +122,23 @@ pub(crate) enum Acknowledge {
 }
 
 impl Log {
-    /// Hashes the SENDs at the front of `messages`  together.
+    /// Hashes the SENDs at the front of `messages` together, and prefetches the memory that their duplicate checks read.
     pub(crate) fn preview_sends(&mut self, messages: &[&[u8]]) {
         let mut envelopes = Vec::with_capacity(messages.len());
         envelopes.extend(messages.iter().map_while(|message| match Frame::decode(message) {
             Ok(Frame::Send { envelope }) => Envelope::decode(envelope).ok(),
             _ => None,
         }));
+
         for neighbours in envelopes.chunk_by(|a, b| a.group == b.group) {
             if let Some(group_idx) = self.groups.find(&neighbours[0].group) {
                 let group = &self.groups[group_idx];
-                neighbours
-                    .iter()
-                    .for_each(|envelope| group.prefetch_id(&envelope.hash));
+                for envelope in neighbours {
+                    group.prefetch_id(&envelope.hash);
+                }
             }
         }
+
         self.hashes.expect(&envelopes);
     }
 
@@ -279,23 +152,14 @@ impl Log {
         env: &Env,
         fx: &mut dyn Effects,
     ) -> Result<Acknowledge, Refusal> {
-        let (wall_ms, ct_bytes) = (env.now.wall_ms, envelope.ct.len() as u64);
-        let (device, map) = (member.session.device_idx, member.session.map);
-        if envelope.v != 1 {
-            return Err(Refusal::plain(
-                Code::ProtocolUnsupported,
-                Cause::EnvelopeVersionUnsupported,
-            ));
-        }
-        if envelope.enc == 0 && env.config.min_enc_mls {
-            return Err(Refusal::plain(Code::PlaintextRefused, Cause::PlaintextRefused));
-        }
-        if envelope.ct.len() > CT_BYTES_MAX {
-            return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::CiphertextTooLarge));
-        }
-        if envelope.ct.is_empty() && !env.config.allow_empty_ct {
-            return Err(Refusal::malformed(Cause::CiphertextEmpty));
-        }
+        let wall_ms = env.now.wall_ms;
+        let ct_bytes = envelope.ct.len() as u64;
+        let device = member.session.device_idx;
+        let is_map_session = member.session.map;
+
+        check_envelope(envelope, &env.config)?;
+
+        // The hash is known already if the SEND was previewed.
         let hash = self.hashes.take(envelope).unwrap_or_else(|| {
             self.groups[group_idx].prefetch_id(&envelope.hash);
             envelope.content_hash()
@@ -304,6 +168,9 @@ impl Log {
         if hash != envelope.hash {
             return Err(Refusal::plain(Code::HashMismatch, Cause::HashMismatch));
         }
+
+        // A parked frame starts again from the top, so the ingress limits are charged only once the index has answered.
+        // They are charged for a duplicate too.
         let find = |index: &Index| index.find(&envelope.hash);
         let Some(original) = self.with_index(member, (group_idx, Kind::ENVELOPES), message, env, fx, find)
         else {
@@ -316,49 +183,50 @@ impl Log {
             env.metrics.envelopes_duplicate.add(1);
             // A duplicate of an uncommitted envelope is acknowledged with the open batch. If the original's commit fails,
             // the open batch fails with it.
-            let batch = if durable { 0 } else { open };
-            if map {
+            let batch = if durable { ALREADY_DURABLE } else { open };
+            if is_map_session {
                 return Ok(self.ack_duplicate(member, group_idx, seq, batch, message, fx));
             }
-            return Ok(self.reply_after(
-                member,
-                batch,
-                Queued::Ack {
-                    hash: envelope.hash,
-                    seq,
-                },
-            ));
+            let ack = Queued::Ack {
+                hash: envelope.hash,
+                seq,
+            };
+            return Ok(self.reply_after(member, batch, ack));
         }
-        let frozen = member.realm.frozen_refusal(&envelope.group);
-        if let Some(refusal) = frozen {
+
+        // The remaining checks refuse only new envelopes.
+        if let Some(refusal) = member.realm.frozen_refusal(&envelope.group) {
             return Err(refusal);
         }
         if self.ingest.open.is_full_for(member.realm.index) {
             env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
-        let limit = env.config.max_log_bytes;
-        if let Some(limit) = member.realm.terms.log_bytes.or(limit)
+        if let Some(limit) = member.realm.terms.log_bytes.or(env.config.max_log_bytes)
             && member.realm.log_bytes.saturating_add(ct_bytes) > limit
         {
             allow_checkpoint(member, envelope, limit, env)?;
         }
+
+        // The envelope is accepted. If its commit fails, `roll_back` undoes these changes.
         member.realm.log_bytes += ct_bytes;
         env.metrics.log_bytes.add(ct_bytes);
-        let track = env.config.group_backlog_bytes.is_some();
+        let tracks_backlog = env.config.group_backlog_bytes.is_some();
         let group = &mut self.groups[group_idx];
         let Some(seq) = add_to_run(group, envelope, wall_ms, member.conn) else {
             return Err(self.broken_group(group_idx, "a loaded index is gone"));
         };
-        if track {
+        if tracks_backlog {
             group.backlog.add(seq, ct_bytes as u32, device, wall_ms);
         }
-        if group.run.items.len() == 1 {
+        let is_first_of_run = group.run.items.len() == 1;
+        if is_first_of_run {
             self.ingest.open.groups.push(group_idx);
         }
         charge(&mut self.ingest.open.usage, member.realm.index, ct_bytes);
         self.ingest.open.bytes += envelope.encoded_len();
-        if map {
+
+        if is_map_session {
             // A map session's acknowledgement is the accepted envelope itself.
             let accepted = Envelope {
                 seq,
@@ -368,14 +236,11 @@ impl Log {
             let out = message::map_frame(&MapFrame::Push(accepted), accepted.encoded_len());
             return Ok(self.reply_after(member, open, Queued::Ready(out)));
         }
-        Ok(self.reply_after(
-            member,
-            open,
-            Queued::Ack {
-                hash: envelope.hash,
-                seq,
-            },
-        ))
+        let ack = Queued::Ack {
+            hash: envelope.hash,
+            seq,
+        };
+        Ok(self.reply_after(member, open, ack))
     }
 
     /// Charges the group and workspace ingress budgets and checks the backlog limit. All three are checked before any is
@@ -389,18 +254,17 @@ impl Log {
         env: &Env,
     ) -> Result<(), Refusal> {
         let wall_ms = env.now.wall_ms;
-        let over = |limit: u64, after: u32, cause| {
-            over_bytes(Code::GroupIngressLimited, limit, ct_bytes, after, cause)
+        let over = |limit: u64, retry_after_s: u32, cause| {
+            over_bytes(Code::GroupIngressLimited, limit, ct_bytes, retry_after_s, cause)
         };
+        let group_limit = env.config.group_ingress_bytes_per_minute;
         let own_limit = realm.terms.ingress_bytes_per_minute;
-        let (group_limit, realm_limit, backlog_limit) = (
-            env.config.group_ingress_bytes_per_minute,
-            own_limit.or(env.config.workspace_ingress_bytes_per_minute),
-            env.config.group_backlog_bytes,
-        );
-        let place = &mut self.groups[group];
+        let realm_limit = own_limit.or(env.config.workspace_ingress_bytes_per_minute);
+        let backlog_limit = env.config.group_backlog_bytes;
+
+        let state = &mut self.groups[group];
         if let Some(limit) = group_limit
-            && !place
+            && !state
                 .ingress
                 .entry(device)
                 .or_default()
@@ -410,7 +274,7 @@ impl Log {
             return Err(over(limit, 60, Cause::GroupByteRate));
         }
         let backlog_reached =
-            backlog_limit.filter(|limit| place.backlog.of(device, wall_ms, *limit) + ct_bytes > *limit);
+            backlog_limit.filter(|limit| state.backlog.of(device, wall_ms, *limit) + ct_bytes > *limit);
         if let Some(limit) = realm_limit
             && !realm.ingress.fits(wall_ms, ct_bytes, limit)
         {
@@ -421,6 +285,7 @@ impl Log {
             env.reached(realm.index, Limit::GroupBacklog);
             return Err(over(limit, 5, Cause::GroupBacklogFull));
         }
+
         if realm_limit.is_some() {
             realm.ingress.add(wall_ms, ct_bytes);
         }
@@ -440,10 +305,11 @@ impl Log {
                 .get(item.envelope as usize..item.end as usize)
                 .map(<[u8]>::to_vec)
         };
+
         let run = &self.groups[group_idx].run;
         find(&run.items, &run.buffer).or_else(|| {
-            let under_way = self.ingest.in_flight()?;
-            under_way
+            let in_flight = self.ingest.in_flight()?;
+            in_flight
                 .runs
                 .iter()
                 .filter(|r| r.group == group_idx)
@@ -453,22 +319,25 @@ impl Log {
 
     /// Queues a reply that is sent once `batch` is durable.
     fn reply_after(&mut self, member: &mut Member<'_>, batch: u64, reply: Queued) -> Acknowledge {
-        let (open, done) = (self.ingest.open_number(), self.ingest.done());
+        let open = self.ingest.open_number();
+        let done = self.ingest.done();
 
         member.session.replies.push_after(batch, reply);
         if batch > done {
+            // The connection is listed once in the open batch, whose end flushes its replies.
             if member.session.listed_in != open {
                 member.session.listed_in = open;
                 let waiter = (member.conn, member.session.realm);
                 self.ingest.open.waiting.push(waiter);
             }
         } else if member.session.replies.len() == 1 {
+            // The reply waits for no commit, and no other reply is ahead of it.
             return Acknowledge::Now;
         }
         Acknowledge::Later
     }
 
-    /// Handles HANDSHAKE.
+    /// Validates a HANDSHAKE's `body` and adds it to the open batch. A duplicate is acknowledged with its first number.
     pub(crate) fn handshake(
         &mut self,
         member: &mut Member<'_>,
@@ -497,6 +366,7 @@ impl Log {
         else {
             return Ok(Acknowledge::Later);
         };
+
         let delivery = |seq| {
             message::frame(&Frame::Handshake {
                 group,
@@ -505,18 +375,25 @@ impl Log {
             })
         };
         if let Some((seq, durable)) = original {
-            let batch = if durable { 0 } else { open };
+            let batch = if durable { ALREADY_DURABLE } else { open };
             return Ok(self.reply_after(member, batch, Queued::Ready(delivery(seq))));
         }
+
         if self.ingest.open.is_full_for(member.realm.index) {
             env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
-        let (realm, bytes) = (&mut *member.realm, body.len() as u64);
+
+        // An authorizer's handshakes may exceed the limits while a device is being removed.
+        let realm = &mut *member.realm;
+        let bytes = body.len() as u64;
         let is_authorizer = |device| realm.is_authorizer(&device);
-        let purpose = match realm.allowances.is_removing(env.now.mono_ms) {
-            true if member.session.device.is_some_and(is_authorizer) => Purpose::Removal,
-            _ => Purpose::Ordinary,
+        let is_for_removal =
+            realm.allowances.is_removing(env.now.mono_ms) && member.session.device.is_some_and(is_authorizer);
+        let purpose = if is_for_removal {
+            Purpose::Removal
+        } else {
+            Purpose::Ordinary
         };
         if let Some(limit) = realm.terms.log_bytes.or(env.config.max_log_bytes)
             && !realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose)
@@ -529,14 +406,17 @@ impl Log {
             ));
         }
         env.require_ingress(realm, bytes, purpose)?;
+
         realm.ingress.add(env.now.wall_ms, bytes);
         realm.log_bytes += bytes;
         env.metrics.log_bytes.add(bytes);
+
         let Loaded::Warm(index) = &mut self.groups[group_idx].handshakes else {
             return Err(self.broken_group(group_idx, "a loaded index is gone"));
         };
         let seq = index.next_seq();
         index.push(seq, &id);
+
         let out = delivery(seq);
         let batch = &mut self.ingest.open;
         charge(&mut batch.usage, realm.index, bytes);
@@ -567,6 +447,8 @@ impl Log {
         {
             return self.reply_after(member, batch, Queued::Ready(out));
         }
+
+        // The original is durable, so it has to be read from the store.
         if member.session.park_behind_replies(message) {
             return Acknowledge::Later;
         }
@@ -588,6 +470,27 @@ impl Log {
     }
 }
 
+/// Checks an envelope's version, its encryption and the size of its ciphertext.
+#[inline]
+fn check_envelope(envelope: &Envelope<'_>, config: &Config) -> Result<(), Refusal> {
+    if envelope.v != 1 {
+        return Err(Refusal::plain(
+            Code::ProtocolUnsupported,
+            Cause::EnvelopeVersionUnsupported,
+        ));
+    }
+    if envelope.enc == 0 && config.min_enc_mls {
+        return Err(Refusal::plain(Code::PlaintextRefused, Cause::PlaintextRefused));
+    }
+    if envelope.ct.len() > CT_BYTES_MAX {
+        return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::CiphertextTooLarge));
+    }
+    if envelope.ct.is_empty() && !config.allow_empty_ct {
+        return Err(Refusal::malformed(Cause::CiphertextEmpty));
+    }
+    Ok(())
+}
+
 /// Numbers the envelope and appends its framed PUSH to the group's run; returns the number.
 fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: ConnId) -> Option<u64> {
     let Loaded::Warm(index) = &mut group.envelopes else {
@@ -595,27 +498,30 @@ fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: 
     };
     let seq = index.next_seq();
     index.push(seq, &envelope.hash);
+
+    // The PUSH is encoded once: the store and all subscribers share the run's buffer.
     let accepted = Envelope {
         seq,
         ts_ms: wall_ms,
         ..*envelope
     };
-    let encoded = accepted.encoded_len();
+    let encoded_len = accepted.encoded_len();
     let run = &mut group.run;
-    run.reserve(encoded);
+    run.reserve(encoded_len);
     let start = run.buffer.len();
-    message::push_heads(encoded, &mut run.buffer);
-    let from = run.buffer.len();
+    message::push_heads(encoded_len, &mut run.buffer);
+    let envelope_start = run.buffer.len();
     accepted.encode(&mut run.buffer);
-    debug_assert_eq!(run.buffer.len() - from, encoded);
+    debug_assert_eq!(run.buffer.len() - envelope_start, encoded_len);
+
     run.items.push(RunItem {
         seq,
         id: envelope.hash,
         start: start as u32,
-        envelope: from as u32,
+        envelope: envelope_start as u32,
         end: run.buffer.len() as u32,
         ct_bytes: envelope.ct.len() as u32,
-        cost: cost(encoded) as u32,
+        cost: cost(encoded_len) as u32,
         writer,
     });
     if !run.writers.contains(&writer) {

@@ -35,7 +35,7 @@ pub(crate) struct Log {
     pub(crate) history: Shares<RealmIdx, PageRequest>,
     /// Realms to drop after the current event, because their memory cannot be trusted.
     pub(crate) broken: Vec<RealmIdx>,
-    /// Of the SENDs that were last previewed.
+    /// The content hashes of the SENDs that were last previewed.
     hashes: EnvelopeHashes,
     index_memory: IndexMemory,
     /// Throttles the log line about a failed batch.

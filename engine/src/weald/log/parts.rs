@@ -13,18 +13,17 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// The part of the realm in `realm_idx`.
+    /// The part of the realm in `realm_idx`. It is added if the request has none yet.
     pub(crate) fn of(&mut self, realm_idx: RealmIdx, id: &RealmId, loads: &Loads) -> &mut Part {
-        let at = self
-            .realms
-            .iter()
-            .rposition(|realm| *realm == realm_idx)
-            .unwrap_or_else(|| {
+        let at = match self.realms.iter().rposition(|realm| *realm == realm_idx) {
+            Some(at) => at,
+            None => {
                 self.realms.push(realm_idx);
                 self.parts
                     .push(Part::new(id.clone(), loads.generation(realm_idx)));
                 self.parts.len() - 1
-            });
+            }
+        };
         &mut self.parts[at]
     }
 }

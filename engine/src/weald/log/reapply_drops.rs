@@ -20,10 +20,12 @@ pub fn repeat_drops(store: &dyn Store) -> Result<u64, StoreError> {
         let Some(group) = GroupId::from_slice(&entry.key.name) else {
             continue;
         };
+
         let realm = entry.realm;
         let stored = wait(|done| store.load(anchors_partition(&realm, &group), done))?;
         let (anchors, barrier) = anchors_of(&stored)?;
         let Some(barrier) = barrier else { continue };
+
         let stream = Stream {
             kind: Kind::ENVELOPES,
             key: group.0,
@@ -32,6 +34,7 @@ pub fn repeat_drops(store: &dyn Store) -> Result<u64, StoreError> {
         let kept = entries.iter().filter(|entry| anchors.contains(&entry.id));
         let kept: Vec<u64> = kept.map(|entry| entry.seq).collect();
         let deletion = Deletion::below(barrier, entries, &kept);
+
         for part in deletion.entries().chunks(DELETES_PER_COMMIT) {
             let bytes: u64 = part.iter().map(|entry| u64::from(entry.budget_bytes)).sum();
             let used = wait(|done| store.usage(realm.clone(), done))?;

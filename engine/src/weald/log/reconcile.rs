@@ -8,7 +8,7 @@
 
 use super::Log;
 use super::history::{PageRequest, Selection};
-use super::replay::{batch_len, batch_room, left_after, note_outbox_filled, within};
+use super::replay::{BatchRoom, batch_len, batch_room, left_after, note_outbox_filled, within};
 use crate::core::effects::Effects;
 use crate::core::index::{Evicted, Index};
 use crate::core::outbox::Outbound;
@@ -47,10 +47,13 @@ impl recon::Items for Paged<'_> {
     }
 
     fn run(&mut self, at: usize) -> Option<&[Item]> {
-        self.index
-            .run(at)
-            .inspect_err(|page| self.evicted = Some(*page))
-            .ok()
+        match self.index.run(at) {
+            Ok(items) => Some(items),
+            Err(page) => {
+                self.evicted = Some(page);
+                None
+            }
+        }
     }
 
     fn cached(&self, positions: Range<usize>) -> Option<Hash> {
@@ -64,7 +67,7 @@ impl recon::Items for Paged<'_> {
 
 /// How far a round has come.
 pub(crate) enum Reconciled {
-    /// It waits for its next turn or for the store.
+    /// The round waits for its next turn or for the store.
     Waiting,
     /// The answer, for this group's stream.
     Answer(GroupIdx, Outbound),
@@ -86,25 +89,22 @@ impl Log {
         if !self.has_index(member, group_idx, message, env, fx) {
             return Reconciled::Waiting;
         }
+
         env.metrics.recon_rounds.add(1);
-        let (sends, _) = batch_room(fx.room_on(member.conn, group_idx.stream_number()));
+        let sends = batch_room(fx.room_on(member.conn, group_idx.stream_number())).frames;
         let computation = begin(self.groups[group_idx].envelopes.head().unwrap_or(0), sends);
+
         // Earlier requests go first. If there are none, take a step now, which completes most answers.
         let items_max = if self.answering.is_empty() {
             env.config.recon_piece_items
         } else {
             0
         };
-        self.step_recon(
-            member,
-            Box::new(ReconJob {
-                group: group_idx,
-                computation,
-            }),
-            items_max,
-            env,
-            fx,
-        )
+        let job = Box::new(ReconJob {
+            group: group_idx,
+            computation,
+        });
+        self.step_recon(member, job, items_max, env, fx)
     }
 
     /// Computes one step of an answer. An unfinished answer waits for its next turn or for an index page.
@@ -118,13 +118,18 @@ impl Log {
     ) -> Reconciled {
         let group = &mut self.groups[job.group];
         group.used_ms = env.now.mono_ms;
-        let (Loaded::Warm(index), false) = (&mut group.envelopes, env.is_lease_overdue()) else {
+        if env.is_lease_overdue() {
+            return Reconciled::Failed;
+        }
+        let Loaded::Warm(index) = &mut group.envelopes else {
             return Reconciled::Failed;
         };
+
         let mut items = Paged { index, evicted: None };
         if job.computation.step(&mut items, items_max) {
             return self.read_missing(member, job.group, job.computation.finish(), env, fx);
         }
+
         match items.evicted {
             Some(page) => self.wait_for(member, job.group, Kind::ENVELOPES, Need::Page(page), env, fx),
             None => self.answering.push(member.realm.index, member.conn),
@@ -143,7 +148,7 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> Reconciled {
         let (round, missing) = answer;
-        let (frames, _) = batch_room(fx.room_on(member.conn, group_idx.stream_number()));
+        let frames = batch_room(fx.room_on(member.conn, group_idx.stream_number())).frames;
         let round = Box::new(Recon {
             group: group_idx,
             round,
@@ -168,7 +173,10 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> Reconciled {
         let room = fx.room_on(member.conn, round.group.stream_number());
-        let (frames, bytes_max) = batch_room(within(room, round.allowance));
+        let BatchRoom {
+            frames,
+            bytes: bytes_max,
+        } = batch_room(within(room, round.allowance));
         let seqs = &round.missing[round.settled..round.requested];
         if seqs.is_empty() || frames == 0 || bytes_max == 0 || round.is_last_page {
             return self.finish_recon(member, *round, env, fx);
@@ -189,6 +197,7 @@ impl Log {
         Reconciled::Waiting
     }
 
+    /// Continues a round with the store's answer to its request for a page.
     pub(crate) fn recon_read(
         &mut self,
         member: &mut Member<'_>,
@@ -203,6 +212,8 @@ impl Log {
                 return Reconciled::Waiting;
             }
         };
+
+        // The read is over, so its reservation of outbound memory is released.
         fx.reserve(member.conn, 0);
         match result {
             Ok(records) => self.push_page(member, round, &records, env, fx),
@@ -302,8 +313,8 @@ impl Log {
         if read.len() >= requested.len() || self.drops.is_running(group_idx) {
             return false;
         }
-        let mut read = read.iter().map(|record| record.seq).peekable();
 
+        let mut read = read.iter().map(|record| record.seq).peekable();
         let mut missing = requested.iter().filter(|&&seq| read.next_if_eq(&seq).is_none());
         missing.any(|seq| index.contains(*seq))
     }

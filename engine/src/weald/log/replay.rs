@@ -32,14 +32,21 @@ const PAGE_RECORDS: usize = 256;
 const PAGE_BYTES: usize = 1 << 20;
 
 /// The frames and bytes of an outbox that one batch of PUSHes may use.
-pub(crate) fn batch_room(room: Room) -> (usize, usize) {
+#[derive(Clone, Copy)]
+pub(crate) struct BatchRoom {
+    pub(crate) frames: usize,
+    pub(crate) bytes: usize,
+}
+
+/// How much of an outbox's free `room` one batch of PUSHes may use.
+pub(crate) fn batch_room(room: Room) -> BatchRoom {
     let queued = COST_MAX - room.cost;
     let frames = room.messages.saturating_sub(1).min(BACKFILL_FRAMES);
     let bytes = COST_MAX
         .saturating_sub(queued)
         .saturating_sub(BACKFILL_RESERVE)
         .min(BACKFILL_COST);
-    (frames, bytes)
+    BatchRoom { frames, bytes }
 }
 
 /// The room that a batch may still use, if `allowance` is what its earlier pages have left.
@@ -54,20 +61,22 @@ pub(super) fn within(room: Room, allowance: Option<Room>) -> Room {
 /// How many of a page's records fit in a batch. If there is any room, the first record of the whole batch counts
 /// whatever its size.
 pub(super) fn batch_len(records: &[Record], room: Room, allowance: Option<Room>) -> usize {
-    let (frames, bytes) = batch_room(within(room, allowance));
+    let BatchRoom { frames, bytes } = batch_room(within(room, allowance));
     if bytes == 0 {
         return 0;
     }
+
     let mut total = 0;
-    records
-        .iter()
-        .take(frames)
-        .enumerate()
-        .take_while(|(i, record)| {
-            total += cost(record.bytes.len());
-            (*i == 0 && allowance.is_none()) || total <= bytes
-        })
-        .count()
+    let mut count = 0;
+    for record in records.iter().take(frames) {
+        total += cost(record.bytes.len());
+        let is_first_of_batch = count == 0 && allowance.is_none();
+        if total > bytes && !is_first_of_batch {
+            break;
+        }
+        count += 1;
+    }
+    count
 }
 
 /// What is left of a batch's allowance once these records are sent.
@@ -91,13 +100,13 @@ impl Group {
 
 /// How far a replay has come.
 pub(crate) enum Replayed {
-    /// It waits for the store, for memory or for room.
+    /// The replay waits for the store, for memory or for room.
     Waiting,
-    /// It has begun to wait for room, so the stall timeout starts.
+    /// The replay has begun to wait for room, so the stall timeout starts.
     Stalled,
-    /// It is over: the caller calls [`Log::end_replay`].
+    /// The replay is over: the caller calls [`Log::end_replay`].
     Ended { group: GroupIdx, needs_recon: bool },
-    /// As `Ended`, after the client has been told `retry/backpressure`.
+    /// The replay has failed: the caller tells the client `retry/backpressure`, and then calls [`Log::end_replay`].
     Failed(GroupIdx),
 }
 
@@ -110,11 +119,10 @@ impl Log {
         from_seq: u64,
         no_backfill: bool,
     ) {
-        let (head, map, version) = (
-            self.groups[group_idx].head(),
-            member.session.map,
-            member.session.version,
-        );
+        let head = self.groups[group_idx].head();
+        let map = member.session.map;
+        let version = member.session.version;
+
         member.session.waiting = Waiting::Replay(Box::new(Replay {
             group: group_idx,
             next_handshake: 0,
@@ -129,16 +137,17 @@ impl Log {
             was_page_full: false,
             allowance: None,
         }));
+
         if !member.session.subscribed.contains(&group_idx) {
             member.session.subscribed.push(group_idx);
         }
-        let place = &mut self.groups[group_idx];
-        match place.subscriber(member.conn) {
+        let group = &mut self.groups[group_idx];
+        match group.subscriber(member.conn) {
             Some(subscriber) => {
                 subscriber.replaying = true;
                 subscriber.needs_recon = false; // this SUB_ACK replaces a pending downgrade notice
             }
-            None => place.subscribers.push(Subscriber {
+            None => group.subscribers.push(Subscriber {
                 conn: member.conn,
                 replaying: true,
                 needs_recon: false,
@@ -168,12 +177,17 @@ impl Log {
             if replay.reading.is_some() {
                 return Replayed::Waiting;
             }
-            let (group_idx, phase, next_handshake) = (replay.group, replay.phase, replay.next_handshake);
+            let group_idx = replay.group;
+            let phase = replay.phase;
+            let next_handshake = replay.next_handshake;
             if env.is_lease_overdue() {
                 return Replayed::Failed(group_idx);
             }
+
+            // Handshakes come first and are never skipped: send those that were read, then read the rest.
             if let Some(record) = replay.read.front().cloned() {
-                let (group, seq) = (self.groups[group_idx].id, record.seq);
+                let group = self.groups[group_idx].id;
+                let seq = record.seq;
                 let out = message::frame(&Frame::Handshake {
                     group,
                     seq,
@@ -192,6 +206,7 @@ impl Log {
                     }
                     return Replayed::Waiting;
                 }
+
                 member.session.stalled_ms = None;
                 let Waiting::Replay(replay) = &mut member.session.waiting else {
                     return Replayed::Waiting;
@@ -202,31 +217,31 @@ impl Log {
                 continue;
             }
             if next_handshake < self.groups[group_idx].handshake_count() {
-                self.read_for_replay(
-                    member,
-                    Kind::HANDSHAKES,
-                    next_handshake,
-                    (PAGE_RECORDS, PAGE_BYTES),
-                );
+                let page = BatchRoom {
+                    frames: PAGE_RECORDS,
+                    bytes: PAGE_BYTES,
+                };
+                self.read_for_replay(member, Kind::HANDSHAKES, next_handshake, page);
                 return Replayed::Waiting;
             }
+
+            // The backfill is next, from the client's cursor up to the head at the time of the SUB.
             let above = match phase {
                 Phase::Handshakes { from_seq, head } | Phase::Backfill { from_seq, head } => {
-                    match from_seq.max(1) <= head {
-                        true => {
-                            member.session.set_phase(Phase::Backfill { from_seq, head });
-                            if self.read_envelopes(member, group_idx, from_seq, fx) {
-                                return Replayed::Waiting;
-                            }
-                            member.session.set_phase(Phase::CatchUp { above: head });
+                    if from_seq.max(1) <= head {
+                        member.session.set_phase(Phase::Backfill { from_seq, head });
+                        if self.read_envelopes(member, group_idx, from_seq, fx) {
+                            return Replayed::Waiting;
                         }
-                        // The cursor limits only the backfill; everything committed after the SUB is sent.
-                        false => member.session.set_phase(Phase::CatchUp { above: head }),
                     }
+                    // The cursor limits only the backfill; everything committed after the SUB is sent.
+                    member.session.set_phase(Phase::CatchUp { above: head });
                     continue;
                 }
                 Phase::CatchUp { above } => above,
             };
+
+            // Last comes whatever was committed during the replay.
             if self.groups[group_idx].head() <= above {
                 return Replayed::Ended {
                     group: group_idx,
@@ -234,10 +249,11 @@ impl Log {
                 };
             }
             if !self.read_envelopes(member, group_idx, above + 1, fx) {
+                // There is no room to catch up, so the subscriber is downgraded.
                 return Replayed::Ended {
                     group: group_idx,
                     needs_recon: true,
-                }; // no room to catch up, so downgrade
+                };
             }
             return Replayed::Waiting;
         }
@@ -256,28 +272,23 @@ impl Log {
             .session
             .replay()
             .and_then(|replay| replay.backfill_allowance());
-        let (frames, bytes) = batch_room(within(room, allowance));
+        let BatchRoom { frames, bytes } = batch_room(within(room, allowance));
         if frames == 0 || bytes == 0 {
             return false;
         }
+
         // The SUB_ACK and the handshakes are still queued, but normally written by the time that the store answers.
         let frames = if allowance.is_none() && room.is_half() {
             BACKFILL_FRAMES
         } else {
             frames
         };
-        self.read_for_replay(member, Kind::ENVELOPES, from, (frames, bytes));
+        self.read_for_replay(member, Kind::ENVELOPES, from, BatchRoom { frames, bytes });
         true
     }
 
     /// Queues the request for the next page of a batch.
-    fn read_for_replay(
-        &mut self,
-        member: &mut Member<'_>,
-        kind: Kind,
-        from: u64,
-        (records_max, bytes_max): (usize, usize),
-    ) {
+    fn read_for_replay(&mut self, member: &mut Member<'_>, kind: Kind, from: u64, room: BatchRoom) {
         let Some(replay) = member.session.replay() else {
             return;
         };
@@ -291,14 +302,15 @@ impl Log {
             },
             records: Selection::From {
                 seq: from,
-                records_max,
+                records_max: room.frames,
             },
-            bytes_max,
+            bytes_max: room.bytes,
             follows_full_page: replay.was_page_full,
         };
         self.history.push(member.realm.index, request);
     }
 
+    /// Continues a replay with the store's answer to its request for a page.
     pub(crate) fn replay_read(
         &mut self,
         member: &mut Member<'_>,
@@ -311,8 +323,11 @@ impl Log {
         };
         let kind = replay.reading.take();
         let allowance = replay.backfill_allowance();
+        let group_idx = replay.group;
+        let phase = replay.phase;
+
+        // The read is over, so its reservation of outbound memory is released.
         fx.reserve(member.conn, 0);
-        let (group_idx, phase) = (replay.group, replay.phase);
         let Ok(mut records) = result else {
             // The subscription stays live; the client reconciles or asks again.
             return Replayed::Failed(group_idx);
@@ -322,27 +337,24 @@ impl Log {
         replay.was_page_full = is_full_page;
 
         // A read can return records whose commit is not acknowledged yet. Those are delivered after it is.
-        match kind {
-            Some(Kind::HANDSHAKES) => {
-                records.retain(|record| record.seq < self.groups[group_idx].handshake_count())
+        if kind == Some(Kind::HANDSHAKES) {
+            records.retain(|record| record.seq < self.groups[group_idx].handshake_count());
+            if records.is_empty() {
+                // The store lacks handshakes that it acknowledged. Report an error instead of skipping them.
+                return Replayed::Failed(group_idx);
             }
-            _ => records.retain(|record| record.seq <= self.groups[group_idx].head()),
+            replay.read.extend(records);
+            return self.advance_replay(member, env, fx);
         }
+        records.retain(|record| record.seq <= self.groups[group_idx].head());
+
         let above = match phase {
-            _ if kind == Some(Kind::HANDSHAKES) => {
-                if records.is_empty() {
-                    // The store lacks handshakes that it acknowledged. Report an error instead of skipping them.
-                    return Replayed::Failed(group_idx);
-                }
-                if let Waiting::Replay(replay) = &mut member.session.waiting {
-                    replay.read.extend(records);
-                }
-                return self.advance_replay(member, env, fx);
-            }
             Phase::Backfill { head, .. } => head,
             Phase::CatchUp { above } => above,
             Phase::Handshakes { .. } => return Replayed::Waiting,
         };
+
+        // Room may have shrunk during the read, so only the envelopes that still fit are pushed.
         let room = fx.room_on(member.conn, group_idx.stream_number());
         let fits = batch_len(&records, room, allowance);
         let sent = &records[..fits];
@@ -361,6 +373,8 @@ impl Log {
                     .sent(sent.iter().map(|record| record.bytes.len()).sum());
             }
         }
+
+        // The backfill goes on only if the page was full and all of it has fitted.
         let last = sent.last().map(|r| r.seq);
         let may_continue = is_full_page && fits > 0 && fits == records.len();
         match phase {
@@ -380,6 +394,7 @@ impl Log {
             }),
             Phase::CatchUp { .. } => match last {
                 Some(last) => member.session.set_phase(Phase::CatchUp { above: last }),
+                // Nothing could be sent, so the subscriber is downgraded.
                 None => {
                     return Replayed::Ended {
                         group: group_idx,
@@ -423,6 +438,7 @@ impl Log {
                 env.metrics.subscriber_downgrades.add(1);
             }
         }
+
         member.session.waiting = Waiting::No;
         member.session.stalled_ms = None;
         note_outbox_filled(member, group_idx, env, fx);

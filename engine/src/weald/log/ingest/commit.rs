@@ -6,7 +6,7 @@
 //! open one are undone, and their writers get `retry/backpressure`. If the outcome is unknown, the realm is also dropped
 //! from memory, to be reloaded.
 
-use super::{Batch, charge};
+use super::batch::{Batch, charge};
 use crate::core::Request;
 use crate::core::effects::Effects;
 use crate::core::wake::Category;
@@ -23,9 +23,9 @@ use drover_storage::stream::{Append, Kind, Stream};
 /// How a batch has ended.
 #[derive(Default)]
 pub(crate) struct BatchEnd {
-    /// What is durable now.
+    /// The part of the batch that is durable now.
     pub(crate) committed: Option<Batch>,
-    /// What has failed, of this batch and of the open one.
+    /// The failed parts of this batch and of the open one.
     pub(crate) lost: Vec<Batch>,
     /// Realms whose outcome is unknown, and which must be dropped.
     pub(crate) unknown: Vec<RealmIdx>,
@@ -45,6 +45,7 @@ impl Log {
         if self.ingest.in_flight().is_some() || (self.ingest.open.is_empty() && self.drops.is_idle()) {
             return;
         }
+
         let mut batch = std::mem::take(&mut self.ingest.open);
         let mut request = Parts::default();
         for &group_idx in &batch.groups {
@@ -64,6 +65,7 @@ impl Log {
             }));
             batch.runs.push(run);
         }
+
         for handshake in &batch.handshakes {
             let group = &self.groups[handshake.group];
             let part = request.of(group.realm, &realms[group.realm].id, loads);
@@ -78,8 +80,10 @@ impl Log {
                 budget_bytes: handshake.message.len() as u32,
             });
         }
+
         batch.parts = self.add_deletions(&mut request, realms, loads, env);
         for part in &batch.parts {
+            // This lists a realm that only deletes, so that its new total is stored too.
             charge(&mut batch.usage, part.realm, 0);
         }
         for &(realm_idx, _) in &batch.usage {
@@ -87,6 +91,7 @@ impl Log {
             let total = realms.get_mut(realm_idx).map_or(0, |r| r.log_bytes);
             request.of(realm_idx, &realms[realm_idx].id, loads).usage = Some(total);
         }
+
         batch.realms = request.realms;
         self.ingest.open = batch;
         self.ingest.submit();
@@ -103,22 +108,29 @@ impl Log {
                 ..BatchEnd::default()
             });
         };
+
         env.metrics.commits_failed.add(1);
         // Throttled: every batch fails while the disk is full.
         if let Some(suppressed) = self.failures.due(env.now.mono_ms) {
             tracing::warn!(%error, suppressed, "a commit failed");
         }
-        let (mut failed, mut unknown) = (Vec::new(), Vec::new());
+
+        let mut failed = Vec::new();
+        let mut unknown = Vec::new();
         // A single outcome stands for all parts.
         for (&realm, outcome) in batch.realms.iter().zip(outcomes.iter().cycle()) {
             if let Err(error) = outcome {
                 failed.push(realm);
-                unknown.extend((*error != StoreError::NotCommitted).then_some(realm));
+                if *error != StoreError::NotCommitted {
+                    unknown.push(realm);
+                }
             }
         }
+
         // On a full disk, deletions fail together with the appends in their batch, so they are retried alone.
         let has_appends = !(batch.runs.is_empty() && batch.handshakes.is_empty());
         let retries_deletions = unknown.is_empty() && has_appends && !batch.parts.is_empty() && !env.draining;
+
         // The open batch may hold duplicates of what has failed, so it fails too.
         let (lost, committed) = if failed.len() == batch.realms.len() {
             ([batch, self.ingest.skip()], None)
@@ -139,6 +151,7 @@ impl Log {
         env.metrics.commits.add(1);
         let count: usize = batch.runs.iter().map(|r| r.items.len()).sum();
         env.metrics.envelopes_accepted.add(count as u64);
+
         for handshake in &batch.handshakes {
             if let Loaded::Warm(index) = &mut self.groups[handshake.group].handshakes {
                 index.committed(1);
@@ -161,6 +174,7 @@ impl Log {
         if env.config.push.is_none() {
             return Vec::new();
         }
+
         let handshakes = batch.handshakes.iter().map(|h| (h.group, Category::Handshake));
         let messages = batch.runs.iter().map(|r| (r.group, Category::Message));
         let mut events: Vec<(RealmIdx, Category)> = handshakes
@@ -193,21 +207,18 @@ impl Log {
             }
             env.metrics.log_bytes.add(part.bytes);
         }
-        for group_idx in batch
-            .groups
-            .iter()
-            .copied()
-            .chain(batch.handshakes.iter().map(|h| h.group))
-        {
+
+        let handshake_groups = batch.handshakes.iter().map(|handshake| handshake.group);
+        for group_idx in batch.groups.iter().copied().chain(handshake_groups) {
             let group = &mut self.groups[group_idx];
+            // The open batch's envelopes are still in the group. Those of a submitted batch are in its sealed runs.
             let unsealed = std::mem::take(&mut group.run);
-            for item in unsealed.items.iter().chain(
-                batch
-                    .runs
-                    .iter()
-                    .filter(|r| r.group == group_idx)
-                    .flat_map(|r| r.items.iter()),
-            ) {
+            let sealed = batch
+                .runs
+                .iter()
+                .filter(|run| run.group == group_idx)
+                .flat_map(|run| run.items.iter());
+            for item in unsealed.items.iter().chain(sealed) {
                 group.backlog.roll_back(item.seq);
             }
             for loaded in [&mut group.envelopes, &mut group.handshakes] {
@@ -216,10 +227,12 @@ impl Log {
                 }
             }
         }
+
         for part in &batch.parts {
-            match retries_deletions {
-                true => self.drops.requeue_part(part),
-                false => self.part_failed(part.group),
+            if retries_deletions {
+                self.drops.requeue_part(part);
+            } else {
+                self.part_failed(part.group);
             }
         }
     }

@@ -1,0 +1,90 @@
+//! The stored records of a group's DROPs: one for each anchor, and one for each checkpoint (docs/protocol/retention.md).
+
+use crate::weald::realm::records;
+use bytes::Bytes;
+use drover_storage::control::Write;
+use drover_storage::{Partition, RealmId, StoreError};
+use drover_wire::id::{GroupId, Hash};
+use hashbrown::HashSet;
+use minicbor::{Decode, Encode};
+use std::fmt::Write as _;
+
+const ANCHOR: &[u8] = b"anchor/";
+const CHECKPOINT: &[u8] = b"checkpoint/";
+
+/// The stored record of a checkpoint: its position, and the totals of the DROPs below it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Checkpoint {
+    #[n(0)]
+    pub(super) barrier: u64,
+    #[n(1)]
+    pub(super) epoch: u64,
+    /// Envelopes and ciphertext bytes deleted, summed over all runs.
+    #[n(2)]
+    pub(super) deleted: u64,
+    #[n(3)]
+    pub(super) bytes: u64,
+    /// Anchors kept by the last run that deleted anything.
+    #[n(4)]
+    pub(super) kept: u64,
+    #[n(5)]
+    pub(super) ran_ms: u64,
+}
+
+/// The partition that holds a group's anchors and checkpoints.
+pub(crate) fn anchors_partition(realm: &RealmId, group: &GroupId) -> Partition {
+    let mut name = String::from("anchors/");
+    for byte in group.as_bytes() {
+        let _ = write!(name, "{byte:02x}"); // writing to a String cannot fail
+    }
+    Partition::new(realm.clone(), name)
+}
+
+/// The record of a checkpoint whose DROPs ran on another relay.
+pub(crate) fn imported_checkpoint(hash: &Hash, barrier: u64, epoch: u64) -> Write {
+    let checkpoint = Checkpoint {
+        barrier,
+        epoch,
+        ..Checkpoint::default()
+    };
+    records::put(checkpoint_key(hash), &checkpoint)
+}
+
+pub(crate) fn anchor_key(hash: &Hash) -> Vec<u8> {
+    records::key(ANCHOR, &[&hash.0])
+}
+
+pub(super) fn checkpoint_key(hash: &Hash) -> Vec<u8> {
+    records::key(CHECKPOINT, &[&hash.0])
+}
+
+/// Decodes a group's anchor partition: all anchors, and the record of `checkpoint` if there is one.
+pub(super) fn read_anchors(
+    stored: &[(Vec<u8>, Bytes)],
+    checkpoint: &Hash,
+) -> Result<(HashSet<Hash>, Option<Checkpoint>), StoreError> {
+    let mut anchors = HashSet::new();
+    let mut progress = None;
+    for (key, value) in stored {
+        if let Some(hash) = key.strip_prefix(ANCHOR) {
+            anchors.insert(Hash::from_slice(hash).ok_or(StoreError::Damaged)?);
+        } else if let Some(hash) = key.strip_prefix(CHECKPOINT) {
+            if hash == checkpoint.as_ref() {
+                progress = Some(records::get(value)?);
+            }
+        } else {
+            return Err(StoreError::Damaged);
+        }
+    }
+    Ok((anchors, progress))
+}
+
+/// Decodes a group's anchor partition: all anchors, and the highest barrier of any DROP.
+pub(crate) fn anchors_of(stored: &[(Vec<u8>, Bytes)]) -> Result<(HashSet<Hash>, Option<u64>), StoreError> {
+    let (anchors, _) = read_anchors(stored, &Hash([0; 32]))?;
+    let mut barrier = None;
+    for (_, value) in stored.iter().filter(|(key, _)| key.starts_with(CHECKPOINT)) {
+        barrier = barrier.max(Some(records::get::<Checkpoint>(value)?.barrier));
+    }
+    Ok((anchors, barrier))
+}

@@ -1,0 +1,155 @@
+//! What a batch holds until its commit ends: the records, the connections that wait for them, and each realm's usage.
+
+use crate::core::Commits;
+use crate::core::event::ConnId;
+use crate::core::outbox::Outbound;
+use crate::core::wake::Category;
+use crate::weald::ids::{GroupIdx, RealmIdx};
+use crate::weald::limits::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_RESERVE_BYTES};
+use crate::weald::log::drops::Part;
+use crate::weald::realm::group::SealedRun;
+use crate::weald::realm::tables::GroupTable;
+use bytes::Bytes;
+use drover_wire::id::Hash;
+
+/// A handshake that waits for its commit.
+pub(crate) struct NewHandshake {
+    pub(crate) group: GroupIdx,
+    pub(crate) seq: u64,
+    pub(super) id: Hash,
+    pub(super) message: Bytes,
+    /// The HANDSHAKE frame, which is both the publisher's acknowledgement and what subscribers receive.
+    pub(crate) out: Outbound,
+    pub(crate) publisher: ConnId,
+}
+
+/// What one commit makes durable.
+#[derive(Default)]
+pub(crate) struct Batch {
+    /// Groups with a run, in the order they were touched.
+    pub(super) groups: Vec<GroupIdx>,
+    pub(crate) runs: Vec<SealedRun>,
+    pub(crate) handshakes: Vec<NewHandshake>,
+    /// Connections that wait for this batch, each with its realm.
+    pub(crate) waiting: Vec<(ConnId, Option<RealmIdx>)>,
+    /// The realm of each part that the store was given.
+    pub(super) realms: Vec<RealmIdx>,
+    /// Log bytes added per realm, not counting deletions.
+    pub(super) usage: Vec<(RealmIdx, u64)>,
+    /// The deletions of running DROPs.
+    pub(crate) parts: Vec<Part>,
+    /// Wakes to send after the commit, for realms that were dropped while the batch was in flight.
+    pub(super) orphaned_wakes: Vec<(RealmIdx, Category)>,
+    /// How many envelopes each dropped realm has in the batch. They are still acknowledged, and so count as usage.
+    pub(crate) orphaned_envelopes: Vec<(RealmIdx, u64)>,
+    /// The size of the batch's records, which `UNCOMMITTED_BYTES_MAX` limits.
+    pub(super) bytes: usize,
+}
+
+impl Batch {
+    /// Splits off what belongs to `realms`. Their waiting connections stay listed in both halves.
+    pub(super) fn split_off(&mut self, groups: &GroupTable, realms: &[RealmIdx]) -> Self {
+        let of_realms = |group: GroupIdx| realms.contains(&groups[group].realm);
+        let waiting = self.waiting.iter().copied();
+        let share = Self {
+            groups: self.groups.extract_if(.., |group| of_realms(*group)).collect(),
+            runs: self.runs.extract_if(.., |run| of_realms(run.group)).collect(),
+            handshakes: self.handshakes.extract_if(.., |h| of_realms(h.group)).collect(),
+            parts: self.parts.extract_if(.., |part| of_realms(part.group)).collect(),
+            usage: self
+                .usage
+                .extract_if(.., |(realm, _)| realms.contains(realm))
+                .collect(),
+            orphaned_envelopes: self
+                .orphaned_envelopes
+                .extract_if(.., |(realm, _)| realms.contains(realm))
+                .collect(),
+            waiting: waiting
+                .filter(|(_, realm)| realm.is_some_and(|r| realms.contains(&r)))
+                .collect(),
+            ..Self::default()
+        };
+
+        if self.is_empty() {
+            self.bytes = 0;
+        }
+        share
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.is_empty() && self.handshakes.is_empty()
+    }
+
+    /// Whether the batch takes no further record of this realm. A full one still takes those of the realms that hold less
+    /// than the average, until its reserve is used up too.
+    #[inline]
+    pub(super) fn is_full_for(&self, realm: RealmIdx) -> bool {
+        if self.bytes < UNCOMMITTED_BYTES_MAX {
+            return false;
+        }
+        if self.bytes >= UNCOMMITTED_BYTES_MAX + UNCOMMITTED_RESERVE_BYTES {
+            return true;
+        }
+
+        let total: u64 = self.usage.iter().map(|(_, bytes)| bytes).sum();
+        let own = self.usage.iter().find(|(holder, _)| *holder == realm);
+        own.is_some_and(|(_, own_bytes)| own_bytes * self.usage.len() as u64 >= total)
+    }
+}
+
+/// Adds `bytes` to the realm's entry in a batch's `usage`, and creates the entry if there is none.
+pub(super) fn charge(usage: &mut Vec<(RealmIdx, u64)>, realm: RealmIdx, bytes: u64) {
+    match usage.iter_mut().find(|(r, _)| *r == realm) {
+        Some((_, sum)) => *sum += bytes,
+        None => usage.push((realm, bytes)),
+    }
+}
+
+/// The open batch and the one in flight.
+pub(crate) type Ingest = Commits<Batch>;
+
+impl Ingest {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.open.is_empty() && self.in_flight().is_none()
+    }
+
+    /// The connections that wait for the open batch on behalf of these realms.
+    pub(crate) fn writers(&self, is_wanted: impl Fn(RealmIdx) -> bool) -> Vec<ConnId> {
+        let waiting = self
+            .open
+            .waiting
+            .iter()
+            .filter(|(_, realm)| realm.is_some_and(&is_wanted));
+        waiting.map(|(conn, _)| *conn).collect()
+    }
+
+    /// Removes a dropped realm's records from both batches. Those in flight may still commit, and are then acknowledged
+    /// and counted, but reach other devices only as wakes. Returns whether the batch in flight involves the realm.
+    pub(crate) fn forget(&mut self, realm: RealmIdx, groups: &GroupTable) -> bool {
+        self.open.split_off(groups, &[realm]);
+
+        let Some(batch) = self.in_flight_mut() else {
+            return false;
+        };
+        let share = batch.split_off(groups, &[realm]);
+        if !share.runs.is_empty() {
+            let envelopes = share.runs.iter().map(|run| run.items.len() as u64).sum();
+            batch.orphaned_envelopes.push((realm, envelopes));
+            batch.orphaned_wakes.push((realm, Category::Message));
+        }
+        if !share.handshakes.is_empty() {
+            batch.orphaned_wakes.push((realm, Category::Handshake));
+        }
+        !share.usage.is_empty()
+    }
+
+    /// Ends an open batch that has waiters but no records, and returns them. It holds only duplicates of the batch that has
+    /// just become durable.
+    pub(crate) fn skip_duplicates(&mut self) -> Vec<(ConnId, Option<RealmIdx>)> {
+        if self.open.is_empty() && !self.open.waiting.is_empty() {
+            self.skip().waiting
+        } else {
+            Vec::new()
+        }
+    }
+}
