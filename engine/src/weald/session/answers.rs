@@ -8,7 +8,7 @@
 use super::Sessions;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::{ConnId, Flow};
-use crate::core::outbox::Outbound;
+use crate::core::outbox::{MESSAGE_COST, Outbound};
 use crate::core::streams::Lane;
 use crate::core::{Cause, RefusedRequest, Replies};
 use crate::weald::connection::Session;
@@ -38,6 +38,8 @@ impl Jitter {
         if refusal.code.class() != drover_wire::weald::error::Class::Retry || refusal.retry_after_s != 0 {
             return refusal;
         }
+
+        // Multiplying by 2^64 divided by the golden ratio spreads consecutive counts evenly.
         self.0 = self.0.wrapping_add(1);
         let spread = self.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
         refusal.after(1 + (spread % 5) as u32)
@@ -45,7 +47,7 @@ impl Jitter {
 }
 
 /// What a flush has put into the outbox.
-struct Sent {
+struct Flushed {
     /// A reply that is due has found no room.
     full: bool,
     /// At least one reply was sent.
@@ -86,6 +88,7 @@ impl Sessions {
         flow
     }
 
+    /// Closes the connection now, or once its queued replies have been sent.
     pub(crate) fn close_when_flushed(
         &mut self,
         conn: ConnId,
@@ -119,22 +122,26 @@ impl Sessions {
 
     /// Sends the replies that wait for no batch after `done`, as far as there is room.
     #[inline]
-    fn send_due(&mut self, conn: ConnId, done: u64, now: u64, fx: &mut dyn Effects) -> Option<Sent> {
+    fn send_due(&mut self, conn: ConnId, done: u64, now: u64, fx: &mut dyn Effects) -> Option<Flushed> {
         let session = self.get_mut(conn)?;
-        let (mut full, mut progress) = (false, false);
-        let (mut delivered, mut released) = (Vec::new(), Vec::new());
+        let mut full = false;
+        let mut progress = false;
+        let mut delivered = Vec::new();
+        let mut released = Vec::new();
         let mut discarded = Vec::new();
+
         loop {
             let Some(front) = session.replies.due(done).next() else {
                 break;
             };
             match front {
                 Queued::Ack { .. } => {
+                    // Consecutive SEND_ACKs are encoded together, as many as there is room for.
                     let room = fx.room(conn);
-                    let room = room.messages.min(room.cost / crate::core::outbox::MESSAGE_COST);
-                    full = room == 0 || !fx.send(conn, message::acks(&mut session.replies, done, room));
+                    let acks_max = room.messages.min(room.cost / MESSAGE_COST);
+                    full =
+                        acks_max == 0 || !fx.send(conn, message::acks(&mut session.replies, done, acks_max));
                 }
-
                 Queued::Ready(out)
                 | Queued::Bundles { out, .. }
                 | Queued::Live { out, .. }
@@ -161,6 +168,7 @@ impl Sessions {
             }
             progress = true;
         }
+
         if full {
             // Any progress restarts the stall timeout.
             if progress || session.stalled_ms.is_none() {
@@ -173,7 +181,8 @@ impl Sessions {
             }
             fx.watch_room(conn);
         }
-        Some(Sent {
+
+        Some(Flushed {
             full,
             progress,
             delivered,
@@ -190,6 +199,7 @@ impl Sessions {
         if progress || !matches!(session.waiting, Waiting::Replay(_)) {
             session.stalled_ms = None;
         }
+
         if session.replies.is_empty() {
             session.replies.shrink();
             if let Some((how, reason, cause)) = session.closing.take() {
@@ -219,6 +229,7 @@ impl Weald {
         if session.replies.is_empty() && send(conn, group, &out, fx) {
             return;
         }
+
         session.replies.push(match group {
             Some(group) => Queued::OfGroup { out, group },
             None => Queued::Ready(out),
@@ -226,6 +237,7 @@ impl Weald {
         self.flush_replies(conn, fx);
     }
 
+    /// Sends an ERROR as the next reply. The connection stays open.
     pub(crate) fn refuse(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
         let out = self.sessions.error(conn, refusal, &self.env, fx);
         let Some(session) = self.sessions.get_mut(conn) else {
@@ -241,26 +253,27 @@ impl Weald {
         if closed {
             return;
         }
+
         self.detach(conn);
         self.refuse(conn, refusal, fx);
         self.sessions
             .close_when_flushed(conn, CloseHow::Flush, reason, refusal.cause, fx);
     }
 
-    /// The peer has stopped sending but may still read. Sends all pending replies, including those that wait for a
-    /// commit, then closes.
+    /// Handles a peer that has stopped sending but may still read. Sends all pending replies, including those that wait
+    /// for a commit, then closes.
     pub(crate) fn on_left(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let is_over = self.sessions.get(conn).is_none_or(|s| s.state == State::Closed);
         if !is_over && !self.sessions.end_read_ahead(conn) {
-            self.detach(conn);
-            self.sessions.close_when_flushed(
-                conn,
-                CloseHow::Flush,
-                CloseReason::Client,
-                Cause::ClientLeft,
-                fx,
-            );
+            self.close_as_client_left(conn, fx);
         }
+    }
+
+    /// Ends a session at the client's wish, and closes the connection once its replies are flushed.
+    pub(super) fn close_as_client_left(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        self.detach(conn);
+        self.sessions
+            .close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, Cause::ClientLeft, fx);
     }
 
     /// Discards replies that were never sent. Key packages among them go back on their shelf.
@@ -274,20 +287,23 @@ impl Weald {
 
     /// Sends queued replies in order, until one waits for a commit or the outbox is full.
     pub(crate) fn flush_replies(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        let (done, now) = (self.log.ingest.done(), self.env.now.mono_ms);
-        let Some(sent) = self.sessions.send_due(conn, done, now, fx) else {
+        let done = self.log.ingest.done();
+        let now = self.env.now.mono_ms;
+        let Some(flushed) = self.sessions.send_due(conn, done, now, fx) else {
             return;
         };
-        for taken in sent.delivered {
+
+        for taken in flushed.delivered {
             self.run_in(taken.realm, fx, |_, realm, cx| forget_packages(realm, &taken, cx));
         }
-        for taken in sent.discarded {
+        for taken in flushed.discarded {
             self.put_back(taken, fx);
         }
         self.sessions
-            .release_live(conn, &sent.released, &mut self.log.groups);
-        if !sent.full {
-            self.sessions.after_flush(conn, sent.progress, fx);
+            .release_live(conn, &flushed.released, &mut self.log.groups);
+
+        if !flushed.full {
+            self.sessions.after_flush(conn, flushed.progress, fx);
         }
     }
 
@@ -296,7 +312,7 @@ impl Weald {
         self.answered_on(conn, None, out, fx);
     }
 
-    /// Like `answered`, with the reply on a group's stream.
+    /// Like [`Self::answered`], but sends the reply on the stream of `group`, if one is given.
     pub(crate) fn answered_on(
         &mut self,
         conn: ConnId,
@@ -308,12 +324,14 @@ impl Weald {
             session.waiting = Waiting::No;
             self.reply_on(conn, group, out, fx);
             if self.env.draining {
-                return self.fail_over(conn, fx);
+                self.fail_over(conn, fx);
+            } else {
+                self.sessions.update_flow(conn, fx);
             }
-            self.sessions.update_flow(conn, fx);
         }
     }
 
+    /// Completes a frame that was parked or handled asynchronously with an ERROR, and resumes the connection.
     pub(crate) fn answered_refusal(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
         let frame = match self.sessions.get(conn) {
             Some(Session {
@@ -327,7 +345,7 @@ impl Weald {
         self.answered(conn, out, fx);
     }
 
-    /// The outbox has room again.
+    /// Continues a connection's replies and its replay when its outbox has room again.
     pub(crate) fn on_room(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         self.flush_replies(conn, fx);
         let replaying = self

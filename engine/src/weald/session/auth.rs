@@ -34,14 +34,22 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, List32, PROTOCOL_VERSION};
 use drover_wire::weald::map::{AuthState, MapFrame, WriteMode};
 
+/// The encoding of a CONNECT, which the session then keeps (docs/reference/map-form.md).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Array,
+    Map,
+}
+
 /// Handles CONNECT. Returns its acknowledgement and the challenge.
 pub(super) fn connect(
     incoming: &mut Incoming<'_>,
     version: u16,
     groups: List32<'_>,
-    map: bool,
+    form: Form,
 ) -> Result<[Outbound; 2], Unserved> {
-    let (session, env) = (&mut *incoming.session, incoming.env);
+    let session = &mut *incoming.session;
+    let env = incoming.env;
     if groups.len() > GROUPS_PER_CONNECTION {
         env.log_limit("connection_groups", FIXED);
         let refusal = Refusal::number(
@@ -51,15 +59,18 @@ pub(super) fn connect(
         );
         return Err(Unserved::Fatal(refusal));
     }
+
     let version = version.min(PROTOCOL_VERSION);
     session.named = groups.iter().map(|g| GroupId(*g)).collect();
     let challenge = &challenge(version, &session.named, env);
     session.state = State::Challenged;
     session.version = version;
     session.challenge = Some(Box::new(*challenge));
-    session.map = map;
-    if map {
-        let (groups, state) = (List32::default(), auth_state(None, 0, env));
+    session.map = form == Form::Map;
+
+    if session.map {
+        let groups = List32::default();
+        let state = auth_state(None, 0, env);
         let frames = [
             MapFrame::Connect { version, groups },
             MapFrame::Auth {
@@ -117,12 +128,13 @@ fn auth_ack(session: &Session, realm: Option<&Realm>, env: &Env) -> Outbound {
         .zip(session.device)
         .and_then(|(realm, device)| realm.shelves.get(&shelf_of(&device)));
     let key_packages_remaining = shelf.map_or(0, |shelf| shelf.live(env.now.wall_ms) as u32);
-    match session.device.filter(|_| session.map) {
-        Some(PublicKey(ref key)) => {
+
+    match session.device {
+        Some(PublicKey(ref key)) if session.map => {
             let state = auth_state(realm, key_packages_remaining, env);
             message::map_frame(&MapFrame::Auth { key, state }, 0)
         }
-        None => message::frame(&Frame::AuthAck {
+        _ => message::frame(&Frame::AuthAck {
             key_packages_remaining,
             write_mode: u8::from(is_read_only(realm, env)),
             build_digest: env.config.build_digest.as_bytes(),
@@ -133,6 +145,7 @@ fn auth_ack(session: &Session, realm: Option<&Realm>, env: &Env) -> Outbound {
 }
 
 impl Weald {
+    /// Handles AUTH: verifies the signature of the challenge, and starts to look for the realms that may admit the device.
     pub(crate) fn auth(
         &mut self,
         conn: ConnId,
@@ -143,20 +156,25 @@ impl Weald {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
+
         let challenge = session.challenge.take();
         let named = session.named.clone();
         if !challenge.is_some_and(|c| verify(&device, &c[..], signature)) {
             if let Some(realm) = self.env.directory.owners(&named).first() {
                 fx.internal_belongs_to(conn, realm);
             }
-            return self.refuse_auth(conn, Refusal::denied(Cause::BadLoginSignature), fx);
+            self.refuse_auth(conn, Refusal::denied(Cause::BadLoginSignature), fx);
+            return;
         }
         session.device = Some(device);
+
         if !self.env.config.access_set {
             // Any key may connect, bound to no workspace.
             session.entry = Some(EntryHash(*blake3::hash(&device.0).as_bytes()));
-            return self.become_ready(conn, State::Ready, fx);
+            self.become_ready(conn, State::Ready, fx);
+            return;
         }
+
         session.state = State::Admitting;
         session.admitting = Some(Box::new(Admitting::new(device)));
         self.look_up(
@@ -165,10 +183,11 @@ impl Weald {
             fx,
             move |weald, looked_up, fx| {
                 let owners = looked_up.map(|_| weald.env.directory.owners(&named));
-                if !owners.as_ref().is_ok_and(Vec::is_empty) {
-                    return weald.candidates_found(conn, owners, fx);
-                }
-                if weald.sessions.get(conn).is_some_and(|s| s.admitting.is_some()) {
+                let has_no_owner = owners.as_ref().is_ok_and(Vec::is_empty);
+                if !has_no_owner {
+                    weald.candidates_found(conn, owners, fx);
+                } else if weald.sessions.get(conn).is_some_and(|s| s.admitting.is_some()) {
+                    // The only candidate left is a workspace that the device is founding.
                     weald.find_founding(conn, device, fx, move |weald, realm, fx| {
                         weald.candidates_found(conn, realm.map(Vec::from_iter), fx);
                     });
@@ -202,6 +221,7 @@ impl Weald {
         }
     }
 
+    /// Refuses AUTH, which closes the connection.
     fn refuse_auth(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
         self.fail(conn, refusal.about(FrameTag::AUTH), CloseReason::Protocol, fx);
     }
@@ -211,6 +231,7 @@ impl Weald {
         let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) else {
             return;
         };
+
         let device = admitting.device;
         if let Some(realm) = admitting.candidates.pop_front() {
             let shard = shard_of(&realm, self.env.config.shards);
@@ -231,6 +252,7 @@ impl Weald {
             }
             return;
         }
+
         // No candidate lists the device or has a grant for it. If one could not be asked, the client must retry.
         // Otherwise only a founder of the first candidate is admitted.
         let load_failed = admitting.load_failed;
@@ -244,6 +266,7 @@ impl Weald {
         }
     }
 
+    /// Takes a candidate realm's answer: chooses the realm if it admits the device, and otherwise asks the next one.
     pub(crate) fn verdict(&mut self, conn: ConnId, realm: RealmId, verdict: Verdict, fx: &mut dyn Effects) {
         let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) else {
             return;
@@ -265,14 +288,17 @@ impl Weald {
     /// After the first admission check, moves the connection to the realm's shard, or its node, for the second.
     fn choose(&mut self, conn: ConnId, realm: RealmId, entry: EntryHash, fx: &mut dyn Effects) {
         if self.env.is_lease_overdue() {
-            return self.refuse_auth(conn, Refusal::LAPSED, fx);
+            self.refuse_auth(conn, Refusal::LAPSED, fx);
+            return;
         }
+
         if self.env.is_elsewhere(&realm) {
             if let Err(refusal) = self.sessions.forward(conn, &realm, entry, &self.env, fx) {
                 self.refuse_auth(conn, refusal, fx);
             }
             return;
         }
+
         let shard = shard_of(&realm, self.env.config.shards);
         if let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) {
             admitting.chosen = Some((realm, entry));
@@ -301,34 +327,46 @@ impl Weald {
         let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_ref()) else {
             return;
         };
-        let (device, claimed) = (admitting.device, admitting.claimed);
+        let device = admitting.device;
+        let claimed = admitting.claimed;
         let Some((id, first_entry)) = admitting.chosen.clone() else {
             return;
         };
         fx.internal_belongs_to(conn, &id);
+
+        // This function is called again once the realm is loaded.
         let realm_idx = self.load_realm(&id, fx);
         let wall_ms = self.env.now.wall_ms;
-        let Some(realm) = self
-            .realms
-            .get_mut(realm_idx)
-            .filter(|_| !self.env.is_lease_overdue())
-        else {
-            return self.when_loaded(&id, Waiter::Finish { conn }, fx);
+        let realm = match self.realms.get_mut(realm_idx) {
+            Some(realm) if !self.env.is_lease_overdue() => realm,
+            _ => {
+                self.when_loaded(&id, Waiter::Finish { conn }, fx);
+                return;
+            }
         };
+
         let (admission, entry) = realm.admits(&device, wall_ms);
         if entry != first_entry || admission == Admission::Refused {
             let cause = realm.why_not_admitted(&entry);
-            return self.refuse_auth(conn, Refusal::denied(cause), fx);
+            self.refuse_auth(conn, Refusal::denied(cause), fx);
+            return;
         }
+
         match self.sessions.make_room_for(realm, &entry, &self.env) {
             Ok(None) => {}
             Ok(Some((other, refusal))) => self.fail(other, refusal, CloseReason::Evicted, fx),
-            Err(refusal) => return self.refuse_auth(conn, refusal, fx),
+            Err(refusal) => {
+                self.refuse_auth(conn, refusal, fx);
+                return;
+            }
         }
         let (Some(session), Some(realm)) = (self.sessions.get_mut(conn), self.realms.get_mut(realm_idx))
         else {
             return;
         };
+
+        // A device in the access set first claims the named groups that have no owner. `groups_claimed` then calls this
+        // function again.
         if admission == Admission::InSet && !claimed {
             let unknown = realm.unclaimed(&session.named, &self.env.directory, self.env.now.mono_ms);
             if !unknown.is_empty() {
@@ -337,9 +375,11 @@ impl Weald {
                     conn,
                     groups: unknown,
                 });
-                return fx.request(ticket, Request::Claim(Partition::main(id), keys));
+                fx.request(ticket, Request::Claim(Partition::main(id), keys));
+                return;
             }
         }
+
         let state = if admission == Admission::Founding {
             State::Bootstrapping
         } else {
@@ -356,6 +396,7 @@ impl Weald {
         self.become_ready(conn, state, fx);
     }
 
+    /// Records the owners of the groups that an AUTH has tried to claim, and goes on with that AUTH.
     pub(crate) fn groups_claimed(
         &mut self,
         conn: ConnId,
@@ -377,6 +418,7 @@ impl Weald {
         }
     }
 
+    /// Ends a successful AUTH: arms the session's timers, sends the acknowledgement, and resumes the connection.
     fn become_ready(&mut self, conn: ConnId, state: State, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
@@ -385,7 +427,9 @@ impl Weald {
         session.state = state;
         session.active_ms = now;
         let realm = session.realm.and_then(|realm_idx| self.realms.get(realm_idx));
-        let (ack, provisional) = (auth_ack(session, realm, &self.env), session.provisional);
+        let ack = auth_ack(session, realm, &self.env);
+        let provisional = session.provisional;
+
         if state == State::Ready {
             self.env.metrics.ready.add(1);
         }
@@ -393,6 +437,7 @@ impl Weald {
         if provisional {
             self.sessions.arm(conn, now + PROVISIONAL_CHECK_MS);
         }
+
         fx.authenticated(conn);
         self.reply(conn, ack, fx);
         if self
@@ -419,15 +464,15 @@ impl Sessions {
         if let Some(refusal) = realm.terms.state.refusal(false) {
             return Err(refusal);
         }
+
         let limit = realm.terms.connections.or(env.directory.defaults().connections);
         let Some(limit) = limit.filter(|limit| realm.connections().count() as u64 >= *limit) else {
             return Ok(None);
         };
         env.reached(realm.index, metrics::Limit::WorkspaceConnections);
-        let (refusal, own) = (
-            too_many_connections(limit),
-            realm.registry.get(entry).map_or(0, Vec::len),
-        );
+
+        let refusal = too_many_connections(limit);
+        let own = realm.registry.get(entry).map_or(0, Vec::len);
         let (_, conns) = (realm.registry.iter())
             .filter(|(_, conns)| conns.len() >= own + 2)
             .max_by_key(|(entry, conns)| (conns.len(), **entry))

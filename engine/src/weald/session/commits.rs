@@ -13,12 +13,14 @@ use drover_storage::StoreError;
 use drover_wire::weald::error::Code;
 
 impl Weald {
-    /// The store has answered the batch in flight, with one outcome for each realm.
+    /// Handles the store's answer to the batch in flight, which has one outcome for each realm.
     pub(crate) fn batch_done(&mut self, outcomes: &[Result<(), StoreError>], fx: &mut dyn Effects) {
         let durable_to = self.log.ingest.done();
         let Some(end) = self.log.end_batch(outcomes, &self.env) else {
-            return invariant::violated("an outcome without a batch");
+            invariant::violated("an outcome without a batch");
+            return;
         };
+
         for lost in end.lost {
             // A record with an unknown outcome may be stored. Its writer's retry is then a duplicate, which wakes nobody.
             for (realm_idx, category) in self.log.wakes_after(&lost, &self.env) {
@@ -35,9 +37,11 @@ impl Weald {
                 self.fail_waiting(conn, durable_to, fx);
             }
         }
+
         if let Some(batch) = end.committed {
             self.batch_committed(batch, fx);
         }
+
         for realm in end.unknown {
             self.drop_realm(realm, fx);
         }
@@ -48,8 +52,10 @@ impl Weald {
         self.load_deferred(fx);
     }
 
+    /// Delivers a durable batch, wakes absent devices, advances its DROPs, and acknowledges its writers.
     fn batch_committed(&mut self, batch: Batch, fx: &mut dyn Effects) {
         let records = self.log.mark_durable(&batch, &self.env);
+
         for handshake in &batch.handshakes {
             self.deliver_handshake(handshake, fx);
         }
@@ -64,15 +70,18 @@ impl Weald {
             self.env.metrics.envelopes_accepted.add(envelopes);
         }
         self.log.indexes_grew(records, &self.sessions.table, &self.env);
+
         // A realm that was dropped meanwhile is reloaded for its wakes.
         for (realm, category) in self.log.wakes_after(&batch, &self.env) {
             let id = self.realms[realm].id.clone();
             self.when_loaded(&id, Waiter::Wake(category), fx);
         }
+
         for part in &batch.parts {
             self.log.part_deleted(part, &self.env);
             self.answer_drops(fx);
         }
+
         for (conn, _) in batch.waiting {
             self.flush_replies(conn, fx);
         }
@@ -81,12 +90,14 @@ impl Weald {
         }
     }
 
-    /// A subscriber that can neither take nor hold a HANDSHAKE must replay from zero, so its connection is closed.
+    /// Sends a committed HANDSHAKE to its group. A subscriber that can neither take nor hold it must replay from zero, so
+    /// its connection is closed.
     fn deliver_handshake(&mut self, handshake: &NewHandshake, fx: &mut dyn Effects) {
         let group = &mut self.log.groups[handshake.group];
-        for conn in
-            fanout::deliver_handshake(self.tenants.meter(group.realm), group, handshake, &self.env, fx)
-        {
+        let meter = self.tenants.meter(group.realm);
+        let without_room = fanout::deliver_handshake(meter, group, handshake, &self.env, fx);
+
+        for conn in without_room {
             let Some((mut member, log, env)) = self.member(conn) else {
                 continue;
             };
@@ -105,7 +116,9 @@ impl Weald {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
-        let (map, mut errors) = (session.map, 0);
+
+        let map = session.map;
+        let mut errors = 0;
         session.replies.fail_after(durable_to, |_| {
             errors += 1;
             Queued::Ready(message::refusal(&refusal, map))
@@ -114,6 +127,7 @@ impl Weald {
             self.env.metrics.count_error(Code::Backpressure);
             fx.internal_refused(conn, refusal.for_operator());
         }
+
         self.flush_replies(conn, fx);
     }
 }
@@ -124,7 +138,9 @@ impl Sessions {
         for &group_idx in released {
             let waits = |owed: &Queued| matches!(owed, Queued::Live { group, .. } if *group == group_idx);
             let is_free = self.get(conn).is_some_and(|s| !s.replies.iter().any(waits));
-            if let Some(subscriber) = groups[group_idx].subscriber(conn).filter(|_| is_free) {
+            if let Some(subscriber) = groups[group_idx].subscriber(conn)
+                && is_free
+            {
                 subscriber.held = false;
             }
         }

@@ -41,7 +41,7 @@ const NO_WORKSPACE_FOUND: Refusal = Refusal::plain(Code::GroupUnknown, Cause::No
 pub(super) enum Next {
     /// A reply that does not depend on the realm.
     Reply(Outbound),
-    /// The answer that an operation would otherwise give.
+    /// An answer that is known without queueing an operation. It completes the frame as an operation's answer does.
     Answer(Outbound),
     /// An answer that is no error but gives the client nothing, and what the operator is told about it.
     Declined(Outbound, RefusedRequest),
@@ -54,6 +54,7 @@ pub(super) enum Next {
 }
 
 impl Weald {
+    /// Carries out what the handler of a control frame has returned.
     pub(super) fn follow_up(&mut self, conn: ConnId, next: Next, fx: &mut dyn Effects) {
         match next {
             Next::Reply(out) => self.reply(conn, out, fx),
@@ -93,6 +94,7 @@ impl Weald {
             session.waiting = Waiting::Working;
             session.awaited_realm = Some(realm.clone());
         }
+
         let origin = self.env.origin(conn);
         let shard = shard_of(realm, self.env.config.shards);
         if self.env.is_elsewhere(realm) {
@@ -111,6 +113,7 @@ impl Weald {
         }
     }
 
+    /// Routes a response back to the node or shard that its request came from.
     pub(crate) fn send_response(&mut self, origin: Origin, answer: ControlResponse, fx: &mut dyn Effects) {
         if let Some(caller) = origin.caller() {
             if let Some((realm, phase)) = self.sessions.calls_in_flight.remove(&caller)
@@ -132,6 +135,7 @@ impl Weald {
         }
     }
 
+    /// Answers a connection's JOIN or ACCESS with the response of the realm.
     pub(crate) fn receive_response(&mut self, conn: ConnId, answer: ControlResponse, fx: &mut dyn Effects) {
         if cause_of(&answer).is_none()
             && let Some(session) = self.sessions.get_mut(conn)
@@ -163,7 +167,8 @@ impl Weald {
         fx: &mut dyn Effects,
     ) {
         let Some(session) = self.sessions.get_mut(conn) else {
-            return self.put_back(taken, fx);
+            self.put_back(taken, fx);
+            return;
         };
         session.waiting = Waiting::No;
         session.replies.push(Queued::Bundles { out, taken });
@@ -173,13 +178,14 @@ impl Weald {
     /// Returns packages to their shelf because they could not be read or their frame could not be queued.
     pub(crate) fn put_back(&mut self, taken: Arc<Taken>, fx: &mut dyn Effects) {
         let realm_idx = taken.realm;
-        // Another owner may have deleted them since, because they were on no shelf.
+        // If the realm has had another owner since, that may have deleted the packages, because they were on no shelf.
         if taken.generation == self.loads.generation(realm_idx) {
             self.enqueue(realm_idx, Box::new(Restore(taken)), fx);
         }
     }
 }
 
+/// Handles ACCESS. An empty body is a state query, and any other publishes an access set.
 pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unserved> {
     let set = if body.is_empty() {
         None
@@ -189,12 +195,10 @@ pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
     let groups = incoming.session.named.clone();
     let founder = match &set {
         None => incoming.session.device,
-        Some(set) => set
-            .authorizers
-            .first()
-            .copied()
-            .filter(|_| set.authorizers.len() == 1),
+        Some(set) if set.authorizers.len() == 1 => set.authorizers.first().copied(),
+        Some(_) => None,
     };
+
     // The request is for the connection's own workspace, else for the owner of a group named in CONNECT, else for the
     // one that the device (for a publication, the set's only authorizer) is founding.
     let target = match &incoming.realm {
@@ -204,6 +208,7 @@ pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
             incoming.env.directory.owners(&groups).into_iter().next()
         }
     };
+
     let request = match set {
         None => Request::Query,
         Some(_) => Request::Publish {
@@ -217,12 +222,14 @@ pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
     })
 }
 
+/// Handles JOIN, which goes to the workspace that owns the invite's token.
 pub(super) fn join(incoming: &mut Incoming<'_>, body: &[u8]) -> Result<Next, Unserved> {
     let request = join::Request::decode(body).ok_or(join_refused(Cause::JoinMalformed))?;
     // Checked before the token lookup, so the result does not reveal whether the token exists.
     if writes(&request) {
         incoming.pass(&[Gate::Writable])?;
     }
+
     let token = match request {
         join::Request::Reserve { token, .. }
         | join::Request::Bundles { token, .. }
@@ -247,15 +254,20 @@ pub(super) fn join(incoming: &mut Incoming<'_>, body: &[u8]) -> Result<Next, Uns
         let out = message::frame(&Frame::Join { body: &body });
         return Ok(Next::Declined(out, FrameTag::JOIN.declined(cause)));
     };
+
     let source = incoming.session.peer.source.clone();
     let body = incoming.message.slice_ref(body);
     Ok(Next::Request(realm, Request::Join { source, body }))
 }
 
+/// Handles KEYS, which publishes or fetches key packages.
 pub(super) fn keys(incoming: &Incoming<'_>, keys: &Keys<'_>) -> Result<Next, Unserved> {
     keys::check_count(keys)?;
-    let (session, origin, wall_ms) = (&incoming.session, incoming.origin(), incoming.env.now.wall_ms);
+    let session = &incoming.session;
+    let origin = incoming.origin();
+    let wall_ms = incoming.env.now.wall_ms;
     let (realm_idx, device) = session.realm.zip(session.device).ok_or(Refusal::NO_WORKSPACE)?;
+
     match keys {
         Keys::Publish { packages } => {
             let packages = packages.iter().map(|p| incoming.message.slice_ref(p)).collect();
@@ -278,7 +290,9 @@ pub(super) fn wake(
     control: &mut Control,
     wake: &frame::Wake<'_>,
 ) -> Result<Next, Unserved> {
-    let (config, Now { mono_ms, wall_ms }) = (&incoming.env.config, incoming.env.now);
+    let config = &incoming.env.config;
+    let Now { mono_ms, wall_ms } = incoming.env.now;
+
     if let frame::Wake::Query = wake {
         let register_url = config.push.as_ref().map(|push| &*push.register_url);
         let capability = frame::Wake::Capability {
@@ -299,6 +313,7 @@ pub(super) fn wake(
     let bound = incoming.session.realm.zip(incoming.session.entry);
     let (realm_idx, entry) = bound.ok_or(Refusal::NO_WORKSPACE)?;
     incoming.pass(&[Gate::Granted])?;
+
     let origin = incoming.origin();
     let op = match *wake {
         frame::Wake::Register {
@@ -330,6 +345,7 @@ pub(super) fn wake(
     Ok(Next::Operation(realm_idx, Box::new(op)))
 }
 
+/// Handles WRAP, which stores a group's secret for recovery.
 pub(super) fn wrap(incoming: &Incoming<'_>, groups: &mut GroupTable, body: &[u8]) -> Result<Next, Unserved> {
     let Wrap {
         group,
@@ -338,6 +354,7 @@ pub(super) fn wrap(incoming: &Incoming<'_>, groups: &mut GroupTable, body: &[u8]
         ct,
     } = Wrap::decode(body).map_err(Refusal::undecodable)?;
     let group_idx = incoming.authorize_or_wait(&group, groups)?;
+
     let wrap = StoredWrap {
         group: group.0,
         epoch,

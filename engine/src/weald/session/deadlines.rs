@@ -19,33 +19,37 @@ use crate::weald::refusal::Refusal;
 use crate::weald::{SWEEP_MS, Waiter, Weald};
 use drover_wire::weald::error::Code;
 
-/// Timers that are run in one turn. The others stay due, so the next turn follows at once.
+/// The most timers that are run in one turn. The others stay due, so the next turn follows at once.
 const TIMERS_MAX: usize = 1024;
 
 /// Why a session has to end.
 enum Expired {
-    /// The deadline of its handshake, or of its idle probe.
+    /// The deadline of the session's handshake, or of its idle probe, has passed.
     Deadline(CloseReason, Cause),
-    /// The handshake's deadline of a peer that does not read. It is closed without an ERROR.
+    /// The handshake's deadline has passed, and the peer does not read. It is closed without an ERROR.
     UnreadHandshake,
-    /// The grant that admitted its device.
+    /// The grant that admitted the session's device has ended.
     Grant,
 }
 
 impl Weald {
+    /// Runs what is due: connections' deadlines, receipt timers, the collector and the periodic sweep.
     pub(crate) fn run_timers(&mut self, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
         for _ in 0..TIMERS_MAX {
             let Some((at, conn)) = self.sessions.timers.pop_due(now) else {
                 break;
             };
+            // A timer that another has replaced is ignored.
             if let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_ms == Some(at)) {
                 session.armed_ms = None;
                 self.deadline(conn, fx);
             }
         }
+
         self.realtime.run_receipt_timers(&mut self.realms, &self.env, fx);
         self.run(fx, Collector::collect_if_due);
+
         // The sweep stays due until its last step.
         if now >= self.next_sweep_ms && self.log.sweep_indexes(&self.sessions.table, &self.env) {
             self.next_sweep_ms = now + SWEEP_MS;
@@ -58,7 +62,7 @@ impl Weald {
     pub(crate) fn deadline(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
         let stalled = |s: &mut Session| s.stalled_ms;
-        // This includes closed sessions, whose last frames may wait for a peer that has stopped reading.
+        // The stall timeout also applies to closed sessions, whose last frames may wait for a peer that has stopped reading.
         if let Some(since) = self.sessions.get_mut(conn).and_then(stalled)
             && now >= since + STALL_MS
         {
@@ -70,6 +74,7 @@ impl Weald {
                 return;
             }
         }
+
         let late = |cause| Refusal::plain(Code::RateLimited, cause).after(5);
         match self.sessions.check_deadlines(conn, &self.realms, &self.env, fx) {
             Some(Expired::Deadline(reason, cause)) => self.fail(conn, late(cause), reason, fx),
@@ -105,8 +110,10 @@ impl Sessions {
         fx: &mut dyn Effects,
     ) -> Option<Expired> {
         let now = env.now.mono_ms;
-        let (handshake_ms, idle_ms) = (env.config.handshake_timeout_ms, env.config.idle_timeout_ms);
+        let handshake_ms = env.config.handshake_timeout_ms;
+        let idle_ms = env.config.idle_timeout_ms;
         let session = self.get_mut(conn)?;
+
         let mut next = session.stalled_ms.map_or(u64::MAX, |since| since + STALL_MS);
         match session.state {
             State::Closed => {}
@@ -127,18 +134,23 @@ impl Sessions {
                 if session.paused {
                     session.active_ms = now;
                 }
-                next = next.min(match session.probe_ms {
-                    Some(sent) if now >= sent + PROBE_MS.min(idle_ms) => {
+
+                // An idle connection is pinged, and closed if it stays silent after that.
+                let probe_timeout_ms = PROBE_MS.min(idle_ms);
+                let idle_check_ms = match session.probe_ms {
+                    Some(sent) if now >= sent + probe_timeout_ms => {
                         return Some(Expired::Deadline(CloseReason::IdleDeadline, Cause::PeerSilent));
                     }
-                    Some(sent) => sent + PROBE_MS.min(idle_ms),
+                    Some(sent) => sent + probe_timeout_ms,
                     None if now >= session.active_ms + idle_ms => {
                         session.probe_ms = Some(now);
                         fx.ping(conn);
-                        now + PROBE_MS.min(idle_ms)
+                        now + probe_timeout_ms
                     }
                     None => session.active_ms + idle_ms,
-                });
+                };
+                next = next.min(idle_check_ms);
+
                 if session.provisional {
                     let realm = session.realm.and_then(|realm_idx| realms.get(realm_idx));
                     if session.is_grant_over(realm, env.now.wall_ms) {
@@ -148,6 +160,7 @@ impl Sessions {
                 }
             }
         }
+
         if next != u64::MAX {
             self.arm(conn, next);
         }
@@ -156,12 +169,16 @@ impl Sessions {
 }
 
 impl Session {
-    /// Whether it was admitted by a grant that has since lapsed, and its device is not in the access set of its realm.
+    /// Whether the session was admitted by a grant that has since lapsed, and its device is not in the realm's access set.
     #[inline]
     pub(super) fn is_grant_over(&mut self, realm: Option<&Realm>, wall_ms: u64) -> bool {
-        let (true, Some(realm), Some(entry)) = (self.provisional, realm, &self.entry) else {
+        if !self.provisional {
+            return false;
+        }
+        let (Some(realm), Some(entry)) = (realm, &self.entry) else {
             return false;
         };
+
         let admission = realm.admits_entry(entry, wall_ms);
         // Once the device is in the set, only its removal ends the session.
         self.provisional = admission != Admission::InSet;

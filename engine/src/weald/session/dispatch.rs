@@ -8,7 +8,7 @@
 use super::incoming::{Incoming, Unserved, is_read_only};
 use super::{auth, control, invites, log, objects, realtime};
 use crate::core::Cause;
-use crate::core::effects::{CloseHow, CloseReason, Effects};
+use crate::core::effects::{CloseReason, Effects};
 use crate::core::event::ConnId;
 use crate::core::refusal_log::FIXED;
 use crate::weald::connection::{
@@ -24,12 +24,17 @@ use drover_media::MediaFrame;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{DecodeError, Frame, Wake};
 
+/// The index in `frames_in` that counts the messages which are not decoded as a frame.
+pub(super) const UNDECODED_TAG: usize = 0;
+
 /// Counts a message that does not decode as a frame, in either form.
 pub(super) fn undecodable(error: DecodeError, env: &Env) -> Unserved {
-    env.metrics.frames_in[0].add(1);
-    match error.closes {
-        true => Unserved::Fatal(Refusal::undecodable(error.refusal)),
-        false => Unserved::Refused(Refusal::undecodable(error.refusal)),
+    env.metrics.frames_in[UNDECODED_TAG].add(1);
+    let refusal = Refusal::undecodable(error.refusal);
+    if error.closes {
+        Unserved::Fatal(refusal)
+    } else {
+        Unserved::Refused(refusal)
     }
 }
 
@@ -53,6 +58,16 @@ impl Incoming<'_> {
         }
     }
 
+    /// Checks that the session's state allows the frame. If it does not, the connection is to be closed.
+    #[inline]
+    pub(super) fn require_allowed(&self, frame: &Frame<'_>) -> Result<(), Unserved> {
+        if allowed(self.session.state, frame) == Allowed::No {
+            let cause = why_not_allowed(self.session.state, frame);
+            return Err(Unserved::Fatal(Refusal::malformed(cause)));
+        }
+        Ok(())
+    }
+
     /// Checks the node's lease, and then the frame's [`gates`].
     #[inline]
     pub(super) fn pass_gates_of(&mut self, frame: &Frame<'_>) -> Result<(), Unserved> {
@@ -62,7 +77,8 @@ impl Incoming<'_> {
         self.pass(gates(frame))
     }
 
-    /// Answers as in an outage of the store, unless the frame needs no realm.
+    /// Decides about a frame while the node's lease is overdue. Unless the frame needs no realm, it is refused as in an
+    /// outage of the store.
     #[cold]
     fn pass_without_lease(&mut self, frame: &Frame<'_>) -> Result<(), Unserved> {
         let wall_ms = self.env.now.wall_ms;
@@ -107,15 +123,19 @@ impl Incoming<'_> {
 
     /// Charges a per-connection frame budget whose limit is fixed.
     pub(super) fn charge_frame(&mut self, pick: Budget, limit: u32) -> Result<(), Refusal> {
-        self.charge_window(pick, limit, Cause::FrameRate)
-            .inspect_err(|_| self.env.log_limit("connection_frames", FIXED))
+        let charged = self.charge_window(pick, limit, Cause::FrameRate);
+        if charged.is_err() {
+            self.env.log_limit("connection_frames", FIXED);
+        }
+        charged
     }
 
     /// Charges a per-connection frame budget, and leaves the log line to the caller.
     pub(super) fn charge_window(&mut self, pick: Budget, limit: u32, cause: Cause) -> Result<(), Refusal> {
-        match self.session.charge(pick, self.env.now.wall_ms, limit) {
-            true => Ok(()),
-            false => Err(Refusal::number(Code::RateLimited, u64::from(limit), cause).after(60)),
+        if self.session.charge(pick, self.env.now.wall_ms, limit) {
+            Ok(())
+        } else {
+            Err(Refusal::number(Code::RateLimited, u64::from(limit), cause).after(60))
         }
     }
 }
@@ -136,18 +156,22 @@ impl Weald {
             self.serve_held_frames(conn, fx);
             self.sessions.update_flow(conn, fx);
         }
+
         while let Some(realm_idx) = self.log.broken.pop() {
             self.drop_realm(realm_idx, fx);
         }
+
         if !self.log.history.is_empty() {
             self.log.read_pages(&mut self.sessions.table, &self.env, fx);
         }
     }
 
+    /// Serves one message in either form, whether it is new or was parked.
     pub(crate) fn dispatch(&mut self, conn: ConnId, message: Bytes, fx: &mut dyn Effects) {
-        let served = match drover_wire::weald::map::is_map(&message) {
-            true => self.serve_map(conn, &message, fx),
-            false => self.serve_frame(conn, &message, fx),
+        let served = if drover_wire::weald::map::is_map(&message) {
+            self.serve_map(conn, &message, fx)
+        } else {
+            self.serve_frame(conn, &message, fx)
         };
         if let Err(why) = served {
             self.unserved(conn, why, &message, fx);
@@ -170,21 +194,24 @@ impl Weald {
         }
     }
 
+    /// Decodes a message of the array form, checks it, and passes it to the handler of its frame type.
     fn serve_frame(&mut self, conn: ConnId, message: &Bytes, fx: &mut dyn Effects) -> Result<(), Unserved> {
         let frame = Frame::decode(message).map_err(|error| undecodable(error, &self.env))?;
-        let (realms, tenants, log) = (&mut self.realms, &mut self.tenants, &mut self.log);
+        let realms = &mut self.realms;
+        let tenants = &mut self.tenants;
+        let log = &mut self.log;
         let incoming = &mut self
             .sessions
             .incoming(conn, message, realms, tenants, &self.env)?;
+
         incoming.count(&frame);
-        if allowed(incoming.session.state, &frame) == Allowed::No {
-            let cause = why_not_allowed(incoming.session.state, &frame);
-            return Err(Unserved::Fatal(Refusal::malformed(cause)));
-        }
+        incoming.require_allowed(&frame)?;
+        // After a reset, a request that is of no use without its answer is skipped.
         if needs_its_answer(&frame) && fx.internal_is_lost(conn) {
             return Err(Unserved::Ignored);
         }
         incoming.pass_gates_of(&frame)?;
+
         match frame {
             Frame::Send { envelope } => {
                 if log::send(incoming, log, envelope, fx)? == Acknowledge::Now {
@@ -192,7 +219,7 @@ impl Weald {
                 }
             }
             Frame::Connect { version, groups, .. } => {
-                for out in auth::connect(incoming, version, groups, false)? {
+                for out in auth::connect(incoming, version, groups, auth::Form::Array)? {
                     self.reply(conn, out, fx);
                 }
             }
@@ -200,7 +227,10 @@ impl Weald {
                 device_key,
                 signature,
             } => self.auth(conn, device_key, &signature, fx),
-            Frame::Sub { group, from_seq } => self.begin_sub(conn, group, from_seq, false, message, fx)?,
+            Frame::Sub { group, from_seq } => {
+                let no_backfill = false; // only the map form can ask for that
+                self.begin_sub(conn, group, from_seq, no_backfill, message, fx)?;
+            }
             Frame::Recon { group, payload } => {
                 let reconciled = log::recon(incoming, log, group, payload, fx)?;
                 self.reconciled(conn, reconciled, fx);
@@ -245,14 +275,7 @@ impl Weald {
             }
             Frame::Bye { .. } => {
                 self.reply(conn, message::frame(&Frame::Bye { reason: &[] }), fx);
-                self.detach(conn);
-                self.sessions.close_when_flushed(
-                    conn,
-                    CloseHow::Flush,
-                    CloseReason::Client,
-                    Cause::ClientLeft,
-                    fx,
-                );
+                self.close_as_client_left(conn, fx);
             }
             Frame::Wake(wake) => {
                 let next = control::wake(incoming, &mut self.control, &wake)?;

@@ -64,12 +64,14 @@ impl Sessions {
         let Some(session) = self.get(conn) else {
             return Ok(());
         };
+
         // Queued frames do not travel. There are some only if the client has stopped reading.
         let is_idle = session.replies.is_empty() && matches!(session.waiting, Waiting::No);
-        let device = session
-            .device
-            .filter(|_| is_idle)
-            .ok_or(Refusal::plain(Code::Backpressure, Cause::FrameBeforeLogin))?;
+        let device = match session.device {
+            Some(device) if is_idle => device,
+            _ => return Err(Refusal::plain(Code::Backpressure, Cause::FrameBeforeLogin)),
+        };
+
         let budgets = session.budgets.as_ref();
         let encoded = codec::encode(&Forwarded {
             realm: &realm.0,
@@ -83,6 +85,7 @@ impl Sessions {
             age_ms: env.now.mono_ms.saturating_sub(session.opened_ms),
             joins: budgets.map_or(0, |budgets| budgets.join.used(env.now.wall_ms)),
         });
+
         if session.map {
             self.forwarded_maps.insert(conn, ());
         }
@@ -98,6 +101,7 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     if forwarded.version > PROTOCOL_VERSION || forwarded.source.len() > NAME_BYTES_MAX {
         return None;
     }
+
     let source = forwarded.source.into();
     let mut session = Session::new(Peer { source }, env.now.mono_ms.saturating_sub(forwarded.age_ms));
     let device = PublicKey(*forwarded.device);
@@ -112,6 +116,8 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     session.answers_oversize = forwarded.answers_oversize;
     session.named = decode_groups(forwarded.groups)?;
     session.paused = true;
+
+    // The JOINs that the first node has counted are charged again, so that the move does not reset the budget.
     for _ in 0..forwarded.joins.min(JOIN_PER_MINUTE) {
         let budgets = session.budgets.get_or_insert_default();
         budgets.join.charge(env.now.wall_ms, JOIN_PER_MINUTE);
@@ -131,6 +137,7 @@ impl Weald {
                     self.refuse(conn, Refusal::OWNER_UNREACHABLE, fx);
                 }
             }
+            // The session is on its owner, so only its form is known here.
             None => {
                 let map = self.sessions.forwarded_maps.remove(conn).is_some();
                 let refusal = self.sessions.jitter.apply(Refusal::OWNER_UNREACHABLE);

@@ -24,16 +24,16 @@ use minicbor::{Decode, Encode};
 
 /// The shard that answers for its node.
 const SURVEYOR: usize = 0;
-/// Workspaces that a survey examines at once.
+/// The most workspaces that a survey examines at once.
 const CHECKS_MAX: usize = 32;
-/// Questions that wait for a survey. Further ones are answered without it.
+/// The most questions that may wait for a survey. Further ones are answered without it.
 ///
 /// Their askers have no workspace yet, and count against their source's share of lookups.
 const WAITING_MAX: usize = 4096;
 /// The pause after a survey that has failed, so that strangers cannot keep the store listing.
 const PAUSE_MS: u64 = 1000;
 
-/// One node's answer.
+/// One node's answer to the question which workspace a device is founding.
 #[derive(Debug, Default)]
 pub(crate) struct Founding {
     pub(crate) realm: Option<RealmId>,
@@ -41,7 +41,7 @@ pub(crate) struct Founding {
     pub(crate) slots: SlotSet,
 }
 
-/// Who has asked this node.
+/// Who has asked this node which workspace a device is founding.
 pub(crate) enum Asker {
     /// A shard of this node, and its number for the question.
     Shard(usize, u64),
@@ -50,7 +50,9 @@ pub(crate) enum Asker {
 
 /// Mail between the shards of a node.
 pub(crate) enum Note {
+    /// Asks the first shard which workspace this device is founding.
     Ask(Asker, PublicKey),
+    /// This node's answer to the question with this number.
     Answer(u64, Box<Founding>),
     /// Load this workspace for a survey under this generation.
     Load(RealmId, Generation),
@@ -60,19 +62,23 @@ pub(crate) enum Note {
 
 /// A question to all nodes.
 struct Question {
+    /// The number of nodes, this one included, that have not answered yet.
     unanswered: usize,
+    /// The slots that the answers so far hold for.
     covered: SlotSet,
     charge: Option<Charge>,
-    /// Taken as soon as the result is certain.
+    /// The callback for the result. It is taken and called as soon as the result is certain.
     then: Option<Then<Result<Option<RealmId>, Refusal>>>,
 }
 
 /// A survey in progress.
 struct Survey {
-    /// The generation of each slot that it is about. A slot is removed if one of its workspaces cannot be examined.
+    /// The generation of each slot that is being surveyed. A slot is removed if one of its workspaces cannot be examined.
     slots: HashMap<Slot, Generation>,
     has_failed: bool,
+    /// The workspaces whose examination has not begun.
     unchecked: Vec<RealmId>,
+    /// The number of workspaces that are being examined.
     checking: usize,
 }
 
@@ -84,6 +90,7 @@ pub(crate) struct Founders {
     /// The generation under which each slot was surveyed.
     surveyed: HashMap<Slot, Generation>,
     survey: Option<Survey>,
+    /// The questions that wait for the survey's end.
     waiting: Vec<(Asker, PublicKey)>,
     paused_until_ms: u64,
 }
@@ -99,22 +106,30 @@ impl Weald {
     ) {
         let here = self.env.directory.founding(&device, self.env.now.wall_ms);
         if here.is_some() || !self.env.placement.is_shared() {
-            return then(self, Ok(here), fx);
+            then(self, Ok(here), fx);
+            return;
         }
+
         let peers: Vec<_> = self.env.placement.peers().collect();
-        let charge = match self.sessions.charge_lookup(conn, peers.len() + 1, &self.env) {
+        let nodes = peers.len() + 1; // this node is asked too
+        let charge = match self.sessions.charge_lookup(conn, nodes, &self.env) {
             Ok(charge) => charge,
-            Err(refusal) => return then(self, Err(refusal), fx),
+            Err(refusal) => {
+                then(self, Err(refusal), fx);
+                return;
+            }
         };
+
         let number = self.sessions.founders.next_question;
         self.sessions.founders.next_question += 1;
         let question = Question {
-            unanswered: peers.len() + 1,
+            unanswered: nodes,
             covered: SlotSet::default(),
             charge,
             then: Some(Box::new(then)),
         };
         self.sessions.founders.questions.insert(number, question);
+
         post(
             SURVEYOR,
             Note::Ask(Asker::Shard(self.env.shard, number), device),
@@ -129,6 +144,7 @@ impl Weald {
                 codec::encode(&call),
                 fx,
                 move |weald, reply, fx| {
+                    // A node that cannot be reached counts as an answer that covers no slot.
                     let founding = reply.ok().and_then(|reply| FoundingReply::read(&reply));
                     weald.node_answered(number, founding.unwrap_or_default(), fx);
                 },
@@ -137,7 +153,9 @@ impl Weald {
     }
 
     pub(crate) fn on_founders_note(&mut self, note: Note, fx: &mut dyn Effects) {
-        let (founders, pending, env) = (&mut self.sessions.founders, &mut self.pending, &self.env);
+        let founders = &mut self.sessions.founders;
+        let pending = &mut self.pending;
+        let env = &self.env;
         match note {
             Note::Ask(asker, device) => founders.asked(asker, device, pending, env, fx),
             Note::Answer(number, founding) => self.node_answered(number, *founding, fx),
@@ -149,18 +167,25 @@ impl Weald {
         }
     }
 
+    /// Adds one node's answer to a question, and passes the result on once it is certain or all nodes have answered.
     fn node_answered(&mut self, number: u64, founding: Founding, fx: &mut dyn Effects) {
         let Some(question) = self.sessions.founders.questions.get_mut(&number) else {
             return;
         };
         question.unanswered -= 1;
         question.covered.extend(founding.slots.iter());
+
         let is_certain = founding.realm.is_some() || question.covered.iter().count() == SLOTS;
         let is_last = question.unanswered == 0;
-        let then = question.then.take_if(|_| is_certain || is_last);
+        let then = if is_certain || is_last {
+            question.then.take()
+        } else {
+            None
+        };
         if is_last && let Some(question) = self.sessions.founders.questions.remove(&number) {
             self.sessions.lookups.release(question.charge);
         }
+
         match then {
             Some(then) if is_certain => then(self, Ok(founding.realm), fx),
             Some(then) => then(self, Err(Refusal::OWNER_UNREACHABLE), fx),
@@ -194,14 +219,17 @@ impl Founders {
             .served_slots(env)
             .filter_map(|(slot, generation, is_surveyed)| (!is_surveyed).then_some((slot, generation)))
             .collect();
+
         if slots.is_empty()
             || env.shard != SURVEYOR
             || env.now.mono_ms < self.paused_until_ms
             || self.waiting.len() >= WAITING_MAX
             || env.directory.founding(&device, env.now.wall_ms).is_some()
         {
-            return self.tell_who_founds(asker, &device, env, fx);
+            self.tell_who_founds(asker, &device, env, fx);
+            return;
         }
+
         self.waiting.push((asker, device));
         if self.survey.is_none() {
             self.survey = Some(Survey {
@@ -217,13 +245,15 @@ impl Founders {
         }
     }
 
+    /// Sends this node's answer, which holds for the slots that have been surveyed.
     fn tell_who_founds(&self, asker: Asker, device: &PublicKey, env: &Env, fx: &mut dyn Effects) {
-        // In this order, so that a founder who has just been forgotten is not denied.
+        // The founder is looked up before the intact slots, so that a founder who has just been forgotten is not denied.
         let realm = env.directory.founding(device, env.now.wall_ms);
         let surveyed = self.served_slots(env).filter(|(_, _, is_surveyed)| *is_surveyed);
         let slots = env
             .directory
             .intact(surveyed.map(|(slot, generation, _)| (slot, generation)));
+
         let founding = Founding { realm, slots };
         match asker {
             Asker::Shard(shard, number) => post(shard, Note::Answer(number, Box::new(founding)), fx),
@@ -231,6 +261,7 @@ impl Founders {
         }
     }
 
+    /// Starts to examine those of the listed workspaces that lie in the survey's slots.
     fn workspaces_listed(
         &mut self,
         answer: Answer,
@@ -266,6 +297,8 @@ impl Founders {
             let Some(&generation) = survey.slots.get(&slot) else {
                 continue;
             };
+
+            // Only a workspace without an access set can have a founder, so only such a one is loaded.
             survey.checking += 1;
             let request = Request::Get(Partition::main(realm.clone()), records::HEAD.to_vec());
             pending.read(request, fx, move |weald, answer, fx| match answer {
@@ -274,12 +307,13 @@ impl Founders {
                     post(shard, Note::Load(realm, generation), fx);
                 }
                 answer => {
-                    let (founders, is_known) =
-                        (&mut weald.sessions.founders, matches!(answer, Answer::Get(Ok(_))));
+                    let is_known = matches!(answer, Answer::Get(Ok(_)));
+                    let founders = &mut weald.sessions.founders;
                     founders.workspace_checked(slot, is_known, &mut weald.pending, &weald.env, fx)
                 }
             });
         }
+
         let Some(survey) = self.survey.take_if(|survey| survey.checking == 0) else {
             return;
         };
@@ -292,6 +326,7 @@ impl Founders {
         }
     }
 
+    /// Ends the examination of one workspace in `slot`. `is_known` says whether its founders, if any, are known now.
     fn workspace_checked(
         &mut self,
         slot: Slot,
@@ -321,7 +356,7 @@ fn post(shard: usize, note: Note, fx: &mut dyn Effects) {
     fx.post(shard, Posted::Founders(note).into());
 }
 
-/// A [`Founding`].
+/// A [`Founding`] as it is encoded in the reply to another node.
 #[derive(Encode, Decode)]
 pub(crate) struct FoundingReply<'a> {
     #[b(0)]

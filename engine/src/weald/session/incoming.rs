@@ -20,7 +20,7 @@ use drover_storage::control::DirectoryKey;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
 
-/// A frame that is being handled, with its session and the realm that this is bound to, if any.
+/// A frame that is being handled, with its session and the session's realm, if it has one.
 pub(super) struct Incoming<'a> {
     pub(super) conn: ConnId,
     pub(super) message: &'a Bytes,
@@ -33,17 +33,17 @@ pub(super) struct Incoming<'a> {
 
 /// Why a frame was not served.
 pub(super) enum Unserved {
-    /// It is answered with this error.
+    /// The frame is answered with this error.
     Refused(Refusal),
-    /// It is answered with this error, and the connection is closed.
+    /// The frame is answered with this error, and the connection is closed.
     Fatal(Refusal),
     /// The device's grant has ended, so it is evicted.
     GrantOver,
-    /// It is dispatched again once the store has looked up these names.
+    /// The frame is dispatched again once the store has looked up these names.
     Lookup(Vec<DirectoryKey>),
-    /// It has been parked.
+    /// The frame has been parked, to be dispatched again later.
     Parked,
-    /// It gets no answer.
+    /// The frame gets no answer.
     Ignored,
 }
 
@@ -60,7 +60,7 @@ pub(super) fn is_read_only(realm: Option<&Realm>, env: &Env) -> bool {
 }
 
 impl Sessions {
-    /// Picks out what a connection's frame may touch.
+    /// Borrows the state that the handler of a connection's frame may touch.
     #[inline]
     pub(super) fn incoming<'a>(
         &'a mut self,
@@ -108,16 +108,17 @@ impl Incoming<'_> {
         self.realm.as_mut()?.devices.get_mut(self.session.device_idx)
     }
 
-    /// Checks that the owners of these names are known.
+    /// Checks that the owners of these names are known. On a shared store, asks for a lookup of those that are not.
     pub(super) fn require_names(&self, mut keys: Vec<DirectoryKey>) -> Result<(), Unserved> {
         keys.retain(|key| self.env.placement.is_shared() && !self.lookups.is_fresh(key));
-        match keys.is_empty() {
-            true => Ok(()),
-            false => Err(Unserved::Lookup(keys)),
+        if keys.is_empty() {
+            Ok(())
+        } else {
+            Err(Unserved::Lookup(keys))
         }
     }
 
-    /// [`Self::authorize`], which has an unknown group looked up.
+    /// Like [`Self::authorize`], but on a shared store an unknown group is looked up before it is refused.
     #[inline]
     pub(super) fn authorize_or_wait(
         &self,
@@ -136,11 +137,13 @@ impl Incoming<'_> {
     pub(super) fn authorize(&self, group: &GroupId, groups: &mut GroupTable) -> Result<GroupIdx, Refusal> {
         let bound = self.realm.as_deref().ok_or(Refusal::NO_WORKSPACE)?;
         if let Some(group_idx) = groups.find(group) {
-            return match groups[group_idx].realm == bound.index {
-                true => Ok(group_idx),
-                false => Err(Refusal::denied(Cause::GroupOfOtherWorkspace)),
-            };
+            if groups[group_idx].realm != bound.index {
+                return Err(Refusal::denied(Cause::GroupOfOtherWorkspace));
+            }
+            return Ok(group_idx);
         }
+
+        // The group is not on this shard yet, so the directory decides.
         let owner = self
             .env
             .directory

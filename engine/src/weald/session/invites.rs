@@ -20,29 +20,34 @@ use drover_wire::weald::invite::Fault;
 use drover_wire::weald::invite::{BUNDLE_BYTES_MAX, Record};
 use drover_wire::weald::invite_admin::{RefreshAnswer, Request, Response};
 
+/// Handles INVITE.
 pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unserved> {
     let request = Request::decode(body).map_err(Refusal::undecodable)?;
-    let (session, origin, env) = (&incoming.session, incoming.origin(), incoming.env);
+    let session = &incoming.session;
+    let origin = incoming.origin();
+    let env = incoming.env;
     let (realm_idx, device) = session.realm.zip(session.device).ok_or(Refusal::NO_WORKSPACE)?;
     let bare_refresh = env.directory.bare_refresh();
     let realm = incoming.realm.as_deref().ok_or(Refusal::STORE_UNAVAILABLE)?;
+
     let head = realm.chain.head.as_ref();
-    let authority = realm.is_authorizer(&device);
-    let member = head.is_some_and(|h| h.entries.contains(&EntryHash::of(&device, &realm.salt)));
+    let is_authorizer = realm.is_authorizer(&device);
+    let is_member = head.is_some_and(|h| h.entries.contains(&EntryHash::of(&device, &realm.salt)));
     let adds = matches!(request, Request::Create { .. } | Request::Refresh { .. });
     if let Some(refusal) = realm.terms.state.refusal(adds) {
         return Err(refusal.into());
     }
-    let entitled = match request {
+    let is_entitled = match request {
         Request::Authority => true,
-        Request::Refresh { .. } if bare_refresh => member,
-        _ => authority,
+        Request::Refresh { .. } if bare_refresh => is_member,
+        _ => is_authorizer,
     };
-    if !entitled {
+    if !is_entitled {
         return Err(Refusal::denied(Cause::NotAnAdministrator).into());
     }
+
     Ok(match request {
-        Request::Authority => Next::Answer(invite_frame(&Response::Authority(authority))),
+        Request::Authority => Next::Answer(invite_frame(&Response::Authority(is_authorizer))),
         Request::List => Next::Answer(invite_frame(&Response::List(list(realm, env.now.wall_ms)))),
         Request::Create { record } => Next::Operation(
             realm_idx,
@@ -61,8 +66,8 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
             ct,
         } => {
             let found = Token::from_slice(token).zip(GroupId::from_slice(group));
-            match found.filter(|_| (1..=BUNDLE_BYTES_MAX).contains(&ct.len())) {
-                Some((token, group)) => {
+            match found {
+                Some((token, group)) if (1..=BUNDLE_BYTES_MAX).contains(&ct.len()) => {
                     let refresh = Refresh {
                         origin,
                         token,
@@ -72,7 +77,7 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
                     };
                     Next::Operation(realm_idx, Box::new(refresh))
                 }
-                None => Next::Declined(
+                _ => Next::Declined(
                     refresh_frame(RefreshAnswer::Refused, env),
                     FrameTag::INVITE.declined(Cause::InviteInvalid),
                 ),
@@ -89,11 +94,14 @@ fn creation(
     device: &PublicKey,
     body: &[u8],
 ) -> Result<Creation, Unserved> {
-    let (env, wall_ms) = (incoming.env, incoming.env.now.wall_ms);
+    let env = incoming.env;
+    let wall_ms = env.now.wall_ms;
     let record = Record::decode(body).map_err(|error| Refusal::of(error, Cause::InviteInvalid))?;
     if record.issuer != *device {
         return Err(Refusal::denied(Cause::InviteInvalid).into());
     }
+
+    // Neither the record's groups nor its token may belong to another workspace.
     let root = GroupId(record.workspace);
     let mut names = uncached(std::iter::once(&root).chain(&record.scopes), env);
     names.push(token_key(&record.token));
@@ -114,7 +122,9 @@ fn creation(
     {
         return Err(Refusal::malformed(Cause::InviteTokenTaken).into());
     }
+
     let invite = Invite {
+        // A large record is kept in a separate partition instead.
         record: if body.len() <= RECORD_INLINE_BYTES {
             body.to_vec()
         } else {

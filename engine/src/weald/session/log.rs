@@ -9,6 +9,7 @@ use crate::weald::connection::{Computation, Waiting};
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE};
 use crate::weald::log::drops::{AnchorCommit, Ended};
+use crate::weald::log::indexes::FinishedRead;
 use crate::weald::log::ingest::Acknowledge;
 use crate::weald::log::reconcile::Reconciled;
 use crate::weald::log::replay::Replayed;
@@ -45,11 +46,16 @@ pub(super) fn send(
 /// Charges the device one frame, before the envelope is decoded. Returns whether the frame was charged earlier and
 /// has been parked since.
 pub(super) fn charge_send(incoming: &mut Incoming<'_>) -> Result<bool, Refusal> {
-    let (bound, env) = (incoming.session.realm, incoming.env);
+    let env = incoming.env;
+    let realm_idx = incoming.session.realm;
+
     let seen_before = std::mem::replace(&mut incoming.session.charged, true);
-    if !seen_before && let Some(device) = incoming.device() {
-        let charged = device.charge_frame(&env.config, env.now.wall_ms);
-        charged.inspect_err(|_| env.reached(bound, Limit::SendFrames))?;
+    if !seen_before
+        && let Some(device) = incoming.device()
+        && let Err(refusal) = device.charge_frame(&env.config, env.now.wall_ms)
+    {
+        env.reached(realm_idx, Limit::SendFrames);
+        return Err(refusal);
     }
     Ok(seen_before)
 }
@@ -62,15 +68,23 @@ pub(super) fn accept_envelope(
     seen_before: bool,
     fx: &mut dyn Effects,
 ) -> Result<Acknowledge, Unserved> {
-    let (bound, message, env) = (incoming.session.realm, incoming.message, incoming.env);
-    if !seen_before && let Some(device) = incoming.device() {
-        let charged = device.charge_bytes(envelope.ct.len() as u64, &env.config, env.now.wall_ms);
-        charged.inspect_err(|_| env.reached(bound, Limit::SendBytes))?;
+    let Incoming { message, env, .. } = *incoming;
+    let realm_idx = incoming.session.realm;
+
+    // A frame that was parked has been charged on its first pass.
+    if !seen_before
+        && let Some(device) = incoming.device()
+        && let Err(refusal) = device.charge_bytes(envelope.ct.len() as u64, &env.config, env.now.wall_ms)
+    {
+        env.reached(realm_idx, Limit::SendBytes);
+        return Err(refusal.into());
     }
+
     let group = incoming.authorize_or_wait(&envelope.group, &mut log.groups)?;
     Ok(log.accept_envelope(&mut incoming.member()?, group, envelope, message, env, fx)?)
 }
 
+/// Handles HANDSHAKE.
 pub(super) fn handshake(
     incoming: &mut Incoming<'_>,
     log: &mut Log,
@@ -78,7 +92,7 @@ pub(super) fn handshake(
     body: &[u8],
     fx: &mut dyn Effects,
 ) -> Result<Acknowledge, Unserved> {
-    let (message, env) = (incoming.message, incoming.env);
+    let Incoming { message, env, .. } = *incoming;
     let group = incoming.authorize_or_wait(&group, &mut log.groups)?;
     Ok(log.handshake(&mut incoming.member()?, group, body, message, env, fx)?)
 }
@@ -90,8 +104,10 @@ fn check_sub(
     group: GroupId,
     fx: &mut dyn Effects,
 ) -> Result<GroupIdx, Unserved> {
-    let (message, env) = (incoming.message, incoming.env);
-    let (known, subscribed) = (log.groups.find(&group), &incoming.session.subscribed);
+    let Incoming { message, env, .. } = *incoming;
+
+    let known = log.groups.find(&group);
+    let subscribed = &incoming.session.subscribed;
     if subscribed.len() >= GROUPS_PER_CONNECTION
         && known.is_none_or(|group_idx| !subscribed.contains(&group_idx))
     {
@@ -107,6 +123,7 @@ fn check_sub(
     if env.is_lease_overdue() {
         return Err(Refusal::LAPSED.into());
     }
+
     let group_idx = incoming.authorize_or_wait(&group, &mut log.groups)?;
     let member = &mut incoming.member()?;
     if !log.has_head(member, group_idx, Kind::ENVELOPES, message, env, fx)
@@ -117,6 +134,7 @@ fn check_sub(
     Ok(group_idx)
 }
 
+/// Handles RECON with a payload of ranges.
 pub(super) fn recon(
     incoming: &mut Incoming<'_>,
     log: &mut Log,
@@ -124,7 +142,7 @@ pub(super) fn recon(
     payload: &[u8],
     fx: &mut dyn Effects,
 ) -> Result<Reconciled, Unserved> {
-    let (message, env) = (incoming.message, incoming.env);
+    let Incoming { message, env, .. } = *incoming;
     let group = incoming.authorize_or_wait(&group, &mut log.groups)?;
     let ranges = recon::decode(payload).map_err(Refusal::undecodable)?;
     let begin = |head, sends| Computation::Payload(Answering::up_to(head, ranges, sends));
@@ -139,7 +157,7 @@ pub(super) fn recon_list(
     spans: Vec<Span>,
     fx: &mut dyn Effects,
 ) -> Result<Reconciled, Unserved> {
-    let (message, env) = (incoming.message, incoming.env);
+    let Incoming { message, env, .. } = *incoming;
     let group = incoming.authorize_or_wait(&group, &mut log.groups)?;
     let begin = |head, sends| Computation::List(ListAnswering::up_to(head, spans, sends));
     Ok(log.begin_recon(&mut incoming.member()?, group, message, env, fx, begin))
@@ -152,9 +170,10 @@ pub(super) fn drop_below(
     payload: &[u8],
     fx: &mut dyn Effects,
 ) -> Result<Option<Outbound>, Unserved> {
-    let (message, env) = (incoming.message, incoming.env);
+    let Incoming { message, env, .. } = *incoming;
     let request = drop::Request::decode(payload).map_err(Refusal::undecodable)?;
     let group = incoming.authorize_or_wait(&request.group, &mut log.groups)?;
+
     let verdict = log.drop_below(&mut incoming.member()?, group, &request, message, env, fx)?;
     if verdict.is_some() {
         fx.internal_refused(incoming.conn, FrameTag::DROP.declined(Cause::DropRefused));
@@ -173,16 +192,21 @@ impl Weald {
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Result<(), Unserved> {
-        let (realms, tenants, log) = (&mut self.realms, &mut self.tenants, &mut self.log);
+        let realms = &mut self.realms;
+        let tenants = &mut self.tenants;
+        let log = &mut self.log;
         let incoming = &mut self
             .sessions
             .incoming(conn, message, realms, tenants, &self.env)?;
         let group_idx = check_sub(incoming, log, group, fx)?;
+
+        // The map form has no SUB_ACK.
         if !incoming.session.map {
             let ack = message::sub_ack(group, log.groups[group_idx].head().max(from_seq));
             fx.open_stream(conn, group_idx.stream_number(), group.0, ack.clone());
             self.reply(conn, ack, fx);
         }
+
         if let Some((mut member, log, _)) = self.member(conn) {
             log.subscribe(&mut member, group_idx, from_seq, no_backfill);
         }
@@ -190,7 +214,7 @@ impl Weald {
         Ok(())
     }
 
-    /// Called when a replay begins, and when the outbox has room.
+    /// Continues a connection's replay. Called when the replay begins, and when the outbox has room.
     pub(crate) fn advance_replay(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         if let Some((mut member, log, env)) = self.member(conn) {
             let replayed = log.advance_replay(&mut member, env, fx);
@@ -198,6 +222,7 @@ impl Weald {
         }
     }
 
+    /// Passes a page that the store has read to the connection's replay.
     pub(crate) fn replay_read(
         &mut self,
         conn: ConnId,
@@ -210,16 +235,21 @@ impl Weald {
         }
     }
 
+    /// Acts on a replay's progress. When it has ended, a map SUB goes on with its next group.
     fn replayed(&mut self, conn: ConnId, replayed: Replayed, fx: &mut dyn Effects) {
         let (group, needs_recon) = match replayed {
             Replayed::Waiting => return,
-            Replayed::Stalled => return self.sessions.arm(conn, self.env.now.mono_ms + STALL_MS),
+            Replayed::Stalled => {
+                self.sessions.arm(conn, self.env.now.mono_ms + STALL_MS);
+                return;
+            }
             Replayed::Ended { group, needs_recon } => (group, needs_recon),
             Replayed::Failed(group) => {
                 self.refuse(conn, Refusal::STORE_UNAVAILABLE, fx);
                 (group, false)
             }
         };
+
         if let Some((mut member, log, env)) = self.member(conn) {
             log.end_replay(&mut member, group, needs_recon, env, fx);
         }
@@ -227,7 +257,7 @@ impl Weald {
         self.sessions.update_flow(conn, fx);
     }
 
-    /// Computes one step of the answer at the front of the queue.
+    /// Computes one step of the RECON answer whose turn it is.
     pub(crate) fn continue_recon(&mut self, fx: &mut dyn Effects) {
         while let Some((_, conn)) = self.log.answering.pop() {
             let Some((mut member, log, env)) = self.member(conn) else {
@@ -236,13 +266,15 @@ impl Weald {
             match std::mem::take(&mut member.session.waiting) {
                 Waiting::ReconJob(job) => {
                     let reconciled = log.step_recon(&mut member, job, env.config.recon_piece_items, env, fx);
-                    return self.reconciled(conn, reconciled, fx);
+                    self.reconciled(conn, reconciled, fx);
+                    return;
                 }
                 other => member.session.waiting = other,
             }
         }
     }
 
+    /// Passes a page that the store has read to the connection's RECON round.
     pub(crate) fn recon_read(
         &mut self,
         conn: ConnId,
@@ -255,6 +287,7 @@ impl Weald {
         }
     }
 
+    /// Sends a RECON round's answer or error, if the round has ended.
     pub(super) fn reconciled(&mut self, conn: ConnId, reconciled: Reconciled, fx: &mut dyn Effects) {
         match reconciled {
             Reconciled::Waiting => {}
@@ -275,19 +308,24 @@ impl Weald {
             self.log
                 .indexes_grew(entries.len(), &self.sessions.table, &self.env);
         }
+
         let realm_idx = self.log.groups[group].realm;
         let realm = self.realms.get(realm_idx);
         let restored_seq = realm.map_or(0, |realm| realm.first_seq);
-        let Some((waiters, is_read)) =
-            self.log
-                .index_read(ticket, group, answer, restored_seq, &self.env, fx)
+        let Some(FinishedRead {
+            waiters,
+            has_succeeded,
+        }) = self
+            .log
+            .index_read(ticket, group, answer, restored_seq, &self.env, fx)
         else {
             return;
         };
+
         for conn in waiters {
             match self.sessions.get(conn).map(|session| &session.waiting) {
-                Some(Waiting::Parked(_)) if is_read => self.sessions.retry.push(conn),
-                Some(Waiting::ReconJob(_)) if is_read => self.log.answering.push(realm_idx, conn),
+                Some(Waiting::Parked(_)) if has_succeeded => self.sessions.retry.push(conn),
+                Some(Waiting::ReconJob(_)) if has_succeeded => self.log.answering.push(realm_idx, conn),
                 Some(Waiting::Parked(_) | Waiting::ReconJob(_)) => {
                     self.answered_refusal(conn, Refusal::STORE_UNAVAILABLE, fx)
                 }
@@ -296,7 +334,7 @@ impl Weald {
         }
     }
 
-    /// Passes the answer to a DROP's request on.
+    /// Passes the store's answer to a running DROP, and acts on what follows from it.
     pub(crate) fn drop_stored(
         &mut self,
         ticket: Ticket,
@@ -310,26 +348,34 @@ impl Weald {
 
     /// Charges a DROP's commit to its workspace, and makes it.
     fn commit_anchors(&mut self, commit: AnchorCommit, fx: &mut dyn Effects) {
-        let (ticket, group) = (commit.ticket, commit.group);
+        let AnchorCommit { ticket, group, .. } = commit;
         let realm_idx = self.log.groups[group].realm;
+
+        // New anchors count as control records, so the workspace's present records have to be counted first.
         if commit.adds && self.realms.needs_census(realm_idx) {
-            return self.after_census(realm_idx, fx, move |weald, is_counted, fx| match is_counted {
-                true => weald.commit_anchors(commit, fx),
-                false => weald.drop_stored(ticket, group, Err(Refusal::STORE_UNAVAILABLE), fx),
+            self.after_census(realm_idx, fx, move |weald, is_counted, fx| {
+                if is_counted {
+                    weald.commit_anchors(commit, fx);
+                } else {
+                    weald.drop_stored(ticket, group, Err(Refusal::STORE_UNAVAILABLE), fx);
+                }
             });
+            return;
         }
+
         if commit.adds {
             let sizes = Sizes::of(&commit.partition, &commit.writes);
-            let realm = self.realms.get_mut(realm_idx).ok_or(Refusal::STORE_UNAVAILABLE);
-            let charged = realm.and_then(|realm| {
-                self.env.require_control_room(realm, &sizes, Purpose::Drop)?;
-                self.env.charge_ingress(realm, &sizes);
-                Ok(())
-            });
-            if let Err(refusal) = charged {
-                return self.drop_stored(ticket, group, Err(refusal), fx);
+            let Some(realm) = self.realms.get_mut(realm_idx) else {
+                self.drop_stored(ticket, group, Err(Refusal::STORE_UNAVAILABLE), fx);
+                return;
+            };
+            if let Err(refusal) = self.env.require_control_room(realm, &sizes, Purpose::Drop) {
+                self.drop_stored(ticket, group, Err(refusal), fx);
+                return;
             }
+            self.env.charge_ingress(realm, &sizes);
         }
+
         let batch = ControlBatch {
             writes: commit.writes,
             ..ControlBatch::default()
@@ -347,6 +393,7 @@ impl Weald {
         while let Some(commit) = self.log.drops.commits.pop_front() {
             self.commit_anchors(commit, fx);
         }
+
         while let Some(Ended { waiting, answer }) = self.log.drops.ended.pop_front() {
             self.sessions.retry.extend(waiting);
             match answer {

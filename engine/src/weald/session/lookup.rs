@@ -27,8 +27,9 @@ type Owners = HashMap<DirectoryKey, Option<RealmId>>;
 /// A shard's lookups.
 #[derive(Default)]
 pub(crate) struct Lookups {
-    /// Requests in flight for connections that belong to no workspace: in all, and by source.
+    /// The number of requests in flight for connections that belong to no workspace.
     in_flight: usize,
+    /// The same requests as in `in_flight`, counted by their connection's source.
     by_source: HashMap<Box<str>, usize>,
     /// The store's answers, while the frame that waited for them is dispatched.
     fresh: Owners,
@@ -41,11 +42,12 @@ pub(crate) struct Charge {
 }
 
 impl Lookups {
+    /// Whether the store has just looked this name up for the frame that is being dispatched.
     pub(super) fn is_fresh(&self, key: &DirectoryKey) -> bool {
         self.fresh.contains_key(key)
     }
 
-    /// The workspace of an invite token, once the frame has required its name.
+    /// The workspace of an invite token. The frame's handler must have passed the token to `require_names` first.
     pub(crate) fn token_owner(&self, token: &Token, env: &Env) -> Option<RealmId> {
         match self.fresh.get(&token_key(token)) {
             Some(owner) => owner.clone(),
@@ -53,11 +55,13 @@ impl Lookups {
         }
     }
 
+    /// Counts requests against a source. `None` if they would exceed its limit or the shard's.
     fn charge(&mut self, source: &str, requests: usize) -> Option<Charge> {
         let of_source = self.by_source.get(source).copied().unwrap_or_default() + requests;
         if of_source > LOOKUPS_PER_SOURCE || self.in_flight + requests > LOOKUPS_MAX {
             return None;
         }
+
         self.in_flight += requests;
         self.by_source.insert(source.into(), of_source);
         let source = source.into();
@@ -76,7 +80,7 @@ impl Lookups {
     }
 }
 
-/// The keys of those groups that only the store can tell the owner of.
+/// The directory keys of the groups whose owner is not in memory and has to be looked up in a shared store.
 pub(crate) fn uncached<'a>(groups: impl IntoIterator<Item = &'a GroupId>, env: &Env) -> Vec<DirectoryKey> {
     if !env.placement.is_shared() {
         return Vec::new();
@@ -100,11 +104,12 @@ impl Sessions {
         let Some(session) = self.table.get(conn).filter(|session| session.realm.is_none()) else {
             return Ok(None);
         };
-        let charge = self.lookups.charge(&session.peer.source, requests);
-        charge.map(Some).ok_or_else(|| {
+
+        let Some(charge) = self.lookups.charge(&session.peer.source, requests) else {
             env.log_limit("lookups", FIXED);
-            Refusal::plain(Code::Backpressure, Cause::TooManyLookups)
-        })
+            return Err(Refusal::plain(Code::Backpressure, Cause::TooManyLookups));
+        };
+        Ok(Some(charge))
     }
 }
 
@@ -118,12 +123,17 @@ impl Weald {
         then: impl FnOnce(&mut Self, Result<Owners, Refusal>, &mut dyn Effects) + Send + 'static,
     ) {
         if keys.is_empty() {
-            return then(self, Ok(Owners::new()), fx);
+            then(self, Ok(Owners::new()), fx);
+            return;
         }
         let charge = match self.sessions.charge_lookup(conn, keys.len(), &self.env) {
             Ok(charge) => charge,
-            Err(refusal) => return then(self, Err(refusal), fx),
+            Err(refusal) => {
+                then(self, Err(refusal), fx);
+                return;
+            }
         };
+
         self.pending
             .read(Request::Lookup(keys.clone()), fx, move |weald, answer, fx| {
                 weald.sessions.lookups.release(charge);
@@ -150,16 +160,18 @@ impl Weald {
             session.waiting = Waiting::Lookup(message.clone());
             session.charged = true;
         }
+
         self.look_up(conn, keys, fx, move |weald, owners, fx| {
-            let Some(Waiting::Lookup(message)) = weald
-                .sessions
-                .get_mut(conn)
-                .map(|s| std::mem::take(&mut s.waiting))
-            else {
+            let Some(session) = weald.sessions.get_mut(conn) else {
+                return;
+            };
+            let Waiting::Lookup(message) = std::mem::take(&mut session.waiting) else {
                 return; // the session has ended
             };
+
             match owners {
                 Ok(owners) => {
+                    // The answers hold only for this frame, since another node may claim a missing name at any time.
                     weald.sessions.lookups.fresh = owners;
                     weald.dispatch(conn, message, fx);
                     weald.sessions.lookups.fresh = Owners::new();

@@ -3,13 +3,13 @@
 //! that have one. One SUB may name several groups, which are replayed one after another without SUB_ACK, and a SEND is
 //! acknowledged with the stored envelope, so a duplicate's original may have to be read back.
 
-use super::dispatch::undecodable;
+use super::dispatch::{UNDECODED_TAG, undecodable};
 use super::incoming::Unserved;
 use super::{auth, log};
 use crate::core::Cause;
 use crate::core::effects::Effects;
 use crate::core::event::ConnId;
-use crate::weald::connection::{Allowed, State, Waiting, allowed, needs_its_answer, why_not_allowed};
+use crate::weald::connection::{State, Waiting, needs_its_answer};
 use crate::weald::log::ingest::Acknowledge;
 use crate::weald::refusal::Refusal;
 use crate::weald::{Weald, message};
@@ -23,6 +23,7 @@ use drover_wire::weald::map::MapFrame;
 use std::collections::VecDeque;
 
 impl Weald {
+    /// Decodes a message of the map form, checks it, and passes it to the handler of its frame type.
     pub(super) fn serve_map(
         &mut self,
         conn: ConnId,
@@ -30,10 +31,13 @@ impl Weald {
         fx: &mut dyn Effects,
     ) -> Result<(), Unserved> {
         if !self.env.config.map_dialect {
-            self.env.metrics.frames_in[0].add(1);
+            self.env.metrics.frames_in[UNDECODED_TAG].add(1);
             return Err(Refusal::plain(Code::NoncanonicalCbor, Cause::MapFormOff).into());
         }
-        let (realms, tenants, log) = (&mut self.realms, &mut self.tenants, &mut self.log);
+
+        let realms = &mut self.realms;
+        let tenants = &mut self.tenants;
+        let log = &mut self.log;
         let incoming = &mut self
             .sessions
             .incoming(conn, message, realms, tenants, &self.env)?;
@@ -42,34 +46,21 @@ impl Weald {
             incoming.session.map = drover_wire::weald::map::is_connect(message);
         }
         let frame = MapFrame::decode(message).map_err(|error| undecodable(error, incoming.env))?;
+
         // The state check and the gates are those of the frame's counterpart in the array form.
-        let counterpart = match &frame {
-            MapFrame::Sub { groups, .. } => {
-                let group = groups.iter().next().map_or(GroupId([0; 32]), |g| GroupId(*g));
-                Some(Frame::Sub { group, from_seq: 0 })
-            }
-            MapFrame::Send(_) => Some(Frame::Send { envelope: &[] }),
-            MapFrame::ReconList { group, .. } => Some(Frame::Recon {
-                group: *group,
-                payload: &[],
-            }),
-            other => other.to_frame(),
-        };
-        let Some(counterpart) = counterpart else {
+        let Some(counterpart) = array_counterpart(&frame) else {
             return Err(Unserved::Fatal(Refusal::malformed(Cause::FrameOnlyForRelay)));
         };
-        if allowed(incoming.session.state, &counterpart) == Allowed::No {
-            let cause = why_not_allowed(incoming.session.state, &counterpart);
-            return Err(Unserved::Fatal(Refusal::malformed(cause)));
-        }
+        incoming.require_allowed(&counterpart)?;
         incoming.count(&counterpart);
         if needs_its_answer(&counterpart) && fx.internal_is_lost(conn) {
             return Err(Unserved::Ignored);
         }
         incoming.pass_gates_of(&counterpart)?;
+
         match frame {
             MapFrame::Connect { version, groups } => {
-                for out in auth::connect(incoming, version, groups, true)? {
+                for out in auth::connect(incoming, version, groups, auth::Form::Map)? {
                     self.reply(conn, out, fx);
                 }
             }
@@ -82,8 +73,12 @@ impl Weald {
                 from_seq,
                 no_backfill,
             } => {
-                let (from, none) = (from_seq.unwrap_or(0), no_backfill.unwrap_or(false));
-                incoming.session.subs = groups.iter().map(|g| (GroupId(*g), from, none)).collect();
+                let from_seq = from_seq.unwrap_or(0);
+                let no_backfill = no_backfill.unwrap_or(false);
+                incoming.session.subs = groups
+                    .iter()
+                    .map(|g| (GroupId(*g), from_seq, no_backfill))
+                    .collect();
                 self.next_sub(conn, message, fx);
             }
             MapFrame::Recon { group, payload } => {
@@ -130,6 +125,7 @@ impl Weald {
         }
     }
 
+    /// Acknowledges a duplicate SEND with its original, which the store has just read.
     pub(crate) fn duplicate_read(
         &mut self,
         conn: ConnId,
@@ -144,15 +140,34 @@ impl Weald {
     }
 }
 
+/// A frame of the array form that has the same state check and gates as `frame`. `None` if only the relay sends it.
+fn array_counterpart<'a>(frame: &MapFrame<'a>) -> Option<Frame<'a>> {
+    match frame {
+        MapFrame::Sub { groups, .. } => {
+            let group = groups.iter().next().map_or(GroupId([0; 32]), |g| GroupId(*g));
+            Some(Frame::Sub { group, from_seq: 0 })
+        }
+        MapFrame::Send(_) => Some(Frame::Send { envelope: &[] }),
+        MapFrame::ReconList { group, .. } => Some(Frame::Recon {
+            group: *group,
+            payload: &[],
+        }),
+        other => other.to_frame(),
+    }
+}
+
 /// Encodes a map SUB for the remaining groups.
 fn remaining_sub(rest: &VecDeque<(GroupId, u64, bool)>) -> Vec<u8> {
     let groups: List32Buf = rest.iter().map(|(group, _, _)| group.0).collect();
-    let (from, none) = rest.front().map_or((0, false), |(_, from, none)| (*from, *none));
+    let (from_seq, no_backfill) = rest
+        .front()
+        .map_or((0, false), |&(_, from_seq, no_backfill)| (from_seq, no_backfill));
+
     let mut out = Vec::new();
     MapFrame::Sub {
         groups: groups.as_list(),
-        from_seq: Some(from),
-        no_backfill: Some(none),
+        from_seq: Some(from_seq),
+        no_backfill: Some(no_backfill),
     }
     .encode(&mut out);
     out

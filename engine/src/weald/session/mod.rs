@@ -79,7 +79,7 @@ impl Sessions {
         self.table.get_mut(conn)
     }
 
-    /// The connections that the realm's terms no longer allow, each with its error. The oldest stay.
+    /// The connections that the realm's terms no longer allow, each with its error. The oldest connections stay.
     pub(crate) fn excess(&self, realm: &Realm, env: &Env) -> Vec<(ConnId, Refusal)> {
         let limit = realm.terms.connections.or(env.directory.defaults().connections);
         let (kept, refusal) = match (realm.terms.state.refusal(false), limit) {
@@ -87,6 +87,7 @@ impl Sessions {
             (_, Some(limit)) => (limit, too_many_connections(limit)),
             (_, None) => return Vec::new(),
         };
+
         let mut conns: Vec<ConnId> = realm.connections().collect();
         conns.sort_unstable_by_key(|conn| (self.get(*conn).map(|session| session.opened_ms), *conn));
         let kept = usize::try_from(kept).unwrap_or(usize::MAX);
@@ -101,12 +102,14 @@ impl Weald {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
-        let (realm, entry) = (session.realm.take(), session.entry);
+        let realm = session.realm.take();
+        let entry = session.entry;
         let was_ready = session.state == State::Ready;
         session.state = State::Closed;
         session.waiting = Waiting::No;
         session.admitting = None;
         session.read_ahead = None;
+
         let subscribed = std::mem::take(&mut session.subscribed);
         if session.media.take().is_some() {
             let meter = realm.map(|realm| self.tenants.meter(realm));
@@ -117,6 +120,7 @@ impl Weald {
                 group.subscribers.retain(|s| s.conn != conn);
             }
         }
+
         if let (Some(realm_idx), Some(entry)) = (realm, entry)
             && let Some(realm) = self.realms.get_mut(realm_idx)
         {

@@ -18,7 +18,7 @@ use drover_wire::weald::blob::Request;
 use drover_wire::weald::error::Code;
 
 /// An operation, and the realm in which it is to be queued.
-type Checked = (RealmIdx, Box<dyn Operation<Part = Objects>>);
+type RealmOperation = (RealmIdx, Box<dyn Operation<Part = Objects>>);
 
 /// The group that a BLOB request names, if any.
 fn group_of<'a>(request: &'a Request<'_>) -> Option<&'a GroupId> {
@@ -51,22 +51,38 @@ fn needs_its_answer(request: &Request<'_>) -> bool {
     )
 }
 
+/// Whether a request may store or change anything.
+fn writes(request: &Request<'_>) -> bool {
+    matches!(
+        request,
+        Request::Put { .. }
+            | Request::MultipartPart { .. }
+            | Request::MultipartComplete { .. }
+            | Request::MultipartAbort { .. }
+            | Request::Control(_)
+            | Request::Manifest(_)
+            | Request::Policy(_)
+            | Request::Destruction(_)
+            | Request::Resolution(_)
+    )
+}
+
 /// Handles a BLOB frame: a retention request, or an [`object_request`].
 pub(super) fn blob(
     incoming: &mut Incoming<'_>,
     groups: &mut GroupTable,
     payload: &[u8],
     fx: &dyn Effects,
-) -> Result<Checked, Unserved> {
+) -> Result<RealmOperation, Unserved> {
     let request = Request::decode(payload).map_err(Refusal::undecodable)?;
     if needs_its_answer(&request) && fx.internal_is_lost(incoming.conn) {
         return Err(Unserved::Ignored);
     }
-    let writes = matches!(request.form(), 1 | 3..=9 | 11);
-    if writes {
+    if writes(&request) {
         incoming.pass(&[Gate::Writable, Gate::Granted])?;
     }
     incoming.require_names(uncached(group_of(&request), incoming.env))?;
+
     let (group, kind) = match request {
         Request::Control(control) => (control.group, Kind::Control(control)),
         Request::Manifest(manifest) => (manifest.group, Kind::Manifest(manifest)),
@@ -76,12 +92,14 @@ pub(super) fn blob(
         Request::Position { group } => (group, Kind::Position),
         other => return Ok(object_request(incoming, groups, other)?),
     };
+
     let group_idx = incoming.authorize(&group, groups).map_err(|refusal| match kind {
         // For controls and resolutions, the error does not reveal why the group was refused.
         Kind::Control(_) | Kind::Resolution(_) => Refusal::denied(refusal.cause),
         _ => refusal,
     })?;
     charge_chain(incoming)?;
+
     let request = RetentionRequest {
         origin: incoming.origin(),
         group,
@@ -108,14 +126,16 @@ fn object_request(
     incoming: &mut Incoming<'_>,
     groups: &mut GroupTable,
     request: Request<'_>,
-) -> Result<Checked, Refusal> {
-    let (conn, session, env) = (incoming.conn, &incoming.session, incoming.env);
+) -> Result<RealmOperation, Refusal> {
+    let Incoming { conn, env, .. } = *incoming;
+    let session = &incoming.session;
     let (realm_idx, entry) = session.realm.zip(session.entry).ok_or(Refusal::NO_WORKSPACE)?;
     let client = object::Client {
         conn,
         entry,
         device: session.device_idx,
     };
+
     if let Request::Put { group, .. }
     | Request::Get { group, .. }
     | Request::List { group, .. }
@@ -123,10 +143,13 @@ fn object_request(
     {
         incoming.authorize(group, groups)?;
     }
+
+    // An abort is charged to the budget for retention requests, and all other requests to the one for objects.
     let is_abort = matches!(request, Request::MultipartAbort { .. });
     if is_abort {
         charge_chain(incoming)?;
     }
+
     let blobs = env
         .directory
         .blobs()
@@ -158,6 +181,7 @@ fn object_request(
         Request::MultipartAbort { session } => multipart::abort(upload(session)?),
         _ => return Err(Refusal::malformed(Cause::FrameOnlyForRelay)),
     };
+
     let realm = incoming.realm.as_deref_mut().ok_or(Refusal::STORE_UNAVAILABLE)?;
     if !is_abort {
         client.budget(realm)?.request(env.now.wall_ms)?;

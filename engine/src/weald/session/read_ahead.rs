@@ -19,7 +19,7 @@ use drover_media::MediaFrame;
 use drover_media::limits::CT_BYTES_MAX;
 
 impl Sessions {
-    /// Keeps reading a connection that has a call. Its BLOB request is about to begin.
+    /// Keeps reading a connection that has a call. Called just before its BLOB request begins.
     pub(crate) fn read_ahead_for_call(&mut self, conn: ConnId) {
         if let Some(session) = self.get_mut(conn).filter(|session| session.media.is_some()) {
             session.read_ahead.get_or_insert_default();

@@ -10,6 +10,7 @@ use crate::weald::realtime::{Realtime, live};
 use drover_media::MediaFrame;
 use drover_wire::id::GroupId;
 
+/// Handles CALL: updates the call's membership, and forwards the frame to the group.
 pub(super) fn call(
     incoming: &mut Incoming<'_>,
     realtime: &mut Realtime,
@@ -17,16 +18,18 @@ pub(super) fn call(
     call: &Call,
     fx: &mut dyn Effects,
 ) -> Result<(), Unserved> {
-    let (message, env) = (incoming.message, incoming.env);
+    let Incoming { message, env, .. } = *incoming;
     let calls_max = call.check(&env.config)?;
     incoming.charge_frame(|b| &mut b.call, CALL_PER_MINUTE)?;
     let group = incoming.authorize_or_wait(&call.group, groups)?;
+
     let member = &mut incoming.member()?;
     realtime.call(member, call, calls_max, env)?;
     realtime.forward_call(member, (group, &mut groups[group]), call, message, env, fx);
     Ok(())
 }
 
+/// Handles LIVE, which is forwarded to the group and not stored.
 pub(super) fn live(
     incoming: &mut Incoming<'_>,
     groups: &mut GroupTable,
@@ -34,31 +37,30 @@ pub(super) fn live(
     ct: &[u8],
     fx: &mut dyn Effects,
 ) -> Result<(), Unserved> {
-    let (message, env) = (incoming.message, incoming.env);
+    let Incoming { message, env, .. } = *incoming;
     live::check(ct, &env.config)?;
-    incoming
-        .charge_window(
-            |b| &mut b.live,
-            env.config.live_frames_per_minute,
-            Cause::LiveRate,
-        )
-        .inspect_err(|_| env.log_limit("live_frames", "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE"))?;
+    let limit = env.config.live_frames_per_minute;
+    if let Err(refusal) = incoming.charge_window(|b| &mut b.live, limit, Cause::LiveRate) {
+        env.log_limit("live_frames", "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE");
+        return Err(refusal.into());
+    }
     let group = incoming.authorize_or_wait(&group, groups)?;
+
     let member = &mut incoming.member()?;
     live::forward(member, (group, &mut groups[group]), ct.len(), message, env, fx);
     Ok(())
 }
 
 impl Weald {
+    /// Forwards a MEDIA frame to its call, and counts the bytes sent as the workspace's usage.
     #[inline]
     pub(crate) fn media(&mut self, conn: ConnId, frame: &MediaFrame, message: Inbound, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
-        match (
-            self.realtime.media(conn, session, frame, message, &self.env, fx),
-            session.realm,
-        ) {
+
+        let forwarded = self.realtime.media(conn, session, frame, message, &self.env, fx);
+        match (forwarded, session.realm) {
             (Ok(bytes), Some(realm)) => self.tenants.meter(realm).sent(bytes),
             (Ok(_), None) => {}
             (Err(refusal), _) => self.refuse(conn, refusal, fx),
