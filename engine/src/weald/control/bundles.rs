@@ -24,8 +24,17 @@ pub(crate) struct BundleRead {
     group: GroupId,
     /// The invite's record, if it is small enough to be kept in memory.
     record: Option<Vec<u8>>,
+    /// When the invite was stored, which counts as the upload time of the bundles in its record.
     stored_ms: u64,
+    /// The group's refreshed bundles, in the order in which their ciphertexts are read.
     refreshed: Vec<Refreshed>,
+}
+
+/// One bundle of the requested group, with the time by which the answer is sorted.
+struct Upload<'a> {
+    uploaded_ms: u64,
+    epoch: u64,
+    ct: &'a [u8],
 }
 
 /// The partition of a realm's large invite records and refreshed bundles.
@@ -43,6 +52,7 @@ pub(crate) fn bundle_key(token: &Token, group: &[u8; 32], epoch: u64) -> Vec<u8>
     records::key(b"bundle/", &[&token.0, group, &epoch.to_be_bytes()])
 }
 
+/// Serves a JOIN that asks for an invite's bundles for one group.
 pub(super) fn read_bundles(
     realm: &Realm,
     origin: Origin,
@@ -64,8 +74,11 @@ pub(super) fn read_bundles(
             Response::Bundles(Vec::new()).encode(),
             cause,
         ));
-        return cx.respond(origin, answer);
+        cx.respond(origin, answer);
+        return;
     };
+
+    // Read the refreshed bundles, and last the record unless it is in memory. `bundles_read` relies on this order.
     let refreshed: Vec<Refreshed> = invite
         .refreshed
         .iter()
@@ -80,6 +93,7 @@ pub(super) fn read_bundles(
     if record.is_none() {
         keys.push(record_key(&token));
     }
+
     let read = BundleRead {
         origin,
         group,
@@ -93,14 +107,17 @@ pub(super) fn read_bundles(
     });
 }
 
+/// Responds with the group's bundles: those in the invite's record, and the refreshed ones that the store has read.
 fn bundles_read(
     read: &BundleRead,
     values: Result<Vec<Option<Bytes>>, StoreError>,
     cx: &mut Context<'_, Control>,
 ) {
     let Ok(values) = values else {
-        return cx.respond(read.origin, Err(Refusal::STORE_UNAVAILABLE));
+        cx.respond(read.origin, Err(Refusal::STORE_UNAVAILABLE));
+        return;
     };
+
     let stored = read
         .record
         .as_deref()
@@ -110,23 +127,31 @@ fn bundles_read(
         .iter()
         .flat_map(|r| &r.bundles)
         .filter(|(g, _, _)| *g == read.group);
-    let mut bundles: Vec<(u64, u64, &[u8])> = issued
-        .map(|(_, epoch, ct)| (read.stored_ms, *epoch, ct.as_slice()))
+    let mut uploads: Vec<Upload<'_>> = issued
+        .map(|(_, epoch, ct)| Upload {
+            uploaded_ms: read.stored_ms,
+            epoch: *epoch,
+            ct: ct.as_slice(),
+        })
         .collect();
-    bundles.extend(
-        read.refreshed
-            .iter()
-            .zip(&values)
-            .filter_map(|(meta, ct)| Some((meta.uploaded_ms, meta.epoch, ct.as_deref()?))),
-    );
+    for (refreshed, ct) in read.refreshed.iter().zip(&values) {
+        if let Some(ct) = ct.as_deref() {
+            uploads.push(Upload {
+                uploaded_ms: refreshed.uploaded_ms,
+                epoch: refreshed.epoch,
+                ct,
+            });
+        }
+    }
+
     // Newest upload first, then the higher epoch.
-    bundles.sort_by_key(|(uploaded, epoch, _)| std::cmp::Reverse((*uploaded, *epoch)));
-    let bundles = bundles
+    uploads.sort_by_key(|upload| std::cmp::Reverse((upload.uploaded_ms, upload.epoch)));
+    let bundles = uploads
         .into_iter()
-        .map(|(_, epoch, ct)| Bundle {
+        .map(|upload| Bundle {
             group: read.group,
-            epoch,
-            ct,
+            epoch: upload.epoch,
+            ct: upload.ct,
         })
         .collect();
     cx.respond(
@@ -135,6 +160,7 @@ fn bundles_read(
     );
 }
 
+/// Serves a JOIN that asks for an invite's signed record. A large record is read from the store.
 pub(super) fn read_record(realm: &Realm, origin: Origin, token: &[u8], cx: &mut Context<'_, Control>) {
     let wall_ms = cx.now.wall_ms;
     let live = Token::from_slice(token).and_then(|t| Some((t, realm.live_invite(&t, wall_ms)?)));
@@ -176,8 +202,10 @@ fn record_read(
     cx: &mut Context<'_, Control>,
 ) {
     if values.is_err() && cx.placement.is_shared() {
-        return cx.respond(origin, Err(Refusal::STORE_UNAVAILABLE));
+        cx.respond(origin, Err(Refusal::STORE_UNAVAILABLE));
+        return;
     }
+
     let record = values
         .ok()
         .and_then(|mut v| v.pop().flatten())

@@ -32,7 +32,7 @@ pub(crate) struct Creation {
 
 /// A create request for a token that is already taken. It succeeds only if it repeats the stored record.
 #[derive(Debug)]
-pub(crate) struct Recreated {
+pub(crate) struct Repetition {
     origin: Origin,
     token: Token,
     body: Bytes,
@@ -48,44 +48,44 @@ impl Operation for Creation {
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let creation = self;
         let Creation { origin, token, .. } = *creation;
+
+        // This workspace has the token already, so the request may be a repetition.
         if let Some(existing) = realm.invites.get(&token) {
-            let recreated = Recreated {
+            let repetition = Repetition {
                 origin,
                 token,
                 body: creation.body,
             };
             if existing.state != InviteState::Live {
-                return recreated_read(recreated, Ok(Vec::new()), cx);
-            }
-            if !existing.record.is_empty() {
+                // The token of a spent or revoked invite is refused, whatever the record.
+                answer_repetition(repetition, Ok(Vec::new()), cx);
+            } else if !existing.record.is_empty() {
                 let stored = Bytes::from(existing.record.clone());
-                return recreated_read(recreated, Ok(vec![Some(stored)]), cx);
+                answer_repetition(repetition, Ok(vec![Some(stored)]), cx);
+            } else {
+                let partition = invites_partition(&realm.id);
+                cx.multi_get(partition, vec![record_key(&token)], move |_, values, cx| {
+                    answer_repetition(repetition, values, cx)
+                });
             }
-            let partition = invites_partition(&realm.id);
-            return cx.multi_get(partition, vec![record_key(&token)], move |_, values, cx| {
-                recreated_read(recreated, values, cx)
-            });
+            return;
         }
         if cx.directory.token(&token).is_some() {
-            return recreated_read(
-                Recreated {
-                    origin,
-                    token,
-                    body: creation.body,
-                },
-                Ok(Vec::new()),
-                cx,
-            );
+            cx.refuse(origin.conn, Refusal::malformed(Cause::InviteTokenTaken));
+            return;
         }
+
         if creation.invite.record.is_empty() {
+            // The record is too large to be kept in the invite, so it is stored first.
             let partition = invites_partition(&realm.id);
             let writes = vec![records::put_raw(record_key(&token), creation.body.clone())];
             let commit = Commit::writes(origin, writes).in_partition(partition);
-            return cx.commit(realm.index, commit, move |_, realm, cx| {
+            cx.commit(realm.index, commit, move |_, realm, cx| {
                 commit_invite(realm, creation, cx)
             });
+        } else {
+            commit_invite(realm, creation, cx);
         }
-        commit_invite(realm, creation, cx);
     }
 }
 
@@ -107,6 +107,7 @@ fn commit_invite(realm: &Realm, creation: Box<Creation>, cx: &mut Context<'_, Co
     });
 }
 
+/// Applies a committed invite to memory, and answers the request.
 fn created(realm: &mut Realm, creation: Creation, cx: &mut Context<'_, Control>) {
     realm.invites.insert(creation.token, creation.invite);
     cx.directory.claimed_token(creation.token, &realm.id);
@@ -119,24 +120,17 @@ fn created(realm: &mut Realm, creation: Creation, cx: &mut Context<'_, Control>)
 }
 
 /// Acknowledges a create request that repeats the stored record, and refuses any other record with that token.
-fn recreated_read(
-    recreated: Recreated,
+fn answer_repetition(
+    repetition: Repetition,
     values: Result<Vec<Option<Bytes>>, StoreError>,
     cx: &mut Context<'_, Control>,
 ) {
-    let conn = recreated.origin.conn;
+    let conn = repetition.origin.conn;
+    let is_same_record = |stored: &Option<Bytes>| stored.as_ref() == Some(&repetition.body);
     match values {
-        Ok(values)
-            if values
-                .first()
-                .is_some_and(|v| v.as_ref() == Some(&recreated.body)) =>
-        {
-            cx.answer(
-                conn,
-                invite_frame(&Response::Created {
-                    token: &recreated.token.0,
-                }),
-            );
+        Ok(values) if values.first().is_some_and(is_same_record) => {
+            let token = &repetition.token.0;
+            cx.answer(conn, invite_frame(&Response::Created { token }));
         }
         Ok(_) => cx.refuse(conn, Refusal::malformed(Cause::InviteTokenTaken)),
         Err(_) => cx.refuse(conn, Refusal::STORE_UNAVAILABLE),

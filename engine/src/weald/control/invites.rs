@@ -14,6 +14,7 @@ pub(crate) fn invite_frame(response: &Response<'_>) -> Outbound {
     message::frame(&Frame::Invite { body: &body })
 }
 
+/// The answer to a refresh. With `Directory::set_bare_refresh`, every outcome gets the same answer.
 pub(crate) fn refresh_frame(answer: RefreshAnswer, env: &Env) -> Outbound {
     let answer = if env.directory.bare_refresh() {
         RefreshAnswer::Bare
@@ -32,6 +33,7 @@ pub(crate) fn list(realm: &Realm, wall_ms: u64) -> Vec<Summary> {
         .filter(|(_, i)| i.state == InviteState::Live && wall_ms < i.expires_ms && !i.bootstrap)
         .collect();
     live.sort_by_key(|(token, invite)| (invite.stored_ms, **token));
+
     live.into_iter()
         .map(|(token, invite)| Summary {
             token: *token,

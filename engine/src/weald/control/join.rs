@@ -34,6 +34,7 @@ pub(crate) struct Reserve {
     token: Token,
     nonce: Nonce,
     device_hash: EntryHash,
+    /// The salted hash of the client's source address.
     source: [u8; 32],
     /// The code in canonical form; `None` if it is malformed.
     code: Option<[u8; 12]>,
@@ -44,35 +45,39 @@ pub(crate) struct Reserve {
 pub(crate) struct CodeAttempt(Reserve);
 
 impl CodeAttempt {
+    /// Continues with the result of the hash: a code that matches goes on to take a seat, and any other is refused.
     pub(crate) fn checked(self, realm: RealmIdx, matches: bool, cx: &mut Context<'_, Control>) {
-        match matches {
-            true => cx.enqueue(realm, TakeSeat(self.0)),
-            false => cx.respond(self.0.origin, Err(join_refused(Cause::WrongCode))),
+        if matches {
+            cx.enqueue(realm, TakeSeat(self.0));
+        } else {
+            cx.respond(self.0.origin, Err(join_refused(Cause::WrongCode)));
         }
     }
 
-    /// The queue of hashes is full, so the attempt is refunded.
+    /// Refunds the attempt of a code that was not hashed because the queue of hashes is full.
     pub(crate) fn unchecked(self, realm: RealmIdx, cx: &mut Context<'_, Control>) {
         cx.enqueue(realm, Refund(self.0));
     }
 }
 
 /// A counted attempt whose commit is in flight.
-pub(crate) struct Charged {
+pub(crate) struct CountedAttempt {
     pub(crate) reserve: Reserve,
     attempt: Attempt,
+    /// The sources whose expired attempt records the commit removes.
     swept: Vec<[u8; 32]>,
     /// Whether the attempt is within the limits, so that its code is checked.
     proceed: bool,
 }
 
 /// The decision on a seat and the records that it changes, applied to memory after the commit.
-pub(crate) struct Seated {
+pub(crate) struct SeatDecision {
     pub(crate) reserve: Reserve,
     attempt: Option<Attempt>,
     invite: Option<Invite>,
     seats: Vec<(Nonce, Seat)>,
     grant: Option<Grant>,
+    /// When the reservation expires, or why the device gets no seat.
     answer: Result<u64, Cause>,
 }
 
@@ -84,6 +89,7 @@ pub(crate) fn writes(request: &join::Request<'_>) -> bool {
     )
 }
 
+/// Handles a JOIN in its invite's realm: reads are served at once, and writes are queued as operations.
 pub(super) fn serve_join(
     realm: &Realm,
     origin: Origin,
@@ -91,73 +97,69 @@ pub(super) fn serve_join(
     body: &[u8],
     cx: &mut Context<'_, Control>,
 ) {
-    let answer: ControlResponse = match join::Request::decode(body) {
+    let malformed = || -> ControlResponse { Err(join_refused(Cause::JoinMalformed)) };
+    match join::Request::decode(body) {
         Some(join::Request::Reserve {
             token,
             code,
             nonce,
             device,
         }) => match reserve(realm, origin, source, token, code, nonce, device) {
-            Some(reserve) => return cx.enqueue(realm.index, reserve),
-            None => Err(join_refused(Cause::JoinMalformed)),
+            Some(reserve) => cx.enqueue(realm.index, reserve),
+            None => cx.respond(origin, malformed()),
         },
-        Some(join::Request::Bundles { token, group }) => {
-            return read_bundles(realm, origin, token, group, cx);
-        }
-        Some(join::Request::Record { token }) => return read_record(realm, origin, token, cx),
+        Some(join::Request::Bundles { token, group }) => read_bundles(realm, origin, token, group, cx),
+        Some(join::Request::Record { token }) => read_record(realm, origin, token, cx),
         Some(join::Request::Commit {
             token,
             nonce,
             device,
             group,
         }) => match seat_request(realm, origin, token, nonce, device).zip(GroupId::from_slice(group)) {
-            Some((seat, group)) => {
-                return cx.enqueue(realm.index, CommitScope { seat, group });
-            }
-            None => Err(join_refused(Cause::JoinMalformed)),
+            Some((seat, group)) => cx.enqueue(realm.index, CommitScope { seat, group }),
+            None => cx.respond(origin, malformed()),
         },
         Some(join::Request::Park { token, nonce, device }) => {
             match seat_request(realm, origin, token, nonce, device) {
-                Some(seat) => return cx.enqueue(realm.index, Park(seat)),
-                None => Err(join_refused(Cause::JoinMalformed)),
+                Some(seat) => cx.enqueue(realm.index, Park(seat)),
+                None => cx.respond(origin, malformed()),
             }
         }
-        None => Err(join_refused(Cause::JoinMalformed)),
-    };
-    cx.respond(origin, answer);
+        None => cx.respond(origin, malformed()),
+    }
 }
 
 /// Applies a committed attempt to memory, then submits the code for hashing if the limits allow it.
-fn attempt_counted(realm: &mut Realm, charged: Charged, cx: &mut Context<'_, Control>) {
-    let Charged {
+fn attempt_counted(realm: &mut Realm, counted: CountedAttempt, cx: &mut Context<'_, Control>) {
+    let CountedAttempt {
         reserve,
         attempt,
         swept,
         proceed,
-    } = charged;
+    } = counted;
     for source in swept {
         realm.attempts.remove(&(reserve.token, source));
     }
     realm.attempts.insert((reserve.token, reserve.source), attempt);
-    let code_hash = realm.invites.get(&reserve.token).map(|i| i.code_hash);
-    let (Some(code), Some(code_hash), true) = (reserve.code, code_hash, proceed) else {
-        let cause = if !proceed {
-            Cause::TooManyWrongCodes
-        } else if reserve.code.is_none() {
-            Cause::CodeMalformed
-        } else {
-            Cause::InviteUnknown
-        };
-        return cx.respond(reserve.origin, Err(join_refused(cause)));
+
+    let code_hash = realm.invites.get(&reserve.token).map(|invite| invite.code_hash);
+    let check = match (reserve.code, code_hash) {
+        _ if !proceed => Err(Cause::TooManyWrongCodes),
+        (None, _) => Err(Cause::CodeMalformed),
+        (Some(_), None) => Err(Cause::InviteUnknown),
+        (Some(code), Some(code_hash)) => Ok(CodeCheck {
+            code,
+            token: reserve.token.0,
+            code_hash,
+        }),
     };
-    let check = CodeCheck {
-        code,
-        token: reserve.token.0,
-        code_hash,
-    };
-    cx.tell(Notice::CheckCode(realm.index, CodeAttempt(reserve), check));
+    match check {
+        Ok(check) => cx.tell(Notice::CheckCode(realm.index, CodeAttempt(reserve), check)),
+        Err(cause) => cx.respond(reserve.origin, Err(join_refused(cause))),
+    }
 }
 
+/// Applies a committed refund to memory, and tells the client to retry.
 fn refunded(realm: &mut Realm, reserve: &Reserve, attempt: Attempt, cx: &mut Context<'_, Control>) {
     realm.attempts.insert((reserve.token, reserve.source), attempt);
     cx.respond(
@@ -166,15 +168,17 @@ fn refunded(realm: &mut Realm, reserve: &Reserve, attempt: Attempt, cx: &mut Con
     );
 }
 
-fn apply_seat(realm: &mut Realm, seated: Seated, cx: &mut Context<'_, Control>) {
-    let Seated {
+/// Applies a committed decision on a seat to memory, and answers the client.
+fn apply_seat(realm: &mut Realm, decision: SeatDecision, cx: &mut Context<'_, Control>) {
+    let SeatDecision {
         reserve,
         attempt,
         invite,
         seats,
         grant,
         answer,
-    } = seated;
+    } = decision;
+
     if let Some(attempt) = attempt {
         realm.attempts.insert((reserve.token, reserve.source), attempt);
     }
@@ -188,6 +192,7 @@ fn apply_seat(realm: &mut Realm, seated: Seated, cx: &mut Context<'_, Control>) 
         realm.grants.insert(reserve.device_hash, grant);
     }
     realm.note_founders(&cx.directory, cx.now.wall_ms);
+
     let answer = match answer {
         Ok(expires_at_ms) => Ok(ResponseBody::Join(Response::Reserved { expires_at_ms }.encode())),
         Err(cause) => Err(join_refused(cause)),
@@ -195,6 +200,7 @@ fn apply_seat(realm: &mut Realm, seated: Seated, cx: &mut Context<'_, Control>) 
     cx.respond(reserve.origin, answer);
 }
 
+/// Parses the fields of a reservation; `None` if the token, the nonce or the device has the wrong length.
 fn reserve(
     realm: &Realm,
     origin: Origin,
@@ -240,9 +246,10 @@ fn refund(realm: &Realm, reserve: &Reserve) -> Attempt {
 }
 
 /// Decides whether a request with the correct code gets a seat.
-fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
+fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
+    // The code was right, so the attempt is refunded even if the device gets no seat.
     let attempt = Some(refund(realm, &reserve));
-    let refused = |reserve: Reserve, cause| Seated {
+    let refused = |reserve: Reserve, cause| SeatDecision {
         reserve,
         attempt,
         invite: None,
@@ -250,32 +257,32 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
         grant: None,
         answer: Err(cause),
     };
+
     let existing = realm.grants.get(&reserve.device_hash);
     if existing.is_some_and(|g| g.voided.is_some()) {
         let cause = realm.why_not_admitted(&reserve.device_hash);
         return refused(reserve, cause);
     }
+
     if let Some(seat) = realm.seats.get(&(reserve.token, reserve.nonce)) {
         // A retry with the same nonce gets the same seat. It is refused if the seat belongs to another device or is no
         // longer reserved.
-        let again = seat.is_reserved(wall_ms) && seat.device_hash == reserve.device_hash.0;
-        let expires = seat.expires_ms;
-        let cause = if seat.device_hash == reserve.device_hash.0 {
-            Cause::SeatExpired
-        } else {
-            Cause::SeatNotHeld
-        };
-        let mut seated = refused(reserve, cause);
-        if again {
-            seated.answer = Ok(expires);
+        if seat.device_hash != reserve.device_hash.0 {
+            return refused(reserve, Cause::SeatNotHeld);
         }
-        return seated;
+        let mut decision = refused(reserve, Cause::SeatExpired);
+        if seat.is_reserved(wall_ms) {
+            decision.answer = Ok(seat.expires_ms);
+        }
+        return decision;
     }
+
     let Some(invite) = realm.live_invite(&reserve.token, wall_ms) else {
         let cause = realm.why_not_live(&reserve.token, wall_ms);
         return refused(reserve, cause);
     };
     let mut invite = invite.clone();
+
     // Release this token's expired reservations, so their seats can be reused.
     let mut seats: Vec<(Nonce, Seat)> = realm
         .seats
@@ -291,12 +298,12 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
             )
         })
         .collect();
-    invite.remaining = invite
-        .uses
-        .min(invite.remaining.saturating_add(seats.len().min(255) as u8));
+    let released = seats.len().min(usize::from(u8::MAX)) as u8;
+    invite.remaining = invite.uses.min(invite.remaining.saturating_add(released));
     if invite.remaining == 0 || invite.state != InviteState::Live {
         return refused(reserve, Cause::InviteUsedUp);
     }
+
     invite.remaining -= 1;
     let expires_ms = (wall_ms + RESERVATION_MS).min(invite.expires_ms);
     seats.push((
@@ -309,6 +316,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
             extended: false,
         },
     ));
+
     // Never shorten a grant that another invite gave.
     let longest = existing
         .filter(|g| g.is_live(wall_ms))
@@ -318,7 +326,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> Seated {
         seen_version: None,
         voided: None,
     });
-    Seated {
+    SeatDecision {
         reserve,
         attempt,
         invite: Some(invite),
@@ -345,6 +353,7 @@ impl Operation for Reserve {
             .copied()
             .unwrap_or_default();
         let others = failed_attempts(realm, &reserve.token, Some(&reserve.source), wall_ms);
+
         let obstacle = if realm.live_invite(&reserve.token, wall_ms).is_none() {
             Some(realm.why_not_live(&reserve.token, wall_ms))
         } else if own.cooldown_until_ms > wall_ms {
@@ -355,14 +364,19 @@ impl Operation for Reserve {
             None
         };
         if let Some(cause) = obstacle {
-            return cx.respond(reserve.origin, Err(join_refused(cause)));
+            cx.respond(reserve.origin, Err(join_refused(cause)));
+            return;
         }
+
+        // The token's expired attempt records are removed with this commit.
         let swept: Vec<[u8; 32]> = realm
             .attempts
             .iter()
             .filter(|((token, _), a)| *token == reserve.token && !a.is_live(wall_ms))
             .map(|((_, source), _)| *source)
             .collect();
+
+        // Count this attempt. A source without unexpired failures starts a new window.
         let mut attempt = if swept.contains(&reserve.source) || own.failures == 0 {
             Attempt {
                 failures: 0,
@@ -378,6 +392,7 @@ impl Operation for Reserve {
         }
         let proceed =
             attempt.failures <= CODE_TRIES_PER_SOURCE && attempt.failures + others <= CODE_TRIES_PER_TOKEN;
+
         let mut writes: Vec<Write> = swept
             .iter()
             .filter(|s| **s != reserve.source)
@@ -387,15 +402,15 @@ impl Operation for Reserve {
             records::attempt_key(&reserve.token, &reserve.source),
             &attempt,
         ));
-        let charged = Charged {
+        let counted = CountedAttempt {
             reserve,
             attempt,
             swept,
             proceed,
         };
-        let commit = Commit::writes(charged.reserve.origin, writes);
+        let commit = Commit::writes(counted.reserve.origin, writes);
         cx.commit(realm.index, commit, move |_, realm, cx| {
-            attempt_counted(realm, charged, cx)
+            attempt_counted(realm, counted, cx)
         });
     }
 }
@@ -435,27 +450,32 @@ impl Operation for TakeSeat {
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let reserve = self.0;
         let wall_ms = cx.now.wall_ms;
-        let seated = seat(realm, reserve, wall_ms);
-        let (token, device_hash) = (seated.reserve.token, seated.reserve.device_hash);
+        let decision = seat(realm, reserve, wall_ms);
+        let Reserve {
+            origin,
+            token,
+            device_hash,
+            source,
+            ..
+        } = decision.reserve;
+
         let mut writes = Vec::new();
-        if let Some(attempt) = &seated.attempt {
-            writes.push(records::put(
-                records::attempt_key(&token, &seated.reserve.source),
-                attempt,
-            ));
+        if let Some(attempt) = &decision.attempt {
+            writes.push(records::put(records::attempt_key(&token, &source), attempt));
         }
-        if let Some(invite) = &seated.invite {
+        if let Some(invite) = &decision.invite {
             writes.push(records::put(records::invite_key(&token), invite));
         }
-        for (nonce, seat) in &seated.seats {
+        for (nonce, seat) in &decision.seats {
             writes.push(records::put(records::seat_key(&token, nonce), seat));
         }
-        if let Some(grant) = &seated.grant {
+        if let Some(grant) = &decision.grant {
             writes.push(records::put(records::grant_key(&device_hash), grant));
         }
-        let commit = Commit::writes(seated.reserve.origin, writes);
+
+        let commit = Commit::writes(origin, writes);
         cx.commit(realm.index, commit, move |_, realm, cx| {
-            apply_seat(realm, seated, cx)
+            apply_seat(realm, decision, cx)
         });
     }
 }

@@ -94,6 +94,7 @@ fn commit_shelf(
     });
 }
 
+/// Answers a fetch with the packages that the store has read. If the read has failed, they go back on their shelf.
 fn packages_read(
     conn: ConnId,
     taken: Arc<Taken>,
@@ -131,6 +132,7 @@ pub(crate) fn delete_packages(realm: &Realm, packages: Vec<(Hash, u64)>, cx: &mu
     cx.discard(realm.index, partition, writes);
 }
 
+/// The write that stores a shelf. A shelf that has never held a package has no record.
 pub(crate) fn shelf_write(shelf: &Hash, record: &Shelf) -> Write {
     let key = records::key(records::SHELF, &[&shelf.0]);
     if record.entries.is_empty() && record.next_id == 0 {
@@ -148,6 +150,7 @@ pub(crate) struct Publish {
 }
 
 impl Publish {
+    /// Checks the size and the number of the packages, which needs no state of the realm.
     pub(crate) fn checked(origin: Origin, device: &PublicKey, packages: Vec<Bytes>) -> Result<Self, Refusal> {
         if packages
             .iter()
@@ -187,6 +190,7 @@ impl Operation for Publish {
             shelf,
             packages,
         } = *self;
+
         let mut record = stored_shelf(realm, &shelf);
         if record.live(cx.now.wall_ms) + packages.len() > KEY_PACKAGES_PER_SHELF {
             let refusal = Refusal::number(
@@ -194,16 +198,21 @@ impl Operation for Publish {
                 KEY_PACKAGES_PER_SHELF as u64,
                 Cause::KeyShelfFull,
             );
-            return cx.refuse(origin.conn, refusal);
+            cx.refuse(origin.conn, refusal);
+            return;
         }
+
         let answer = move |realm: &Realm, cx: &mut Context<'_, Control>| {
             let remaining = stored_shelf(realm, &shelf).live(cx.now.wall_ms) as u32;
             let out = message::frame(&Frame::Keys(Keys::Published { remaining }));
             cx.answer(origin.conn, out);
         };
         if packages.is_empty() {
-            return answer(realm, cx);
+            answer(realm, cx);
+            return;
         }
+
+        // The packages are stored first, and take effect with the commit of the shelf that lists them.
         let ids = record.next_id..record.next_id + packages.len() as u64;
         let writes = ids
             .clone()
@@ -242,7 +251,7 @@ pub(crate) fn check_count(keys: &Keys<'_>) -> Result<(), Refusal> {
 }
 
 impl Fetch {
-    /// Only a member's packages can be fetched.
+    /// Checks that `device` is in the access set or has a grant. Only then can its packages be fetched.
     pub(crate) fn checked(
         origin: Origin,
         realm: &Realm,
@@ -278,8 +287,11 @@ impl Operation for Fetch {
         let entries: Vec<ShelfEntry> = live.take(count).collect();
         if entries.is_empty() {
             cx.note_declined(origin.conn, FrameTag::KEYS, Cause::NoKeyPackages);
-            return cx.answer(origin.conn, message::frame(&Frame::Keys(Keys::None)));
+            cx.answer(origin.conn, message::frame(&Frame::Keys(Keys::None)));
+            return;
         }
+
+        // The removal is committed before the packages are read, so that no two fetches get the same one.
         commit_shelf(
             realm,
             origin.into(),
@@ -318,8 +330,11 @@ impl Operation for Restore {
     }
 
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
-        let (shelf, wall_ms) = (self.0.shelf, cx.now.wall_ms);
-        let (mut record, mut expired) = (stored_shelf(realm, &shelf), Vec::new());
+        let shelf = self.0.shelf;
+        let wall_ms = cx.now.wall_ms;
+
+        let mut record = stored_shelf(realm, &shelf);
+        let mut expired = Vec::new();
         for &ShelfEntry { id, expires_ms } in &self.0.entries {
             // The remaining lifetime is rounded down to whole seconds.
             match expires_ms.saturating_sub(wall_ms) / 1000 {
@@ -330,6 +345,7 @@ impl Operation for Restore {
                 }),
             }
         }
+
         if !expired.is_empty() {
             delete_packages(realm, expired, cx);
         }

@@ -59,7 +59,7 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// The phase under which its failure is counted.
+    /// The connection phase under which a failure of the request is counted.
     pub(crate) fn phase(&self) -> ConnPhase {
         match self {
             Self::Join { .. } => ConnPhase::Join,
@@ -70,20 +70,13 @@ impl Request {
 
 /// The response when the embedded store cannot load the realm: a retryable error, or an empty invite record.
 pub(super) fn load_failure_response(request: &Request) -> ControlResponse {
-    match request {
-        Request::Join { body, .. }
-            if matches!(
-                wire_join::Request::decode(body),
-                Some(wire_join::Request::Record { .. })
-            ) =>
-        {
-            Ok(ResponseBody::EmptyJoin(
-                wire_join::Response::Record { record: &[] }.encode(),
-                Cause::StoreUnavailable,
-            ))
-        }
-        _ => Err(Refusal::STORE_UNAVAILABLE),
+    if let Request::Join { body, .. } = request
+        && let Some(wire_join::Request::Record { .. }) = wire_join::Request::decode(body)
+    {
+        let empty = wire_join::Response::Record { record: &[] }.encode();
+        return Ok(ResponseBody::EmptyJoin(empty, Cause::StoreUnavailable));
     }
+    Err(Refusal::STORE_UNAVAILABLE)
 }
 
 /// Handles a request once its realm is loaded.
@@ -96,8 +89,10 @@ pub(crate) fn serve_request(realm: &Realm, origin: Origin, request: Request, cx:
         }
     };
     if let Some(refusal) = realm.terms.state.refusal(writes) {
-        return cx.respond(origin, Err(refusal));
+        cx.respond(origin, Err(refusal));
+        return;
     }
+
     match request {
         Request::Query => cx.respond(origin, Ok(ResponseBody::Access(publish::state(realm)))),
         Request::Publish { body, groups } => enqueue_publication(realm, origin, body, groups, cx),
@@ -111,14 +106,14 @@ pub(crate) const fn join_refused(cause: Cause) -> Refusal {
 }
 
 /// Rate limiter for one device's registrations in the last hour.
-type Registered = Sliding<WAKE_REGISTRATIONS, WAKE_WINDOW_MS>;
+type RegistrationRate = Sliding<WAKE_REGISTRATIONS, WAKE_WINDOW_MS>;
 
 /// What control keeps on a shard, outside the realms.
 #[derive(Default)]
 pub(crate) struct Control {
     pub(crate) taken: TakenPackages,
     /// Rate limits on wake registrations, by device. Reconnecting does not reset them.
-    registered: HashMap<EntryHash, Registered>,
+    registered: HashMap<EntryHash, RegistrationRate>,
 }
 
 /// What control tells the sessions.

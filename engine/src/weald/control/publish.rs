@@ -48,7 +48,7 @@ pub(crate) struct ValidPublication {
 /// A publication whose commit is in flight. It carries all its changes, so memory gets exactly what was written, however
 /// long the store takes.
 #[derive(Debug)]
-pub(crate) struct Committing {
+pub(crate) struct PendingPublication {
     pub(crate) publication: Publication,
     acceptance: Acceptance,
     changes: Changes,
@@ -79,6 +79,7 @@ struct Changes {
     wakes: Vec<(EntryHash, WakeHandle)>,
 }
 
+/// Decodes an access set, and queues its publication as an operation of the realm.
 pub(super) fn enqueue_publication(
     realm: &Realm,
     origin: Origin,
@@ -100,6 +101,7 @@ pub(super) fn enqueue_publication(
     }
 }
 
+/// Records the owners of the groups that a first set has tried to claim, and then commits the set.
 fn founding_groups_claimed(
     realm: &Realm,
     validated: Box<ValidPublication>,
@@ -109,6 +111,7 @@ fn founding_groups_claimed(
     for (group, owner) in validated.claiming.iter().zip(owners) {
         cx.directory.claimed_group(*group, owner);
     }
+
     // Validate again: the founder's seat may have expired during the claim, and must be valid at the commit's
     // timestamp.
     match validate_publication(realm, &validated.publication.set, cx.now.wall_ms) {
@@ -123,12 +126,14 @@ fn founding_groups_claimed(
     }
 }
 
+/// Validates a set as the next in the realm's chain. While the bootstrap invite is unspent, its seats are taken into account.
 fn validate_publication(realm: &Realm, set: &AccessSet, wall_ms: u64) -> Result<Acceptance, Refusal> {
     let seats: Vec<(EntryHash, u64)> = realm.founders(wall_ms).collect();
     let gate = realm.is_unspent().then_some(GenesisGate { reservations: &seats });
     realm.chain.validate(set, &realm.salt, wall_ms, gate)
 }
 
+/// Commits a validated set together with all that follows from it.
 fn commit_publication(realm: &Realm, validated: Box<ValidPublication>, cx: &mut Context<'_, Control>) {
     let wall_ms = cx.now.wall_ms;
     let changes = changes(realm, &validated, wall_ms);
@@ -137,31 +142,37 @@ fn commit_publication(realm: &Realm, validated: Box<ValidPublication>, cx: &mut 
         acceptance,
         ..
     } = *validated;
-    let purpose = match acceptance.is_removal(&publication.set, realm.chain.head.as_ref()) {
-        true => Purpose::Removal,
-        false => Purpose::Ordinary,
+
+    // A set that removes devices is also accepted from a workspace that is at its limits.
+    let is_removal = acceptance.is_removal(&publication.set, realm.chain.head.as_ref());
+    let purpose = if is_removal {
+        Purpose::Removal
+    } else {
+        Purpose::Ordinary
     };
-    let committing = Box::new(Committing {
+
+    let pending = Box::new(PendingPublication {
         publication,
         acceptance,
         changes,
         wall_ms,
     });
-    let batch = batch(realm, &committing);
-    let commit = Commit::new(committing.publication.origin, batch).for_purpose(purpose);
+    let batch = batch(realm, &pending);
+    let commit = Commit::new(pending.publication.origin, batch).for_purpose(purpose);
     cx.commit(realm.index, commit, move |_, realm, cx| {
-        published(realm, *committing, cx)
+        published(realm, *pending, cx)
     });
 }
 
 /// Applies a committed set to memory, responds to the publisher, then disconnects the removed devices.
-fn published(realm: &mut Realm, committing: Committing, cx: &mut Context<'_, Control>) {
-    let Committing {
+fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_, Control>) {
+    let PendingPublication {
         publication,
         acceptance,
         changes,
         wall_ms,
-    } = committing;
+    } = pending;
+
     realm.grants.extend(changes.grants);
     for (entry, _) in &changes.wakes {
         realm.wakes.remove(entry);
@@ -170,18 +181,22 @@ fn published(realm: &mut Realm, committing: Committing, cx: &mut Context<'_, Con
     realm.chain.probations.extend(changes.probations);
     let rotation_paused = acceptance.rotation_paused.iter().map(|key| (*key, wall_ms));
     realm.chain.rotations.extend(rotation_paused);
+
+    // A first set ends the bootstrap. These changes match the writes of `consume`.
     if let Some((token, nonce)) = changes.seat {
         if let Some(seat) = realm.seats.get_mut(&(token, nonce)) {
             seat.consumed = true;
         }
         if let Some(invite) = realm.invites.get_mut(&token) {
-            (invite.state, invite.remaining) = (InviteState::Spent, 0);
+            invite.state = InviteState::Spent;
+            invite.remaining = 0;
         }
         if let Some(genesis) = &mut realm.genesis {
             genesis.redeemed_ms = Some(wall_ms);
         }
         realm.handoff = None;
     }
+
     for entry in changes.transparency {
         realm.transparency = (realm.transparency.0 + 1, Hash(entry.entry_hash));
     }
@@ -190,6 +205,7 @@ fn published(realm: &mut Realm, committing: Committing, cx: &mut Context<'_, Con
         realm.allowances.removed_ms = Some(cx.now.mono_ms);
         realm.note_removed(&acceptance.removed);
     }
+
     let mut evicted: Vec<ConnId> = Vec::new();
     for entry in &acceptance.removed {
         evicted.extend(realm.registry.get(entry).into_iter().flatten());
@@ -206,28 +222,12 @@ fn published(realm: &mut Realm, committing: Committing, cx: &mut Context<'_, Con
 
 /// Computes the changes to grants, probations, the founder's seat, the transparency log and wake registrations.
 fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes {
-    let (set, acceptance) = (&validated.publication.set, &validated.acceptance);
-    let mut grants = Vec::new();
-    for (hash, grant) in realm.grants.iter().filter(|(_, g)| g.voided.is_none()) {
-        let listed = set.entries.binary_search(hash).is_ok();
-        if listed && grant.seen_version.is_none() {
-            grants.push((
-                *hash,
-                Grant {
-                    seen_version: Some(set.version),
-                    ..*grant
-                },
-            ));
-        } else if !listed && (grant.seen_version.is_some() || acceptance.removed.contains(hash)) {
-            grants.push((
-                *hash,
-                Grant {
-                    voided: Some(VoidReason::Superseded),
-                    ..*grant
-                },
-            ));
-        }
-    }
+    let acceptance = &validated.acceptance;
+    let set = &validated.publication.set;
+
+    let grants = changed_grants(realm, set, acceptance);
+
+    // A recovery rotation puts its device on probation, and a later set clears that.
     let mut probations = Vec::new();
     if let Some(rotation) = &acceptance.rotation {
         probations.push((
@@ -250,7 +250,13 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
             ));
         }
     }
-    let genesis = realm.genesis.as_ref().filter(|_| acceptance.founder.is_some());
+
+    // Only a first set has a founder, whose seat it consumes.
+    let genesis = if acceptance.founder.is_some() {
+        realm.genesis.as_ref()
+    } else {
+        None
+    };
     let seat = genesis.and_then(|genesis| {
         let token = Token(genesis.token);
         realm
@@ -261,6 +267,7 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
             })
             .map(|(key, _)| *key)
     });
+
     let transparency = transparency(realm, validated, genesis, wall_ms);
     let removed = acceptance.removed.iter();
     let wakes = removed.filter_map(|entry| Some((*entry, WakeHandle(realm.wakes.get(entry)?.handle))));
@@ -273,6 +280,29 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
     }
 }
 
+/// The grants that a new set changes. A grant records the first set that lists its device. It is voided when a set no
+/// longer lists that device, or removes it.
+fn changed_grants(realm: &Realm, set: &AccessSet, acceptance: &Acceptance) -> Vec<(EntryHash, Grant)> {
+    let mut grants = Vec::new();
+    for (hash, grant) in realm.grants.iter().filter(|(_, g)| g.voided.is_none()) {
+        let listed = set.entries.binary_search(hash).is_ok();
+        if listed && grant.seen_version.is_none() {
+            let seen = Grant {
+                seen_version: Some(set.version),
+                ..*grant
+            };
+            grants.push((*hash, seen));
+        } else if !listed && (grant.seen_version.is_some() || acceptance.removed.contains(hash)) {
+            let voided = Grant {
+                voided: Some(VoidReason::Superseded),
+                ..*grant
+            };
+            grants.push((*hash, voided));
+        }
+    }
+    grants
+}
+
 /// Builds the hash-chained log entries for genesis, a recovery rotation, removals and cleared probations. A rotation gets
 /// no removal entry, because its own entry identifies what it removes.
 fn transparency(
@@ -281,7 +311,10 @@ fn transparency(
     genesis: Option<&records::Genesis>,
     wall_ms: u64,
 ) -> Vec<Transparency> {
-    let (set, acceptance) = (&validated.publication.set, &validated.acceptance);
+    let acceptance = &validated.acceptance;
+    let set = &validated.publication.set;
+
+    // The kind and the encoded body of each entry.
     let mut log: Vec<(&str, Vec<u8>)> = Vec::new();
     if let Some(genesis) = genesis {
         let fingerprint = crate::weald::realm::bootstrap::genesis_fingerprint(&genesis.public_key);
@@ -292,6 +325,8 @@ fn transparency(
         w.bytes(set.signer).bytes(founder);
         log.push(("genesis", body));
     }
+
+    // The body of each other entry is the set's version, followed by the keys or entry hashes that it concerns.
     let mut note = |kind, concerned: &[[u8; 32]]| {
         let mut body = Vec::new();
         let mut w = Writer::new(&mut body);
@@ -318,34 +353,37 @@ fn transparency(
         let cleared: Vec<_> = acceptance.cleared.iter().map(|key| key.0).collect();
         note("probation_cleared", &cleared);
     }
+
+    // Each entry's hash covers that of the entry before it.
     let mut prev_hash = realm.transparency.1.0;
-    log.into_iter()
-        .map(|(kind, body)| {
-            let entry_hash = Hash::of(&[&prev_hash, &body]).0;
-            let entry = Transparency {
-                kind: kind.to_owned(),
-                body,
-                prev_hash,
-                entry_hash,
-                recorded_ms: wall_ms,
-            };
-            prev_hash = entry_hash;
-            entry
-        })
-        .collect()
+    let mut entries = Vec::with_capacity(log.len());
+    for (kind, body) in log {
+        let entry_hash = Hash::of(&[&prev_hash, &body]).0;
+        entries.push(Transparency {
+            kind: kind.to_owned(),
+            body,
+            prev_hash,
+            entry_hash,
+            recorded_ms: wall_ms,
+        });
+        prev_hash = entry_hash;
+    }
+    entries
 }
 
 /// Builds the commit. It is conditional on the stored head version being the one in memory.
-fn batch(realm: &Realm, committing: &Committing) -> ControlBatch {
-    let Committing {
+fn batch(realm: &Realm, pending: &PendingPublication) -> ControlBatch {
+    let PendingPublication {
         publication,
         acceptance,
         changes,
         wall_ms,
-    } = committing;
-    let (set, wall_ms) = (&publication.set, *wall_ms);
+    } = pending;
+    let set = &publication.set;
+    let wall_ms = *wall_ms;
+
     let head = |version: u64| Bytes::copy_from_slice(&version.to_be_bytes());
-    let cas = match &realm.chain.head {
+    let head_is_unchanged = match &realm.chain.head {
         None => Check::Absent(records::HEAD.to_vec()),
         Some(prior) => Check::Equals(records::HEAD.to_vec(), head(prior.set.version)),
     };
@@ -356,12 +394,10 @@ fn batch(realm: &Realm, committing: &Committing) -> ControlBatch {
             publication.body.clone(),
         ),
     ];
-    writes.extend(
-        changes
-            .grants
-            .iter()
-            .map(|(hash, grant)| records::put(records::grant_key(hash), grant)),
-    );
+
+    for (hash, grant) in &changes.grants {
+        writes.push(records::put(records::grant_key(hash), grant));
+    }
     for (device, probation) in &changes.probations {
         let stored = records::Probation {
             introduced_version: probation.introduced_version,
@@ -373,6 +409,7 @@ fn batch(realm: &Realm, committing: &Committing) -> ControlBatch {
     let at = Bytes::copy_from_slice(&wall_ms.to_be_bytes());
     let rotation_paused = acceptance.rotation_paused.iter();
     writes.extend(rotation_paused.map(|key| records::put_raw(records::rotation_key(key), at.clone())));
+
     if let Some((token, nonce)) = changes.seat {
         writes.extend(consume(realm, &token, &nonce, wall_ms));
     }
@@ -382,16 +419,17 @@ fn batch(realm: &Realm, committing: &Committing) -> ControlBatch {
             entry,
         ));
     }
-    let wakes = changes.wakes.iter();
-    writes.extend(
-        wakes
-            .clone()
-            .map(|(entry, _)| records::remove(records::wake_key(entry))),
-    );
+
+    // A removed device loses its wake registration, and its handle is released in the directory.
+    for (entry, _) in &changes.wakes {
+        writes.push(records::remove(records::wake_key(entry)));
+    }
+    let released_handles = changes.wakes.iter().map(|(_, handle)| (handle_key(handle), None));
+
     ControlBatch {
-        checks: vec![cas],
+        checks: vec![head_is_unchanged],
         writes,
-        directory: wakes.map(|(_, handle)| (handle_key(handle), None)).collect(),
+        directory: released_handles.collect(),
     }
 }
 
@@ -440,15 +478,21 @@ impl Operation for Publication {
         let publication = *self;
         let acceptance = match validate_publication(realm, &publication.set, cx.now.wall_ms) {
             Ok(acceptance) => acceptance,
-            Err(refusal) => return cx.respond(publication.origin, Err(refusal)),
+            Err(refusal) => {
+                cx.respond(publication.origin, Err(refusal));
+                return;
+            }
         };
+
+        // A read-only workspace may still remove devices.
         let is_removal = acceptance.is_removal(&publication.set, realm.chain.head.as_ref());
         if let Some(refusal) = realm.terms.state.refusal(!is_removal) {
-            return cx.respond(publication.origin, Err(refusal));
+            cx.respond(publication.origin, Err(refusal));
+            return;
         }
-        let genesis = realm.chain.head.is_none();
 
-        let claiming = if genesis {
+        let is_first_set = realm.chain.head.is_none();
+        let claiming = if is_first_set {
             realm.unclaimed(&publication.groups, &cx.directory, cx.now.mono_ms)
         } else {
             Vec::new()
@@ -459,11 +503,12 @@ impl Operation for Publication {
             claiming,
         });
         if validated.claiming.is_empty() {
-            return commit_publication(realm, validated, cx);
+            commit_publication(realm, validated, cx);
+            return;
         }
+
         // Claim the founder's groups before committing the first set. A crash in between leaves them claimed by this
         // unfounded workspace, so a retry can still use them.
-
         let keys = validated.claiming.iter().map(group_key).collect();
         cx.claim(
             realm,

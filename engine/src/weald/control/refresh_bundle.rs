@@ -30,10 +30,11 @@ pub(crate) struct Refresh {
 
 /// A refresh that is being stored in two commits: the ciphertext, then the invite that lists it.
 #[derive(Debug)]
-pub(crate) struct Refreshing {
+pub(crate) struct PendingRefresh {
     pub(crate) origin: Origin,
     token: Token,
     invite: Invite,
+    /// The old uploads that the invite no longer lists. Their ciphertexts are deleted after the second commit.
     pruned: Vec<Refreshed>,
 }
 
@@ -54,8 +55,12 @@ impl Operation for Refresh {
             ct,
         } = refresh;
         let wall_ms = cx.now.wall_ms;
+
         let found = realm.live_invite(&token, wall_ms).and_then(|invite| {
-            let scope = invite.scopes.chunks_exact(32).position(|s| s == group.0)?;
+            let scope = invite
+                .scopes
+                .chunks_exact(GroupId::LEN)
+                .position(|s| s == group.0)?;
             Some((invite, scope))
         });
         let Some((invite, scope)) = found else {
@@ -64,12 +69,17 @@ impl Operation for Refresh {
                 None => realm.why_not_live(&token, wall_ms),
             };
             cx.note_declined(origin.conn, FrameTag::INVITE, cause);
-            return cx.answer(origin.conn, refresh_frame(RefreshAnswer::Refused, cx.env));
+            cx.answer(origin.conn, refresh_frame(RefreshAnswer::Refused, cx.env));
+            return;
         };
+
         // The bundle that came with the signed record is never overwritten.
         if invite.issued_epochs.get(scope) == Some(&epoch) {
-            return cx.answer(origin.conn, refresh_frame(RefreshAnswer::Accepted, cx.env));
+            cx.answer(origin.conn, refresh_frame(RefreshAnswer::Accepted, cx.env));
+            return;
         }
+
+        // The upload replaces an earlier one for the same epoch.
         let mut invite = invite.clone();
         invite
             .refreshed
@@ -79,19 +89,19 @@ impl Operation for Refresh {
             epoch,
             uploaded_ms: wall_ms,
         });
-        let mut of_group = invite.refreshed.iter().filter(|r| r.group == group.0).count();
-        let mut pruned = Vec::new();
-        invite.refreshed.retain(|r| {
-            let goes = r.group == group.0 && of_group > REFRESHED_KEPT;
-            if goes {
-                of_group -= 1;
-                pruned.push(*r);
-            }
-            !goes
-        });
+
+        // Uploads are listed oldest first, so the surplus is taken from the front.
+        let uploads = invite.refreshed.iter().filter(|r| r.group == group.0).count();
+        let surplus = uploads.saturating_sub(REFRESHED_KEPT);
+        let pruned = invite
+            .refreshed
+            .extract_if(.., |r| r.group == group.0)
+            .take(surplus)
+            .collect();
+
         let partition = invites_partition(&realm.id);
         let writes = vec![records::put_raw(bundle_key(&token, &group.0, epoch), ct)];
-        let refreshing = Refreshing {
+        let pending = PendingRefresh {
             origin,
             token,
             invite,
@@ -99,31 +109,31 @@ impl Operation for Refresh {
         };
         let commit = Commit::writes(origin, writes).in_partition(partition);
         cx.commit(realm.index, commit, move |_, realm, cx| {
-            commit_refresh(realm, refreshing, cx)
+            commit_refresh(realm, pending, cx)
         });
     }
 }
 
-fn commit_refresh(realm: &Realm, refreshing: Refreshing, cx: &mut Context<'_, Control>) {
-    let writes = vec![records::put(
-        records::invite_key(&refreshing.token),
-        &refreshing.invite,
-    )];
-    let commit = Commit::writes(refreshing.origin, writes);
+/// Makes the second commit: that of the invite which lists the stored ciphertext.
+fn commit_refresh(realm: &Realm, pending: PendingRefresh, cx: &mut Context<'_, Control>) {
+    let writes = vec![records::put(records::invite_key(&pending.token), &pending.invite)];
+    let commit = Commit::writes(pending.origin, writes);
     cx.commit(realm.index, commit, move |_, realm, cx| {
-        apply_refresh(realm, refreshing, cx)
+        apply_refresh(realm, pending, cx)
     });
 }
 
-fn apply_refresh(realm: &mut Realm, refreshing: Refreshing, cx: &mut Context<'_, Control>) {
-    let Refreshing {
+/// Applies a committed refresh to memory, answers it, and deletes the pruned ciphertexts.
+fn apply_refresh(realm: &mut Realm, pending: PendingRefresh, cx: &mut Context<'_, Control>) {
+    let PendingRefresh {
         origin,
         token,
         invite,
         pruned,
-    } = refreshing;
+    } = pending;
     realm.invites.insert(token, invite);
     cx.answer(origin.conn, refresh_frame(RefreshAnswer::Accepted, cx.env));
+
     if !pruned.is_empty() {
         let partition = invites_partition(&realm.id);
         let writes = pruned

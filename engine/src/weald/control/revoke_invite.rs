@@ -23,7 +23,7 @@ pub(crate) struct Revocation {
 
 /// The records that a revocation changes, applied to memory after the commit.
 #[derive(Debug)]
-pub(crate) struct Revoked {
+pub(crate) struct PendingRevocation {
     pub(crate) origin: Origin,
     token: Token,
     invite: Invite,
@@ -49,6 +49,7 @@ impl Operation for Revocation {
             cx.answer(origin.conn, invite_frame(&Response::Revoked { token: &token.0 }));
             return;
         };
+
         // Keep a tombstone without the code hash, the record and the bundles.
         let tombstone = Invite {
             state: InviteState::Revoked,
@@ -58,6 +59,8 @@ impl Operation for Revocation {
             refreshed: Vec::new(),
             ..invite.clone()
         };
+
+        // Release the seats that are still reserved.
         let of_token = realm.seats.iter().filter(|((t, _), _)| *t == token);
         let seats: Vec<(Nonce, Seat)> = of_token
             .clone()
@@ -72,6 +75,8 @@ impl Operation for Revocation {
                 )
             })
             .collect();
+
+        // Void the grant of every device that took a seat, even a consumed one. An earlier reason is kept.
         let mut hashes: Vec<EntryHash> = of_token.map(|(_, s)| EntryHash(s.device_hash)).collect();
         hashes.sort_unstable();
         hashes.dedup();
@@ -88,18 +93,16 @@ impl Operation for Revocation {
                 )
             })
             .collect();
+
         let mut writes = vec![records::put(records::invite_key(&token), &tombstone)];
-        writes.extend(
-            seats
-                .iter()
-                .map(|(nonce, seat)| records::put(records::seat_key(&token, nonce), seat)),
-        );
-        writes.extend(
-            grants
-                .iter()
-                .map(|(hash, grant)| records::put(records::grant_key(hash), grant)),
-        );
-        let revoked = Revoked {
+        for (nonce, seat) in &seats {
+            writes.push(records::put(records::seat_key(&token, nonce), seat));
+        }
+        for (hash, grant) in &grants {
+            writes.push(records::put(records::grant_key(hash), grant));
+        }
+
+        let pending = PendingRevocation {
             origin,
             token,
             invite: tombstone,
@@ -108,20 +111,22 @@ impl Operation for Revocation {
         };
         let commit = Commit::writes(origin, writes).exempt();
         cx.commit(realm.index, commit, move |_, realm, cx| {
-            apply_revocation(realm, revoked, cx)
+            apply_revocation(realm, pending, cx)
         });
     }
 }
 
-fn apply_revocation(realm: &mut Realm, revoked: Revoked, cx: &mut Context<'_, Control>) {
-    let Revoked {
+/// Applies a committed revocation to memory, answers it, and disconnects the devices whose grants it has voided.
+fn apply_revocation(realm: &mut Realm, pending: PendingRevocation, cx: &mut Context<'_, Control>) {
+    let PendingRevocation {
         origin,
         token,
         invite,
         seats,
         grants,
-    } = revoked;
-    let dead = realm.invites.insert(token, invite);
+    } = pending;
+
+    let ended_invite = realm.invites.insert(token, invite);
     for (nonce, seat) in seats {
         realm.seats.insert((token, nonce), seat);
     }
@@ -130,8 +135,9 @@ fn apply_revocation(realm: &mut Realm, revoked: Revoked, cx: &mut Context<'_, Co
         realm.grants.insert(hash, grant);
         evicted.extend(realm.registry.get(&hash).into_iter().flatten());
     }
+
     cx.answer(origin.conn, invite_frame(&Response::Revoked { token: &token.0 }));
-    if let Some(invite) = dead {
+    if let Some(invite) = ended_invite {
         delete_bundles(realm, &token, &invite, cx);
     }
     for conn in evicted {

@@ -34,13 +34,14 @@ pub(crate) struct CommitScope {
 
 /// A scope commit that is being stored. `consumed` is set if it is the seat's last scope.
 #[derive(Debug)]
-pub(crate) struct Committed {
+pub(crate) struct PendingScope {
     pub(crate) commit: CommitScope,
-    consumed: Option<Consumed>,
+    consumed: Option<Consumption>,
 }
 
+/// The records that change when a seat is consumed.
 #[derive(Debug)]
-struct Consumed {
+struct Consumption {
     seat: Seat,
     grant: Option<Grant>,
     /// The invite marked as spent, if this was its last seat.
@@ -49,7 +50,7 @@ struct Consumed {
 
 /// An extended seat whose commit is in flight.
 #[derive(Debug)]
-pub(crate) struct Parked {
+pub(crate) struct PendingParking {
     pub(crate) request: SeatRequest,
     seat: Seat,
     grant: Option<Grant>,
@@ -71,7 +72,7 @@ pub(super) fn seat_request(
     })
 }
 
-/// `H("weald invite scope-commit v1" ‖ token ‖ nonce ‖ group)`.
+/// The receipt that answers a scope commit: `H("weald invite scope-commit v1" ‖ token ‖ nonce ‖ group)`.
 fn receipt(commit: &CommitScope) -> Hash {
     Hash::of(&[
         b"weald invite scope-commit v1",
@@ -85,8 +86,10 @@ fn receipt(commit: &CommitScope) -> Hash {
 fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'a Seat, &'a Invite)> {
     let seat = realm.seats.get(&(request.token, request.nonce))?;
     let invite = realm.invites.get(&request.token)?;
+
     let open = match invite.state {
         InviteState::Live => true,
+        // A commit can be repeated, also the one that has spent the invite.
         InviteState::Spent => seat.consumed,
         InviteState::Revoked => false,
     };
@@ -128,35 +131,63 @@ fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u
     })
 }
 
-fn apply_scope(realm: &mut Realm, committed: Committed, cx: &mut Context<'_, Control>) {
-    let Committed { commit, consumed } = committed;
-    let (token, nonce) = (commit.seat.token, commit.seat.nonce);
+/// The records that change when the request's seat is consumed. The invite is spent if no other seat is free or reserved.
+fn consume(realm: &Realm, request: &SeatRequest, seat: &Seat, invite: &Invite, wall_ms: u64) -> Consumption {
+    let is_another_reserved = realm.seats.iter().any(|((token, nonce), other)| {
+        *token == request.token && *nonce != request.nonce && !other.consumed && !other.released
+    });
+    let spent = (invite.remaining == 0 && !is_another_reserved).then(|| Invite {
+        state: InviteState::Spent,
+        record: Vec::new(),
+        refreshed: Vec::new(),
+        ..invite.clone()
+    });
+
+    Consumption {
+        seat: Seat {
+            consumed: true,
+            ..*seat
+        },
+        grant: extended_grant(realm, &request.device_hash, invite.expires_ms, wall_ms),
+        spent,
+    }
+}
+
+/// Applies a stored scope commit to memory and answers it. If it has spent the invite, deletes the invite's bundles.
+fn apply_scope(realm: &mut Realm, pending: PendingScope, cx: &mut Context<'_, Control>) {
+    let PendingScope { commit, consumed } = pending;
+    let SeatRequest { token, nonce, .. } = commit.seat;
+
     realm.commits.insert((token, nonce, commit.group));
-    let mut dead = None;
-    if let Some(Consumed { seat, grant, spent }) = consumed {
+    let mut ended_invite = None;
+    if let Some(Consumption { seat, grant, spent }) = consumed {
         realm.seats.insert((token, nonce), seat);
         if let Some(grant) = grant {
             realm.grants.insert(commit.seat.device_hash, grant);
         }
         if let Some(invite) = spent {
-            dead = realm.invites.insert(token, invite);
+            ended_invite = realm.invites.insert(token, invite);
         }
     }
+
     let receipt = receipt(&commit);
     let answer = Ok(ResponseBody::Join(Response::Committed { receipt }.encode()));
     cx.respond(commit.seat.origin, answer);
-    if let Some(invite) = dead {
+
+    if let Some(invite) = ended_invite {
         delete_bundles(realm, &token, &invite, cx);
     }
 }
 
-fn apply_parking(realm: &mut Realm, parked: Parked, cx: &mut Context<'_, Control>) {
-    let Parked { request, seat, grant } = parked;
+/// Applies a stored extension of a seat to memory, and answers it.
+fn apply_parking(realm: &mut Realm, pending: PendingParking, cx: &mut Context<'_, Control>) {
+    let PendingParking { request, seat, grant } = pending;
     realm.seats.insert((request.token, request.nonce), seat);
     if let Some(grant) = grant {
         realm.grants.insert(request.device_hash, grant);
     }
     realm.note_founders(&cx.directory, cx.now.wall_ms); // the seat may be a founder's
+
     let answer = Ok(ResponseBody::Join(
         Response::Parked {
             expires_at_ms: seat.expires_ms,
@@ -183,40 +214,28 @@ impl Operation for CommitScope {
                 Some(_) => Cause::GroupNotInInvite,
                 None => why_not_held(realm, request, wall_ms),
             };
-            return cx.respond(request.origin, Err(join_refused(cause)));
+            cx.respond(request.origin, Err(join_refused(cause)));
+            return;
         };
-        let known = realm.commits.contains(&(request.token, request.nonce, *group));
-        let done = invite
+
+        let is_repeated = realm.commits.contains(&(request.token, request.nonce, *group));
+        let joined_scopes = invite
             .scopes
-            .chunks_exact(32)
+            .chunks_exact(GroupId::LEN)
             .filter_map(GroupId::from_slice)
             .filter(|scope| scope == group || realm.commits.contains(&(request.token, request.nonce, *scope)))
             .count();
-        if known && (seat.consumed || done < invite.scope_count()) {
+        if is_repeated && (seat.consumed || joined_scopes < invite.scope_count()) {
+            // There is nothing new to store.
             let receipt = receipt(&commit);
             let answer = Ok(ResponseBody::Join(Response::Committed { receipt }.encode()));
-            return cx.respond(request.origin, answer);
+            cx.respond(request.origin, answer);
+            return;
         }
-        let consumed = (!seat.consumed && done == invite.scope_count()).then(|| {
-            let others = realm.seats.iter().any(|((token, nonce), s)| {
-                *token == request.token && *nonce != request.nonce && !s.consumed && !s.released
-            });
-            let spent = (invite.remaining == 0 && !others).then(|| Invite {
-                state: InviteState::Spent,
-                record: Vec::new(),
-                refreshed: Vec::new(),
-                ..invite.clone()
-            });
-            let grant = extended_grant(realm, &request.device_hash, invite.expires_ms, wall_ms);
-            Consumed {
-                seat: Seat {
-                    consumed: true,
-                    ..*seat
-                },
-                grant,
-                spent,
-            }
-        });
+
+        let consumes_seat = !seat.consumed && joined_scopes == invite.scope_count();
+        let consumed = consumes_seat.then(|| consume(realm, request, seat, invite, wall_ms));
+
         let mut writes: Vec<Write> = vec![records::put_raw(
             records::commit_key(&request.token, &request.nonce, group),
             bytes::Bytes::new(),
@@ -226,23 +245,18 @@ impl Operation for CommitScope {
                 records::seat_key(&request.token, &request.nonce),
                 &consumed.seat,
             ));
-            writes.extend(
-                consumed
-                    .grant
-                    .iter()
-                    .map(|g| records::put(records::grant_key(&request.device_hash), g)),
-            );
-            writes.extend(
-                consumed
-                    .spent
-                    .iter()
-                    .map(|i| records::put(records::invite_key(&request.token), i)),
-            );
+            if let Some(grant) = &consumed.grant {
+                writes.push(records::put(records::grant_key(&request.device_hash), grant));
+            }
+            if let Some(spent) = &consumed.spent {
+                writes.push(records::put(records::invite_key(&request.token), spent));
+            }
         }
-        let committed = Committed { commit, consumed };
-        let commit = Commit::writes(committed.commit.seat.origin, writes);
+
+        let pending = PendingScope { commit, consumed };
+        let commit = Commit::writes(pending.commit.seat.origin, writes);
         cx.commit(realm.index, commit, move |_, realm, cx| {
-            apply_scope(realm, committed, cx)
+            apply_scope(realm, pending, cx)
         });
     }
 }
@@ -264,10 +278,9 @@ impl Operation for Park {
         let found = held(realm, request, wall_ms)
             .filter(|(seat, invite)| seat.is_running(wall_ms) && invite.state == InviteState::Live);
         let Some((seat, invite)) = found else {
-            return cx.respond(
-                request.origin,
-                Err(join_refused(why_not_held(realm, request, wall_ms))),
-            );
+            let cause = why_not_held(realm, request, wall_ms);
+            cx.respond(request.origin, Err(join_refused(cause)));
+            return;
         };
         if seat.extended {
             let answer = Ok(ResponseBody::Join(
@@ -276,8 +289,10 @@ impl Operation for Park {
                 }
                 .encode(),
             ));
-            return cx.respond(request.origin, answer);
+            cx.respond(request.origin, answer);
+            return;
         }
+
         let grant = extended_grant(realm, &request.device_hash, invite.expires_ms, wall_ms);
         let seat = Seat {
             expires_ms: invite.expires_ms,
@@ -288,20 +303,18 @@ impl Operation for Park {
             records::seat_key(&request.token, &request.nonce),
             &seat,
         )];
-        writes.extend(
-            grant
-                .iter()
-                .map(|g| records::put(records::grant_key(&request.device_hash), g)),
-        );
+        if let Some(grant) = &grant {
+            writes.push(records::put(records::grant_key(&request.device_hash), grant));
+        }
 
-        let parked = Parked {
+        let pending = PendingParking {
             request: request.clone(),
             seat,
             grant,
         };
         let commit = Commit::writes(request.origin, writes);
         cx.commit(realm.index, commit, move |_, realm, cx| {
-            apply_parking(realm, parked, cx)
+            apply_parking(realm, pending, cx)
         });
     }
 }

@@ -49,6 +49,7 @@ pub(crate) fn handle_key(handle: &WakeHandle) -> DirectoryKey {
     }
 }
 
+/// Applies a committed change to memory, and answers the client if one has asked for it.
 fn wake_committed(realm: &mut Realm, op: WakeOp, cx: &mut Context<'_, Control>) {
     let (origin, answer) = match op {
         WakeOp::Register { origin, entry, row } => {
@@ -83,13 +84,16 @@ fn register(realm: &Realm, entry: &EntryHash, row: &WakeRow, wall_ms: u64) -> Re
     if realm.wakes.holder(&handle).is_some_and(|holder| holder != *entry) {
         return Err(HANDLE_TAKEN); // another device of this workspace has the handle
     }
+
+    // Claim the new handle in the directory, and release the one that it replaces.
     let mut directory = vec![(handle_key(&handle), Some(Bytes::new()))];
     let earlier = realm.wakes.get(entry).map(|row| WakeHandle(row.handle));
-    directory.extend(
-        earlier
-            .filter(|earlier| *earlier != handle)
-            .map(|earlier| (handle_key(&earlier), None)),
-    );
+    if let Some(earlier) = earlier
+        && earlier != handle
+    {
+        directory.push((handle_key(&earlier), None));
+    }
+
     Ok(ControlBatch {
         writes: vec![records::put(records::wake_key(entry), row)],
         directory,
@@ -97,6 +101,7 @@ fn register(realm: &Realm, entry: &EntryHash, row: &WakeRow, wall_ms: u64) -> Re
     })
 }
 
+/// Builds the commit that deletes a device's registration and releases its handle.
 fn removal(realm: &Realm, entry: &EntryHash) -> ControlBatch {
     let handle = realm.wakes.get(entry).map(|row| WakeHandle(row.handle));
     ControlBatch {
@@ -124,7 +129,10 @@ impl Operation for WakeOp {
         let batch = match &op {
             WakeOp::Register { origin, entry, row } => match register(realm, entry, row, wall_ms) {
                 Ok(batch) => batch,
-                Err(refusal) => return cx.refuse(origin.conn, refusal),
+                Err(refusal) => {
+                    cx.refuse(origin.conn, refusal);
+                    return;
+                }
             },
             // Commit even if nothing is registered, so neither the response nor its timing reveals whether anything was.
             WakeOp::Clear { entry, .. } => removal(realm, entry),
@@ -133,6 +141,7 @@ impl Operation for WakeOp {
                 None => return,
             },
         };
+
         // Another workspace may hold the handle.
         let commit = Commit::new(op.requester(), batch).on_conflict(HANDLE_TAKEN);
         cx.commit(realm.index, commit, move |_, realm, cx| {

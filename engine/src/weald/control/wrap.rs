@@ -25,7 +25,6 @@ use drover_wire::weald::frame::Frame;
 #[derive(Debug)]
 pub(crate) struct WrapRequest {
     pub(crate) origin: Origin,
-
     pub(crate) group: GroupId,
     pub(crate) tag: WrapTag,
     pub(crate) wrap: StoredWrap,
@@ -56,6 +55,7 @@ fn wrap_read(
         .flatten()
         .map(|bytes| records::get::<StoredWrap>(&bytes))
         .transpose();
+
     let validated = match stored {
         Err(_) => Err(Refusal::STORE_UNAVAILABLE),
         Ok(None) => Ok(()),
@@ -67,6 +67,7 @@ fn wrap_read(
             Cause::WrapNotNewer,
         )),
         Ok(Some(held)) => {
+            // The replaced value is kept for a limited time.
             let expires_ms = wall_ms + PRIOR_WRAP_MS;
             wrap_request.wrap.prior = Some(PriorWrap {
                 epoch: held.epoch,
@@ -76,16 +77,20 @@ fn wrap_read(
             Ok(())
         }
     };
+
     match validated {
         Err(refusal) => cx.refuse(wrap_request.origin.conn, refusal),
         Ok(()) => store_wrap(realm, wrap_request, cx),
     }
 }
 
+/// Commits a validated wrap.
 fn store_wrap(realm: &Realm, wrap_request: Box<WrapRequest>, cx: &mut Context<'_, Control>) {
     let partition = wraps_partition(&realm.id);
     let writes = vec![records::put(wrap_key(&wrap_request.tag), &wrap_request.wrap)];
     let mut commit = Commit::writes(wrap_request.origin, writes).in_partition(partition);
+
+    // A wrap without a prior value is the first for its tag, which has to be claimed.
     if wrap_request.wrap.prior.is_none() {
         let tag = DirectoryKey {
             kind: DirectoryKind::WrapTag,
@@ -95,9 +100,11 @@ fn store_wrap(realm: &Realm, wrap_request: Box<WrapRequest>, cx: &mut Context<'_
             .after_claim(tag)
             .on_conflict(Refusal::malformed(Cause::WrapTagTaken));
     }
+
     cx.commit(realm.index, commit, move |_, _, cx| wrapped(&wrap_request, cx));
 }
 
+/// Acknowledges a stored wrap with its tag.
 fn wrapped(wrap_request: &WrapRequest, cx: &mut Context<'_, Control>) {
     let out = message::frame(&Frame::Wrap {
         body: &wrap_request.tag.0,
