@@ -6,14 +6,14 @@
 use drover_wire::id::{Hash, PublicKey};
 use hashbrown::HashSet;
 
-/// An allowance is this part of its limit, and at least [`ALLOWANCE_BYTES_MIN`].
+/// An allowance is the limit divided by this number, but at least [`ALLOWANCE_BYTES_MIN`].
 const ALLOWANCE_DIVISOR: u64 = 20;
-/// Enough for an access set of 2 500 devices.
+/// The smallest allowance, which is enough for an access set of 2 500 devices.
 const ALLOWANCE_BYTES_MIN: u64 = 100_000;
 /// How long after a device's removal the authorizers' handshakes count as part of it.
 const REMOVAL_MS: u64 = 3_600_000;
 
-/// Why a client stores something. The number is how many allowances it has.
+/// Why a client stores something. The discriminant is the number of allowances that the purpose may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Ordinary = 0,
@@ -26,7 +26,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// How far it may go beyond this limit.
+    /// The bytes by which a write for this purpose may exceed `limit`.
     pub(crate) fn allowance(self, limit: u64) -> u64 {
         (limit / ALLOWANCE_DIVISOR).max(ALLOWANCE_BYTES_MIN) * self as u64
     }
@@ -35,15 +35,14 @@ impl Purpose {
 /// Where the allowances for one limit begin. That is the limit, unless the workspace had more when it was given the limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Baseline {
-    /// The workspace has been loaded. What its allowances explain does not move them, or each restart would.
+    /// The workspace has just been loaded. An excess that its allowances explain does not move the baseline, or each
+    /// restart would grant new allowances.
     #[default]
     Loaded,
-    /// The operator has changed its terms.
+    /// The operator has changed the workspace's terms, so the baseline will be taken from its usage.
     Changed,
-    At {
-        limit: u64,
-        bytes: u64,
-    },
+    /// The allowances for `limit` begin at a usage of `bytes`.
+    At { limit: u64, bytes: u64 },
 }
 
 impl Baseline {
@@ -53,17 +52,20 @@ impl Baseline {
         if after <= limit || purpose == Purpose::Ordinary {
             return after <= limit;
         }
-        let bytes = limit.max(match *self {
+
+        let baseline = match *self {
             Self::At { limit: known, bytes } if known == limit => bytes.min(used),
             Self::Loaded if used <= limit.saturating_add(Purpose::Removal.allowance(limit)) => limit,
             _ => used,
-        });
+        };
+        let bytes = baseline.max(limit);
         *self = Self::At { limit, bytes };
+
         after <= bytes.saturating_add(purpose.allowance(limit))
     }
 }
 
-/// What decides about a workspace's allowances. It exists only in memory.
+/// The state that decides about a workspace's allowances. It exists only in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Allowances {
     pub(crate) log: Baseline,
@@ -78,10 +80,12 @@ pub(crate) struct Allowances {
 
 impl Allowances {
     pub(crate) fn terms_changed(&mut self) {
-        (self.log, self.control) = (Baseline::Changed, Baseline::Changed);
+        self.log = Baseline::Changed;
+        self.control = Baseline::Changed;
         self.refused.clear();
     }
 
+    /// Whether a device was removed within the last [`REMOVAL_MS`].
     pub(crate) fn is_removing(&self, mono_ms: u64) -> bool {
         self.removed_ms.is_some_and(|at_ms| mono_ms < at_ms + REMOVAL_MS)
     }

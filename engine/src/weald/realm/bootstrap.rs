@@ -3,6 +3,7 @@
 //! has one seat and lasts a day; the device that redeems it publishes the first access set (docs/protocol/invites.md).
 //! *Minting* only builds the commit and the values to print, and the caller stores it.
 
+use super::names::token_key;
 use super::records;
 use super::records::{Genesis, Invite, InviteState};
 use super::terms::{Limit, Terms};
@@ -23,7 +24,7 @@ pub use crate::weald::realm::records::Handoff;
 #[derive(Clone)]
 pub struct Minted {
     pub(crate) batch: ControlBatch,
-    /// Whether it is the workspace that the relay creates at its first start.
+    /// Whether this is the workspace that the relay creates at its first start.
     pub(crate) first: bool,
     pub(crate) handoff: Option<Arc<Handoff>>,
     /// When the invite expires, Unix milliseconds.
@@ -40,12 +41,14 @@ impl Minted {
         let key = records::HANDOFF.to_vec();
         self.batch.checks.push(Check::Absent(key.clone()));
         self.batch.writes.push(records::put(key, &handoff));
+
         // The value tells a search for handoffs that this is not an earlier workspace of the same name.
         for (key, value) in &mut self.batch.directory {
             if key.kind == DirectoryKind::Realm && !self.first {
                 *value = Some(handoff.fingerprint.clone().into());
             }
         }
+
         self.handoff = Some(Arc::new(handoff));
         self
     }
@@ -55,9 +58,9 @@ impl Minted {
     pub fn with_limits(mut self, limits: &[(Limit, Option<u64>)]) -> Self {
         let mut terms = Terms::default();
         self.batch.writes.extend(terms.set_limits(limits));
-        self.batch
-            .writes
-            .extend((terms != Terms::default()).then(|| terms.record()));
+        if terms != Terms::default() {
+            self.batch.writes.push(terms.record());
+        }
         self
     }
 
@@ -123,11 +126,14 @@ pub fn mint_from(
     let array32 = |range| -> [u8; 32] { take(range).try_into().unwrap_or_default() };
     let key = SigningKey::from_bytes(&array32(0..32));
     let token = Token(take(32..48).try_into().unwrap_or_default());
-    let (update_pub, salt) = (array32(48..80), array32(80..112));
+    let update_pub = array32(48..80);
+    let salt = array32(80..112);
+
     let bits = u64::from_le_bytes(take(112..120).try_into().unwrap_or_default()) >> 4; // 60 bits
     let code = grouped_code(bits);
     let symbols = canonical_code(&code).ok_or(MintError::Hash)?;
     let code_hash = crate::weald::realm::code::hash(&symbols, &token.0).ok_or(MintError::Hash)?;
+
     let public_key = key.verifying_key().to_bytes();
     let record = Record {
         token,
@@ -145,6 +151,7 @@ pub fn mint_from(
     }
     .signed(&key);
     drop(key);
+
     let invite = Invite {
         record: record.encode(),
         remaining: 1,
@@ -165,6 +172,12 @@ pub fn mint_from(
         created_ms: Some(now_ms),
     };
     let fingerprint = genesis_fingerprint(&public_key);
+
+    let realm_value = if first {
+        bytes::Bytes::from(FIRST_WORKSPACE)
+    } else {
+        bytes::Bytes::new()
+    };
     let batch = ControlBatch {
         checks: vec![
             Check::Absent(records::SALT.to_vec()),
@@ -176,23 +189,11 @@ pub fn mint_from(
             records::put(records::invite_key(&token), &invite),
         ],
         directory: vec![
-            (
-                realm_key(realm),
-                Some(if first {
-                    FIRST_WORKSPACE.into()
-                } else {
-                    bytes::Bytes::new()
-                }),
-            ),
-            (
-                DirectoryKey {
-                    kind: DirectoryKind::Token,
-                    name: token.0.to_vec(),
-                },
-                Some(bytes::Bytes::new()),
-            ),
+            (realm_key(realm), Some(realm_value)),
+            (token_key(&token), Some(bytes::Bytes::new())),
         ],
     };
+
     Ok(Minted {
         batch,
         first,

@@ -25,9 +25,9 @@ use hashbrown::{HashMap, HashSet};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Probation {
     pub(crate) introduced_version: u64,
-    /// The entries it may remove.
+    /// The entries that the device may remove during its probation.
     pub(crate) pinned: Vec<EntryHash>,
-    /// The version that cleared it.
+    /// The version of the access set that ended the probation.
     pub(crate) cleared_version: Option<u64>,
 }
 
@@ -61,11 +61,12 @@ impl Acceptance {
     pub(crate) fn is_removal(&self, set: &AccessSet, prior: Option<&Head>) -> bool {
         let adds_none =
             prior.is_some_and(|prior| set.entries.len() + self.removed.len() == prior.entries.len());
-        self.rotation.is_some() || (adds_none && !(self.removed.is_empty() && self.cleared.is_empty()))
+        let removes_or_clears = !self.removed.is_empty() || !self.cleared.is_empty();
+        self.rotation.is_some() || (adds_none && removes_or_clears)
     }
 }
 
-/// See [`Acceptance::rotation`].
+/// A recovery key's replacement of itself by `successor`, which also adds `device` as an authorizer on probation.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Rotation {
     pub(crate) spent: PublicKey,
@@ -89,7 +90,7 @@ impl Head {
     }
 }
 
-/// The chain's state.
+/// A workspace's newest access set, and what earlier sets have left in force.
 #[derive(Debug, Default)]
 pub(crate) struct Chain {
     pub(crate) head: Option<Head>,
@@ -134,6 +135,7 @@ impl Chain {
     ) -> Validated<Acceptance> {
         set.check_shape()
             .map_err(|code| Refusal::of(code, Cause::AccessSetMalformed))?;
+
         let entries: HashSet<EntryHash> = set.entries.iter().copied().collect();
         let listed = |key: &PublicKey| entries.contains(&EntryHash::of(key, salt));
         let validated = require(set.authorizers.iter().chain(&set.recovery).all(listed)).and_then(|()| {
@@ -142,6 +144,7 @@ impl Chain {
                 Some(head) => self.validate_successor(head, set, &entries, salt, wall_ms),
             }
         });
+
         validated.map_err(|refusal| match &self.head {
             Some(head) if refusal.code == Code::WriterNotInAccessSet => {
                 refusal.with(Detail::Hash(head.digest.0))
@@ -165,6 +168,7 @@ impl Chain {
         verify(set)?;
         require(set.pending.is_empty())?;
         self.validate_quorum_keys(set, salt)?;
+
         let mut founder = None;
         if let Some(gate) = gate {
             // While the genesis key is unspent, the sole authorizer must be a device that holds a live reservation.
@@ -173,14 +177,14 @@ impl Chain {
                 Cause::FounderWithoutSeat,
             )?;
             let entry = EntryHash::of(&set.signer, salt);
-            require_or(
-                gate.reservations
-                    .iter()
-                    .any(|(hash, expires)| *hash == entry && wall_ms < *expires),
-                Cause::FounderWithoutSeat,
-            )?;
+            let holds_seat = gate
+                .reservations
+                .iter()
+                .any(|(hash, expires)| *hash == entry && wall_ms < *expires);
+            require_or(holds_seat, Cause::FounderWithoutSeat)?;
             founder = Some(entry);
         }
+
         Ok(Acceptance {
             digest: set.digest(),
             removed: Vec::new(),
@@ -206,12 +210,14 @@ impl Chain {
         )?;
         require_or(set.prev_hash == head.digest, Cause::AccessSetOutdated)?;
         require_or(set.workspace == prior.workspace, Cause::AccessSetOutdated)?;
-        let authorizer = prior.authorizers.contains(&set.signer);
+
+        let is_by_authorizer = prior.authorizers.contains(&set.signer);
         require_or(
-            authorizer || prior.recovery.contains(&set.signer),
+            is_by_authorizer || prior.recovery.contains(&set.signer),
             Cause::NotAnAdministrator,
         )?;
         verify(set)?;
+
         let removed: Vec<EntryHash> = prior
             .entries
             .iter()
@@ -224,14 +230,16 @@ impl Chain {
             (Some(a), Some(b)) => a.threshold == b.threshold && a.keys == b.keys,
             _ => false,
         };
-        // Only an unrestricted authorizer changes the quorum.
-        let acceptance = if authorizer {
+
+        let acceptance = if is_by_authorizer {
             self.validate_ordinary(prior, set, &removed)?;
+            // Only an unrestricted authorizer changes the quorum.
             require(same_quorum || !on_probation(&set.signer))?;
             let cleared = self.cleared_by(head, set, entries, salt);
-            let rotation_paused = match on_probation(&set.signer) {
-                true => difference(&set.recovery, &prior.recovery),
-                false => Vec::new(),
+            let rotation_paused = if on_probation(&set.signer) {
+                difference(&set.recovery, &prior.recovery)
+            } else {
+                Vec::new()
             };
             Acceptance {
                 digest: set.digest(),
@@ -253,25 +261,25 @@ impl Chain {
                 founder: None,
             }
         };
+
         self.validate_quorum_keys(set, salt)?;
         Ok(acceptance)
     }
 
     /// The rules for a set signed by an authorizer (docs/protocol/access.md).
     fn validate_ordinary(&self, prior: &AccessSet, set: &AccessSet, removed: &[EntryHash]) -> Validated<()> {
-        require(
-            prior
-                .authorizers
-                .iter()
-                .any(|k| set.authorizers.binary_search(k).is_ok()),
-        )?;
-        require(
-            prior
-                .recovery
-                .iter()
-                .any(|k| set.recovery.binary_search(k).is_ok()),
-        )?;
+        let keeps_authorizer = prior
+            .authorizers
+            .iter()
+            .any(|key| set.authorizers.binary_search(key).is_ok());
+        require(keeps_authorizer)?;
+        let keeps_recovery_key = prior
+            .recovery
+            .iter()
+            .any(|key| set.recovery.binary_search(key).is_ok());
+        require(keeps_recovery_key)?;
         require(set.pending.is_empty())?;
+
         if let Some(probation) = self.open_probation(&set.signer) {
             require(removed.iter().all(|e| probation.pinned.contains(e)))?;
             require(difference(&prior.authorizers, &set.authorizers).is_empty())?;
@@ -290,29 +298,38 @@ impl Chain {
         wall_ms: u64,
     ) -> Validated<Rotation> {
         let prior = &head.set;
-        let last = self.rotations.get(&set.signer);
-        require(last.is_none_or(|&at| wall_ms >= at.saturating_add(ROTATION_PAUSE_MS)))?;
+        let paused_ms = self.rotations.get(&set.signer);
+        require(paused_ms.is_none_or(|&at| wall_ms >= at.saturating_add(ROTATION_PAUSE_MS)))?;
+
+        // The signer replaces itself with one new recovery key, and removes nobody else.
         require(!set.recovery.contains(&set.signer))?;
         let new_recovery = difference(&set.recovery, &prior.recovery);
         require(new_recovery.len() == 1)?;
         require(difference(&prior.recovery, &set.recovery) == [set.signer])?;
         require(removed == [EntryHash::of(&set.signer, salt)])?;
+
+        // The rotation adds one authorizer, and no entries but those of the two new keys.
         let new_authorizers = difference(&set.authorizers, &prior.authorizers);
         require(new_authorizers.len() == 1)?;
-        let (successor, device) = (new_recovery[0], new_authorizers[0]);
+        let successor = new_recovery[0];
+        let device = new_authorizers[0];
         require(successor != device)?;
+
         let mut added = difference(&set.entries, &prior.entries);
         let mut expected = vec![EntryHash::of(&successor, salt), EntryHash::of(&device, salt)];
         added.sort_unstable();
         expected.sort_unstable();
         require(added == expected)?;
         require(difference(&prior.authorizers, &set.authorizers).is_empty())?;
+
+        // The new device will be allowed to remove the pending entries, so none may be an authorizer's.
         let admins: HashSet<EntryHash> = prior.authorizers.iter().map(|k| EntryHash::of(k, salt)).collect();
         require(
             set.pending
                 .iter()
                 .all(|e| head.entries.contains(e) && !admins.contains(e)),
         )?;
+
         Ok(Rotation {
             spent: set.signer,
             successor,
@@ -320,7 +337,7 @@ impl Chain {
         })
     }
 
-    /// A quorum key is neither an authorizer nor an entry.
+    /// Checks that no quorum key is an authorizer or an entry.
     fn validate_quorum_keys(&self, set: &AccessSet, salt: &Salt) -> Validated<()> {
         let Some(quorum) = &set.quorum else { return Ok(()) };
         require(quorum.keys.iter().all(|k| {
@@ -344,23 +361,25 @@ impl Chain {
         salt: &Salt,
     ) -> Vec<PublicKey> {
         let unrestricted = self.open_probation(&set.signer).is_none();
-        let mut cleared: Vec<PublicKey> = self
-            .probations
-            .iter()
-            .filter(|(_, p)| p.cleared_version.is_none())
-            .map(|(device, _)| *device)
-            .filter(|device| {
-                let entry = EntryHash::of(device, salt);
-                entries.contains(&entry)
-                    && (unrestricted
-                        || confirmed(
-                            head.set.quorum.as_ref(),
-                            set.quorum.as_ref(),
-                            &set.digest(),
-                            &entry,
-                        ))
-            })
-            .collect();
+        let mut cleared = Vec::new();
+        for (device, probation) in &self.probations {
+            if probation.cleared_version.is_some() {
+                continue;
+            }
+            let entry = EntryHash::of(device, salt);
+            let is_confirmed = || {
+                confirmed(
+                    head.set.quorum.as_ref(),
+                    set.quorum.as_ref(),
+                    &set.digest(),
+                    &entry,
+                )
+            };
+            if entries.contains(&entry) && (unrestricted || is_confirmed()) {
+                cleared.push(*device);
+            }
+        }
+
         cleared.sort_unstable();
         cleared
     }
@@ -384,6 +403,7 @@ fn confirmed(prior: Option<&Quorum>, carried: Option<&Quorum>, digest: &Hash, en
         return false;
     };
     let message = quorum_message(digest, entry);
+
     let mut counted: HashSet<PublicKey> = HashSet::new();
     for (key, sig) in carried.sigs.iter().take(access::LIST_MAX) {
         if counted.len() >= usize::from(prior.threshold) {
@@ -396,6 +416,7 @@ fn confirmed(prior: Option<&Quorum>, carried: Option<&Quorum>, digest: &Hash, en
             counted.insert(*key);
         }
     }
+
     counted.len() >= usize::from(prior.threshold)
 }
 

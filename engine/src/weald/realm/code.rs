@@ -15,12 +15,12 @@ pub fn hash(code: &[u8; 12], token: &[u8; 16]) -> Option<[u8; 32]> {
 
 /// Whether the code hashes to this value, compared in constant time; a failure counts as a mismatch.
 pub fn matches(check: &crate::core::effects::CodeCheck) -> bool {
-    hash(&check.code, &check.token).is_some_and(|hash| {
-        hash.iter()
-            .zip(&check.code_hash)
-            .fold(0, |diff, (a, b)| diff | (a ^ b))
-            == 0
-    })
+    let Some(hash) = hash(&check.code, &check.token) else {
+        return false;
+    };
+    let pairs = hash.iter().zip(&check.code_hash);
+    let differing_bits = pairs.fold(0, |diff, (a, b)| diff | (a ^ b));
+    differing_bits == 0
 }
 
 #[cfg(test)]

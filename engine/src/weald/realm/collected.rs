@@ -7,13 +7,13 @@ use std::ops::AddAssign;
 /// Envelopes older than the configured retention window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Overdue {
-    /// The number of such envelopes.
+    /// The number of overdue envelopes.
     #[n(0)]
     pub envelopes: u64,
-    /// The number of workspaces that have any.
+    /// The number of workspaces that have overdue envelopes.
     #[n(1)]
     pub workspaces: u64,
-    /// Whole days since the oldest was received.
+    /// Whole days since the oldest overdue envelope was received.
     #[n(2)]
     pub oldest_days: u64,
 }
@@ -66,7 +66,7 @@ pub struct Collected {
 }
 
 impl Collected {
-    /// Without the counts that a second sweep of the same workspaces would report again.
+    /// These results without the counts that a second sweep of the same workspaces would report again.
     pub(crate) fn deletions(self) -> Self {
         Self {
             scopes: 0,
@@ -78,7 +78,7 @@ impl Collected {
     }
 }
 
-/// Saturates, because counts also come from other nodes.
+/// Adds to a count. The sum saturates, because counts also come from other nodes.
 fn add(sum: &mut u64, more: u64) {
     *sum = sum.saturating_add(more);
 }

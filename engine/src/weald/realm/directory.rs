@@ -47,7 +47,7 @@ struct Maps {
     tokens: HashMap<Token, RealmId>,
     group_counts: HashMap<RealmId, usize>,
     unfounded: Vec<Unfounded>,
-    /// Each with what a listing last read of it.
+    /// The workspaces, each with the figures that a listing last read of it.
     realms: BTreeMap<RealmId, Option<Cached>>,
     /// See [`Directory::realms_version`].
     realms_version: u64,
@@ -73,11 +73,13 @@ impl Maps {
     }
 
     fn remove_realm(&mut self, realm: &RealmId) {
-        self.realms_version += u64::from(self.realms.remove(realm).is_some());
+        if self.realms.remove(realm).is_some() {
+            self.realms_version += 1;
+        }
         self.first.take_if(|first| first == realm);
     }
 
-    /// Removes the realm's groups other than `kept`, all of which it owns, and returns them.
+    /// Removes and returns the realm's groups other than `kept`. The realm must own every group in `kept`.
     fn take_groups(&mut self, realm: &RealmId, kept: &[DirectoryEntry]) -> Vec<GroupId> {
         let Some(count) = self
             .group_counts
@@ -86,6 +88,7 @@ impl Maps {
         else {
             return Vec::new();
         };
+
         let kept: HashSet<&[u8]> = kept.iter().map(|entry| &entry.key.name[..]).collect();
         let taken = self
             .groups
@@ -139,6 +142,7 @@ impl Directory {
             }
             maps.realms.insert(entry.realm, None);
         }
+
         Ok(Self {
             maps: RwLock::new(maps),
             ..Self::default()
@@ -153,7 +157,7 @@ impl Directory {
         }
     }
 
-    /// Whether it was made by [`Self::shared`].
+    /// Whether this directory was made by [`Self::shared`].
     pub fn is_shared(&self) -> bool {
         self.is_shared
     }
@@ -168,10 +172,13 @@ impl Directory {
         let listed: HashSet<&RealmId> = entries.iter().map(|entry| &entry.realm).collect();
         let mut removed = self.realms();
         removed.retain(|realm| !listed.contains(realm));
+
         self.write(|m| {
-            // Otherwise a name that is missing may be newer than the listing.
+            // If the list has changed meanwhile, a name that is missing may be newer than the listing.
             if m.realms_version == version {
-                removed.iter().for_each(|realm| m.remove_realm(realm));
+                for realm in &removed {
+                    m.remove_realm(realm);
+                }
             }
         });
         self.learn(&entries);
@@ -230,7 +237,11 @@ impl Directory {
 
     /// Keeps what a listing has read of a workspace, unless that has been removed.
     pub(crate) fn cache(&self, realm: &RealmId, cached: Cached) {
-        self.write(|m| m.realms.get_mut(realm).map(|place| *place = Some(cached)));
+        self.write(|m| {
+            if let Some(place) = m.realms.get_mut(realm) {
+                *place = Some(cached);
+            }
+        });
     }
 
     /// Whether there is such a workspace. On a shared store it blocks.
@@ -246,7 +257,8 @@ impl Directory {
         Ok(found.iter().any(Option::is_some))
     }
 
-    /// Makes these entries of a shared store the realm's groups. Returns those of an earlier workspace of the same name.
+    /// Makes these entries of a shared store the realm's groups. Returns the groups that it had cached besides, which
+    /// are those of an earlier workspace of the same name.
     pub(crate) fn set_groups(&self, realm: &RealmId, entries: &[DirectoryEntry]) -> Vec<GroupId> {
         self.learn(entries);
         self.write(|m| m.take_groups(realm, entries))
@@ -257,6 +269,7 @@ impl Directory {
         self.set_founders(realm, None);
         self.set_handoff(realm, None);
         self.set_frozen_groups(realm, None);
+
         let heir = (!self.is_shared).then(|| placeholder(realm));
         self.write(|m| {
             m.remove_realm(realm);
@@ -295,8 +308,8 @@ impl Directory {
         self.set_frozen_groups(realm, None);
     }
 
-    /// Those of the slots of which nothing was [forgotten](Self::forget_state) under their generation. Shards learn of a stop
-    /// one after the other, so the caller's own placement cannot tell.
+    /// Keeps the slots in which no workspace was [forgotten](Self::forget_state) under the given generation or a later
+    /// one. Shards learn of a stop one after the other, so the caller's own placement cannot tell.
     pub(crate) fn intact(&self, slots: impl Iterator<Item = (Slot, Generation)>) -> SlotSet {
         let mut intact = SlotSet::default();
         self.read(|m| {
@@ -316,7 +329,7 @@ impl Directory {
         self.write(|maps| maps.blobs = Some(Arc::new(blobs)));
     }
 
-    /// What [`Self::attach_blobs`] was given.
+    /// The object store that [`Self::attach_blobs`] was given.
     pub fn blobs(&self) -> Option<Arc<Blobs>> {
         self.read(|maps| maps.blobs.clone())
     }
@@ -362,6 +375,7 @@ impl Directory {
             let unknown = m.realms.keys().filter(|realm| !m.frozen.contains_key(*realm));
             Vec::from_iter(unknown.cloned())
         });
+
         for realm in unknown {
             if let Ok(groups) = stored_frozen_groups(store, &realm) {
                 // What a shard has noted meanwhile is newer.
@@ -482,11 +496,13 @@ impl Directory {
         self.read(|m| m.tokens.get(token).cloned())
     }
 
-    /// Notes a durable claim of a group. Not a placeholder's on a shared store, where another node may take it back.
+    /// Notes a durable claim of a group. On a shared store a placeholder's claim is not cached, because another node
+    /// may take the group back.
     pub(crate) fn claimed_group(&self, group: GroupId, realm: &RealmId) {
         if self.is_shared && is_placeholder(realm) {
             return;
         }
+
         self.write(|m| {
             *m.group_counts.entry(realm.clone()).or_default() += 1;
             if let Some(former) = m.groups.insert(group, realm.clone())
@@ -497,7 +513,7 @@ impl Directory {
         });
     }
 
-    /// Notes a durable claim of a token. Not on a shared store, where another node may release it.
+    /// Notes a durable claim of a token. On a shared store it is not cached, because another node may release it.
     pub(crate) fn claimed_token(&self, token: Token, realm: &RealmId) {
         if !self.is_shared {
             self.write(|m| m.tokens.insert(token, realm.clone()));

@@ -8,15 +8,15 @@ use drover_storage::Generation;
 /// What a workspace holds. It changes only while the workspace is loaded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// Its state.
+    /// The workspace's state.
     pub state: State,
     /// Entries of the newest access set; `None` before genesis.
     pub entries: Option<u32>,
-    /// Its groups.
+    /// The number of the workspace's groups.
     pub groups: u32,
-    /// Bytes of its envelopes and handshakes.
+    /// Bytes of the workspace's envelopes and handshakes.
     pub log_bytes: u64,
-    /// Bytes of its media objects.
+    /// Bytes of the workspace's media objects.
     pub media_bytes: u64,
 }
 
@@ -51,14 +51,15 @@ impl Sums {
     }
 }
 
-/// Changes whenever a workspace's records may have changed without this node's memory showing how.
+/// A value that changes whenever a workspace's records may have changed without this node's memory showing how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// Another node may have served it.
+    /// The generation of the workspace's slot. If it differs, another node may have served the workspace.
     pub(crate) generation: Generation,
-    /// An import may have written it.
+    /// How often the workspace was held for an import, which may have written to it.
     pub(crate) holds: u32,
-    /// Twice the number of its loads, plus one while it is loaded. It may have been changed, and then dropped.
+    /// Twice the number of the workspace's loads, plus one while it is loaded. If this differs, the workspace may have
+    /// been changed and then dropped from memory.
     pub(crate) loads: u32,
 }
 
@@ -72,7 +73,7 @@ pub(crate) struct Cached {
 
 /// The shortest time over which a workspace's rates are measured.
 pub const RATE_WINDOW_MS: u64 = 1000;
-/// An average over a longer time would hide a flood that has just begun.
+/// The longest time over which rates are measured. A longer average would hide a flood that has just begun.
 const RATE_WINDOW_MS_MAX: u64 = 10_000;
 
 /// Measures a workspace's rates between the listings that ask for them, so that its frames cost nothing more.
@@ -90,8 +91,10 @@ impl Rates {
         let elapsed_ms = mono_ms.saturating_sub(self.at_ms);
         let is_idle = bytes == self.bytes;
         if elapsed_ms < RATE_WINDOW_MS {
+            // A rate of zero is out of date once further bytes have been counted.
             return self.per_second.filter(|rates| is_idle || *rates != [0; 2]);
         }
+
         let rate = |at: usize| {
             bytes[at]
                 .saturating_sub(self.bytes[at])
@@ -100,6 +103,7 @@ impl Rates {
         };
         let is_known = is_idle || (self.at_ms > 0 && elapsed_ms <= RATE_WINDOW_MS_MAX);
         let per_second = is_known.then(|| [0, 1].map(rate));
+
         *self = Self {
             at_ms: mono_ms,
             bytes,

@@ -9,6 +9,7 @@ use drover_storage::Partition;
 use drover_storage::control::Write;
 use drover_wire::id::Hash;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 /// Bytes counted for a record beyond its key and value: the store's framing, and a name in the directory.
 const RECORD_OVERHEAD_BYTES: u64 = 64;
@@ -46,7 +47,7 @@ impl Sizes {
     }
 }
 
-/// How far the census has come.
+/// How far the reading of a workspace's stored control records has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Census {
     #[default]
@@ -55,7 +56,7 @@ pub(crate) enum Census {
     Complete,
 }
 
-/// A workspace's control records.
+/// The sizes of a workspace's control records, and their sum.
 #[derive(Debug, Default)]
 pub(crate) struct Footprint {
     pub(crate) census: Census,
@@ -81,9 +82,11 @@ impl Footprint {
     /// Notes a commit that is durable.
     pub(crate) fn committed(&mut self, commit: Sizes) {
         for (id, bytes) in commit.0 {
-            let before = match bytes == 0 && self.census == Census::Complete {
-                true => self.sizes.remove(&id),
-                false => self.sizes.insert(id, bytes),
+            // A running census may still deliver a deleted record, which the size of 0 keeps from being counted.
+            let before = if bytes == 0 && self.census == Census::Complete {
+                self.sizes.remove(&id)
+            } else {
+                self.sizes.insert(id, bytes)
             };
             self.bytes = self.bytes + bytes - before.unwrap_or(0);
         }
@@ -92,11 +95,11 @@ impl Footprint {
     /// Notes records that the census has read.
     pub(crate) fn found(&mut self, partition: &Partition, records: &[(Vec<u8>, Bytes)]) {
         for (key, value) in records {
-            self.sizes.entry(record_id(partition, key)).or_insert_with(|| {
+            if let Entry::Vacant(unknown) = self.sizes.entry(record_id(partition, key)) {
                 let bytes = record_bytes(key, value);
                 self.bytes += bytes;
-                bytes
-            });
+                unknown.insert(bytes);
+            }
         }
     }
 

@@ -15,19 +15,22 @@ use hashbrown::HashMap;
 use prefetch_index::prefetch_index;
 use std::collections::VecDeque;
 
-/// The most envelopes and bytes that a run reserves in advance.
-const RESERVED_MAX: (usize, usize) = (128, 64 << 10);
+/// The most envelopes that a run reserves in advance.
+const RESERVED_ENVELOPES_MAX: usize = 128;
+/// The most bytes that a run reserves in advance.
+const RESERVED_BYTES_MAX: usize = 64 << 10;
+const CACHE_LINE_BYTES: usize = 64;
 const MINUTE_MS: u64 = 60_000;
 
 /// How much of a stream's index is in memory.
 #[derive(Debug, Default)]
 pub(crate) enum Loaded {
-    /// In the store only.
+    /// The index is only in the store.
     #[default]
     Cold,
-    /// Only the highest number, which is all that a subscription needs.
+    /// Only the highest number is in memory, which is all that a subscription needs.
     Head(Option<u64>),
-    /// In memory.
+    /// The index is in memory.
     Warm(Box<Index>),
 }
 
@@ -53,14 +56,15 @@ impl Loaded {
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     pub(crate) conn: ConnId,
-    /// Its replay is still running. The replay sends it the new envelopes and handshakes. It misses LIVE, but gets CALL.
+    /// The subscriber's replay is still running, and sends it the new envelopes and handshakes too. Meanwhile it
+    /// misses LIVE, but gets CALL.
     pub(crate) replaying: bool,
-    /// A PUSH did not fit in its outbox, and it is still owed the downgrade notice (SUB_ACK with head 0) that tells it to
-    /// reconcile. The notice must precede any other frame of this group.
+    /// A PUSH did not fit in the subscriber's outbox, and it is still owed the downgrade notice (SUB_ACK with head 0)
+    /// that tells it to reconcile. The notice must precede any other frame of this group.
     pub(crate) needs_recon: bool,
     /// A HANDSHAKE is queued among the connection's replies. No frame of this group may overtake it.
     pub(crate) held: bool,
-    /// Its session encodes frames as CBOR maps instead of arrays (docs/reference/map-form.md).
+    /// The session encodes frames as CBOR maps instead of arrays (docs/reference/map-form.md).
     pub(crate) map: bool,
     /// The connection's protocol version. LIVE needs 2, CALL needs 3.
     pub(crate) version: u16,
@@ -71,11 +75,11 @@ pub(crate) struct Subscriber {
 pub(crate) struct RunItem {
     pub(crate) seq: u64,
     pub(crate) id: Hash,
-    /// Offset of its framed message in the run.
+    /// Offset of the envelope's framed PUSH in the run.
     pub(crate) start: u32,
     /// Offset of the envelope itself, which is the part that is stored.
     pub(crate) envelope: u32,
-    /// End offset of both.
+    /// End offset of the framed PUSH, and of the envelope in it.
     pub(crate) end: u32,
     /// Length of the ciphertext, which counts against the workspace's limit on stored bytes.
     pub(crate) ct_bytes: u32,
@@ -91,8 +95,10 @@ pub(crate) struct Run {
     pub(crate) items: Vec<RunItem>,
     /// Distinct writers, so that the common case (a subscriber that wrote nothing) is one slice.
     pub(crate) writers: Vec<ConnId>,
-    /// Envelopes and bytes of the group's previous run.
-    previous: (usize, usize),
+    /// The envelopes of the group's previous run, up to [`RESERVED_ENVELOPES_MAX`].
+    previous_envelopes: usize,
+    /// The bytes of the group's previous run, up to [`RESERVED_BYTES_MAX`].
+    previous_bytes: usize,
 }
 
 impl Run {
@@ -100,8 +106,8 @@ impl Run {
     /// repeated reallocation in a busy group.
     pub(crate) fn reserve(&mut self, envelope_bytes: usize) {
         if self.items.len() == 1 {
-            self.items.reserve(self.previous.0);
-            self.buffer.reserve(self.previous.1);
+            self.items.reserve(self.previous_envelopes);
+            self.buffer.reserve(self.previous_bytes);
         }
         self.buffer.reserve(PUSH_HEADS_BYTES_MAX + envelope_bytes);
     }
@@ -114,11 +120,14 @@ impl Run {
             writers,
             ..
         } = std::mem::take(self);
-        self.previous = (items.len().min(RESERVED_MAX.0), buffer.len().min(RESERVED_MAX.1));
+        self.previous_envelopes = items.len().min(RESERVED_ENVELOPES_MAX);
+        self.previous_bytes = buffer.len().min(RESERVED_BYTES_MAX);
+
         // Outboxes account for length, not capacity, so release a large excess.
         if buffer.capacity() > 2 * buffer.len() {
             buffer.shrink_to_fit();
         }
+
         SealedRun {
             group,
             bytes: buffer.into(),
@@ -149,6 +158,7 @@ impl SealedRun {
                 cost: self.cost,
             };
         }
+
         let part = &self.items[from..to];
         let (start, end) = match (part.first(), part.last()) {
             (Some(first), Some(last)) => (first.start as usize, last.end as usize),
@@ -168,9 +178,17 @@ impl SealedRun {
 /// be refused for good.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// (seq, bytes, device), ascending by seq.
-    entries: VecDeque<(u64, u32, DeviceIdx)>,
+    /// The undelivered envelopes, ascending by number.
+    entries: VecDeque<BacklogEntry>,
     by_device: HashMap<DeviceIdx, Undelivered>,
+}
+
+/// An envelope that counts in a [`Backlog`].
+#[derive(Debug)]
+struct BacklogEntry {
+    seq: u64,
+    bytes: u32,
+    writer: DeviceIdx,
 }
 
 /// One device's part of a [`Backlog`].
@@ -187,12 +205,12 @@ impl Backlog {
         let Some(sum) = self.by_device.get_mut(&device) else {
             return 0;
         };
-        // The second condition holds after the clock has stepped back.
-        if wall_ms >= sum.since_ms + MINUTE_MS || wall_ms < sum.since_ms {
+
+        let has_clock_stepped_back = wall_ms < sum.since_ms;
+        if wall_ms >= sum.since_ms + MINUTE_MS || has_clock_stepped_back {
             let minutes = wall_ms.saturating_sub(sum.since_ms) / MINUTE_MS;
-            sum.bytes = sum
-                .bytes
-                .saturating_sub(limit.div_ceil(BACKLOG_MINUTES).saturating_mul(minutes));
+            let forgiven = limit.div_ceil(BACKLOG_MINUTES).saturating_mul(minutes);
+            sum.bytes = sum.bytes.saturating_sub(forgiven);
             sum.since_ms = match sum.bytes {
                 0 => wall_ms,
                 _ => wall_ms.min(sum.since_ms + minutes * MINUTE_MS),
@@ -202,34 +220,41 @@ impl Backlog {
     }
 
     pub(crate) fn add(&mut self, seq: u64, bytes: u32, device: DeviceIdx, wall_ms: u64) {
-        self.entries.push_back((seq, bytes, device));
+        self.entries.push_back(BacklogEntry {
+            seq,
+            bytes,
+            writer: device,
+        });
         let first = Undelivered {
             bytes: 0,
             since_ms: wall_ms,
         };
         self.by_device.entry(device).or_insert(first).bytes += u64::from(bytes);
+
         while self.entries.len() > BACKLOG_ENTRIES_MAX {
-            if let Some((_, bytes, device)) = self.entries.pop_front() {
-                self.release_backlog(bytes, device);
+            if let Some(oldest) = self.entries.pop_front() {
+                self.release_backlog(oldest.bytes, oldest.writer);
             }
         }
     }
 
     /// Removes the delivered envelopes `from..=to`, except those written by `not_device`, the reader's own device.
     pub(crate) fn sent(&mut self, from: u64, to: u64, not_device: Option<DeviceIdx>) {
-        let start = self.entries.partition_point(|e| e.0 < from);
-        let end = self.entries.partition_point(|e| e.0 <= to);
+        let start = self.entries.partition_point(|entry| entry.seq < from);
+        let end = self.entries.partition_point(|entry| entry.seq <= to);
         if start == end {
             return;
         }
-        let (mut kept, by_device) = (Vec::new(), &mut self.by_device);
+
+        let mut kept = Vec::new();
         for entry in self.entries.drain(start..end) {
-            if Some(entry.2) == not_device {
+            if Some(entry.writer) == not_device {
                 kept.push(entry);
-            } else if let Some(sum) = by_device.get_mut(&entry.2) {
-                sum.bytes = sum.bytes.saturating_sub(u64::from(entry.1));
+            } else if let Some(sum) = self.by_device.get_mut(&entry.writer) {
+                sum.bytes = sum.bytes.saturating_sub(u64::from(entry.bytes));
             }
         }
+
         for (i, entry) in kept.into_iter().enumerate() {
             self.entries.insert(start + i, entry);
         }
@@ -238,10 +263,10 @@ impl Backlog {
 
     /// Removes the latest entry with this sequence number, whose commit failed.
     pub(crate) fn roll_back(&mut self, seq: u64) {
-        if let Some(at) = self.entries.iter().rposition(|e| e.0 == seq)
-            && let Some((_, bytes, device)) = self.entries.remove(at)
+        if let Some(at) = self.entries.iter().rposition(|entry| entry.seq == seq)
+            && let Some(entry) = self.entries.remove(at)
         {
-            self.release_backlog(bytes, device);
+            self.release_backlog(entry.bytes, entry.writer);
         }
     }
 
@@ -275,7 +300,7 @@ pub(crate) struct Group {
     pub(crate) cached_until_ms: u64,
     /// Monotonic time until which index pages are exempt from eviction, because a DROP needs them.
     pub(crate) pinned_until_ms: u64,
-    /// Reads of its indexes in flight.
+    /// The reads of the group's indexes that are in flight.
     pub(crate) reads: Vec<IndexRead>,
 }
 
@@ -315,11 +340,10 @@ impl Group {
     /// Prefetches the run's memory for the envelopes after the one that is being added.
     pub(crate) fn prefetch_run(&self) {
         let Run { buffer, items, .. } = &self.run;
-        (buffer.len()..buffer.capacity())
-            .step_by(64)
-            .skip(8)
-            .take(8)
-            .for_each(|at| prefetch_index(buffer, at));
+        let spare_lines = (buffer.len()..buffer.capacity()).step_by(CACHE_LINE_BYTES);
+        for at in spare_lines.skip(8).take(8) {
+            prefetch_index(buffer, at);
+        }
         prefetch_index(items, items.len() + 1);
     }
 

@@ -45,13 +45,13 @@ impl RealmReport {
 /// One entry of a workspace's transparency log, without its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its number, from 0.
+    /// The entry's number, from 0.
     pub seq: u64,
-    /// Its kind: `genesis`, `removal`, `recovery` or `probation_cleared`.
+    /// The entry's kind: `genesis`, `removal`, `recovery` or `probation_cleared`.
     pub kind: String,
-    /// When it was written, Unix milliseconds.
+    /// When the entry was written, Unix milliseconds.
     pub recorded_ms: u64,
-    /// Its hash, which the next entry chains to.
+    /// The entry's hash, which the next entry chains to.
     pub entry_hash: Hash,
 }
 
@@ -68,20 +68,24 @@ impl TransparencyLog {
     /// Reads and verifies the log from a realm's records, which must be sorted by key.
     pub(crate) fn of(stored: &[(Vec<u8>, Bytes)]) -> Result<Self, StoreError> {
         let mut log = Self::default();
-        let (mut next, mut prev_hash) = (0, [0; 32]);
+        let mut next = 0;
+        let mut prev_hash = [0; 32];
         for (key, value) in stored {
             let Some(seq) = key.strip_prefix(records::TRANSPARENCY) else {
                 continue;
             };
             let seq = u64::from_be_bytes(seq.try_into().map_err(|_| StoreError::Damaged)?);
             let entry: Transparency = records::get(value)?;
+
             let follows = seq == next
                 && entry.prev_hash == prev_hash
                 && entry.entry_hash == Hash::of(&[&prev_hash, &entry.body]).0;
             if !follows && log.broken_at.is_none() {
                 log.broken_at = Some(seq);
             }
-            (next, prev_hash) = (seq.wrapping_add(1), entry.entry_hash);
+            next = seq.wrapping_add(1);
+            prev_hash = entry.entry_hash;
+
             log.entries.push(LogEntry {
                 seq,
                 kind: entry.kind,

@@ -18,15 +18,16 @@ use std::collections::BTreeMap;
 pub(crate) const OBJECT: &[u8] = b"object/";
 const UPLOAD: &[u8] = b"upload/";
 const MARK: &[u8] = b"deleting/";
-/// The operator's limit, which overrides the setting.
+/// The key of the operator's limit on media, which overrides the setting.
 pub(crate) const QUOTA: &[u8] = b"quota";
 
 /// The ledger's key prefixes in a partition. An export may read these records after the workspace's other records,
 /// because they are independent of each other and claims are committed no later than their manifest.
 pub fn ledger_prefixes(partition: &drover_storage::Partition) -> &'static [&'static [u8]] {
-    match workspace_name(&partition.realm.0).is_some() && partition.part.is_empty() {
-        true => &[OBJECT, UPLOAD],
-        false => &[],
+    if workspace_name(&partition.realm.0).is_some() && partition.part.is_empty() {
+        &[OBJECT, UPLOAD]
+    } else {
+        &[]
     }
 }
 
@@ -41,12 +42,12 @@ pub(crate) struct Object {
     /// The time of the latest Put, which starts the grace period of an unclaimed object.
     #[n(1)]
     pub(crate) last_put_ms: u64,
-    /// When its latest upload URL expires. The object counts against the quota until it is deleted.
+    /// When the object's latest upload URL expires. The object counts against the quota until it is deleted.
     #[n(2)]
     pub(crate) expires_ms: u64,
     #[n(3)]
     pub(crate) claimed_ms: Option<u64>,
-    /// Its latest multipart upload.
+    /// The id of the object's latest multipart upload.
     #[cbor(n(4), with = "minicbor::bytes")]
     pub(crate) upload: Option<[u8; 16]>,
     /// Whether the object store had the object, with this length, when it was claimed. A client may claim what it never
@@ -74,7 +75,7 @@ pub(crate) fn imported_object(
 ) -> Write {
     let object = Object {
         bytes,
-        last_put_ms: expires_ms.saturating_sub(crate::weald::realm::ledger::LIFETIME_MS),
+        last_put_ms: expires_ms.saturating_sub(LIFETIME_MS),
         expires_ms,
         claimed_ms,
         upload: None,
@@ -83,7 +84,8 @@ pub(crate) fn imported_object(
     object.record(key)
 }
 
-/// Records that an object is being deleted; see [`deletion`](crate::weald::objects::blob::deletion). Only a relay on a shared store makes marks.
+/// Records that an object is being deleted; see [`deletion`](crate::weald::objects::blob::deletion). Only a relay on
+/// a shared store makes marks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Mark {
     /// When the name may be used again. `None` until the object is known to be gone.
@@ -182,13 +184,14 @@ pub struct Usage {
     pub reserved_bytes: u64,
 }
 
+/// A workspace's media records in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) objects: BTreeMap<Key, Object>,
     pub(crate) uploads: BTreeMap<UploadId, Upload>,
     pub(crate) marks: BTreeMap<Key, Mark>,
     pub(crate) usage: Usage,
-    /// The operator's limit, which may be "none".
+    /// The operator's limit for this workspace, if there is one. `Some(None)` means that it is unlimited.
     pub(crate) limit_override: Option<Option<u64>>,
 }
 
@@ -241,12 +244,15 @@ impl Ledger {
     pub(crate) fn bytes(&self) -> u64 {
         // The URL of a part outlasts its upload, so the part counts until the collector has deleted it.
         let is_loose = |(id, upload): &(&UploadId, &Upload)| {
-            let object = || self.objects.get(&upload.object());
-            !upload.parts.is_empty()
-                && (upload.state == UploadState::Aborted || object().is_none_or(|it| it.upload != Some(id.0)))
+            let is_detached = || {
+                let object = self.objects.get(&upload.object());
+                object.is_none_or(|object| object.upload != Some(id.0))
+            };
+            !upload.parts.is_empty() && (upload.state == UploadState::Aborted || is_detached())
         };
         let loose = self.uploads.iter().filter(is_loose);
         let loose: u64 = loose.flat_map(|(_, upload)| upload.parts.values()).sum();
+
         self.usage.stored_bytes + self.usage.reserved_bytes + loose
     }
 
@@ -259,6 +265,7 @@ impl Ledger {
         }
     }
 
+    /// Adds the object's bytes to the usage of its kind, or subtracts them, as `change` does.
     fn count(&mut self, object: Object, change: fn(u64, u64) -> u64) {
         let sum = match object.claimed_ms {
             Some(_) => &mut self.usage.stored_bytes,
@@ -286,14 +293,11 @@ impl Ledger {
             .copied()
     }
 
+    /// The object's latest multipart upload, if that is still open.
     pub(crate) fn open_upload(&self, object: &Object) -> Option<(UploadId, &Upload)> {
         let id = UploadId(object.upload?);
-        Some((
-            id,
-            self.uploads
-                .get(&id)
-                .filter(|upload| upload.state == UploadState::Open)?,
-        ))
+        let upload = self.uploads.get(&id)?;
+        (upload.state == UploadState::Open).then_some((id, upload))
     }
 }
 
@@ -325,9 +329,12 @@ impl Budget {
     }
 
     pub(crate) fn download(&mut self, wall_ms: u64, bytes: u64) -> Result<(), Refusal> {
-        if self.day != wall_ms / DAY_MS {
-            (self.day, self.downloaded_bytes) = (wall_ms / DAY_MS, 0);
+        let today = wall_ms / DAY_MS;
+        if self.day != today {
+            self.day = today;
+            self.downloaded_bytes = 0;
         }
+
         Self::require(
             bytes <= DOWNLOAD_BYTES_PER_DAY - self.downloaded_bytes,
             Cause::DownloadLimit,
@@ -337,7 +344,10 @@ impl Budget {
     }
 
     fn require(fits: bool, cause: Cause) -> Result<(), Refusal> {
-        fits.then_some(())
-            .ok_or(Refusal::plain(Code::RateLimited, cause).after(60))
+        if fits {
+            Ok(())
+        } else {
+            Err(Refusal::plain(Code::RateLimited, cause).after(60))
+        }
     }
 }

@@ -19,10 +19,11 @@ pub(crate) struct RealmIo {
     pub(crate) requested: bool,
     /// Counts the loads that have ended, so that an abandoned one reads no further page.
     pub(crate) loads: u64,
-    /// Counts the times that it was held for an import.
+    /// Counts the times that the realm was held for an import.
     pub(crate) holds: u32,
-    /// The two halves of a load, as they arrive.
+    /// The records that the running load has read so far.
     pub(crate) records: Option<Pages>,
+    /// The log's count of accepted bytes, which is the other half of a load, once it has arrived.
     pub(crate) usage: Option<u64>,
 
     /// The realm was dropped with a control operation in flight, and is not reloaded before that ends.
@@ -31,12 +32,12 @@ pub(crate) struct RealmIo {
     pub(crate) after_batch: u64,
     /// The generation of the last load. `None` on the embedded store.
     pub(crate) generation: Option<Generation>,
-    /// Its slot in the cluster, from its first load until it stops.
+    /// The realm's slot in the cluster, from its first load until it stops.
     pub(crate) slot: Option<Slot>,
-    /// It has stopped, and has not been loaded since.
+    /// The realm has stopped, and has not been loaded since.
     pub(crate) is_stopped: bool,
 
-    /// Its last load was only for the operator, or for a former owner's totals.
+    /// The realm's last load was only for the operator, or for a former owner's totals.
     pub(crate) is_visited: bool,
 
     /// The last load found a record that cannot be read.
@@ -61,13 +62,14 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// Returns whether another page may follow.
+    /// Takes the next page of the partition. Returns whether another page may follow.
     pub(crate) fn add(&mut self, mut page: Records) -> Result<bool, StoreError> {
         // A store without paging returns the whole partition each time.
         page.retain(|(key, _)| *key >= self.from);
         if let Some((last, _)) = page.last() {
-            self.from = [&last[..], &[0]].concat();
+            self.from = records::key_after(last);
         }
+
         let mut bytes = 0;
         for (key, value) in page {
             bytes += key.len() + value.len();
@@ -95,7 +97,7 @@ pub(crate) struct Loads {
     pub(crate) deferred: Vec<RealmIdx>,
     /// Loads in flight.
     pub(crate) running: usize,
-    /// Requests that were outstanding when a slot stopped, and still are.
+    /// The store requests that were outstanding when a slot stopped, and have not been answered yet.
     pub(crate) unsettled: HashSet<Ticket>,
     /// Realms without groups, loaded at start so that a founder who reconnects is found. None on a shared store.
     pub(crate) preload: Vec<RealmId>,
@@ -120,9 +122,15 @@ impl Loads {
     /// Ends the realm's load, if one is in flight. What is left of its requests is ignored.
     pub(crate) fn end(&mut self, realm_idx: RealmIdx) {
         let io = &mut self.io[realm_idx];
-        self.running -= usize::from(io.requested);
+        if io.requested {
+            self.running -= 1;
+        }
+
         io.loads += 1;
-        (io.requested, io.records, io.usage) = (false, None, None);
-        (io.is_damaged, io.is_gone) = (false, false);
+        io.requested = false;
+        io.records = None;
+        io.usage = None;
+        io.is_damaged = false;
+        io.is_gone = false;
     }
 }

@@ -16,22 +16,23 @@ pub struct Totals {
     /// Envelopes stored, without duplicates.
     #[n(0)]
     pub envelopes: u64,
-    /// Bytes of all frames from its authenticated connections, and of its uploads to the relay.
+    /// Bytes of all frames from the workspace's authenticated connections, and of its uploads to the relay.
     #[n(1)]
     pub bytes_in: u64,
-    /// Bytes of the envelopes, handshakes, LIVE, CALL and MEDIA sent to its connections, and of its downloads from the
-    /// relay.
+    /// Bytes of the envelopes, handshakes, LIVE, CALL and MEDIA sent to the workspace's connections, and of its
+    /// downloads from the relay.
     #[n(2)]
     pub bytes_out: u64,
-    /// The time for which its calls had at least two participants, summed over the calls.
+    /// The time for which the workspace's calls had at least two participants, summed over the calls.
     #[n(3)]
     pub call_ms: u64,
-    /// Its last AUTH or frame, Unix milliseconds. 0 if there was none.
+    /// The time of the workspace's last AUTH or frame, Unix milliseconds. 0 if there was none.
     #[n(4)]
     pub last_active_ms: u64,
     #[cbor(n(5), default)]
     pub(crate) refusals: Refusals,
-    /// The lengths of the objects that it reserved. It estimates the uploads to a bucket, which the relay does not see.
+    /// The lengths of the objects that the workspace reserved. This estimates the uploads to a bucket, which the relay
+    /// does not see.
     #[cbor(n(6), default)]
     pub url_bytes_in: u64,
     /// The length of an object for each download URL. It estimates the downloads from a bucket.
@@ -50,6 +51,7 @@ impl Totals {
         record.map_or(Ok(Self::default()), |bytes| records::get(&bytes))
     }
 
+    /// Applies `each` to every pair of counts, and keeps the later time of activity.
     pub(crate) fn combine(self, other: Self, each: fn(u64, u64) -> u64) -> Self {
         Self {
             envelopes: each(self.envelopes, other.envelopes),
@@ -77,10 +79,11 @@ pub(crate) struct Meter {
     pub(crate) has_failed: bool,
     /// The workspace is being deleted, so nothing is saved any more.
     pub(crate) is_closed: bool,
-    /// Its open calls.
+    /// The workspace's open calls.
     pub(crate) calls: Vec<CallId>,
-    /// How many of them had two participants at `calls_counted_ms`, on the monotonic clock.
+    /// How many of the open calls had at least two participants at `calls_counted_ms`.
     pub(crate) talking: u64,
+    /// When the calls were last counted, on the monotonic clock.
     pub(crate) calls_counted_ms: u64,
 }
 
@@ -92,7 +95,7 @@ impl Meter {
         self.counted.last_active_ms = wall_ms;
     }
 
-    /// `None` until the stored totals have been read under this generation.
+    /// The stored totals plus what was counted. `None` until the stored ones have been read under this generation.
     pub(crate) fn totals(&self, generation: Generation) -> Option<Totals> {
         let (_, base) = self.base.filter(|(read_under, _)| *read_under == generation)?;
         Some(base.combine(self.counted, u64::saturating_add))
@@ -111,11 +114,14 @@ impl Meter {
     /// just been joined.
     pub(crate) fn count_calls(&mut self, calls: &Calls<ConnId>, mono_ms: u64, joined: Option<CallId>) {
         self.counted.call_ms += self.talking * mono_ms.saturating_sub(self.calls_counted_ms);
+
         self.calls
             .retain(|call| Some(*call) != joined && !calls.participants(*call).is_empty());
         self.calls.extend(joined);
+
         let talking = self.calls.iter().filter(|call| calls.active(mono_ms, **call) > 1);
-        (self.talking, self.calls_counted_ms) = (talking.count() as u64, mono_ms);
+        self.talking = talking.count() as u64;
+        self.calls_counted_ms = mono_ms;
     }
 
     /// The workspace's open calls that are not idle.

@@ -71,27 +71,28 @@ pub(crate) struct Device {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub(crate) enum Admission {
-    /// In the newest set.
+    /// The device is in the newest access set.
     #[n(0)]
     InSet,
-    /// By a live grant.
+    /// The device has a live grant.
     #[n(1)]
     Provisional,
     /// The workspace has no set yet, and the device has a seat on its bootstrap invite but no live grant. A seat comes
     /// with a grant, so a founder is normally `Provisional`.
     #[n(2)]
     Founding,
-    /// Not admitted.
+    /// The device is not admitted.
     #[n(3)]
     Refused,
 }
 
-/// The workspace.
+/// One workspace in memory.
 #[derive(Debug)]
 pub(crate) struct Realm {
     pub(crate) id: RealmId,
-    /// Its position on this shard, and the generation that its writes carry. Both are set when a shard has loaded it.
+    /// The realm's position on this shard. It is set when a shard has loaded the realm.
     pub(crate) index: RealmIdx,
+    /// The generation that the realm's writes carry. It is set together with `index`.
     pub(crate) generation: Generation,
     pub(crate) salt: Salt,
     pub(crate) terms: Terms,
@@ -121,7 +122,7 @@ pub(crate) struct Realm {
     pub(crate) transparency: (u64, Hash),
     /// Bytes accepted, those not yet durable included (log budget).
     pub(crate) log_bytes: u64,
-    /// The sizes of its control records.
+    /// The sizes of the workspace's control records.
     pub(crate) footprint: Footprint,
     pub(crate) allowances: Allowances,
     /// The lowest number for a new envelope, if the workspace was restored by itself.
@@ -153,13 +154,53 @@ impl Realm {
         stored: &[(Vec<u8>, Bytes)],
         log_bytes: u64,
     ) -> Result<Self, StoreError> {
-        let terms = stored.iter().find(|(key, _)| key == records::TERMS);
-        let mut realm = Self {
+        let terms = match stored.iter().find(|(key, _)| key == records::TERMS) {
+            Some((_, value)) => records::get(value)?,
+            None => Terms::default(),
+        };
+        let mut realm = Self::empty(id, terms, log_bytes);
+
+        let mut is_salted = false;
+        let mut head_version = None;
+        let mut newest_set = None;
+        for (key, value) in stored {
+            if key == records::SALT {
+                realm.salt = Salt::from_slice(value).ok_or(StoreError::Damaged)?;
+                is_salted = true;
+            } else if key == records::TERMS || realm.terms.state == State::Deleting {
+                // The terms were read above. What a removal has left need not be consistent, and admits nobody.
+            } else if key == records::HEAD {
+                head_version = Some(stored_u64(value)?);
+            } else if key == records::UNFINISHED {
+                return Err(StoreError::NotCommitted);
+            } else if key.starts_with(records::SET) {
+                newest_set = Some(value); // ascending by version
+            } else {
+                realm.load_record(key, value)?;
+            }
+        }
+
+        if !is_salted {
+            return Err(StoreError::Damaged);
+        }
+        if let Some(bytes) = newest_set {
+            let set = AccessSet::decode(bytes).map_err(|_| StoreError::Damaged)?;
+            if head_version != Some(set.version) {
+                return Err(StoreError::Damaged);
+            }
+            realm.chain.head = Some(Head::new(set));
+        }
+        Ok(realm)
+    }
+
+    /// A realm to which no record but its terms has been applied.
+    fn empty(id: RealmId, terms: Terms, log_bytes: u64) -> Self {
+        Self {
             id,
             index: RealmIdx::from_core(0),
             generation: GENERATION,
             salt: Salt([0; 32]),
-            terms: terms.map_or(Ok(Terms::default()), |(_, value)| records::get(value))?,
+            terms,
             chain: Chain::default(),
             grants: HashMap::new(),
             invites: HashMap::new(),
@@ -189,109 +230,75 @@ impl Realm {
             is_charged: false,
             groups_full: LogThrottle::default(),
             removed: VecDeque::new(),
-        };
-        let (mut newest, mut salted, mut head) = (None, false, None);
-        for (key, value) in stored {
-            let tail = |prefix: &[u8]| key.strip_prefix(prefix);
-            if key == records::SALT {
-                realm.salt = Salt::from_slice(value).ok_or(StoreError::Damaged)?;
-                salted = true;
-            } else if key == records::TERMS || realm.terms.state == State::Deleting {
-                // What a removal has left need not be consistent, and admits nobody.
-            } else if key == records::HEAD {
-                head = Some(u64::from_be_bytes(
-                    value[..].try_into().map_err(|_| StoreError::Damaged)?,
-                ));
-            } else if key == records::UNFINISHED {
-                return Err(StoreError::NotCommitted);
-            } else if key == records::FIRST_SEQ {
-                realm.first_seq = u64::from_be_bytes(value[..].try_into().map_err(|_| StoreError::Damaged)?);
-            } else if key == records::GENESIS {
-                realm.genesis = Some(records::get(value)?);
-            } else if key == records::HANDOFF {
-                realm.handoff = Some(Arc::new(records::get(value)?));
-            } else if tail(records::SET).is_some() {
-                newest = Some(value); // ascending by version
-            } else if let Some(hash) = tail(records::GRANT) {
-                realm.grants.insert(
-                    EntryHash::from_slice(hash).ok_or(StoreError::Damaged)?,
-                    records::get(value)?,
-                );
-            } else if let Some(token) = tail(records::INVITE) {
-                realm.invites.insert(
-                    Token::from_slice(token).ok_or(StoreError::Damaged)?,
-                    records::get(value)?,
-                );
-            } else if let Some(rest) = tail(records::SEAT) {
-                let (token, nonce) = rest.split_at_checked(16).ok_or(StoreError::Damaged)?;
-                let token = Token::from_slice(token).ok_or(StoreError::Damaged)?;
-                let nonce = Nonce::from_slice(nonce).ok_or(StoreError::Damaged)?;
-                realm.seats.insert((token, nonce), records::get(value)?);
-            } else if let Some(rest) = tail(records::COMMIT) {
-                let id = |from: usize, to: usize| rest.get(from..to).ok_or(StoreError::Damaged);
-                let token = Token::from_slice(id(0, 16)?).ok_or(StoreError::Damaged)?;
-                let nonce = Nonce::from_slice(id(16, 32)?).ok_or(StoreError::Damaged)?;
-                let group = GroupId::from_slice(id(32, rest.len())?).ok_or(StoreError::Damaged)?;
-                realm.commits.insert((token, nonce, group));
-            } else if let Some(rest) = tail(records::ATTEMPT) {
-                let (token, source) = rest.split_at_checked(16).ok_or(StoreError::Damaged)?;
-                let token = Token::from_slice(token).ok_or(StoreError::Damaged)?;
-                let source = source.try_into().map_err(|_| StoreError::Damaged)?;
-                realm.attempts.insert((token, source), records::get(value)?);
-            } else if let Some(shelf) = tail(records::SHELF) {
-                realm.shelves.insert(
-                    Hash::from_slice(shelf).ok_or(StoreError::Damaged)?,
-                    records::get(value)?,
-                );
-            } else if let Some(entry) = tail(records::WAKE) {
-                let entry = EntryHash::from_slice(entry).ok_or(StoreError::Damaged)?;
-                realm.wakes.insert(entry, records::get(value)?);
-            } else if let Some(device) = tail(records::PROBATION) {
-                let stored: records::Probation = records::get(value)?;
-                let device = PublicKey::from_slice(device).ok_or(StoreError::Damaged)?;
-                realm.chain.probations.insert(
-                    device,
-                    crate::weald::realm::chain::Probation {
-                        introduced_version: stored.introduced_version,
-                        pinned: stored
-                            .pinned
-                            .chunks_exact(32)
-                            .filter_map(EntryHash::from_slice)
-                            .collect(),
-                        cleared_version: stored.cleared_version,
-                    },
-                );
-            } else if let Some(recovery) = tail(records::ROTATION) {
-                let recovery = PublicKey::from_slice(recovery).ok_or(StoreError::Damaged)?;
-                let at = u64::from_be_bytes(value[..].try_into().map_err(|_| StoreError::Damaged)?);
-                realm.chain.rotations.insert(recovery, at);
-            } else if let Some(group) = tail(records::RETENTION) {
-                let group = GroupId::from_slice(group).ok_or(StoreError::Damaged)?;
-                realm.retain(group, Retention::from_record(group, value)?);
-            } else if let Some(rest) = tail(records::DESTRUCTION) {
-                let (group, name) = rest.split_at_checked(32).ok_or(StoreError::Damaged)?;
-                let group = GroupId::from_slice(group).ok_or(StoreError::Damaged)?;
-                let name = Hash::from_slice(name).ok_or(StoreError::Damaged)?;
-                realm.destructions.insert((group, name), records::get(value)?);
-            } else if let Some(seq) = tail(records::TRANSPARENCY) {
-                let seq = u64::from_be_bytes(seq.try_into().map_err(|_| StoreError::Damaged)?);
-                let entry: records::Transparency = records::get(value)?;
-                realm.transparency = (seq + 1, Hash(entry.entry_hash));
-            } else if !realm.ledger.apply(key, Some(value))? {
-                return Err(StoreError::Damaged); // an unknown key, perhaps from a newer release
-            }
         }
-        if !salted {
-            return Err(StoreError::Damaged);
+    }
+
+    /// Applies a stored record that does not depend on any other.
+    fn load_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        let tail = |prefix: &[u8]| key.strip_prefix(prefix);
+        if key == records::FIRST_SEQ {
+            self.first_seq = stored_u64(value)?;
+        } else if key == records::GENESIS {
+            self.genesis = Some(records::get(value)?);
+        } else if key == records::HANDOFF {
+            self.handoff = Some(Arc::new(records::get(value)?));
+        } else if let Some(hash) = tail(records::GRANT) {
+            let entry = EntryHash::from_slice(hash).ok_or(StoreError::Damaged)?;
+            self.grants.insert(entry, records::get(value)?);
+        } else if let Some(token) = tail(records::INVITE) {
+            let token = Token::from_slice(token).ok_or(StoreError::Damaged)?;
+            self.invites.insert(token, records::get(value)?);
+        } else if let Some(rest) = tail(records::SEAT) {
+            let (token, nonce) = rest.split_at_checked(16).ok_or(StoreError::Damaged)?;
+            let token = Token::from_slice(token).ok_or(StoreError::Damaged)?;
+            let nonce = Nonce::from_slice(nonce).ok_or(StoreError::Damaged)?;
+            self.seats.insert((token, nonce), records::get(value)?);
+        } else if let Some(rest) = tail(records::COMMIT) {
+            let id = |from: usize, to: usize| rest.get(from..to).ok_or(StoreError::Damaged);
+            let token = Token::from_slice(id(0, 16)?).ok_or(StoreError::Damaged)?;
+            let nonce = Nonce::from_slice(id(16, 32)?).ok_or(StoreError::Damaged)?;
+            let group = GroupId::from_slice(id(32, rest.len())?).ok_or(StoreError::Damaged)?;
+            self.commits.insert((token, nonce, group));
+        } else if let Some(rest) = tail(records::ATTEMPT) {
+            let (token, source) = rest.split_at_checked(16).ok_or(StoreError::Damaged)?;
+            let token = Token::from_slice(token).ok_or(StoreError::Damaged)?;
+            let source = source.try_into().map_err(|_| StoreError::Damaged)?;
+            self.attempts.insert((token, source), records::get(value)?);
+        } else if let Some(shelf) = tail(records::SHELF) {
+            let shelf = Hash::from_slice(shelf).ok_or(StoreError::Damaged)?;
+            self.shelves.insert(shelf, records::get(value)?);
+        } else if let Some(entry) = tail(records::WAKE) {
+            let entry = EntryHash::from_slice(entry).ok_or(StoreError::Damaged)?;
+            self.wakes.insert(entry, records::get(value)?);
+        } else if let Some(device) = tail(records::PROBATION) {
+            let stored: records::Probation = records::get(value)?;
+            let device = PublicKey::from_slice(device).ok_or(StoreError::Damaged)?;
+            let pinned = stored.pinned.chunks_exact(32).filter_map(EntryHash::from_slice);
+            let probation = chain::Probation {
+                introduced_version: stored.introduced_version,
+                pinned: pinned.collect(),
+                cleared_version: stored.cleared_version,
+            };
+            self.chain.probations.insert(device, probation);
+        } else if let Some(recovery) = tail(records::ROTATION) {
+            let recovery = PublicKey::from_slice(recovery).ok_or(StoreError::Damaged)?;
+            self.chain.rotations.insert(recovery, stored_u64(value)?);
+        } else if let Some(group) = tail(records::RETENTION) {
+            let group = GroupId::from_slice(group).ok_or(StoreError::Damaged)?;
+            self.retain(group, Retention::from_record(group, value)?);
+        } else if let Some(rest) = tail(records::DESTRUCTION) {
+            let (group, name) = rest.split_at_checked(32).ok_or(StoreError::Damaged)?;
+            let group = GroupId::from_slice(group).ok_or(StoreError::Damaged)?;
+            let name = Hash::from_slice(name).ok_or(StoreError::Damaged)?;
+            self.destructions.insert((group, name), records::get(value)?);
+        } else if let Some(seq) = tail(records::TRANSPARENCY) {
+            let seq = stored_u64(seq)?;
+            let entry: records::Transparency = records::get(value)?;
+            self.transparency = (seq + 1, Hash(entry.entry_hash));
+        } else if !self.ledger.apply(key, Some(value))? {
+            return Err(StoreError::Damaged); // an unknown key, perhaps from a newer release
         }
-        if let Some(bytes) = newest {
-            let set = AccessSet::decode(bytes).map_err(|_| StoreError::Damaged)?;
-            if head != Some(set.version) {
-                return Err(StoreError::Damaged);
-            }
-            realm.chain.head = Some(Head::new(set));
-        }
-        Ok(realm)
+        Ok(())
     }
 
     /// The state of a group's retention chain.
@@ -318,8 +325,10 @@ impl Realm {
 
     /// The error for a new envelope in this group, if the group is frozen.
     pub(crate) fn frozen_refusal(&self, group: &GroupId) -> Option<Refusal> {
-        let frozen = !self.frozen.is_empty() && self.frozen.contains(group);
-        frozen.then(|| self.retention.get(group).map(Retention::frozen_refusal))?
+        if self.frozen.is_empty() || !self.frozen.contains(group) {
+            return None;
+        }
+        self.retention.get(group).map(Retention::frozen_refusal)
     }
 
     /// The groups that have a policy or a destruction. Only they can have had a DROP.
@@ -353,16 +362,12 @@ impl Realm {
 
     /// Like `admits`, for an entry hash.
     pub(crate) fn admits_entry(&self, entry: &EntryHash, wall_ms: u64) -> Admission {
-        if self
-            .chain
-            .head
-            .as_ref()
-            .is_some_and(|h| h.entries.contains(entry))
-        {
+        let head = self.chain.head.as_ref();
+        if head.is_some_and(|head| head.entries.contains(entry)) {
             Admission::InSet
         } else if self.grants.get(entry).is_some_and(|g| g.is_live(wall_ms)) {
             Admission::Provisional
-        } else if self.chain.head.is_none() && self.founders(wall_ms).any(|(hash, _)| hash == *entry) {
+        } else if head.is_none() && self.founders(wall_ms).any(|(hash, _)| hash == *entry) {
             Admission::Founding
         } else {
             Admission::Refused
@@ -403,7 +408,7 @@ impl Realm {
             .or_insert_with(|| self.devices.push(Device::default()))
     }
 
-    /// Its authenticated connections, in no order.
+    /// The workspace's authenticated connections, in no order.
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> + '_ {
         self.registry.values().flatten().copied()
     }
@@ -426,6 +431,7 @@ impl Realm {
         if !conns.is_empty() {
             return 0;
         }
+
         self.registry.remove(entry);
         self.wakes.force_scan();
         self.receipts.forget(entry)
@@ -440,7 +446,7 @@ impl Realm {
         directory.set_handoff(&self.id, self.handoff.clone());
     }
 
-    /// Those of `groups` that have no owner, deduplicated, up to the workspace's group limit.
+    /// The groups among `groups` that have no owner, deduplicated, and only as many as the workspace has room for.
     pub(crate) fn unclaimed(
         &mut self,
         groups: &[GroupId],
@@ -453,6 +459,7 @@ impl Realm {
                 unknown.push(*group);
             }
         }
+
         let room = GROUPS_PER_WORKSPACE.saturating_sub(directory.group_count(&self.id));
         if unknown.len() > room {
             // Throttled: every AUTH that names a further group gets here.
@@ -467,6 +474,12 @@ impl Realm {
         }
         unknown
     }
+}
+
+/// Decodes a number that is stored as 8 bytes, big-endian.
+fn stored_u64(bytes: &[u8]) -> Result<u64, StoreError> {
+    let bytes = bytes.try_into().map_err(|_| StoreError::Damaged)?;
+    Ok(u64::from_be_bytes(bytes))
 }
 
 /// The generation of writes to a store that no relay has open.

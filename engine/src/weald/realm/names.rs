@@ -21,7 +21,7 @@ pub(crate) fn token_key(token: &Token) -> DirectoryKey {
     }
 }
 
-/// The value of a marked workspace's directory entry.
+/// The value of the directory entry of a workspace that is marked for deletion.
 pub const DELETING: &[u8] = b"deleting";
 
 /// The name of the placeholders, before their number.

@@ -22,7 +22,7 @@ pub struct Blobs {
     /// its counts; the others get zeros.
     pub on_pass: Box<dyn Fn(&Collected) + Send + Sync>,
     pub(crate) submit: Box<dyn Fn(Job, Completion) + Send + Sync>,
-    /// Replaces `limit_bytes` unless it is 0. `u64::MAX` is no limit.
+    /// The quota from [`Self::set_limit`], which replaces `limit_bytes` unless it is 0. `u64::MAX` is no limit.
     changed_limit: AtomicU64,
 }
 
@@ -49,7 +49,7 @@ impl Blobs {
         }
     }
 
-    /// Changes that quota while the shards run. It is at least one byte.
+    /// Changes the default quota while the shards run. The quota is at least one byte.
     pub fn set_limit(&self, bytes: Option<u64>) {
         self.changed_limit
             .store(bytes.unwrap_or(u64::MAX).max(1), Relaxed);
@@ -70,7 +70,7 @@ pub struct Completion {
 pub(crate) enum Unmoved {
     /// Waits for the move, and fails if that does.
     Await,
-    /// Reports its length.
+    /// Reports the upload's length at once.
     Accept,
     /// Ends with `Output::Done` instead of any lengths.
     Report,

@@ -38,7 +38,7 @@ impl Events {
 /// A ping that has not been answered.
 #[derive(Clone, Copy, Debug)]
 struct Ping {
-    /// The last event that was sent before it.
+    /// The last event that was sent before the ping.
     follows_event: u64,
     deadline_ms: u64,
 }
@@ -52,20 +52,20 @@ struct Listener {
     /// When the pings so far would have ended if each had waited for [`PING_INTERVAL_MS`].
     paced_until_ms: u64,
     is_silent: bool,
-    /// The time of its timer, for [`Timers::arm`](crate::core::Timers::arm).
+    /// The time of the device's timer, for [`Timers::arm`](crate::core::Timers::arm).
     armed_ms: Option<u64>,
 }
 
 /// What has to be done for a device.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Nothing, until the next event.
+    /// Nothing is due until the next event.
     Rest,
-    /// Nothing, until this time or a pong.
+    /// Nothing is due until this time or a pong.
     Wait { until_ms: u64 },
-    /// Its connections are to be pinged.
+    /// The device's connections are to be pinged.
     Ping { deadline_ms: u64 },
-    /// It has just become silent, and is to be woken for these events.
+    /// The device has just become silent, and is to be woken for these events.
     Wake(Categories),
 }
 
@@ -145,6 +145,7 @@ impl Receipts {
                     until_ms: ping.deadline_ms,
                 };
             }
+
             let unseen = self.events.categories_after(listener.settled_event);
             listener.settled_event = self.events.count;
             listener.ping = None;
@@ -168,6 +169,7 @@ impl Receipts {
         if now_ms < allowed_ms {
             return Step::Wait { until_ms: allowed_ms };
         }
+
         let deadline_ms = now_ms + PONG_TIMEOUT_MS;
         listener.paced_until_ms = listener.paced_until_ms.max(now_ms) + PING_INTERVAL_MS;
         listener.ping = Some(Ping {

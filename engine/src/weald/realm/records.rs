@@ -47,6 +47,11 @@ pub(crate) fn key(prefix: &[u8], parts: &[&[u8]]) -> Vec<u8> {
     key
 }
 
+/// The smallest key that sorts after `key`, from which a scan continues.
+pub(crate) fn key_after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
 pub(crate) fn grant_key(hash: &EntryHash) -> Vec<u8> {
     key(GRANT, &[&hash.0])
 }
@@ -139,7 +144,7 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
-    /// Whether it admits its device now.
+    /// Whether the grant admits its device now.
     pub(crate) fn is_live(&self, wall_ms: u64) -> bool {
         self.voided.is_none() && wall_ms < self.expires_ms
     }
@@ -169,12 +174,12 @@ pub(crate) struct Invite {
     pub(crate) remaining: u8,
     #[n(2)]
     pub(crate) state: InviteState,
-    /// Whether it is the workspace's bootstrap invite.
+    /// Whether this is the workspace's bootstrap invite.
     #[n(3)]
     pub(crate) bootstrap: bool,
     #[n(4)]
     pub(crate) stored_ms: u64,
-    /// Copied from the record, so that checking a seat need not decode it.
+    /// The invite's expiry, copied from the record so that checking a seat need not decode it.
     #[n(5)]
     pub(crate) expires_ms: u64,
     #[n(6)]
@@ -259,7 +264,7 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Whether its window or its cooldown is still running.
+    /// Whether the counting window or the cooldown is still running.
     pub(crate) fn is_live(&self, wall_ms: u64) -> bool {
         self.cooldown_until_ms > wall_ms || self.window_started_ms + CODE_COOLDOWN_MS > wall_ms
     }
@@ -293,10 +298,10 @@ pub struct Handoff {
     /// The genesis key's fingerprint, lower-case hex.
     #[n(2)]
     pub fingerprint: String,
-    /// When it stops being served, Unix milliseconds.
+    /// When the handoff stops being served, Unix milliseconds.
     #[n(3)]
     pub expires_ms: u64,
-    /// SHA-256 of the key that it was sealed to.
+    /// SHA-256 of the key that the handoff was sealed to.
     #[n(4)]
     #[cbor(with = "minicbor::bytes")]
     pub recipient: [u8; 32],
@@ -369,7 +374,7 @@ pub(crate) struct Shelf {
 }
 
 impl Shelf {
-    /// Packages that can still be served.
+    /// The number of packages that can still be served.
     pub(crate) fn live(&self, wall_ms: u64) -> usize {
         self.entries.iter().filter(|e| wall_ms < e.expires_ms).count()
     }
@@ -391,7 +396,7 @@ pub(crate) struct WakeRow {
 }
 
 impl WakeRow {
-    /// Whether its device may still be woken.
+    /// Whether the registered device may still be woken.
     pub(crate) fn is_live(&self, wall_ms: u64) -> bool {
         wall_ms < self.expires_ms
     }
@@ -435,7 +440,7 @@ pub(crate) struct Transparency {
     pub(crate) recorded_ms: u64,
 }
 
-/// A record of the main partition while the workspace is being written. It cannot be loaded then.
+/// The key of a record that is in the main partition while an import writes the workspace, which cannot be loaded then.
 pub const UNFINISHED: &[u8] = b"importing";
 
 /// A record of the main partition: the lowest number for a new envelope, as 8 bytes big-endian.

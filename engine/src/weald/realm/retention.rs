@@ -124,18 +124,18 @@ pub(crate) struct Retention {
     pub(crate) policy: Option<Policy>,
     pub(crate) frozen: Option<Freeze>,
     conflicting: Vec<Conflicting>,
-    /// Oldest first.
+    /// The manifests that were refused last, oldest first.
     refused: Vec<RefusedManifest>,
 }
 
 /// How a valid control relates to the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChainPosition {
-    /// It repeats the accepted control of its epoch.
+    /// The control repeats the accepted control of its epoch.
     Repeated,
-    /// It extends the chain.
+    /// The control extends the chain.
     Next,
-    /// It conflicts with the accepted control of its epoch.
+    /// The control conflicts with the accepted control of its epoch.
     Conflicting,
 }
 
@@ -156,6 +156,7 @@ impl Retention {
             authorizers: Vec::new(),
             sigs: Vec::new(),
         });
+
         Ok(Self {
             control: control.transpose().map_err(|_| StoreError::Damaged)?,
             manifest: stored.manifest.map(|digest| (stored.sequence, Hash(digest))),
@@ -215,14 +216,17 @@ impl Retention {
             Some(_) if control.epoch == 0 => return Err(Code::MalformedHeader),
             _ => {}
         }
+
         let valid = match before {
             None => control.is_genesis(),
             Some(before) => control.succeeds(before),
         };
-        match (valid, accepted) {
-            (false, _) => Err(Code::MalformedHeader),
-            (true, None) => Ok(ChainPosition::Next),
-            (true, Some(_)) => Ok(ChainPosition::Conflicting),
+        if !valid {
+            Err(Code::MalformedHeader)
+        } else if accepted.is_none() {
+            Ok(ChainPosition::Next)
+        } else {
+            Ok(ChainPosition::Conflicting)
         }
     }
 
@@ -233,6 +237,7 @@ impl Retention {
             epoch: conflict.epoch,
             since_ms: wall_ms,
         });
+
         let digest = conflict.digest().0;
         if self.conflicting.len() < CONFLICTING_CONTROLS_MAX
             && self.conflicting.iter().all(|r| r.digest != digest)
@@ -283,9 +288,11 @@ pub(crate) fn chains_partition(realm: &RealmId) -> Partition {
 
 /// A realm's frozen groups, ascending, as its state records have them. Blocks.
 pub(crate) fn stored_frozen_groups(store: &dyn Store, realm: &RealmId) -> Result<Vec<GroupId>, StoreError> {
-    /// Small, since what follows the state records is not wanted.
+    /// A page is small, since the records that follow the state records are not wanted.
     const PAGE_BYTES: usize = 4096;
-    let (mut frozen, mut from) = (Vec::new(), records::RETENTION.to_vec());
+
+    let mut frozen = Vec::new();
+    let mut from = records::RETENTION.to_vec();
     loop {
         let mut page =
             wait(|done| store.scan(Partition::main(realm.clone()), from.clone(), PAGE_BYTES, done))?;
@@ -294,10 +301,13 @@ pub(crate) fn stored_frozen_groups(store: &dyn Store, realm: &RealmId) -> Result
         let Some((last, _)) = page.last() else {
             return Ok(frozen);
         };
-        from = [&last[..], &[0]].concat();
+        from = records::key_after(last);
+
         for (key, value) in page {
             let group = GroupId::from_slice(&key[records::RETENTION.len()..]).ok_or(StoreError::Damaged)?;
-            frozen.extend(Retention::from_record(group, &value)?.frozen.map(|_| group));
+            if Retention::from_record(group, &value)?.frozen.is_some() {
+                frozen.push(group);
+            }
         }
     }
 }

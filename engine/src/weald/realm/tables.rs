@@ -133,7 +133,7 @@ impl GroupTable {
         self.groups.iter()
     }
 
-    /// The groups but for the first `skipped`.
+    /// All groups except the first `skipped`.
     pub(crate) fn iter_mut_from(&mut self, skipped: usize) -> impl Iterator<Item = (GroupIdx, &mut Group)> {
         self.groups.iter_mut_from(skipped)
     }

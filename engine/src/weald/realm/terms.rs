@@ -21,23 +21,23 @@ const fn suspended(cause: Cause) -> Refusal {
 #[cbor(index_only)]
 #[non_exhaustive]
 pub enum State {
-    /// Everything.
+    /// Clients may do everything.
     #[default]
     #[n(0)]
     Active,
-    /// What a read-only relay allows, and removing devices and invites.
+    /// Clients may do what a read-only relay allows, and remove devices and invites.
     #[n(1)]
     ReadOnly,
-    /// Nothing, but its data stays.
+    /// Clients may do nothing, but the workspace's data stays.
     #[n(2)]
     Suspended,
-    /// Nothing, and its data is being removed. This is final.
+    /// Clients may do nothing, and the workspace's data is being removed. This is final.
     #[n(3)]
     Deleting,
 }
 
 impl State {
-    /// Its name in the operator's routes.
+    /// The state's name in the operator's routes.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -86,7 +86,7 @@ impl Limit {
         Self::IngressBytesPerMinute,
     ];
 
-    /// Its name in the operator's routes.
+    /// The limit's name in the operator's routes.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::LogBytes => "log_bytes",
@@ -114,7 +114,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Returns the write that sets the limit on media, if that is among them.
+    /// Sets these limits. The one on media is kept in the ledger, so if it is among them, this returns its write.
     pub(crate) fn set_limits(&mut self, limits: &[(Limit, Option<u64>)]) -> Option<Write> {
         let mut quota = None;
         for &(limit, value) in limits {
@@ -129,10 +129,12 @@ impl Terms {
         quota
     }
 
+    /// The write that stores the terms. The record exists only while they differ from the defaults.
     pub(crate) fn record(&self) -> Write {
-        match *self == Self::default() {
-            true => records::remove(records::TERMS.to_vec()),
-            false => records::put(records::TERMS.to_vec(), self),
+        if *self == Self::default() {
+            records::remove(records::TERMS.to_vec())
+        } else {
+            records::put(records::TERMS.to_vec(), self)
         }
     }
 }

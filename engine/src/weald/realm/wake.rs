@@ -47,8 +47,10 @@ impl Registration {
 #[derive(Debug, Default)]
 pub(crate) struct Registrations {
     by_entry: BTreeMap<EntryHash, Registration>,
-    /// Until when all candidates have a wake queued, for handshakes and for messages.
-    quiet_until_ms: [u64; 2],
+    /// Until this monotonic time all candidates for a handshake wake have a wake queued.
+    handshakes_quiet_until_ms: u64,
+    /// Until this monotonic time all candidates for a message wake have a wake queued.
+    messages_quiet_until_ms: u64,
 }
 
 impl Registrations {
@@ -89,7 +91,8 @@ impl Registrations {
     /// Forces a scan at the next event. Call it when a device may have become a candidate: it disconnected, or the access
     /// set changed.
     pub(crate) fn force_scan(&mut self) {
-        self.quiet_until_ms = [0; 2];
+        self.handshakes_quiet_until_ms = 0;
+        self.messages_quiet_until_ms = 0;
     }
 
     /// Calls `wake` for each device that an event of this category wakes, in entry order. `is_absent` says whether a
@@ -104,12 +107,13 @@ impl Registrations {
     ) {
         let quiet_until_ms = match category {
             Category::Call => None,
-            Category::Handshake => Some(self.quiet_until_ms[0]),
-            Category::Message => Some(self.quiet_until_ms[1]),
+            Category::Handshake => Some(self.handshakes_quiet_until_ms),
+            Category::Message => Some(self.messages_quiet_until_ms),
         };
         if quiet_until_ms.is_some_and(|until_ms| now.mono_ms < until_ms) {
             return;
         }
+
         let mut all_queued_until_ms = u64::MAX;
         for (entry, registration) in &mut self.by_entry {
             if !registration.wants(category, now) || !is_absent(entry) {
@@ -120,10 +124,11 @@ impl Registrations {
             }
             all_queued_until_ms = all_queued_until_ms.min(registration.queued_until_ms);
         }
+
         match category {
             Category::Call => self.force_scan(),
-            Category::Handshake => self.quiet_until_ms[0] = all_queued_until_ms,
-            Category::Message => self.quiet_until_ms[1] = all_queued_until_ms,
+            Category::Handshake => self.handshakes_quiet_until_ms = all_queued_until_ms,
+            Category::Message => self.messages_quiet_until_ms = all_queued_until_ms,
         }
     }
 
