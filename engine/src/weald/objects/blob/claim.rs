@@ -33,15 +33,25 @@ impl Objects {
         then: impl FnOnce(&mut Realm, Vec<Write>, &mut Context<'_, Self>) + Send + 'static,
     ) {
         let Some(blobs) = cx.directory.blobs() else {
-            return then(realm, Vec::new(), cx);
+            then(realm, Vec::new(), cx);
+            return;
         };
-        Task::new(realm, blobs, origin.into())
-            .run(self, realm, cx, |cx| claim(cx, named, true, Box::new(then)));
+        Task::new(realm, blobs, origin.into()).run(self, realm, cx, |cx| {
+            claim(cx, named, Round::First, Box::new(then))
+        });
     }
 }
 
-/// If it `may_wait` for uploads to be moved, it does so without a lock, and then starts again.
-fn claim(cx: Running<'_>, named: BTreeSet<Key>, may_wait: bool, then: WithClaims) -> StepResult {
+/// Whether a claim may wait for uploads to be moved to their names. It waits only once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Round {
+    First,
+    AfterMoves,
+}
+
+/// Locks the named objects and compares their reservations with the object store. In the first round, a claim that
+/// finds unmoved uploads waits for them without a lock, and then starts again.
+fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) -> StepResult {
     let keys = named.clone();
     let check = move |cx: Running<'_>| {
         let ledger = cx.ledger();
@@ -53,36 +63,45 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, may_wait: bool, then: WithClaims
             .iter()
             .map(|(key, _)| cx.name(*key))
             .collect::<Result<_, _>>()?;
+
         cx.look_up(names.clone(), Unmoved::Report, move |cx, output| match output {
             Output::Lengths(lengths) => {
-                let mut claims = Vec::new();
-                for ((key, mut object), length) in reserved.into_iter().zip(lengths) {
-                    if length > Some(object.bytes) {
-                        return Err(Refusal::plain(Code::HashMismatch, Cause::ObjectSizeChanged));
-                    }
-                    object.claimed_ms = Some(cx.wall_ms);
-                    object.was_stored = Some(length == Some(object.bytes));
-                    claims.push(object.record(key));
-                }
+                let claims = claim_records(reserved, lengths, cx.wall_ms)?;
                 cx.hand_back(|realm, cx| then(realm, claims, cx))
             }
-            Output::Done if may_wait => {
+            Output::Done if round == Round::First => {
                 // A bucket can stay full for days. The grace period restarts, so that the collector does not delete what
                 // a client keeps trying to claim.
-                let last_put_ms = cx.wall_ms;
-                let renew = |(key, object)| {
-                    Object {
-                        last_put_ms,
-                        ..object
-                    }
-                    .record(key)
-                };
-                cx.commit(reserved.into_iter().map(renew).collect(), move |cx| {
-                    cx.await_moves(names, move |cx| claim(cx, named, false, then))
+                let mut renewals = Vec::with_capacity(reserved.len());
+                for (key, mut object) in reserved {
+                    object.last_put_ms = cx.wall_ms;
+                    renewals.push(object.record(key));
+                }
+                cx.commit(renewals, move |cx| {
+                    cx.await_moves(names, move |cx| claim(cx, named, Round::AfterMoves, then))
                 })
             }
             _ => Err(UNAVAILABLE),
         })
     };
     lock_unmarked(cx, keys, Box::new(check))
+}
+
+/// The writes that turn reservations into claims. `lengths` has each object's length in the object store, or `None`
+/// if it is absent.
+fn claim_records(
+    reserved: Vec<(Key, Object)>,
+    lengths: Vec<Option<u64>>,
+    wall_ms: u64,
+) -> Result<Vec<Write>, Refusal> {
+    let mut claims = Vec::new();
+    for ((key, mut object), length) in reserved.into_iter().zip(lengths) {
+        if length.is_some_and(|length| length > object.bytes) {
+            return Err(Refusal::plain(Code::HashMismatch, Cause::ObjectSizeChanged));
+        }
+        object.claimed_ms = Some(wall_ms);
+        object.was_stored = Some(length == Some(object.bytes));
+        claims.push(object.record(key));
+    }
+    Ok(claims)
 }

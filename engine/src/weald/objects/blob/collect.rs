@@ -48,78 +48,104 @@ impl Objects {
         let mut task = Task::new(realm, blobs, Requester::Collector(Sweep::Blobs));
         task.lists_objects = lists_objects;
         task.run(self, realm, cx, |cx| {
-            sweep_marks(cx, Unbounded, Box::new(|cx| uploads(cx, Unbounded)))
+            sweep_marks(cx, Unbounded, Box::new(|cx| sweep_uploads(cx, Unbounded)))
         });
     }
 }
 
-/// Deletes the parts of expired uploads, aborts the open ones, and forgets ended ones a day after their expiry. One whose
-/// parts are not deleted is extended.
-fn uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
+/// Whether the collector has work on a multipart upload: it has expired, or, if it has ended and its parts are deleted,
+/// it has been expired for a day.
+fn is_upload_due(upload: &Upload, wall_ms: u64) -> bool {
+    let is_cleared = upload.state != UploadState::Open && upload.parts.is_empty();
+    let kept_ms = if is_cleared { DAY_MS } else { 0 };
+    wall_ms > upload.expires_ms + kept_ms
+}
+
+/// Ends the multipart uploads that are due, page by page, and then goes on to the groups.
+fn sweep_uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
     let wall_ms = cx.wall_ms;
-    let is_due = move |upload: &Upload| {
-        let is_cleared = upload.state != UploadState::Open && upload.parts.is_empty();
-        wall_ms > upload.expires_ms + u64::from(is_cleared) * DAY_MS
-    };
     let page = cx.ledger().uploads.range((from, Unbounded)).take(PAGE);
     let Some((&last, _)) = page.clone().last() else {
         return next_group(cx, Unbounded);
     };
     let (ids, keys): (Vec<_>, _) = page
-        .filter(|(_, upload)| is_due(upload))
+        .filter(|(_, upload)| is_upload_due(upload, wall_ms))
         .map(|(id, upload)| (*id, upload.object()))
         .unzip();
-    let end = move |cx: Running<'_>| {
-        let all = &cx.ledger().uploads;
-        let due = |id| Some((id, all.get(&id).filter(|upload| is_due(upload))?.clone()));
-        let due: Vec<_> = ids.into_iter().filter_map(due).collect();
-        cx.job(
-            Job::DeleteIdleParts(due.iter().map(|due| due.0).collect()),
-            move |cx, output| {
-                let Output::Deleted(deleted) = output else {
-                    return Err(UNAVAILABLE);
-                };
-                let (mut writes, mut counts) = (Vec::new(), Collected::default());
-                for ((id, mut upload), is_deleted) in due.into_iter().zip(deleted) {
-                    if !is_deleted {
-                        upload.expires_ms = cx.wall_ms + LIFETIME_MS;
-                    } else if upload.state == UploadState::Open {
-                        upload.state = UploadState::Aborted;
-                        upload.parts.clear();
-                        counts.multipart_aborted += 1;
-                    } else if cx.wall_ms <= upload.expires_ms + DAY_MS {
-                        upload.parts.clear();
-                    } else {
-                        writes.push(records::remove(Upload::record_key(id)));
-                        continue;
-                    }
-                    writes.push(upload.record(id));
-                }
-                cx.commit(writes, move |mut cx| {
-                    cx.tell(Notice::Collected(counts));
-                    cx.later(move |cx| uploads(cx, Excluded(last)))
-                })
-            },
-        )
+
+    let delete_parts = move |cx: Running<'_>| {
+        // Check again: another task may have changed the records while this one waited for the lock.
+        let mut due = Vec::new();
+        for id in ids {
+            if let Some(upload) = cx.ledger().uploads.get(&id)
+                && is_upload_due(upload, wall_ms)
+            {
+                due.push((id, upload.clone()));
+            }
+        }
+
+        let job = Job::DeleteIdleParts(due.iter().map(|(id, _)| *id).collect());
+        cx.job(job, move |cx, output| match output {
+            Output::Deleted(deleted) => end_uploads(cx, due, deleted, last),
+            _ => Err(UNAVAILABLE),
+        })
     };
-    cx.lock(keys, Box::new(end))
+    cx.lock(keys, Box::new(delete_parts))
 }
 
+/// Records what became of the `due` uploads, and continues with the page after `last`. An upload whose parts were not
+/// `deleted` is extended. Otherwise an open one is aborted, and an ended one is forgotten a day after its expiry.
+fn end_uploads(
+    cx: Running<'_>,
+    due: Vec<(UploadId, Upload)>,
+    deleted: Vec<bool>,
+    last: UploadId,
+) -> StepResult {
+    let mut writes = Vec::new();
+    let mut counts = Collected::default();
+    for ((id, mut upload), is_deleted) in due.into_iter().zip(deleted) {
+        if !is_deleted {
+            upload.expires_ms = cx.wall_ms + LIFETIME_MS;
+        } else if upload.state == UploadState::Open {
+            upload.state = UploadState::Aborted;
+            upload.parts.clear();
+            counts.multipart_aborted += 1;
+        } else if cx.wall_ms <= upload.expires_ms + DAY_MS {
+            upload.parts.clear();
+        } else {
+            writes.push(records::remove(Upload::record_key(id)));
+            continue;
+        }
+        writes.push(upload.record(id));
+    }
+
+    cx.commit(writes, move |mut cx| {
+        cx.tell(Notice::Collected(counts));
+        cx.later(move |cx| sweep_uploads(cx, Excluded(last)))
+    })
+}
+
+/// Begins with the group of the first object record from `from` on. Ends the step if there is none, or the shard drains.
 fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
     let next = cx.ledger().objects.range((from, Unbounded)).next();
-    let Some((&first @ (group, _), _)) = next.filter(|_| !cx.env().draining) else {
-        cx.tell(Notice::Swept(cx.realm.index));
-        return Ok(());
+    let (first, group) = match next {
+        Some((&first @ (group, _), _)) if !cx.env().draining => (first, group),
+        _ => {
+            cx.tell(Notice::Swept(cx.realm.index));
+            return Ok(());
+        }
     };
+
     let lists = cx.task.lists_objects;
     cx.tell(Notice::Collected(Collected {
         scopes: 1,
-        storage_listings: lists.into(),
+        storage_listings: if lists { 1 } else { 0 },
         ..Collected::default()
     }));
     if !lists {
-        return recorded(cx, group, Included(first));
+        return delete_recorded(cx, group, Included(first));
     }
+
     let list = Job::List(ObjectName::prefix(&cx.realm.id, &group.0), usize::MAX);
     cx.job(list, move |cx, output| match output {
         Output::Objects(listed) => delete_orphans(cx, group, listed),
@@ -130,101 +156,100 @@ fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
 /// Deletes listed objects that have no record and are old enough.
 fn delete_orphans(cx: Running<'_>, group: GroupId, mut listed: Vec<blob::Object>) -> StepResult {
     if listed.is_empty() || cx.env().draining {
-        return recorded(cx, group, Included((group, Hash([0; 32]))));
+        return delete_recorded(cx, group, Included((group, Hash([0; 32]))));
     }
+
     let is_old = |ms| cx.wall_ms.saturating_sub(ms) >= cx.task.blobs.stray_age_ms;
     let page = listed
         .drain(listed.len().saturating_sub(PAGE)..)
         .filter(|object| object.modified_ms.is_some_and(is_old));
     let keys = page
-        .filter_map(|object| Some((group, Hash(object.name.split()?.2))))
+        .filter_map(|object| {
+            let (_, _, hash) = object.name.split()?;
+            Some((group, Hash(hash)))
+        })
         .collect();
+
     let is_stray = |cx: &Running<'_>, key| !cx.ledger().objects.contains_key(&key);
-    collect(
-        cx,
-        group,
-        keys,
-        is_stray,
-        Box::new(move |cx| delete_orphans(cx, group, listed)),
-    )
+    let next_page: Step = Box::new(move |cx| delete_orphans(cx, group, listed));
+    delete_due(cx, group, keys, is_stray, next_page)
 }
 
 /// Deletes the objects whose records say that they are due.
-fn recorded(cx: Running<'_>, group: GroupId, from: Bound<Key>) -> StepResult {
+fn delete_recorded(cx: Running<'_>, group: GroupId, from: Bound<Key>) -> StepResult {
     let page = cx
         .ledger()
         .objects
         .range((from, Included((group, LAST_HASH))))
         .take(PAGE);
     let keys: BTreeSet<_> = page.map(|(key, _)| *key).collect();
-    let Some(&last) = keys.last().filter(|_| !cx.env().draining) else {
-        return next_group(cx, Excluded((group, LAST_HASH)));
+    let last = match keys.last() {
+        Some(&last) if !cx.env().draining => last,
+        _ => return next_group(cx, Excluded((group, LAST_HASH))),
     };
+
     let is_due = |cx: &Running<'_>, key| due_ms(cx, key).is_some_and(|due_ms| cx.wall_ms >= due_ms);
-    collect(
-        cx,
-        group,
-        keys,
-        is_due,
-        Box::new(move |cx| recorded(cx, group, Excluded(last))),
-    )
+    let next_page: Step = Box::new(move |cx| delete_recorded(cx, group, Excluded(last)));
+    delete_due(cx, group, keys, is_due, next_page)
 }
 
-/// When a recorded object may be deleted, provided that the latest manifest omits it.
+/// When a recorded object may be deleted, provided that the latest manifest omits it. `None` if it has to be kept.
 fn due_ms(cx: &Running<'_>, key @ (group, hash): Key) -> Option<u64> {
     let realm = &*cx.realm;
     let object = realm.ledger.objects.get(&key)?;
+
     let Some(claimed_ms) = object.claimed_ms else {
         let in_use = realm
             .ledger
             .open_upload(object)
             .is_some_and(|(_, upload)| !upload.parts.is_empty());
-        return (!in_use).then(|| {
+        if in_use {
+            return None;
+        }
+        return Some(
             object
                 .last_put_ms
-                .saturating_add(cx.task.blobs.unclaimed_grace_ms)
-        });
-    };
-    let chain = realm.retention(&group).filter(|chain| chain.frozen.is_none())?;
-    if let Some(destruction) = realm
-        .destructions
-        .get(&(group, destruction_name(Destruction::BLOB, &hash)))
-    {
-        return Some(
-            destruction
-                .not_before_s
-                .saturating_mul(1000)
-                .max(destruction.recorded_ms + RECOVERY_MS),
+                .saturating_add(cx.task.blobs.unclaimed_grace_ms),
         );
+    };
+
+    let chain = realm.retention(&group)?;
+    if chain.frozen.is_some() {
+        return None;
     }
+
+    let name = destruction_name(Destruction::BLOB, &hash);
+    if let Some(destruction) = realm.destructions.get(&(group, name)) {
+        let not_before_ms = destruction.not_before_s.saturating_mul(1000);
+        return Some(not_before_ms.max(destruction.recorded_ms + RECOVERY_MS));
+    }
+
     let policy = chain.policy.as_ref()?;
     let days = u64::from(policy.media_after_days.max(Policy::MEDIA_DAYS_MIN));
-    Some(
-        policy
-            .not_before_s
-            .saturating_mul(1000)
-            .max(claimed_ms + days * DAY_MS),
-    )
+    let not_before_ms = policy.not_before_s.saturating_mul(1000);
+    Some(not_before_ms.max(claimed_ms + days * DAY_MS))
 }
 
 /// Deletes those of `keys` that are due and that the group's latest manifest does not name.
-fn collect(
+fn delete_due(
     cx: Running<'_>,
     group: GroupId,
     mut keys: BTreeSet<Key>,
     is_due: fn(&Running<'_>, Key) -> bool,
     then: Step,
 ) -> StepResult {
-    // A mark that is left belongs to `sweep_marks`.
+    // An object that is still marked as being deleted is left to `sweep_marks`.
     let marks = &cx.ledger().marks;
     keys.retain(|key| is_due(&cx, *key) && !marks.contains_key(key));
     if keys.is_empty() {
         return cx.later(then);
     }
+
     let locked = keys.clone();
     let check = move |cx: Running<'_>| {
         // Check again: another task may have changed the records while this one waited for the lock.
         keys.retain(|key| is_due(&cx, *key));
+
         let realm = &*cx.realm;
         let Some((sequence, _)) = realm.retention(&group).and_then(|chain| chain.manifest) else {
             return delete(cx, keys, then);
@@ -234,10 +259,8 @@ fn collect(
             let Answer::Get(Ok(Some(manifest))) = answer else {
                 return Err(UNAVAILABLE);
             };
-            for hash in Manifest::decode(&manifest)
-                .map_err(|_| Refusal::STORE_UNAVAILABLE)?
-                .blobs
-            {
+            let manifest = Manifest::decode(&manifest).map_err(|_| Refusal::STORE_UNAVAILABLE)?;
+            for hash in manifest.blobs {
                 keys.remove(&(group, hash));
             }
             delete(cx, keys, then)

@@ -23,9 +23,10 @@ const PAGE: usize = 256;
 
 /// Deletes objects that the task has locked, and then their records.
 pub(super) fn delete(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepResult {
-    let marks = match cx.env().placement.is_shared() && cx.task.blobs.may_delete {
-        true => keys.iter().map(|key| Mark::UNFINISHED.record(*key)).collect(),
-        false => Vec::new(),
+    let marks = if cx.env().placement.is_shared() && cx.task.blobs.may_delete {
+        keys.iter().map(|key| Mark::UNFINISHED.record(*key)).collect()
+    } else {
+        Vec::new()
     };
     cx.commit(marks, |cx| remove(cx, keys, Marker::ThisTask, then))
 }
@@ -37,35 +38,41 @@ enum Marker {
     Another,
 }
 
+/// Deletes the objects from the object store. For each that is gone, it then removes the record and settles the mark.
 fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> StepResult {
     if keys.is_empty() {
         return cx.later(then);
     }
+
     let names = keys.iter().map(|key| cx.name(*key)).collect::<Result<_, _>>()?;
     cx.job(Job::Delete(names), move |cx, output| {
         let Output::Deleted(deleted) = output else {
             return Err(UNAVAILABLE);
         };
-        let mut counts = Collected {
-            steps_failed: deleted.contains(&false).into(),
-            ..Collected::default()
-        };
-        let (ledger, mut writes) = (cx.ledger(), Vec::new());
-        for (key, _) in keys
-            .into_iter()
-            .zip(deleted)
-            .filter(|(_, is_deleted)| *is_deleted)
-        {
+
+        let mut counts = Collected::default();
+        let ledger = cx.ledger();
+        let mut writes = Vec::new();
+        for (key, is_deleted) in keys.into_iter().zip(deleted) {
+            if !is_deleted {
+                // The step counts as failed once, however many objects are left.
+                counts.steps_failed = 1;
+                continue;
+            }
             counts.blobs_deleted += 1;
             if let Some(object) = ledger.objects.get(&key) {
                 counts.bytes_released += object.bytes;
                 writes.push(records::remove(Object::record_key(key)));
             }
-            writes.extend(ledger.marks.contains_key(&key).then(|| match marker {
-                Marker::ThisTask => records::remove(Mark::record_key(key)),
-                Marker::Another => Mark::until(cx.wall_ms + REFUSAL_MS).record(key),
-            }));
+            if ledger.marks.contains_key(&key) {
+                writes.push(match marker {
+                    Marker::ThisTask => records::remove(Mark::record_key(key)),
+                    // The other task's request may still arrive, so the name stays refused for a while.
+                    Marker::Another => Mark::until(cx.wall_ms + REFUSAL_MS).record(key),
+                });
+            }
         }
+
         cx.commit(writes, move |mut cx| {
             if let Requester::Collector(_) = cx.task.requester {
                 cx.tell(Notice::Collected(counts));
@@ -94,9 +101,10 @@ fn finish(cx: Running<'_>, marks: &[(Key, Mark)], then: Step) -> StepResult {
 pub(super) fn lock_unmarked(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepResult {
     let check = |cx: Running<'_>| {
         let marks = locked_marks(&cx);
-        match marks.iter().all(|(_, mark)| mark.has_expired(cx.wall_ms)) {
-            true => then(cx),
-            false => finish(cx, &marks, Box::new(|_| Err(BUSY))),
+        if marks.iter().all(|(_, mark)| mark.has_expired(cx.wall_ms)) {
+            then(cx)
+        } else {
+            finish(cx, &marks, Box::new(|_| Err(BUSY)))
         }
     };
     cx.lock(keys, Box::new(check))
@@ -109,6 +117,7 @@ pub(super) fn sweep_marks(cx: Running<'_>, from: Bound<Key>, then: Step) -> Step
     let Some(&last) = keys.last() else {
         return then(cx);
     };
+
     let sweep = move |cx: Running<'_>| {
         let marks = locked_marks(&cx);
         let expired = marks.iter().filter(|(_, mark)| mark.has_expired(cx.wall_ms));
@@ -116,11 +125,8 @@ pub(super) fn sweep_marks(cx: Running<'_>, from: Bound<Key>, then: Step) -> Step
             .map(|(key, _)| records::remove(Mark::record_key(*key)))
             .collect();
         cx.commit(writes, move |cx| {
-            finish(
-                cx,
-                &marks,
-                Box::new(move |cx| sweep_marks(cx, Excluded(last), then)),
-            )
+            let next_page: Step = Box::new(move |cx| sweep_marks(cx, Excluded(last), then));
+            finish(cx, &marks, next_page)
         })
     };
     cx.lock(keys, Box::new(sweep))

@@ -18,13 +18,17 @@ use drover_wire::weald::error::Code;
 
 const UNKNOWN_UPLOAD: Refusal = Refusal::malformed(Cause::MultipartUnknown);
 const INVALID_PARTS: Refusal = Refusal::malformed(Cause::MultipartPartsInvalid);
+/// The bytes at the start of an upload's id that are random. Its two checksums follow.
+const RANDOM_BYTES: usize = 10;
+const CHECKSUM_BYTES: usize = 3;
 
 /// A new id in the form of a version 4 UUID.
 pub(super) fn new_id(cx: &Running<'_>) -> Result<UploadId, Refusal> {
     let (secret, nonce) = cx.env().challenges.next();
     let random = Hash::of(&[b"upload", secret, &nonce.to_be_bytes()]);
     let mut id: [u8; 16] = std::array::from_fn(|at| random.0[at]);
-    (id[6], id[8]) = (id[6] & 0x0f | 0x40, id[8] & 0x3f | 0x80);
+    id[6] = id[6] & 0x0f | 0x40; // the UUID's version
+    id[8] = id[8] & 0x3f | 0x80; // the UUID's variant
     Ok(tagged(UploadId(id), &cx.realm.id))
 }
 
@@ -32,17 +36,21 @@ pub(super) fn new_id(cx: &Running<'_>) -> Result<UploadId, Refusal> {
 /// workspace. A shard can then tell another workspace's id from an unknown one without asking other shards. This only
 /// selects the error code, and shortens the search for an upload's workspace.
 pub(super) fn tagged(UploadId(mut id): UploadId, realm: &RealmId) -> UploadId {
-    let (random, tag) = id.split_at_mut(10);
-    tag[..3].copy_from_slice(&Hash::of(&[random]).0[..3]);
-    tag[3..].copy_from_slice(&Hash::of(&[random, realm.0.as_bytes()]).0[..3]);
+    let (random, tag) = id.split_at_mut(RANDOM_BYTES);
+    let (plain, of_workspace) = tag.split_at_mut(CHECKSUM_BYTES);
+    plain.copy_from_slice(&Hash::of(&[random]).0[..CHECKSUM_BYTES]);
+    of_workspace.copy_from_slice(&Hash::of(&[random, realm.0.as_bytes()]).0[..CHECKSUM_BYTES]);
     UploadId(id)
 }
 
+/// The upload's record. An id that was issued to another workspace is denied, and any other unknown one is malformed.
 fn find(cx: &Running<'_>, id: UploadId) -> Result<Upload, Refusal> {
     let own = tagged(id, &cx.realm.id);
+    let plain_end = RANDOM_BYTES + CHECKSUM_BYTES;
+    let is_foreign = own != id && own.0[..plain_end] == id.0[..plain_end];
     match cx.ledger().uploads.get(&id) {
         Some(upload) => Ok(upload.clone()),
-        None if own != id && own.0[..13] == id.0[..13] => Err(Refusal::denied(Cause::MultipartUnknown)),
+        None if is_foreign => Err(Refusal::denied(Cause::MultipartUnknown)),
         None => Err(UNKNOWN_UPLOAD),
     }
 }
@@ -70,21 +78,21 @@ fn with_upload(
 
 pub(crate) fn part(id: UploadId, number: u32, bytes: u64) -> Step {
     with_upload(id, move |cx, mut upload, object| {
-        let (key, mut object) = (upload.object(), object.ok_or(UNKNOWN_UPLOAD)?);
-        let is_changed = upload
-            .parts
-            .insert(number, bytes)
-            .is_some_and(|issued| issued != bytes);
-        if upload.state != UploadState::Open || number == 0 || bytes == 0 || is_changed {
-            return Err(if upload.state == UploadState::Open {
-                INVALID_PARTS
-            } else {
-                UNKNOWN_UPLOAD
-            });
+        let key = upload.object();
+        let mut object = object.ok_or(UNKNOWN_UPLOAD)?;
+        if upload.state != UploadState::Open {
+            return Err(UNKNOWN_UPLOAD);
+        }
+
+        let issued_bytes = upload.parts.insert(number, bytes);
+        let is_changed = issued_bytes.is_some_and(|issued| issued != bytes);
+        if number == 0 || bytes == 0 || is_changed {
+            return Err(INVALID_PARTS);
         }
         if u64::from(number) > object.bytes.div_ceil(PART_BYTES) || bytes > PART_BYTES {
             return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::ObjectSizeInvalid));
         }
+
         object.expires_ms = cx.wall_ms + LIFETIME_MS;
         upload.expires_ms = object.expires_ms;
         cx.commit(vec![object.record(key), upload.record(id)], move |cx| {
@@ -98,25 +106,25 @@ pub(crate) fn part(id: UploadId, number: u32, bytes: u64) -> Step {
 pub(crate) fn complete(id: UploadId, mut numbers: Vec<u32>) -> Step {
     with_upload(id, move |cx, upload, object| {
         let object = object.ok_or(UNKNOWN_UPLOAD)?;
+
         numbers.sort_unstable();
-        let are_issued = numbers.is_sorted_by(|a, b| a < b)
-            && numbers.iter().all(|number| upload.parts.contains_key(number));
+        let are_distinct = numbers.is_sorted_by(|a, b| a < b);
+        let are_issued = are_distinct && numbers.iter().all(|number| upload.parts.contains_key(number));
         match upload.state {
             UploadState::Completed => return cx.answer(Response::Completed),
             UploadState::Open if are_issued => {}
             UploadState::Open => return Err(INVALID_PARTS),
             UploadState::Aborted => return Err(UNKNOWN_UPLOAD),
         }
-        cx.lengths(
-            numbers.iter().map(|number| id.part(*number)).collect(),
-            move |cx, lengths| {
-                let lengths: Vec<u64> = lengths.into_iter().collect::<Option<_>>().ok_or(INVALID_PARTS)?;
-                match lengths.iter().sum::<u64>() == object.bytes {
-                    true => assemble(cx, id, upload, numbers.into_iter().zip(lengths).collect()),
-                    false => Err(Refusal::plain(Code::HashMismatch, Cause::ObjectSizeChanged)),
-                }
-            },
-        )
+
+        let names = numbers.iter().map(|number| id.part(*number)).collect();
+        cx.lengths(names, move |cx, lengths| {
+            let lengths: Vec<u64> = lengths.into_iter().collect::<Option<_>>().ok_or(INVALID_PARTS)?;
+            if lengths.iter().sum::<u64>() != object.bytes {
+                return Err(Refusal::plain(Code::HashMismatch, Cause::ObjectSizeChanged));
+            }
+            assemble(cx, id, upload, numbers.into_iter().zip(lengths).collect())
+        })
     })
 }
 
@@ -140,6 +148,7 @@ pub(crate) fn abort(id: UploadId) -> Step {
             (UploadState::Open, Some(object)) => object,
             _ => return Err(UNKNOWN_UPLOAD),
         };
+
         upload.state = UploadState::Aborted;
         let mut writes = vec![upload.record(id)];
         if object.claimed_ms.is_none() {

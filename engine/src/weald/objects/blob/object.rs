@@ -23,6 +23,7 @@ pub(crate) fn put(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     if !(1..=OBJECT_BYTES_MAX).contains(&bytes) {
         return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::ObjectSizeInvalid));
     }
+
     let name = cx.name(key)?;
     let look = move |cx: Running<'_>| {
         cx.lengths(vec![name], move |cx, lengths| match lengths[..] {
@@ -57,6 +58,7 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
         return Err(Refusal::plain(Code::Backpressure, Cause::ObjectSizeChanged));
     }
     require_room(&cx, key, bytes)?;
+
     let new_bytes = if reserved.is_none() { bytes } else { 0 };
     let mut object = Object {
         bytes,
@@ -76,12 +78,14 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
             })
         });
     }
+
     let before = ledger.objects.get(&key).filter(|before| before.bytes == bytes);
     let (id, mut upload) = match before.and_then(|before| ledger.open_upload(before)) {
         Some((id, open)) => (id, open.clone()),
         None => (multipart::new_id(&cx)?, Upload::new(key)),
     };
-    (object.upload, upload.expires_ms) = (Some(id.0), object.expires_ms);
+    object.upload = Some(id.0);
+    upload.expires_ms = object.expires_ms;
     cx.commit(vec![object.record(key), upload.record(id)], move |mut cx| {
         cx.tell(Notice::Reserved(cx.realm.index, new_bytes));
         cx.answer(Response::Multipart {
@@ -99,6 +103,7 @@ pub(crate) fn get(cx: Running<'_>, client: Client, key: Key) -> StepResult {
             cx.note_declined(client.conn, Cause::ObjectNotFound);
             return cx.answer(Response::NotFound);
         };
+
         client.budget(cx.realm)?.download(cx.wall_ms, bytes)?;
         cx.tell(Notice::Downloaded(cx.realm.index, bytes));
         cx.answer_url(name, Access::Get, |url, expires_in_s| Response::Download {
@@ -114,9 +119,11 @@ pub(crate) fn list(cx: Running<'_>, group: GroupId) -> StepResult {
         let Output::Objects(listed) = output else {
             return Err(UNAVAILABLE);
         };
+
         let hashes: Vec<_> = listed
             .iter()
-            .filter_map(|object| Some(object.name.split()?.2))
+            .filter_map(|object| object.name.split())
+            .map(|(_, _, hash)| hash)
             .collect();
         let objects = &cx.ledger().objects;
         let bytes = |hash| objects.get(&(group, Hash(hash))).map_or(0, |object| object.bytes);
@@ -150,9 +157,9 @@ impl Client {
             .registry
             .get(&self.entry)
             .is_some_and(|conns| conns.contains(&self.conn));
-        let device = realm.devices.get_mut(self.device).filter(|_| is_connected);
-        Ok(&mut device
-            .ok_or(Refusal::plain(Code::Backpressure, Cause::ClientLeft))?
-            .blobs)
+        match realm.devices.get_mut(self.device) {
+            Some(device) if is_connected => Ok(&mut device.blobs),
+            _ => Err(Refusal::plain(Code::Backpressure, Cause::ClientLeft)),
+        }
     }
 }

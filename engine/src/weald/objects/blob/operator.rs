@@ -24,9 +24,11 @@ use drover_wire::weald::retention::Manifest;
 /// Listing passes that the restore marker suppresses by default.
 pub const RESTORE_MARKER_PASSES: u64 = 4;
 const MARKER: &[u8] = b"restore-marker";
-/// Limits of [`References::some_claimed`]: objects (approximate), workspaces, and bytes of records read per workspace.
+/// The number of objects after which [`References::some_claimed`] reads no further workspace.
 const SAMPLE_OBJECTS: usize = 32;
+/// The most workspaces that [`References::some_claimed`] reads.
 const SAMPLE_WORKSPACES: usize = 1000;
+/// Bytes of records that are read of a workspace for a sample, and in the first page of a listing.
 const SAMPLE_BYTES: usize = 1024;
 /// Bytes of records that [`References::internal_claimed`] reads at once in a workspace that has many.
 const PAGE_BYTES: usize = 256 << 10;
@@ -102,9 +104,11 @@ pub(crate) fn spend_restore_marker<P: Part>(
                 let mut batch = batch(marker(passes.saturating_sub(1)));
                 batch.checks.push(Check::Equals(MARKER.to_vec(), stored.clone()));
                 let request = Request::Commit(marker_partition(), generation, batch);
-                return cx.ask(request, move |part, _, cx| then(part, true, cx));
+                cx.ask(request, move |part, _, cx| then(part, true, cx));
+                return;
             }
-            then(part, !matches!(answer, Answer::Get(Ok(None))), cx);
+            let may_be_set = !matches!(answer, Answer::Get(Ok(None)));
+            then(part, may_be_set, cx);
         },
     );
 }
@@ -112,13 +116,14 @@ pub(crate) fn spend_restore_marker<P: Part>(
 /// An object that a manifest has claimed.
 #[derive(Clone, Debug)]
 pub struct ClaimedObject {
-    /// Its name in the object store.
+    /// The object's name in the object store.
     pub name: ObjectName,
-    /// The length that was reserved for it.
+    /// The length that was reserved for the object.
     pub bytes: u64,
-    /// When it was claimed, in Unix milliseconds.
+    /// When the object was claimed, in Unix milliseconds.
     pub claimed_ms: u64,
-    /// Whether the object store had it then. `None` if the relay that took the claim did not record that.
+    /// Whether the object store had the object when it was claimed. `None` if the relay that took the claim did not
+    /// record that.
     pub was_stored: Option<bool>,
 }
 
@@ -148,37 +153,34 @@ impl References<'_> {
     pub fn knows(&self, name: &ObjectName) -> Result<Option<bool>, StoreError> {
         if let Some((id, _)) = name.as_part() {
             for workspace in self.workspaces()? {
-                if self
-                    .get(Partition::main(workspace.realm), Upload::record_key(id))?
-                    .is_some()
-                {
+                if self.has_record(workspace.realm, Upload::record_key(id))? {
                     return Ok(Some(true));
                 }
             }
             return Ok(Some(false));
         }
+
         let Some((realm, group, hash)) = name.split() else {
             return Ok(None);
         };
         let Some(realm) = self.realm(realm)? else {
             return Ok(Some(false));
         };
-        let (main, group, hash) = (Partition::main(realm), GroupId(group), Hash(hash));
-        if self
-            .get(main.clone(), Object::record_key((group, hash)))?
-            .is_some()
-        {
+        let group = GroupId(group);
+        let hash = Hash(hash);
+        if self.has_record(realm.clone(), Object::record_key((group, hash)))? {
             return Ok(Some(true));
         }
-        let chains = chains_partition(&main.realm);
-        let chain = self.get(main, records::retention_key(&group))?;
+
+        let chains = chains_partition(&realm);
+        let chain = self.get(Partition::main(realm), records::retention_key(&group))?;
         let chain = chain
             .map(|record| Retention::from_record(group, &record))
             .transpose()?;
         let Some((sequence, _)) = chain.and_then(|chain| chain.manifest) else {
             return Ok(Some(false));
         };
-        // A newer manifest may just have replaced this one. The object then counts as referenced.
+        // If the manifest is missing, a newer one may just have replaced it. The object then counts as referenced.
         let manifest = self
             .get(chains, manifest_key(&group, sequence))?
             .and_then(|bytes| Manifest::decode(&bytes).ok());
@@ -216,16 +218,17 @@ impl References<'_> {
         count: usize,
     ) -> Result<Vec<ClaimedObject>, StoreError> {
         let mut entries = match workspace {
-            Some(realm) => Vec::from_iter(
-                wait(|done| self.0.lookup(vec![realm_key(realm)], done))?
-                    .pop()
-                    .flatten(),
-            ),
+            Some(realm) => {
+                let mut found = wait(|done| self.0.lookup(vec![realm_key(realm)], done))?;
+                Vec::from_iter(found.pop().flatten())
+            }
             None => self.workspaces()?,
         };
         entries.retain(|entry| entry.value != DELETING);
         entries.sort_by_cached_key(|entry| ObjectName::realm_prefix(&entry.realm));
-        let (after, mut claims) = (after.and_then(ObjectName::split), Vec::new());
+
+        let after = after.and_then(ObjectName::split);
+        let mut claims = Vec::new();
         for DirectoryEntry { realm, .. } in entries {
             let prefix = ObjectName::realm_prefix(&realm);
             let mut from = match after {
@@ -233,6 +236,7 @@ impl References<'_> {
                 Some((last, group, hash)) if prefix == last => [OBJECT, &group, &hash, &[0]].concat(),
                 _ => OBJECT.to_vec(),
             };
+
             let mut bytes_max = SAMPLE_BYTES;
             loop {
                 let page = wait(|done| self.0.scan(Partition::main(realm.clone()), from, bytes_max, done))?;
@@ -243,7 +247,8 @@ impl References<'_> {
                 let Some((last, _)) = page.last().filter(|(key, _)| key.starts_with(OBJECT)) else {
                     break;
                 };
-                (from, bytes_max) = ([&last[..], &[0]].concat(), PAGE_BYTES);
+                from = records::key_after(last);
+                bytes_max = PAGE_BYTES;
             }
         }
         Ok(claims)
@@ -264,11 +269,8 @@ impl References<'_> {
             return self.realm_of(name);
         };
         for DirectoryEntry { realm, .. } in self.workspaces()? {
-            if tagged(id, &realm) == id
-                && self
-                    .get(Partition::main(realm.clone()), Upload::record_key(id))?
-                    .is_some()
-            {
+            // The id's checksum saves reading the records of other workspaces.
+            if tagged(id, &realm) == id && self.has_record(realm.clone(), Upload::record_key(id))? {
                 return Ok(Some(realm));
             }
         }
@@ -291,6 +293,11 @@ impl References<'_> {
         };
         let mut found = wait(|done| self.0.lookup(vec![key], done))?;
         Ok(found.pop().flatten().map(|entry| entry.realm))
+    }
+
+    /// Whether the realm's main partition has a record with this key.
+    fn has_record(&self, realm: RealmId, key: Vec<u8>) -> Result<bool, StoreError> {
+        Ok(self.get(Partition::main(realm), key)?.is_some())
     }
 
     fn get(&self, partition: Partition, key: Vec<u8>) -> Result<Option<Bytes>, StoreError> {

@@ -33,9 +33,12 @@ pub(crate) const UNAVAILABLE: Refusal = Refusal::plain(Code::Backpressure, Cause
 /// The refusal while an object is being deleted or moved.
 pub(crate) const BUSY: Refusal = Refusal::plain(Code::Backpressure, Cause::ObjectBusy);
 
-/// The state of media objects on a shard: the tasks that are outside their realm's queue. They outlive a reload of the realm, and so do their locks.
+/// The state of media objects on a shard: the tasks that are outside their realm's queue. They outlive a reload of the
+/// realm, and so do their locks.
 pub(crate) struct Objects {
+    /// The tasks that wait for the object store or for a later turn, each with its next step.
     jobs: Tickets<(Task, AfterJob)>,
+    /// The sets of names that tasks have locked. Each task owns its set, so a dead reference is a released lock.
     locks: Vec<Weak<BTreeSet<Key>>>,
     /// Blocked tasks, each with the lock that it waits for.
     blocked: Vec<(Weak<BTreeSet<Key>>, Resume)>,
@@ -47,7 +50,7 @@ pub(crate) enum Notice {
     Reserved(RealmIdx, u64),
     /// The workspace has asked to download this many bytes.
     Downloaded(RealmIdx, u64),
-    /// The connection's request waits for this job, and may be read meanwhile.
+    /// The connection's request waits for this job, and the connection may be read meanwhile.
     ReadAhead(ConnId, Ticket),
     /// This job needs no object store, and ends in a later turn.
     JobDone(Ticket),
@@ -96,17 +99,18 @@ impl Objects {
             .iter()
             .position(|(lock, _)| lock.strong_count() == 0)?;
         let (_, resume) = self.blocked.remove(at);
-        Some((resume.0.realm_idx, resume))
+        Some((resume.task.realm_idx, resume))
     }
 }
 
+/// What a client's request or the collector's media step keeps from one of its steps to the next.
 pub(crate) struct Task {
     pub(super) blobs: Arc<Blobs>,
     realm_idx: RealmIdx,
     pub(super) requester: Requester,
-    /// The task outlives a stop of its realm, but must not continue under another generation.
+    /// The generation under which the task began. It outlives a stop of its realm, but must not continue under another.
     generation: Generation,
-    /// Released when the task is dropped, however it ends.
+    /// The names that the task has locked. They are released when the task is dropped, however it ends.
     lock: Option<Arc<BTreeSet<Key>>>,
     /// In the collector's task: whether its pass lists the object store.
     pub(super) lists_objects: bool,
@@ -124,14 +128,14 @@ impl Task {
         }
     }
 
-    /// Whether it has locked the name.
+    /// Whether this task has locked the name.
     pub(super) fn holds(&self, key: &Key) -> bool {
         self.lock.as_ref().is_some_and(|lock| lock.contains(key))
     }
 
     /// The operation that continues with `step`.
     pub(crate) fn at(self, step: Step) -> Resume {
-        Resume(self, step)
+        Resume { task: self, step }
     }
 
     /// Runs a step as part of the realm's current operation.
@@ -142,10 +146,14 @@ impl Task {
         cx: &mut Context<'_, Objects>,
         step: impl FnOnce(Running<'_>) -> StepResult,
     ) {
-        let (realm_idx, requester, wall_ms) = (self.realm_idx, self.requester, cx.now.wall_ms);
+        let realm_idx = self.realm_idx;
+        let requester = self.requester;
+        let wall_ms = cx.now.wall_ms;
         if cx.serving(&realm.id) != Some(self.generation) {
-            return cx.fail(realm_idx, requester);
+            cx.fail(realm_idx, requester);
+            return;
         }
+
         let running = Running {
             objects,
             realm,
@@ -161,17 +169,21 @@ impl Task {
     }
 }
 
-pub(crate) struct Resume(Task, Step);
+/// A task with its next step, as an operation in the realm's queue.
+pub(crate) struct Resume {
+    task: Task,
+    step: Step,
+}
 
 impl Operation for Resume {
     type Part = Objects;
 
     fn requester(&self) -> Requester {
-        self.0.requester
+        self.task.requester
     }
 
     fn decide(self: Box<Self>, objects: &mut Objects, realm: &mut Realm, cx: &mut Context<'_, Objects>) {
-        self.0.run(objects, realm, cx, self.1);
+        self.task.run(objects, realm, cx, self.step);
     }
 }
 
@@ -236,17 +248,18 @@ impl Running<'_> {
         self.task.lock = None;
         let tasks = &mut *self.objects;
         tasks.locks.retain(|lock| lock.strong_count() > 0);
+
         let conflicts =
             |lock: &&Weak<BTreeSet<Key>>| lock.upgrade().is_some_and(|held| !held.is_disjoint(&keys));
         if let Some(held) = tasks.locks.iter().find(conflicts) {
-            tasks
-                .blocked
-                .push((held.clone(), self.task.at(Box::new(|cx| cx.lock(keys, then)))));
+            let retry = self.task.at(Box::new(|cx| cx.lock(keys, then)));
+            tasks.blocked.push((held.clone(), retry));
             return Ok(());
         }
-        tasks
-            .locks
-            .push(Arc::downgrade(self.task.lock.insert(Arc::new(keys))));
+
+        let lock = Arc::new(keys);
+        tasks.locks.push(Arc::downgrade(&lock));
+        self.task.lock = Some(lock);
         then(self)
     }
 
@@ -257,6 +270,7 @@ impl Running<'_> {
         if let Some(conn) = reader {
             self.cx.tell(Notice::ReadAhead(conn, ticket));
         }
+
         let completion = Completion {
             shard: self.cx.shard,
             realm: Some(self.realm.id.clone()),
@@ -343,15 +357,13 @@ impl Running<'_> {
         if writes.is_empty() {
             return then(self);
         }
-        let (task, commit) = (self.task, writes.clone());
-        self.cx.commit(
-            task.realm_idx,
-            Commit::writes(task.requester, commit),
-            move |objects, realm, cx| {
-                realm.ledger.committed(&writes);
-                task.run(objects, realm, cx, then);
-            },
-        );
+
+        let task = self.task;
+        let commit = Commit::writes(task.requester, writes.clone());
+        self.cx.commit(task.realm_idx, commit, move |objects, realm, cx| {
+            realm.ledger.committed(&writes);
+            task.run(objects, realm, cx, then);
+        });
         Ok(())
     }
 
@@ -377,7 +389,7 @@ impl Running<'_> {
     }
 }
 
-/// Checks the quota.
+/// Refuses an object of `bytes` for which the workspace's quota has no room.
 pub(crate) fn require_room(cx: &Running<'_>, key: Key, bytes: u64) -> StepResult {
     let ledger = cx.ledger();
     match ledger.limit(cx.task.blobs.limit()) {

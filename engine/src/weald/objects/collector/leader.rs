@@ -1,4 +1,5 @@
-//! Leads a pass in a cluster: lists the workspaces once, and has the owner of each sweep it ([`orders`](crate::weald::objects::collector::orders)).
+//! Leads a pass in a cluster: lists the workspaces once, and has the owner of each sweep it
+//! ([`orders`](crate::weald::objects::collector::orders)).
 //!
 //! The owner of the first slot starts the scheduled passes, and finishes one even if that slot moves meanwhile. A
 //! requested pass is led by the node that was asked.
@@ -28,7 +29,7 @@ pub(super) struct Roster {
     depth: Depth,
     unsent: Vec<RealmId>,
     in_flight: usize,
-    /// For the next round.
+    /// The workspaces that were not swept in this round, and are tried again in the next.
     missed: Vec<RealmId>,
     rounds: usize,
     /// Monotonic time of the next round, during a pause.
@@ -36,15 +37,17 @@ pub(super) struct Roster {
 }
 
 impl Collector {
-    /// [`spend_restore_marker`], on the node that may write the marker.
+    /// Runs [`spend_restore_marker`] on the node that may write the marker. Without its answer, the marker counts as set.
     pub(super) fn spend_restore_marker_at_owner(
         cx: &mut Context<'_, Self>,
         then: fn(&mut Self, bool, &mut Context<'_, Self>),
     ) {
         let realm = restore_marker_realm();
         if !cx.is_elsewhere(&realm) {
-            return spend_restore_marker(cx, then);
+            spend_restore_marker(cx, then);
+            return;
         }
+
         cx.call_node(
             Destination::owner(&realm),
             &Call::SpendRestoreMarker,
@@ -55,10 +58,12 @@ impl Collector {
         );
     }
 
+    /// Lists the cluster's workspaces, and begins to send out the orders to sweep them.
     pub(super) fn lead_pass(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
         cx.ask(Request::Names(Names::Realms), move |collector, answer, cx| {
             let (Answer::Names(Ok(entries)), Some(pass)) = (answer, &mut collector.pass) else {
-                return collector.end_led_pass(1, cx);
+                collector.end_led_pass(1, cx);
+                return;
             };
             pass.roster = Some(Roster {
                 depth,
@@ -82,20 +87,30 @@ impl Collector {
             } else if roster.resume_ms.is_some() || roster.in_flight >= IN_FLIGHT_MAX {
                 return;
             }
+
             if let Some(realm) = roster.unsent.pop() {
                 roster.in_flight += 1;
                 let depth = roster.depth;
                 Self::send_order(realm, depth, cx);
                 continue;
             }
+
+            if roster.in_flight > 0 {
+                return;
+            }
+
+            // The round is over. What it has missed gets another, as long as a pause is left.
             let missed = roster.missed.len();
             match PAUSES_MS.get(roster.rounds) {
-                _ if roster.in_flight > 0 => return,
                 Some(pause_ms) if missed > 0 && !cx.draining => {
                     roster.unsent = std::mem::take(&mut roster.missed);
-                    (roster.rounds, roster.resume_ms) = (roster.rounds + 1, Some(now_ms + pause_ms));
+                    roster.rounds += 1;
+                    roster.resume_ms = Some(now_ms + pause_ms);
                 }
-                _ => return self.end_led_pass(missed as u64, cx),
+                _ => {
+                    self.end_led_pass(missed as u64, cx);
+                    return;
+                }
             }
         }
     }
@@ -103,9 +118,12 @@ impl Collector {
     fn send_order(realm: RealmId, depth: Depth, cx: &mut Context<'_, Self>) {
         if !cx.is_elsewhere(&realm) {
             let shard = shard_of(&realm, cx.config.shards);
-            return cx.post(shard, Note::Order(realm, depth));
+            cx.post(shard, Note::Order(realm, depth));
+            return;
         }
-        let (to, asked) = (Destination::owner(&realm), realm.clone());
+
+        let to = Destination::owner(&realm);
+        let asked = realm.clone();
         let call = Call::Sweep {
             realm: &realm.0,
             depth,
@@ -123,6 +141,7 @@ impl Collector {
         let Some(roster) = &mut pass.roster else {
             return;
         };
+
         pass.sum += progress.counts;
         roster.in_flight -= 1;
         match progress.outcome {
@@ -138,6 +157,7 @@ impl Collector {
         let Some(pass) = &mut self.pass else {
             return;
         };
+
         pass.sum += Collected {
             steps_failed: missed,
             ..Collected::default()
@@ -145,6 +165,7 @@ impl Collector {
         if missed > 0 {
             pass.replies.clear();
         }
+
         for peer in Vec::from_iter(cx.placement.peers()) {
             cx.call_node(Destination::Node(peer), &Call::PassEnded, |_, _, _| {});
         }
@@ -152,7 +173,7 @@ impl Collector {
     }
 }
 
-/// Another node has ended a pass.
+/// Tells the program that another node has ended a pass, whose counts only that node has.
 pub(crate) fn pass_ended_elsewhere(env: &Env) {
     if let Some(blobs) = env.directory.blobs() {
         (blobs.on_pass)(&Collected::default());

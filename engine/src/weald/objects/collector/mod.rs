@@ -55,7 +55,7 @@ pub(crate) struct Collector {
 struct Pass {
     /// Shards that have not reported.
     left: usize,
-    /// In a cluster, this takes the place of `left`.
+    /// The workspaces still to be swept. In a cluster, this takes the place of `left`.
     roster: Option<leader::Roster>,
     sum: Collected,
     replies: Vec<Reply<Collected>>,
@@ -69,7 +69,7 @@ struct Share {
     /// The realm being swept.
     current: Option<RealmId>,
     /// The realm being swept, if it was loaded only for the sweep.
-    temporary: Option<RealmId>,
+    unload_when_done: Option<RealmId>,
     /// The count of overdue envelopes, which starts after the last realm.
     overdue: Option<overdue::Count>,
     sum: Collected,
@@ -92,12 +92,17 @@ impl Collector {
             .min()
     }
 
-    /// If the realm is being swept, has it unloaded at the end of that. Returns whether it is.
+    /// Marks `realm` to be unloaded when its sweep ends. Returns `false` if the collector is not sweeping it.
     pub(crate) fn unload_after_sweep(&mut self, realm: &RealmId) -> bool {
-        let is_ordered = self.orders.current() == Some(realm);
-        let share = self.share.as_mut();
-        let share = share.filter(|share| is_ordered || share.current.as_ref() == Some(realm));
-        share.map(|share| share.temporary = Some(realm.clone())).is_some()
+        let Some(share) = &mut self.share else {
+            return false;
+        };
+
+        let is_being_swept = self.orders.current() == Some(realm) || share.current.as_ref() == Some(realm);
+        if is_being_swept {
+            share.unload_when_done = Some(realm.clone());
+        }
+        is_being_swept
     }
 
     pub(crate) fn tally(&mut self, found: &Collected) {
@@ -149,6 +154,7 @@ impl Collector {
         if self.next_ms.is_none_or(|at_ms| cx.now.mono_ms < at_ms) {
             return;
         }
+
         self.passes += 1;
         self.schedule_pass(cx);
         let leads = matches!(cx.placement.owner_of(|| Slot::FIRST), Owner::Here(_));
@@ -171,30 +177,39 @@ impl Collector {
         if cx.draining || cx.is_lease_overdue() {
             return; // dropping the replies tells the callers that no pass ran
         }
+
         self.pass = Some(Pass {
             left: cx.config.shards,
             roster: None,
             sum: Collected::default(),
             replies,
         });
+
         if !listing || cx.directory.blobs().is_none() {
-            return self.post_shares(listing, false, cx);
+            let depth = Depth {
+                listing,
+                lists_objects: false,
+            };
+            self.post_shares(depth, cx);
+            return;
         }
         Self::spend_restore_marker_at_owner(cx, |collector, was_set, cx| {
             if let Some(pass) = &mut collector.pass {
                 pass.sum.storage_listing_suppressed = was_set;
             }
-            collector.post_shares(true, !was_set, cx);
+            let depth = Depth {
+                listing: true,
+                lists_objects: !was_set,
+            };
+            collector.post_shares(depth, cx);
         });
     }
 
-    fn post_shares(&mut self, listing: bool, lists_objects: bool, cx: &mut Context<'_, Self>) {
-        let depth = Depth {
-            listing,
-            lists_objects,
-        };
+    /// Hands out the work of a pass: to this node's shards, or in a cluster to the workspaces' owners.
+    fn post_shares(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
         if cx.placement.is_shared() {
-            return self.lead_pass(depth, cx);
+            self.lead_pass(depth, cx);
+            return;
         }
         for shard in 0..cx.config.shards {
             cx.post(shard, Note::Share(depth));
@@ -205,7 +220,7 @@ impl Collector {
     fn begin_share(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
         let mut realms = cx.directory.realms();
         realms.retain(|realm| shard_of(realm, cx.config.shards) == cx.shard);
-        realms.reverse();
+        realms.reverse(); // they are taken from the end
         self.open_share(depth, realms, cx);
         self.continue_share(cx);
     }
@@ -218,7 +233,7 @@ impl Collector {
             depth,
             realms,
             current: None,
-            temporary: None,
+            unload_when_done: None,
             overdue: None,
             sum: Collected::default(),
         });
@@ -231,7 +246,9 @@ impl Collector {
         let Some(share) = &mut self.share else {
             return;
         };
-        share.current = share.realms.pop().filter(|_| !draining);
+
+        let next = share.realms.pop();
+        share.current = if draining { None } else { next };
         match share.current.clone() {
             Some(realm) => cx.tell(Notice::Load(realm)),
             None if draining => self.end_share(cx),
@@ -241,7 +258,10 @@ impl Collector {
 
     /// Unloads a realm that was loaded only for the sweep, unless it has been used since.
     fn unload_temporary(&mut self, cx: &mut Context<'_, Self>) {
-        let temporary = self.share.as_mut().and_then(|share| share.temporary.take());
+        let temporary = self
+            .share
+            .as_mut()
+            .and_then(|share| share.unload_when_done.take());
         if let Some(realm) = temporary {
             cx.tell(Notice::Unload(realm));
         }
@@ -272,6 +292,7 @@ impl Collector {
         let Some(Pass { sum, replies, .. }) = self.pass.take() else {
             return;
         };
+
         cx.metrics.collected(&sum, cx.now.wall_ms);
         if let Some(blobs) = cx.directory.blobs() {
             cx.effect(move |_| (blobs.on_pass)(&sum));
@@ -280,6 +301,7 @@ impl Collector {
         for reply in replies {
             cx.reply(reply, sum);
         }
+
         let queued = std::mem::take(&mut self.queued);
         if !queued.is_empty() {
             let listing = queued.iter().any(|(listing, _)| *listing);

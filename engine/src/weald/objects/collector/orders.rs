@@ -24,7 +24,7 @@ const ORDERS_MAX: usize = 256;
 pub(super) enum Outcome {
     #[n(0)]
     Swept,
-    /// The leader repeats the order, to wait for its end.
+    /// The sweep is still running. The leader repeats the order, to wait for its end.
     #[n(1)]
     Running,
     /// The workspace is not served here, or stopped being served in mid-sweep.
@@ -57,7 +57,7 @@ pub(crate) enum Asker {
 struct Order {
     realm: RealmId,
     depth: Depth,
-    /// `None` from [`Outcome::Running`] until the order is repeated.
+    /// Who waits for the answer. `None` from [`Outcome::Running`] until the order is repeated.
     asker: Option<Asker>,
     /// Monotonic time at which another node gets [`Outcome::Running`].
     answer_ms: u64,
@@ -66,9 +66,9 @@ struct Order {
 /// A shard's orders.
 #[derive(Default)]
 pub(super) struct Orders {
-    /// The first one is running.
+    /// The orders in the sequence of their arrival. The first one is running.
     queue: VecDeque<Order>,
-    /// The generation under which it began.
+    /// The generation under which the running order began.
     pub(super) generation: Option<Generation>,
     /// What was deleted for orders that nobody waited for. It goes out with the next answer.
     unreported: Collected,
@@ -107,6 +107,7 @@ fn answer(asker: Asker, realm: RealmId, progress: Progress, cx: &mut Context<'_,
 }
 
 impl Collector {
+    /// Queues an order. If it repeats one that was answered as still running, the asker waits for that one instead.
     pub(crate) fn take_order(
         &mut self,
         realm: RealmId,
@@ -114,15 +115,20 @@ impl Collector {
         asker: Asker,
         cx: &mut Context<'_, Self>,
     ) {
-        let (queue, answer_ms) = (&mut self.orders.queue, cx.now.mono_ms + ANSWER_MS);
+        let queue = &mut self.orders.queue;
+        let answer_ms = cx.now.mono_ms + ANSWER_MS;
+
         let is_repeated =
             |order: &&mut Order| order.asker.is_none() && order.realm == realm && order.depth == depth;
         if let Some(order) = queue.iter_mut().find(is_repeated) {
-            (order.asker, order.answer_ms) = (Some(asker), answer_ms);
+            order.asker = Some(asker);
+            order.answer_ms = answer_ms;
             return;
         }
+
         if queue.len() >= ORDERS_MAX {
-            return answer(asker, realm, Progress::of(Outcome::Missed), cx);
+            answer(asker, realm, Progress::of(Outcome::Missed), cx);
+            return;
         }
         queue.push_back(Order {
             realm,
@@ -137,7 +143,8 @@ impl Collector {
 
     fn begin_order(&mut self, cx: &mut Context<'_, Self>) {
         if let Some(Order { realm, depth, .. }) = self.orders.queue.front() {
-            let (realm, depth) = (realm.clone(), *depth);
+            let realm = realm.clone();
+            let depth = *depth;
             self.orders.generation = cx.serving(&realm);
             self.open_share(depth, vec![realm], cx);
             collect_later(cx);
@@ -157,11 +164,14 @@ impl Collector {
         let Some(order) = orders.queue.pop_front() else {
             return;
         };
+
         // A workspace that is swept again is examined again, but what was deleted stays deleted.
-        orders.unreported += match is_served && order.asker.is_some() {
-            true => sum,
-            false => sum.deletions(),
+        orders.unreported += if is_served && order.asker.is_some() {
+            sum
+        } else {
+            sum.deletions()
         };
+
         if let Some(asker) = order.asker {
             let progress = Progress {
                 outcome: if is_served {

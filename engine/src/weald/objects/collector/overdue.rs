@@ -24,6 +24,7 @@ pub(super) struct Count {
     groups: Vec<(RealmId, GroupId)>,
     /// The last realm with overdue envelopes, so that each workspace is counted once.
     counted: Option<RealmId>,
+    /// The group being examined.
     at: Option<GroupSearch>,
     overdue: Overdue,
 }
@@ -65,18 +66,23 @@ impl Collector {
     pub(super) fn count_overdue(&mut self, cx: &mut Context<'_, Self>) {
         let window_ms = cx.config.retention_days.map(|days| days.saturating_mul(DAY_MS));
         let Some(window_ms) = window_ms else {
-            return self.end_share(cx);
+            self.end_share(cx);
+            return;
         };
         let Some(realm) = self.orders.current().cloned() else {
             let groups = cx.directory.groups_of_shard(cx.shard, cx.config.shards);
-            return self.count_groups(groups, window_ms, cx);
+            self.count_groups(groups, window_ms, cx);
+            return;
         };
+
+        // An order covers one workspace. In a cluster the directory is only a cache, so the store lists the groups.
         cx.ask(
             Request::Names(Names::GroupsOf(realm)),
             move |collector, answer, cx| {
                 let Answer::Names(Ok(entries)) = answer else {
                     collector.step_failed();
-                    return collector.end_share(cx);
+                    collector.end_share(cx);
+                    return;
                 };
                 let group =
                     |entry: DirectoryEntry| Some((entry.realm, GroupId::from_slice(&entry.key.name)?));
@@ -88,7 +94,8 @@ impl Collector {
     /// Sends a request about a stream, unless its workspace has moved to another node.
     fn ask_overdue(&mut self, request: Request, cx: &mut Context<'_, Self>) {
         if self.orders.current().is_some() && !self.is_order_served(cx) {
-            return self.end_share(cx);
+            self.end_share(cx);
+            return;
         }
         cx.ask(request, Self::overdue_read);
     }
@@ -114,25 +121,29 @@ impl Collector {
         let Some(count) = self.share.as_mut().and_then(|s| s.overdue.as_mut()) else {
             return;
         };
-        match count.groups.pop().filter(|_| !draining) {
-            Some((realm, group)) => {
-                let stream = Stream {
-                    kind: Kind::ENVELOPES,
-                    key: group.0,
-                };
-                let request = match self.orders.generation {
-                    Some(generation) => Request::Take(realm.clone(), stream, generation),
-                    None => read_oldest(stream),
-                };
-                count.at = Some(GroupSearch {
-                    realm,
-                    stream,
-                    search: None,
-                });
-                self.ask_overdue(request, cx);
+        let (realm, group) = match count.groups.pop() {
+            Some(next) if !draining => next,
+            _ => {
+                self.overdue_counted(cx);
+                return;
             }
-            None => self.overdue_counted(cx),
-        }
+        };
+
+        let stream = Stream {
+            kind: Kind::ENVELOPES,
+            key: group.0,
+        };
+        // In a cluster, a stream that has not been taken can end in records that are never acknowledged.
+        let request = match self.orders.generation {
+            Some(generation) => Request::Take(realm.clone(), stream, generation),
+            None => read_oldest(stream),
+        };
+        count.at = Some(GroupSearch {
+            realm,
+            stream,
+            search: None,
+        });
+        self.ask_overdue(request, cx);
     }
 
     fn overdue_counted(&mut self, cx: &mut Context<'_, Self>) {
@@ -149,14 +160,16 @@ impl Collector {
         let Some(count) = self.share.as_mut().and_then(|s| s.overdue.as_mut()) else {
             return;
         };
+
         let next = match answer {
-            Answer::Head(head) => {
-                head.map(|head| head.and(count.at.as_ref()).map(|at| read_oldest(at.stream)))
-            }
+            Answer::Head(Ok(Some(_))) => Ok(count.at.as_ref().map(|at| read_oldest(at.stream))),
+            Answer::Head(Ok(None)) => Ok(None),
+            Answer::Head(Err(error)) => Err(error),
             Answer::Read(records) => records.and_then(|records| count.seen(records.first())),
             Answer::Index(entries) => entries.map(|entries| count.listed(entries)),
             _ => return,
         };
+
         match next {
             Ok(Some(request)) => self.ask_overdue(request, cx),
             Ok(None) => self.next_group(cx),
@@ -183,37 +196,44 @@ impl Count {
             }
             None => None,
         };
-        match &mut at.search {
-            None => match ts_ms.filter(|ts_ms| *ts_ms < self.cutoff_ms) {
-                Some(oldest_ms) => {
-                    let days = self.wall_ms.saturating_sub(oldest_ms) / DAY_MS;
-                    self.overdue.oldest_days = self.overdue.oldest_days.max(days);
-                    if self.counted.as_ref() != Some(&at.realm) {
-                        self.counted = Some(at.realm.clone());
-                        self.overdue.workspaces += 1;
-                    }
-                    Ok(Some(Request::Index {
-                        stream: at.stream,
-                        from: 0,
-                        max: usize::MAX,
-                    }))
-                }
-                None => Ok(None),
-            },
-            Some(search) => {
-                if let Some((middle, _)) = search.middle() {
-                    // A record that a DROP deleted in the meantime counts as overdue, since DROP deletes the oldest.
-                    if ts_ms.is_none_or(|ts_ms| ts_ms < self.cutoff_ms) {
-                        search.low = middle + 1;
-                    } else {
-                        search.high = middle;
-                    }
-                }
-                Ok(self.next_request())
+
+        let Some(search) = &mut at.search else {
+            let Some(oldest_ms) = ts_ms else { return Ok(None) };
+            return Ok(self.oldest_seen(oldest_ms));
+        };
+        if let Some((middle, _)) = search.middle() {
+            // A record that a DROP deleted in the meantime counts as overdue, since DROP deletes the oldest.
+            if ts_ms.is_none_or(|ts_ms| ts_ms < self.cutoff_ms) {
+                search.low = middle + 1;
+            } else {
+                search.high = middle;
             }
         }
+        Ok(self.next_request())
     }
 
+    /// Takes the receipt time of the group's oldest envelope. If that is overdue, returns the request for the group's index.
+    fn oldest_seen(&mut self, oldest_ms: u64) -> Option<Request> {
+        let at = self.at.as_ref()?;
+        if oldest_ms >= self.cutoff_ms {
+            return None;
+        }
+
+        let days = self.wall_ms.saturating_sub(oldest_ms) / DAY_MS;
+        self.overdue.oldest_days = self.overdue.oldest_days.max(days);
+        if self.counted.as_ref() != Some(&at.realm) {
+            self.counted = Some(at.realm.clone());
+            self.overdue.workspaces += 1;
+        }
+
+        Some(Request::Index {
+            stream: at.stream,
+            from: 0,
+            max: usize::MAX,
+        })
+    }
+
+    /// Begins the binary search over the group's index, and returns its first request.
     fn listed(&mut self, entries: Vec<IndexEntry>) -> Option<Request> {
         if let Some(at) = &mut self.at {
             at.search = Some(Search {
@@ -226,6 +246,7 @@ impl Count {
         self.next_request()
     }
 
+    /// The search's next read. If the search is done, adds its result to the count and returns `None`.
     fn next_request(&mut self) -> Option<Request> {
         let at = self.at.as_ref()?;
         let search = at.search.as_ref()?;

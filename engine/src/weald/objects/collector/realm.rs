@@ -1,6 +1,6 @@
 //! Sweeps one realm. Each step is a control operation with its own commit, so steps fail independently.
 
-use super::steps::{Change, Found};
+use super::steps::{Change, StepCommit};
 use super::{Collector, Notice, collect_later, steps};
 use crate::core::{Answer, Request};
 use crate::weald::context::operation::{Commit, Requester};
@@ -22,7 +22,7 @@ pub(crate) struct Swept {
     change: Change,
     found: Collected,
     /// The step's remaining commits. They were computed from the same records, so they run before any other operation.
-    rest: VecDeque<Found>,
+    rest: VecDeque<StepCommit>,
 }
 
 /// Queues the realm's next step, or goes on with the pass if there is none.
@@ -38,7 +38,7 @@ impl Collector {
     pub(crate) fn sweep_realm(&mut self, realm: Option<RealmIdx>, cx: &mut Context<'_, Self>) {
         match realm {
             Some(realm) => cx.enqueue(realm, Sweep::ALL[0]),
-            None => self.sweep_ended(cx),
+            None => self.skip_realm(cx),
         }
     }
 
@@ -52,12 +52,12 @@ impl Collector {
     ) {
         match realm {
             Some(realm) => self.sweep_failed(realm, step, cx),
-            None => self.sweep_ended(cx),
+            None => self.skip_realm(cx),
         }
     }
 
     /// Skips a realm that was dropped or could not be loaded. The next pass retries it.
-    fn sweep_ended(&mut self, cx: &mut Context<'_, Self>) {
+    fn skip_realm(&mut self, cx: &mut Context<'_, Self>) {
         self.step_failed();
         collect_later(cx);
     }
@@ -85,8 +85,8 @@ impl Collector {
     fn commit_sweep(
         realm: &Realm,
         step: Sweep,
-        found: Found,
-        rest: VecDeque<Found>,
+        found: StepCommit,
+        rest: VecDeque<StepCommit>,
         cx: &mut Context<'_, Self>,
     ) {
         let partition = found
@@ -113,9 +113,14 @@ impl Collector {
             mut rest,
         } = swept;
         self.tally(&found);
+
         match change {
             Change::Nothing => {}
-            Change::Wakes(entries) => entries.iter().for_each(|entry| realm.wakes.remove(entry)),
+            Change::Wakes(entries) => {
+                for entry in &entries {
+                    realm.wakes.remove(entry);
+                }
+            }
             Change::Handoff => {
                 realm.handoff = None;
                 realm.note_founders(&cx.directory, cx.now.wall_ms);
@@ -150,6 +155,7 @@ impl Collector {
                 }
             }
         }
+
         match rest.pop_front() {
             Some(found) => Self::commit_sweep(realm, step, found, rest, cx),
             // Repeat an in-memory step, since it may have more work than fits in one commit.
@@ -174,6 +180,7 @@ impl Operation for Sweep {
         Requester::Collector(*self)
     }
 
+    /// Runs the first step, from this one on, that has work to do. If none has, the pass goes on to the next realm.
     fn decide(
         self: Box<Self>,
         collector: &mut Collector,
@@ -183,28 +190,32 @@ impl Operation for Sweep {
         let first = *self;
         let wall_ms = cx.now.wall_ms;
         let listing = collector.share.as_ref().is_some_and(|s| s.depth.listing);
-        let mut next = Some(first).filter(|_| !cx.draining);
+
+        let mut next = if cx.draining { None } else { Some(first) };
         while let Some(step) = next {
             if step == Sweep::Blobs
                 && let Some(blobs) = cx.directory.blobs()
             {
-                return cx.tell(Notice::SweepBlobs(realm.index, blobs));
+                cx.tell(Notice::SweepBlobs(realm.index, blobs));
+                return;
             }
+
             if let Some(partition) = steps::whole_partition(step, &realm.id) {
                 if listing {
-                    let (requester, request) = (Requester::Collector(step), Request::Load(partition));
-                    return cx.await_answer(
+                    cx.await_answer(
                         realm.index,
-                        requester,
-                        request,
+                        Requester::Collector(step),
+                        Request::Load(partition),
                         move |collector, realm, answer, cx| match answer {
                             Answer::Load(records) => collector.sweep_read(realm, step, records, cx),
                             _ => collector.sweep_failed(realm.index, step, cx),
                         },
                     );
+                    return;
                 }
             } else if let Some(found) = steps::in_memory(realm, step, wall_ms) {
-                return Collector::commit_sweep(realm, step, found, VecDeque::new(), cx);
+                Collector::commit_sweep(realm, step, found, VecDeque::new(), cx);
+                return;
             }
             next = step.next();
         }

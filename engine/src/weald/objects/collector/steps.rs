@@ -5,11 +5,12 @@ use crate::weald::control::wake::handle_key;
 use crate::weald::control::wrap::wraps_partition;
 use crate::weald::limits::{SWEPT_BYTES_PER_COMMIT, SWEPT_PER_COMMIT};
 use crate::weald::realm::collected::Collected;
+use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{Invite, InviteState, Seat, Shelf, StoredWrap};
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::{Realm, records};
 use bytes::Bytes;
-use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Write};
+use drover_storage::control::{ControlBatch, Write};
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{EntryHash, Hash, Nonce, Token};
 use hashbrown::{HashMap, HashSet};
@@ -37,15 +38,15 @@ pub(super) enum Change {
 
 /// One commit of a step.
 #[derive(Debug)]
-pub(super) struct Found {
-    /// `None` for the realm's main partition.
+pub(super) struct StepCommit {
+    /// The partition that the commit writes to. `None` is the realm's main partition.
     pub(super) partition: Option<Partition>,
     pub(super) batch: ControlBatch,
     pub(super) change: Change,
     pub(super) counts: Collected,
 }
 
-impl Found {
+impl StepCommit {
     fn new(writes: Vec<Write>, change: Change, counts: Collected) -> Self {
         let batch = ControlBatch {
             writes,
@@ -70,7 +71,7 @@ pub(super) fn whole_partition(step: Sweep, realm: &RealmId) -> Option<Partition>
 }
 
 /// The next commit of an in-memory step, limited in size; `None` if nothing is left to do.
-pub(super) fn in_memory(realm: &Realm, step: Sweep, wall_ms: u64) -> Option<Found> {
+pub(super) fn in_memory(realm: &Realm, step: Sweep, wall_ms: u64) -> Option<StepCommit> {
     match step {
         Sweep::Wakes => wakes(realm, wall_ms),
         Sweep::Handoff => handoff(realm, wall_ms),
@@ -83,11 +84,13 @@ pub(super) fn in_memory(realm: &Realm, step: Sweep, wall_ms: u64) -> Option<Foun
     }
 }
 
-fn wakes(realm: &Realm, wall_ms: u64) -> Option<Found> {
+/// Deletes expired wake registrations, and releases their handles.
+fn wakes(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let expired: Vec<_> = realm.wakes.expired(wall_ms).take(SWEPT_PER_COMMIT).collect();
     if expired.is_empty() {
         return None;
     }
+
     let entries: Vec<EntryHash> = expired.iter().map(|(entry, _)| *entry).collect();
     let counts = Collected {
         push_handles_dropped: expired.len() as u64,
@@ -98,7 +101,7 @@ fn wakes(realm: &Realm, wall_ms: u64) -> Option<Found> {
         .map(records::wake_key)
         .map(records::remove)
         .collect();
-    let mut found = Found::new(writes, Change::Wakes(entries), counts);
+    let mut found = StepCommit::new(writes, Change::Wakes(entries), counts);
     found.batch.directory = expired
         .iter()
         .map(|(_, handle)| (handle_key(handle), None))
@@ -107,17 +110,21 @@ fn wakes(realm: &Realm, wall_ms: u64) -> Option<Found> {
 }
 
 /// Deletes the sealed bootstrap invite once it has expired.
-fn handoff(realm: &Realm, wall_ms: u64) -> Option<Found> {
-    realm.handoff.as_ref().filter(|h| h.expires_ms <= wall_ms)?;
+fn handoff(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
+    if wall_ms < realm.handoff.as_ref()?.expires_ms {
+        return None;
+    }
+
     let counts = Collected {
         handoffs_dropped: 1,
         ..Collected::default()
     };
     let writes = vec![records::remove(records::HANDOFF.to_vec())];
-    Some(Found::new(writes, Change::Handoff, counts))
+    Some(StepCommit::new(writes, Change::Handoff, counts))
 }
 
-fn packages(realm: &Realm, wall_ms: u64) -> Option<Found> {
+/// Takes expired key packages off their shelves. The packages themselves are deleted once that is durable.
+fn packages(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let mut packages = Vec::new();
     let mut shelves = Vec::new();
     for (hash, shelf) in &realm.shelves {
@@ -136,6 +143,7 @@ fn packages(realm: &Realm, wall_ms: u64) -> Option<Found> {
     if packages.is_empty() {
         return None;
     }
+
     let counts = Collected {
         key_packages_expired: packages.len() as u64,
         ..Collected::default()
@@ -144,11 +152,15 @@ fn packages(realm: &Realm, wall_ms: u64) -> Option<Found> {
         .iter()
         .map(|(hash, shelf)| shelf_write(hash, shelf))
         .collect();
-    Some(Found::new(writes, Change::Shelves { shelves, packages }, counts))
+    Some(StepCommit::new(
+        writes,
+        Change::Shelves { shelves, packages },
+        counts,
+    ))
 }
 
 /// Returns the seats of expired reservations to their invites, up to each invite's number of uses.
-fn seats(realm: &Realm, wall_ms: u64) -> Option<Found> {
+fn seats(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let lapsed = realm
         .seats
         .iter()
@@ -166,6 +178,7 @@ fn seats(realm: &Realm, wall_ms: u64) -> Option<Found> {
     if seats.is_empty() {
         return None;
     }
+
     let mut invites: HashMap<Token, Invite> = HashMap::new();
     for ((token, _), _) in &seats {
         let Some(stored) = realm.invites.get(token) else {
@@ -176,11 +189,13 @@ fn seats(realm: &Realm, wall_ms: u64) -> Option<Found> {
             invite.remaining = invite.uses.min(invite.remaining.saturating_add(1));
         }
     }
+
     let counts = Collected {
         invite_seats_released: seats.len() as u64,
         ..Collected::default()
     };
-    let mut writes: Vec<Write> = (seats.iter())
+    let mut writes: Vec<Write> = seats
+        .iter()
         .map(|((token, nonce), seat)| records::put(records::seat_key(token, nonce), seat))
         .collect();
     writes.extend(
@@ -188,11 +203,11 @@ fn seats(realm: &Realm, wall_ms: u64) -> Option<Found> {
             .iter()
             .map(|(token, invite)| records::put(records::invite_key(token), invite)),
     );
-    Some(Found::new(writes, Change::Seats { seats, invites }, counts))
+    Some(StepCommit::new(writes, Change::Seats { seats, invites }, counts))
 }
 
 /// Marks expired invites as spent. The grants that they gave are left unchanged.
-fn invites(realm: &Realm, wall_ms: u64) -> Option<Found> {
+fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let ended = realm
         .invites
         .iter()
@@ -212,6 +227,7 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<Found> {
     if spent.is_empty() {
         return None;
     }
+
     let counts = Collected {
         invites_expired: spent.len() as u64,
         ..Collected::default()
@@ -219,12 +235,12 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<Found> {
     let writes = spent
         .iter()
         .map(|(token, invite)| records::put(records::invite_key(token), invite));
-    Some(Found::new(writes.collect(), Change::Invites(spent), counts))
+    Some(StepCommit::new(writes.collect(), Change::Invites(spent), counts))
 }
 
 /// Deletes expired invites that are revoked or spent, and frees their tokens. An invite is kept while one of its devices
 /// has a live grant. The bootstrap invite is always kept, with its genesis record.
-fn tombstones(realm: &Realm, wall_ms: u64) -> Option<Found> {
+fn tombstones(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let mut needed: HashSet<Token> = HashSet::new();
     for ((token, _), seat) in &realm.seats {
         let grant = realm.grants.get(&EntryHash(seat.device_hash));
@@ -232,6 +248,7 @@ fn tombstones(realm: &Realm, wall_ms: u64) -> Option<Found> {
             needed.insert(*token);
         }
     }
+
     let over = |invite: &Invite| {
         invite.state != InviteState::Live && !invite.bootstrap && invite.expires_ms <= wall_ms
     };
@@ -245,6 +262,7 @@ fn tombstones(realm: &Realm, wall_ms: u64) -> Option<Found> {
     if tokens.is_empty() {
         return None;
     }
+
     let mut keys: Vec<Vec<u8>> = tokens.iter().map(records::invite_key).collect();
     let seats = realm.seats.keys().filter(|(token, _)| tokens.contains(token));
     keys.extend(seats.map(|(token, nonce)| records::seat_key(token, nonce)));
@@ -256,20 +274,15 @@ fn tombstones(realm: &Realm, wall_ms: u64) -> Option<Found> {
     let attempts = realm.attempts.keys().filter(|(token, _)| tokens.contains(token));
     keys.extend(attempts.map(|(token, source)| records::attempt_key(token, source)));
     let writes = keys.into_iter().map(records::remove).collect();
-    let directory = tokens.iter().map(|token| {
-        let key = DirectoryKey {
-            kind: DirectoryKind::Token,
-            name: token.0.to_vec(),
-        };
-        (key, None)
-    });
-    let directory = directory.collect();
-    let mut found = Found::new(writes, Change::Tombstones(tokens), Collected::default());
+
+    let directory = tokens.iter().map(|token| (token_key(token), None)).collect();
+    let mut found = StepCommit::new(writes, Change::Tombstones(tokens), Collected::default());
     found.batch.directory = directory;
     Some(found)
 }
 
-fn attempts(realm: &Realm, wall_ms: u64) -> Option<Found> {
+/// Deletes the counters of wrong invite codes whose window and cooldown have both ended.
+fn attempts(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let idle: Vec<(Token, [u8; 32])> = realm
         .attempts
         .iter()
@@ -280,11 +293,16 @@ fn attempts(realm: &Realm, wall_ms: u64) -> Option<Found> {
     if idle.is_empty() {
         return None;
     }
+
     let keys = idle
         .iter()
         .map(|(token, source)| records::attempt_key(token, source));
     let writes = keys.map(records::remove).collect();
-    Some(Found::new(writes, Change::Attempts(idle), Collected::default()))
+    Some(StepCommit::new(
+        writes,
+        Change::Attempts(idle),
+        Collected::default(),
+    ))
 }
 
 /// Computes a step's writes from a fully read partition, split into commits of bounded size.
@@ -297,38 +315,19 @@ pub(super) fn in_partition(
     stored: &[(Vec<u8>, Bytes)],
     in_use: &HashSet<(Hash, u64)>,
     wall_ms: u64,
-) -> Result<VecDeque<Found>, StoreError> {
-    let mut writes = Vec::new();
-    match step {
-        Sweep::Wraps => {
-            for (key, value) in stored {
-                // Decode only the expiry first, since most wraps do not change.
-                if !records::get::<records::PriorExpiry>(value)?.is_over(wall_ms) {
-                    continue;
-                }
-                let wrap: StoredWrap = records::get(value)?;
-                writes.push(records::put(key.clone(), &StoredWrap { prior: None, ..wrap }));
-            }
-        }
-        Sweep::Orphans => {
-            for (key, _) in stored {
-                let (shelf, id) = split_package_key(key).ok_or(StoreError::Damaged)?;
-                let listed = realm
-                    .shelves
-                    .get(&shelf)
-                    .is_some_and(|s| s.entries.iter().any(|e| e.id == id));
-                if !listed && !in_use.contains(&(shelf, id)) {
-                    writes.push(records::remove(package_key(&shelf, id)));
-                }
-            }
-        }
-        _ => {}
-    }
+) -> Result<VecDeque<StepCommit>, StoreError> {
+    let writes = match step {
+        Sweep::Wraps => expired_prior_wraps(stored, wall_ms)?,
+        Sweep::Orphans => orphaned_packages(realm, stored, in_use)?,
+        _ => Vec::new(),
+    };
+
     let partition = whole_partition(step, &realm.id);
     let mut found = VecDeque::new();
     let mut writes = writes.into_iter().peekable();
     while writes.peek().is_some() {
-        let (mut part, mut bytes) = (Vec::new(), 0);
+        let mut part = Vec::new();
+        let mut bytes = 0;
         while part.len() < SWEPT_PER_COMMIT
             && bytes < SWEPT_BYTES_PER_COMMIT
             && let Some(write) = writes.next()
@@ -336,18 +335,47 @@ pub(super) fn in_partition(
             bytes += write.value.as_ref().map_or(0, Bytes::len);
             part.push(write);
         }
-        let counts = Collected {
-            recovery_wraps_dropped: if step == Sweep::Wraps {
-                part.len() as u64
-            } else {
-                0
-            },
-            ..Collected::default()
-        };
-        found.push_back(Found {
+
+        let mut counts = Collected::default();
+        if step == Sweep::Wraps {
+            counts.recovery_wraps_dropped = part.len() as u64;
+        }
+        found.push_back(StepCommit {
             partition: partition.clone(),
-            ..Found::new(part, Change::Nothing, counts)
+            ..StepCommit::new(part, Change::Nothing, counts)
         });
     }
     Ok(found)
+}
+
+/// The writes that store wraps again without their expired previous values.
+fn expired_prior_wraps(stored: &[(Vec<u8>, Bytes)], wall_ms: u64) -> Result<Vec<Write>, StoreError> {
+    let mut writes = Vec::new();
+    for (key, value) in stored {
+        // Decode only the expiry first, since most wraps do not change.
+        if !records::get::<records::PriorExpiry>(value)?.is_over(wall_ms) {
+            continue;
+        }
+        let wrap: StoredWrap = records::get(value)?;
+        writes.push(records::put(key.clone(), &StoredWrap { prior: None, ..wrap }));
+    }
+    Ok(writes)
+}
+
+/// The writes that delete the key packages that are neither on a shelf nor `in_use`.
+fn orphaned_packages(
+    realm: &Realm,
+    stored: &[(Vec<u8>, Bytes)],
+    in_use: &HashSet<(Hash, u64)>,
+) -> Result<Vec<Write>, StoreError> {
+    let mut writes = Vec::new();
+    for (key, _) in stored {
+        let (hash, id) = split_package_key(key).ok_or(StoreError::Damaged)?;
+        let shelf = realm.shelves.get(&hash);
+        let is_listed = shelf.is_some_and(|shelf| shelf.entries.iter().any(|entry| entry.id == id));
+        if !is_listed && !in_use.contains(&(hash, id)) {
+            writes.push(records::remove(package_key(&hash, id)));
+        }
+    }
+    Ok(writes)
 }

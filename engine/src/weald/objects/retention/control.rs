@@ -31,34 +31,46 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
     let Kind::Control(control) = &pending.kind else {
         return;
     };
+
     // Only a device in the access set may send the first control. An invite's grant is not enough.
-    if control.epoch == 0 && realm.admits(&pending.device, wall_ms).0 != Admission::InSet {
-        return answer_blob(
-            pending.origin,
-            Err(Refusal::denied(Cause::RetentionNotAuthorized)),
-            cx,
-        );
+    if control.epoch == 0 {
+        let (admission, _) = realm.admits(&pending.device, wall_ms);
+        if admission != Admission::InSet {
+            let refusal = Refusal::denied(Cause::RetentionNotAuthorized);
+            answer_blob(pending.origin, Err(refusal), cx);
+            return;
+        }
     }
+
     let newest = realm.retention(&pending.group).and_then(|r| r.control.clone());
     let newest = match newest {
         Some(newest) if control.epoch <= newest.epoch => newest,
-        newest => return control_validated(realm, &pending, control, None, newest.as_ref(), cx),
+        newest => {
+            control_validated(realm, &pending, control, None, newest.as_ref(), cx);
+            return;
+        }
     };
+
     // The epoch already has a control. Read that one for comparison, and the previous epoch's for validation.
     let is_newest = control.epoch == newest.epoch;
     let mut keys = Vec::new();
     if !is_newest {
         keys.push(control_key(&pending.group, control.epoch));
     }
-    if let Some(before) = control.epoch.checked_sub(1).filter(|_| newest != *control) {
+    if let Some(before) = control.epoch.checked_sub(1)
+        && newest != *control
+    {
         keys.push(control_key(&pending.group, before));
     }
     if keys.is_empty() {
-        return control_validated(realm, &pending, control, Some(&newest), None, cx);
+        control_validated(realm, &pending, control, Some(&newest), None, cx);
+    } else {
+        read_chain(realm, keys, pending, cx);
     }
-    read_chain(realm, keys, pending, cx);
 }
 
+/// Continues [`start_control`] with the records that it asked for: the accepted control of the same epoch, unless that
+/// is the newest, and then the control of the epoch before.
 pub(super) fn control_read(
     realm: &Realm,
     pending: &RetentionRequest,
@@ -69,6 +81,7 @@ pub(super) fn control_read(
     let newest = realm
         .retention(&pending.group)
         .and_then(|chain| chain.control.clone());
+
     let mut values = values.iter();
     let accepted = match newest {
         Some(newest) if newest.epoch == control.epoch => Ok(newest),
@@ -78,6 +91,7 @@ pub(super) fn control_read(
         0 => Ok(None),
         _ => stored(values.next()).map(Some),
     };
+
     match (accepted, before) {
         (Ok(accepted), Ok(before)) => {
             control_validated(realm, pending, control, Some(&accepted), before.as_ref(), cx);
@@ -97,7 +111,7 @@ fn control_validated(
     cx: &mut Context<'_, Objects>,
 ) {
     let wall_ms = cx.now.wall_ms;
-    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
+    let current = realm.retention(&pending.group).cloned().unwrap_or_default();
     let ack = Ok(Response::Ack(control.digest()));
     match Retention::validate_control(control, accepted, before) {
         Err(code) => answer_blob(
@@ -107,7 +121,7 @@ fn control_validated(
         ),
         Ok(ChainPosition::Repeated) => answer_blob(pending.origin, ack, cx),
         Ok(ChainPosition::Next) => {
-            let mut next = now;
+            let mut next = current;
             next.control = Some(control.clone());
             let mut change = Change::of(pending, next, ack);
             let key = control_key(&pending.group, control.epoch);
@@ -115,13 +129,14 @@ fn control_validated(
             store_change(realm, change, cx);
         }
         Ok(ChainPosition::Conflicting) => {
-            let mut next = now.clone();
+            let mut next = current.clone();
             next.freeze(control, wall_ms);
             let frozen = Err(next.frozen_refusal());
-            if next == now {
-                return answer_blob(pending.origin, frozen, cx);
+            if next == current {
+                answer_blob(pending.origin, frozen, cx);
+            } else {
+                store_change(realm, Change::of(pending, next, frozen), cx);
             }
-            store_change(realm, Change::of(pending, next, frozen), cx);
         }
     }
 }
@@ -131,22 +146,23 @@ pub(super) fn start_resolution(realm: &Realm, pending: Box<RetentionRequest>, cx
         return;
     };
     if !resolution.verifies() {
-        return answer_blob(
-            pending.origin,
-            Err(Refusal::malformed(Cause::RetentionRecordInvalid)),
-            cx,
-        );
+        let refusal = Refusal::malformed(Cause::RetentionRecordInvalid);
+        answer_blob(pending.origin, Err(refusal), cx);
+        return;
     }
+
     let chain = realm.retention(&pending.group);
     let newest = chain.and_then(|r| r.control.as_ref());
-    let may = chain.is_some_and(|r| r.is_conflicting(resolution.epoch, &resolution.verifier))
+    let is_entitled = chain.is_some_and(|r| r.is_conflicting(resolution.epoch, &resolution.verifier))
         || newest.is_some_and(|c| c.epoch == resolution.epoch && c.verifier == resolution.verifier);
     let is_older = newest.is_some_and(|newest| resolution.epoch < newest.epoch);
-    if is_older && !may {
+    if is_older && !is_entitled {
+        // Only the newest control is in memory, so an older epoch's key has to be read.
         let keys = vec![control_key(&pending.group, resolution.epoch)];
-        return read_chain(realm, keys, pending, cx);
+        read_chain(realm, keys, pending, cx);
+    } else {
+        resolution_validated(realm, &pending, is_entitled, cx);
     }
-    resolution_validated(realm, &pending, may, cx);
 }
 
 pub(super) fn resolution_read(
@@ -164,18 +180,26 @@ pub(super) fn resolution_read(
     }
 }
 
-/// Ends the freeze if `may`: the resolution's key is that of the epoch's accepted control or of a conflicting one.
-fn resolution_validated(realm: &Realm, pending: &RetentionRequest, may: bool, cx: &mut Context<'_, Objects>) {
-    if !may {
+/// Ends the freeze if the resolution `is_entitled` to: its key is that of the epoch's accepted control or of a
+/// conflicting one.
+fn resolution_validated(
+    realm: &Realm,
+    pending: &RetentionRequest,
+    is_entitled: bool,
+    cx: &mut Context<'_, Objects>,
+) {
+    if !is_entitled {
         let refusal =
             Refusal::denied(Cause::RetentionNotAuthorized).with(Detail::Word("unknown_retention_verifier"));
-        return answer_blob(pending.origin, Err(refusal), cx);
+        answer_blob(pending.origin, Err(refusal), cx);
+        return;
     }
-    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
-    if now.frozen.is_none() {
-        return answer_blob(pending.origin, Ok(Response::Resolved), cx);
+
+    let mut next = realm.retention(&pending.group).cloned().unwrap_or_default();
+    if next.frozen.is_none() {
+        answer_blob(pending.origin, Ok(Response::Resolved), cx);
+        return;
     }
-    let mut next = now;
     next.frozen = None;
     store_change(realm, Change::of(pending, next, Ok(Response::Resolved)), cx);
 }

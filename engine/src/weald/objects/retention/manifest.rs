@@ -27,27 +27,33 @@ pub(super) fn start_manifest(
     cx: &mut Context<'_, Objects>,
 ) {
     let wall_ms = cx.now.wall_ms;
-    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
+    let current = realm.retention(&pending.group).cloned().unwrap_or_default();
     let digest = manifest.digest();
-    if now.is_latest(&digest) {
-        return answer_blob(pending.origin, Ok(Response::Ack(digest)), cx);
+    if current.is_latest(&digest) {
+        answer_blob(pending.origin, Ok(Response::Ack(digest)), cx);
+        return;
     }
-    let mut next = now.clone();
-    if let Err(fault) = manifest.check(now.control.as_ref(), now.manifest) {
+
+    let mut next = current.clone();
+    if let Err(fault) = manifest.check(current.control.as_ref(), current.manifest) {
+        // The refused manifest is stored as evidence, unless it is known already.
         next.refuse(manifest, &digest, fault, wall_ms);
         let refused = Err(Refusal::malformed(Cause::RetentionRecordInvalid));
-        if next == now {
-            return answer_blob(pending.origin, refused, cx);
+        if next == current {
+            answer_blob(pending.origin, refused, cx);
+        } else {
+            store_change(realm, Change::of(pending, next, refused), cx);
         }
-        return store_change(realm, Change::of(pending, next, refused), cx);
+        return;
     }
+
     next.manifest = Some((manifest.sequence, digest));
     let mut change = Change::of(pending, next, Ok(Response::Ack(digest)));
     change.claims = claims;
     let key = |sequence| manifest_key(&pending.group, sequence);
     change.record = Some(records::put_raw(key(manifest.sequence), manifest.encode()));
     // Only the latest manifest is used, so the previous one is deleted.
-    change.stale = now.manifest.map(|(before, _)| key(before));
+    change.stale = current.manifest.map(|(before, _)| key(before));
     store_change(realm, change, cx);
 }
 
@@ -70,7 +76,8 @@ pub(super) fn position_read(
     cx: &mut Context<'_, Objects>,
 ) {
     let chain = realm.retention(&pending.group);
-    let blobs = match chain.and_then(|r| r.manifest) {
+    let latest = chain.and_then(|r| r.manifest);
+    let blobs = match latest {
         None => Some(Vec::new()),
         Some(_) => values
             .first()
@@ -78,7 +85,7 @@ pub(super) fn position_read(
             .and_then(|bytes| Manifest::decode(bytes).ok())
             .map(|manifest| manifest.blobs),
     };
-    let latest = chain.and_then(|r| r.manifest);
+
     let answer = match blobs {
         None => Err(Refusal::STORE_UNAVAILABLE),
         Some(blobs) => Ok(Response::Position(Position {

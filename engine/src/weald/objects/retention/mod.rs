@@ -50,7 +50,7 @@ pub(crate) struct RetentionRequest {
     pub(crate) origin: Origin,
 
     pub(crate) group: GroupId,
-    /// The device that sent it.
+    /// The device that sent the request.
     pub(crate) device: PublicKey,
     pub(crate) kind: Kind,
 }
@@ -117,23 +117,27 @@ fn store_change(realm: &Realm, mut change: Box<Change>, cx: &mut Context<'_, Obj
         let partition = chains_partition(&realm.id);
         let commit = Commit::writes(change.origin, vec![write]).in_partition(partition);
         let commit = commit.for_purpose(Purpose::Retention);
-        return cx.commit(realm.index, commit, move |_, realm, cx| {
+        cx.commit(realm.index, commit, move |_, realm, cx| {
             commit_change(realm, change, cx)
         });
+    } else {
+        commit_change(realm, change, cx);
     }
-    commit_change(realm, change, cx);
 }
 
+/// Commits the group's state record, with the change's destruction and claims, if the stored state is that in memory.
 fn commit_change(realm: &Realm, change: Box<Change>, cx: &mut Context<'_, Objects>) {
     let key = records::retention_key(&change.group);
     let stored = realm
         .retention(&change.group)
         .map(|before| before.record(&change.group));
+    let is_unchanged = match stored.and_then(|write| write.value) {
+        Some(value) => Check::Equals(key, value),
+        None => Check::Absent(key),
+    };
+
     let mut batch = ControlBatch {
-        checks: vec![match stored.and_then(|write| write.value) {
-            Some(value) => Check::Equals(key, value),
-            None => Check::Absent(key),
-        }],
+        checks: vec![is_unchanged],
         writes: vec![change.next.record(&change.group)],
         directory: Vec::new(),
     };
@@ -143,6 +147,7 @@ fn commit_change(realm: &Realm, change: Box<Change>, cx: &mut Context<'_, Object
         batch.writes.push(records::put(key, destruction));
     }
     batch.writes.extend_from_slice(&change.claims);
+
     let commit = Commit::new(change.origin, batch).for_purpose(Purpose::Retention);
     cx.commit(realm.index, commit, move |_, realm, cx| {
         chain_changed(realm, *change, cx)
@@ -157,10 +162,12 @@ fn chain_changed(realm: &mut Realm, change: Change, cx: &mut Context<'_, Objects
     if was_frozen != is_frozen {
         cx.directory.set_frozen_groups(&realm.id, Some(realm.frozen()));
     }
+
     realm.ledger.committed(&change.claims);
     if let Some((name, destruction)) = change.destruction {
         realm.destructions.insert((change.group, name), destruction);
     }
+
     if let Some(key) = change.stale {
         let partition = chains_partition(&realm.id);
         cx.discard(realm.index, partition, vec![records::remove(key)]);

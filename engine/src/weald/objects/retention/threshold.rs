@@ -32,27 +32,31 @@ pub(super) fn start_policy(
     policy: &Policy,
     cx: &mut Context<'_, Objects>,
 ) {
-    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
+    let current = realm.retention(&pending.group).cloned().unwrap_or_default();
     let ack = Ok(Response::Ack(policy.digest()));
-    let active = now.policy.as_ref();
-    let validated = if policy.media_after_days < Policy::MEDIA_DAYS_MIN {
-        Err(Refusal::malformed(Cause::RetentionRecordInvalid))
-    } else if active.is_some_and(|active| policy.repeats(active)) {
-        return answer_blob(pending.origin, ack, cx);
-    } else {
-        policy
-            .check_terms(active)
-            .map_err(|code| Refusal::of(code, Cause::RetentionRecordInvalid))
-            .and_then(|()| {
-                policy
-                    .authorize(authorizers(realm), cx.now_s())
-                    .map_err(|refused| Refusal::of(refused, Cause::RetentionNotAuthorized))
-            })
-    };
-    if let Err(refusal) = validated {
-        return answer_blob(pending.origin, Err(refusal), cx);
+    let active = current.policy.as_ref();
+
+    if policy.media_after_days < Policy::MEDIA_DAYS_MIN {
+        let refusal = Refusal::malformed(Cause::RetentionRecordInvalid);
+        answer_blob(pending.origin, Err(refusal), cx);
+        return;
     }
-    let mut next = now;
+    if active.is_some_and(|active| policy.repeats(active)) {
+        answer_blob(pending.origin, ack, cx);
+        return;
+    }
+    if let Err(code) = policy.check_terms(active) {
+        let refusal = Refusal::of(code, Cause::RetentionRecordInvalid);
+        answer_blob(pending.origin, Err(refusal), cx);
+        return;
+    }
+    if let Err(refused) = policy.authorize(authorizers(realm), cx.now_s()) {
+        let refusal = Refusal::of(refused, Cause::RetentionNotAuthorized);
+        answer_blob(pending.origin, Err(refusal), cx);
+        return;
+    }
+
+    let mut next = current;
     next.policy = Some(Policy {
         authorizers: Vec::new(),
         sigs: Vec::new(),
@@ -70,27 +74,27 @@ pub(super) fn start_destruction(
     cx: &mut Context<'_, Objects>,
 ) {
     let wall_ms = cx.now.wall_ms;
-    let now = realm.retention(&pending.group).cloned().unwrap_or_default();
-    let (digest, name) = (
-        destruction.digest(),
-        destruction_name(&destruction.kind, &destruction.target),
-    );
+    let current = realm.retention(&pending.group).cloned().unwrap_or_default();
+    let digest = destruction.digest();
+    let name = destruction_name(&destruction.kind, &destruction.target);
     let ack = Ok(Response::Ack(digest));
+
     let known = realm.destructions.get(&(pending.group, name)).copied();
     if known.is_some_and(|known| known.digest == digest.0) {
-        return answer_blob(pending.origin, ack, cx);
+        answer_blob(pending.origin, ack, cx);
+        return;
     }
     if let Err(refused) = destruction.authorize(authorizers(realm), cx.now_s()) {
-        return answer_blob(
-            pending.origin,
-            Err(Refusal::of(refused, Cause::RetentionNotAuthorized)),
-            cx,
-        );
+        let refusal = Refusal::of(refused, Cause::RetentionNotAuthorized);
+        answer_blob(pending.origin, Err(refusal), cx);
+        return;
     }
     if known.is_some() {
-        return answer_blob(pending.origin, ack, cx);
+        answer_blob(pending.origin, ack, cx);
+        return;
     }
-    let mut change = Change::of(pending, now, ack);
+
+    let mut change = Change::of(pending, current, ack);
     let stored = Stored {
         not_before_s: destruction.not_before_s,
         recorded_ms: wall_ms,
